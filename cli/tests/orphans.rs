@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use common::{Bench, SOON, finish, finish_started, guardian_of};
 use leasehold_testkit::{Proc, boot_now, children_of, eventually, needs, stat_of};
+use rustix::process::Signal;
 
 /// A shell script that finds the program as `$L`, behind `wrap`.
 fn shell(bench: &Bench, wrap: &[&str], script: &str) -> Command {
@@ -284,7 +285,45 @@ fn a_guardian_that_dies_while_it_tidies_up_is_told_and_costs_no_code() {
         ran.stderr.contains("the command had ended by itself, and whatever it left behind was killed"),
         "{ran:?}"
     );
+    assert_named_as_killed(&ran.stderr, reader);
     bench.assert_free("j");
+}
+
+#[track_caller]
+fn assert_named_as_killed(stderr: &str, pid: i32) {
+    let names_it = |line: &str| line.contains("got SIGKILL") && line.contains(&format!("({pid})"));
+    assert!(stderr.lines().any(names_it), "{pid} in {stderr}");
+}
+
+#[test]
+fn leftovers_that_a_second_signal_kills_are_named() {
+    let bench = Bench::new();
+    // The first signal ends the command. Its reader would have ten seconds then.
+    let script = r#"trap 'exit 3' TERM; echo $$ >command
+        exec > >(echo $BASHPID >reader; exec sleep 300); while :; do sleep 0.02; done"#;
+    let proc = bench.start(&["j", "--", "bash", "-c", script]);
+    let pid = |name: &str| -> i32 { bench.written(name).parse().expect("a pid") };
+    let (command, reader) = (pid("command"), pid("reader"));
+    assert!(proc.signal(Signal::TERM));
+    eventually(SOON, "the command is reaped", || stat_of(command).is_none().then_some(()));
+    assert!(proc.signal(Signal::TERM));
+    let ran = finish_started(proc);
+    assert_eq!(ran.code, 3, "{ran:?}");
+    assert_named_as_killed(&ran.stderr, reader);
+}
+
+#[test]
+fn a_guardian_whose_wrapper_died_says_why_it_kills() {
+    for (flag, why) in [("-q", "renews the lease \"j\" died"), ("--json", "\"event\":\"wrapper_lost\"")] {
+        let bench = Bench::new();
+        let mut proc = bench.start(&[flag, "j", "--", "sh", "-c", "echo $$ >command; exec sleep 300"]);
+        let command = bench.written("command");
+        assert!(proc.kill());
+        proc.wait_gone(SOON, "the guardian kills the command and ends");
+        let said = std::io::read_to_string(proc.child_mut().stderr.take().expect("piped")).expect("text");
+        let last = said.lines().last().unwrap_or_default();
+        assert!(last.contains(why) && last.contains(&format!("({command})")), "{said}");
+    }
 }
 
 #[test]

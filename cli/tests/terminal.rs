@@ -633,3 +633,22 @@ fn off_a_terminal_nothing_of_this_happens() {
     assert_eq!(fields[3], 0, "no controlling terminal: {}", ran.stdout);
     assert!(field(&ran.stderr, "pid").is_some());
 }
+
+#[test]
+fn ignored_signals_stay_ignored_on_a_terminal() {
+    let terminal = Terminal::new();
+    let job = "echo $$ >pid; until [ -e go ]; do sleep 0.05; done; exit 6";
+    terminal.type_in(&format!("env --ignore-signal=HUP,INT,QUIT,TERM $L run j -- sh -c '{job}'\n"));
+    let [front, wrapper, _] = terminal.above(terminal.pid("pid"));
+    // Twice: a second one that counted would kill the command.
+    for signal in [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM].repeat(2) {
+        assert!(Process::open_same(&front).is_ok_and(|front| front.signal(signal)));
+        dealt_with(front.pid);
+        dealt_with(wrapper.pid);
+    }
+    terminal.type_in("\u{3}");
+    terminal.wait_for("^C");
+    std::fs::write(terminal.bench.scratch.join("go"), "").expect("written");
+    terminal.prompts(2);
+    terminal.assert_code(6);
+}

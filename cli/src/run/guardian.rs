@@ -22,7 +22,8 @@
 //! * The job's limit on file sizes is ours too: its signal is caught, so that it ends nobody here.
 //! * The machine was suspended: the timer counts suspend, and fires right after the resume.
 //!
-//! It prints nothing: stdout and stderr belong to the command.
+//! The wrapper prints what the guardian reports. The guardian prints one line itself: why it killed the tree of a
+//! wrapper that died.
 
 use std::collections::HashSet;
 use std::os::unix::net::UnixStream;
@@ -42,18 +43,24 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
+use super::behind::Behind;
 use super::caller::{Caller, is_ignored};
 use super::kin::Claim;
+use super::leftovers::Listing;
 use super::proc::{NoProc, PipeEnd, piped};
 use super::protocol::{Instruction, Received, Report, Step, Times, receive_instruction, send_report, unpack};
+use super::report::Talk;
 use super::signals;
 use super::spawn::{self, Files, Group};
 use super::tree::{Children, FUTILE_MAX, Id, Tree};
+use super::words;
 
 /// The hidden word that makes the program a guardian.
 pub(crate) const WORD: &str = "__guardian";
 /// The word after it where the command is to stay on the caller's terminal.
 pub(crate) const ON_TERMINAL: &str = "terminal";
+/// The word after it under `--json`.
+pub(crate) const IN_JSON: &str = "json";
 /// How long processes that a command left behind may go on reading a pipe to its end. A line-by-line reader of a full
 /// pipe (64 KiB) needs a second or two; a log shipper that never ends holds the lease for no longer than this.
 pub(crate) const READ_LIMIT: Duration = Duration::from_secs(10);
@@ -72,8 +79,18 @@ pub(crate) const NEVER: Times = Times { term_at: BootTime::MAX, kill_at: BootTim
 /// Runs the guardian until nothing is left to guard.
 pub(crate) fn main() -> ExitCode {
     let socket = rustix::stdio::stdin();
-    let on_terminal = std::env::args_os().nth(2).is_some_and(|word| word == ON_TERMINAL);
-    match Guardian::new(socket, on_terminal).and_then(|mut guardian| guardian.serve()) {
+    let has = |wanted: &str| std::env::args_os().skip(2).any(|word| word == wanted);
+    let served = Guardian::new(socket, has(ON_TERMINAL)).and_then(|mut guardian| {
+        let left = guardian.serve()?;
+        guardian.tell(&Report::Done { left });
+        // After the kill: stderr may block.
+        if guardian.orphaned.count > 0 {
+            Behind::stay_in_the_background();
+            words::wrapper_lost(Talk::new(false, false, has(IN_JSON)), &guardian.orphaned, left);
+        }
+        Ok(())
+    });
+    match served {
         Ok(()) => ExitCode::SUCCESS,
         Err(errno) => {
             let _ = send_report(socket, &Report::Broken { errno: errno.raw_os_error() });
@@ -137,6 +154,8 @@ struct Guardian {
     told: HashSet<Id>,
     /// Those among what was left behind that got their SIGKILL while others still read.
     killed: HashSet<Id>,
+    /// The processes that were alive when the wrapper died.
+    orphaned: Listing,
     said_reading: bool,
     pause: Duration,
     futile_hunts: u32,
@@ -179,6 +198,7 @@ impl Guardian {
             given: Vec::new(),
             told: HashSet::new(),
             killed: HashSet::new(),
+            orphaned: Listing::default(),
             said_reading: false,
             pause: STRIKE_PAUSE_MIN,
             futile_hunts: 0,
@@ -186,7 +206,8 @@ impl Guardian {
         })
     }
 
-    fn serve(&mut self) -> Result<(), Errno> {
+    /// Returns how many processes could not be killed.
+    fn serve(&mut self) -> Result<i32, Errno> {
         loop {
             // Instructions first: a later time that is waiting in the socket counts (after a freeze).
             self.take_instructions();
@@ -195,12 +216,10 @@ impl Guardian {
             self.keep_up(children == Children::Unreaped);
             let nothing_to_come = self.started || !self.open;
             if nothing_to_come && self.job.is_none() && children == Children::None {
-                self.tell(&Report::Done { left: 0 });
-                return Ok(());
+                return Ok(0);
             }
             if let Some(left) = self.act(SystemClock.now()) {
-                self.tell(&Report::Done { left });
-                return Ok(());
+                return Ok(left);
             }
             if children != Children::Unreaped {
                 self.sleep()?;
@@ -215,6 +234,7 @@ impl Guardian {
                 Received::Nothing => return,
                 Received::Closed => {
                     self.open = false;
+                    self.orphaned = self.tree.listing(&self.glance());
                     self.kill();
                 }
             }
@@ -258,7 +278,15 @@ impl Guardian {
         if self.phase != Phase::Killing {
             self.phase = Phase::Killing;
             self.tree.hurry(!self.on_terminal);
+            if self.started && self.job.is_none() {
+                self.tell_left(Step::Kill, &self.glance());
+            }
         }
+    }
+
+    /// The living, as far as they are found in a moment: a fork storm must not delay the kill.
+    fn glance(&self) -> Vec<Id> {
+        self.tree.living(SystemClock.now() + STRIKE_PAUSE_MAX)
     }
 
     /// Hands a signal on: once, to the command alone, which may hand it on itself. Stop and continue concern all of its
@@ -329,17 +357,7 @@ impl Guardian {
     fn keep_up(&mut self, in_a_storm: bool) {
         self.in_a_storm = in_a_storm;
         if in_a_storm && matches!(self.phase, Phase::Stopping(_) | Phase::Leaving { .. }) {
-            self.tell_killed(SystemClock.now());
             self.kill();
-        }
-    }
-
-    /// Names those whom the command left behind, and who are killed now.
-    fn tell_killed(&mut self, now: BootTime) {
-        if self.started && self.job.is_none() && self.phase != Phase::Killing {
-            // A look and no more: in a storm few can be named.
-            let ids = self.tree.living(now + STRIKE_PAUSE_MAX);
-            self.tell_left(Step::Kill, &ids);
         }
     }
 
@@ -390,8 +408,8 @@ impl Guardian {
 
     fn tell_left(&mut self, step: Step, ids: &[Id]) {
         if !ids.is_empty() {
-            let count = i32::try_from(ids.len()).unwrap_or(i32::MAX);
-            self.tell(&Report::Left { step, count, who: self.tree.name_them(ids) });
+            let Listing { count, who } = self.tree.listing(ids);
+            self.tell(&Report::Left { step, count, who });
         }
     }
 
@@ -432,7 +450,6 @@ impl Guardian {
         if matches!(self.phase, Phase::Running | Phase::Leaving { .. }) {
             self.tell(&Report::TimeOver);
         }
-        self.tell_killed(now);
         self.kill();
         let (job, mut ended) = (self.job, None);
         // On a terminal its group is the caller's, who is not ours.

@@ -12,8 +12,9 @@ use rustix::process::{
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use super::guardian::{ON_TERMINAL, WORD};
+use super::guardian::{IN_JSON, ON_TERMINAL, WORD};
 use super::kin::{Claim, Kin};
+use super::leftovers::Listing;
 use super::protocol::{Instruction, Received, Report, receive_report, send_instruction};
 use super::tree::{Children, Tree};
 use crate::args::signal_name;
@@ -37,8 +38,10 @@ pub(crate) struct GuardianHandle {
 }
 
 /// What a takeover left.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct TakenOver {
+    /// Processes of the command that got SIGKILL.
+    pub(crate) killed: Listing,
     /// Processes of the command that live on.
     pub(crate) left: usize,
     /// Processes of which nobody can tell whether they are the command's: they were left alone.
@@ -49,16 +52,18 @@ pub(crate) struct TakenOver {
 
 impl GuardianHandle {
     /// Executes this program again as a guardian. The command inherits `environment`.
-    pub(crate) fn spawn(environment: &[(&str, Option<String>)], on_terminal: bool) -> std::io::Result<Self> {
+    pub(crate) fn spawn(
+        environment: &[(&str, Option<String>)],
+        on_terminal: bool,
+        in_json: bool,
+    ) -> std::io::Result<Self> {
         let (ours, theirs) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         set_child_subreaper(Some(rustix::process::getpid()))?;
         // Not by its path: the file may have been replaced since.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("leasehold").arg(WORD).stdin(Stdio::from(theirs));
-        if on_terminal {
-            command.arg(ON_TERMINAL);
-        }
+        command.args(on_terminal.then_some(ON_TERMINAL)).args(in_json.then_some(IN_JSON));
         let mut mark = Vec::new();
         for (name, value) in environment {
             match value {
@@ -170,7 +175,8 @@ impl GuardianHandle {
             self.tree.remember_all(self.pid);
         }
         self.dismiss();
-        self.tree.pin_down();
+        let pinned = self.tree.pin_down();
+        let killed = self.tree.listing(&pinned);
         let (job, job_ended) = (self.job, &mut self.job_ended);
         let left = self.tree.kill_until_gone(KILL_LIMIT, |pid, status| {
             if Some(pid) == job {
@@ -181,7 +187,7 @@ impl GuardianHandle {
         if let Ok(before) = before {
             let _ = setpriority_process(None, before);
         }
-        TakenOver { left, unknown, job: self.job_ended }
+        TakenOver { killed, left, unknown, job: self.job_ended }
     }
 
     /// Ends a guardian that has nothing left to do; should it be frozen now, it is not waited for.

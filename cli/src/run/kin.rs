@@ -12,7 +12,7 @@
 //! Nobody else is signalled. Children that came while the guardian lived are strangers for certain; about one that came
 //! after its death, and has none of these marks, nobody can tell.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use leasehold::{Clock, SystemClock};
@@ -109,10 +109,10 @@ impl Tree {
     }
 
     /// Stops everybody whose descent is known, until nobody new is found: who is stopped forks no more, and whoever loses
-    /// its parent to the kill that follows is known by then.
-    pub(crate) fn pin_down(&mut self) {
+    /// its parent to the kill that follows is known by then. Returns them.
+    pub(crate) fn pin_down(&mut self) -> Vec<Id> {
         let until = SystemClock.now() + PIN_LIMIT;
-        let mut pinned = HashSet::new();
+        let mut pinned = BTreeSet::new();
         loop {
             let found = self.living(until);
             let fresh: Vec<Id> = found.into_iter().filter(|id| pinned.insert(*id)).collect();
@@ -124,7 +124,7 @@ impl Tree {
                 kin.known.extend(fresh);
             }
             if is_done {
-                return;
+                return pinned.into_iter().collect();
             }
         }
     }

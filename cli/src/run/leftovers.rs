@@ -20,6 +20,14 @@ pub(crate) struct Leftovers {
     pub(crate) some_exit: bool,
 }
 
+/// Processes, for a message.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) count: i32,
+    /// The first few, by name and process id.
+    pub(crate) who: String,
+}
+
 impl Tree {
     /// Whom the command left behind. `given` are the pipes that the command itself was given to read: who reads these
     /// waits for no end of the command.
@@ -58,8 +66,8 @@ impl Tree {
         !pipes.is_empty()
     }
 
-    /// The first of these processes by name and number.
-    pub(crate) fn name_them(&self, ids: &[Id]) -> String {
+    /// Counts and names these processes. They must still be alive.
+    pub(crate) fn listing(&self, ids: &[Id]) -> Listing {
         let name = |id: &Id| {
             let name: String = self.proc.name(id.pid).unwrap_or_else(|| "?".to_owned());
             let is_plain = |c: &char| !c.is_control();
@@ -69,6 +77,6 @@ impl Tree {
         if ids.len() > NAMED_MAX {
             text.push_str(&format!(", and {} more", ids.len() - NAMED_MAX));
         }
-        text
+        Listing { count: i32::try_from(ids.len()).unwrap_or(i32::MAX), who: text }
     }
 }

@@ -30,7 +30,7 @@ use super::handle::{GuardianHandle, TakenOver};
 use super::outcome::{JobEnd, Outcome};
 use super::pairs::{Heard, Pairs, Side};
 use super::plan::StopPlan;
-use super::protocol::{Instruction, Received, Report, pack, receive_report, send_instruction};
+use super::protocol::{Instruction, Received, Report, Step, pack, receive_report, send_instruction};
 use super::signals;
 use super::stage::{Meaning, Overdue, Watch};
 use super::words::Told;
@@ -507,9 +507,12 @@ impl<'a> Supervisor<'a> {
     }
 
     fn outcome(self, taken_over: TakenOver) -> Outcome {
-        let TakenOver { left, unknown, .. } = taken_over;
-        self.told.run_on(left, unknown);
+        let TakenOver { killed, left, unknown, .. } = taken_over;
         let job = self.watch.job().unwrap_or(JobEnd::Unseen);
+        if killed.count > 0 && matches!(job, JobEnd::Exited(_) | JobEnd::Killed(_)) {
+            self.told.left_behind(Step::Kill, killed.count, &killed.who, self.plan);
+        }
+        self.told.run_on(left, unknown);
         Outcome { job, loss: self.watch.loss().cloned(), left, unknown }
     }
 }

@@ -6,6 +6,7 @@ use leasehold::{Clock, Lease, LeaseState, RevokeRequested, SystemClock};
 use rustix::process::Pid;
 use serde_json::json;
 
+use super::leftovers::Listing;
 use super::plan::StopPlan;
 use super::protocol::Step;
 use super::report::{Talk, Weight, in_words};
@@ -198,7 +199,7 @@ impl Told<'_> {
     /// The command has ended, and processes of it are left.
     pub(crate) fn left_behind(self, step: Step, count: i32, who: &str, plan: StopPlan) {
         let first = signal_name(plan.signal.as_raw());
-        let many = if count == 1 { "1 process".to_owned() } else { format!("{count} processes") };
+        let many = processes(count);
         let (weight, word, what) = match step {
             Step::Read => (Weight::Detail, "read", "read a pipe, and may read to its end".to_owned()),
             Step::Stop => (Weight::Warning, "stop", format!("got {first}")),
@@ -267,6 +268,26 @@ impl Told<'_> {
             );
         }
     }
+}
+
+/// Printed by the guardian: its wrapper died, so it killed the tree. `left` processes could not be killed.
+pub(crate) fn wrapper_lost(talk: Talk, killed: &Listing, left: i32) {
+    let name = std::env::var("LEASEHOLD_NAME").unwrap_or_default();
+    let survivors = if left > 0 { format!("; {left} could not be killed") } else { String::new() };
+    talk.say(
+        Weight::Error,
+        "wrapper_lost",
+        json!({ "lease": name, "processes": killed.count, "who": killed.who, "left": left }),
+        format_args!(
+            "the process that renews the lease {name:?} died, so {} of the command got SIGKILL: {}{survivors}. The lease was not released, and expires by its ttl",
+            processes(killed.count),
+            killed.who
+        ),
+    );
+}
+
+fn processes(count: i32) -> String {
+    if count == 1 { "1 process".to_owned() } else { format!("{count} processes") }
 }
 
 fn stopped(plan: StopPlan, grace: Duration) -> String {
