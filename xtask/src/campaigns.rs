@@ -34,6 +34,7 @@ pub(crate) fn tests() -> Cargo {
 struct Wanted {
     rounds: u64,
     times: u64,
+    at_once: u64,
     /// Of the first run; each later one has the next number.
     seed: u64,
     /// All when empty.
@@ -42,12 +43,14 @@ struct Wanted {
 
 impl Wanted {
     fn parse(args: &[&str], seed: u64) -> Result<Self, String> {
-        let mut wanted = Wanted { rounds: ROUNDS_WHOLE, times: 1, seed, stores: Vec::new() };
+        let mut wanted =
+            Wanted { rounds: ROUNDS_WHOLE, times: 1, at_once: AT_ONCE as u64, seed, stores: Vec::new() };
         let mut args = args.iter();
         while let Some(&arg) = args.next() {
             let number = match arg {
                 "--rounds" => &mut wanted.rounds,
                 "--times" => &mut wanted.times,
+                "--at-once" => &mut wanted.at_once,
                 "--seed" => &mut wanted.seed,
                 option if option.starts_with('-') => {
                     return Err(format!("no such option: {option}\n\n{}", crate::USAGE));
@@ -87,9 +90,13 @@ impl Wanted {
         jobs.collect()
     }
 
+    fn at_once(&self) -> usize {
+        usize::try_from(self.at_once).unwrap_or(usize::MAX).max(1)
+    }
+
     /// What `jobs` campaigns may take together.
     fn limit(&self, jobs: usize) -> Duration {
-        let turns = jobs.div_ceil(AT_ONCE) as u64;
+        let turns = jobs.div_ceil(self.at_once()) as u64;
         WHOLE_MAX
             * u32::try_from(turns.saturating_mul(self.rounds.div_ceil(ROUNDS_WHOLE))).unwrap_or(u32::MAX)
     }
@@ -110,9 +117,9 @@ pub(crate) fn command(args: &[&str]) -> Outcome {
     let mark = Marked::new("campaigns");
     let programs = wanted.choose(tests().test_programs(&mark, Instant::now() + BUILD_MAX)?)?;
     let jobs = wanted.jobs(&programs);
-    println!("{} campaigns of {} grants, {AT_ONCE} at a time", jobs.len(), wanted.rounds);
+    println!("{} campaigns of {} grants, {} at a time", jobs.len(), wanted.rounds, wanted.at_once());
     let until = Instant::now() + wanted.limit(jobs.len());
-    let ran = side_by_side::run(Shown::Line, jobs, AT_ONCE, &mark, until);
+    let ran = side_by_side::run(Shown::Line, jobs, wanted.at_once(), &mark, until);
     let left = mark.check();
     // Each failure stands beside its line.
     ran.map_err(|_| "campaigns failed: LEASEHOLD_TEST_SEED, or --seed, repeats their choices".to_owned())?;

@@ -35,9 +35,9 @@ Usage: cargo xtask COMMAND
       --quick         leave out the slow parts, and shorten the campaigns in the others
       --all-setups    also run what needs clusters, replicas and secured servers (tests/setup_*.rs)
       --list          list the parts and their budgets
-  campaigns [--rounds N] [--times K] [--seed S] [STORE...]
-                      on every store, or those named, K campaigns of N grants (1 of 500): the program is
-                      killed and frozen while it contends; each run has another seed and prints a line
+  campaigns [--rounds N] [--times K] [--at-once J] [--seed S] [STORE...]
+                      on every store, or those named, K campaigns of N grants (1 of 500), J at a time (3):
+                      the program is killed and frozen while it contends; each run has another seed
   sim [--seeds N] [--from SEED] | [--seed SEED]
                       simulated runs of client and watchdog: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them

@@ -32,8 +32,9 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
 /// # Errors
 /// When it does not build.
 pub(crate) fn program(mark: &Marked, until: Instant) -> Result<PathBuf, String> {
-    let args = ["--quiet", "-p", "leasehold-cli", "--features", "etcd", "--bin", "leasehold"];
-    Cargo::new("build").args(args).run(mark, until)?;
+    // With one of its tests, so that features resolve as for the workspace's tests and their build is reused.
+    let targets = ["--quiet", "--bin", "leasehold", "--test", "start"];
+    Cargo::new("build").args(crate::test::ON_REQUEST).args(targets).run(mark, until)?;
     Ok(target_dir().join("debug"))
 }
 

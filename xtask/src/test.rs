@@ -387,26 +387,13 @@ fn ignored(tests: Cargo, turn: &Turn<'_>) -> Result<Vec<Job>, String> {
     Ok(programs.iter().map(|program| turn.options.job(program, &["--ignored", "--nocapture"])).collect())
 }
 
+/// One build for all stores, on top of the workspace's dependencies.
 fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
-    let mut counts = Counts::default();
-    for (package, folder) in [
-        ("leasehold-conformance", "conformance-tests"),
-        ("leasehold-sim", "sim"),
-        ("leasehold-sqlite", "backend-sqlite"),
-        ("leasehold-redis", "backend-redis"),
-        ("leasehold-postgres", "backend-postgres"),
-        ("leasehold-etcd", "backend-etcd"),
-        ("leasehold-zk", "backend-zk"),
-    ] {
-        let tests = root().join(folder).join("tests");
-        let test = ["mutants", "defects"].into_iter().find(|test| tests.join(format!("{test}.rs")).exists());
-        if let Some(test) = test {
-            let cargo = Cargo::new("test").args(["-p", package, "--test", test]);
-            let cargo = cargo.with_cfg("leasehold_mutants", "mutants");
-            counts.add(turn.options.put_on(cargo).run(turn.mark, turn.until)?);
-        }
-    }
-    Ok(Done::Tests(counts))
+    let wrapper = root().join("xtask/rustc-with-mutants").display().to_string();
+    let tests = Cargo::new("test").args(ON_REQUEST).args(["--test", "mutants", "--test", "defects"]);
+    let programs = tests.env("RUSTC_WORKSPACE_WRAPPER", wrapper).test_programs(turn.mark, turn.until)?;
+    let jobs = programs.iter().map(|program| turn.options.job(program, &[])).collect();
+    side_by_side::run(Shown::Whole, jobs, 2, turn.mark, turn.until).map(Done::Tests)
 }
 
 fn shuttle(turn: &Turn<'_>) -> Result<Done, String> {
