@@ -3,7 +3,6 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -95,12 +94,12 @@ pub fn tree_of(pid: i32) -> Vec<Stat> {
 ///
 /// A descendant is found wherever it went. Zombies have no environment and run no more.
 pub fn processes_marked(name: &str, value: &OsStr) -> Vec<Stat> {
-    let mut wanted = name.as_bytes().to_vec();
-    wanted.push(b'=');
-    wanted.extend_from_slice(value.as_bytes());
+    let wanted = format!("{name}={}", value.display());
+    // As text: the standard library's search is optimised in a debug build too, and campaigns call this all the time.
+    let is_marked = |env: Vec<u8>| String::from_utf8_lossy(&env).split('\0').any(|pair| pair == wanted);
     process_ids()
         .into_iter()
-        .filter(|&pid| environment(pid).is_some_and(|env| env.split(|&b| b == 0).any(|pair| pair == wanted)))
+        .filter(|&pid| environment(pid).is_some_and(is_marked))
         .filter_map(stat_of)
         .filter(|s| s.state != 'Z')
         .collect()
@@ -114,8 +113,11 @@ fn environment(pid: i32) -> Option<Vec<u8>> {
     const KTHREADD: i32 = 2;
     for _ in 0..LOOKS_MAX {
         let env = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
+        if !env.is_empty() {
+            return Some(env);
+        }
         let stat = stat_of(pid)?;
-        if !env.is_empty() || stat.state == 'Z' || pid == KTHREADD || stat.ppid == KTHREADD {
+        if stat.state == 'Z' || pid == KTHREADD || stat.ppid == KTHREADD {
             return Some(env);
         }
         std::thread::sleep(std::time::Duration::from_millis(1));

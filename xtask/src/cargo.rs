@@ -95,6 +95,14 @@ impl Cargo {
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         command.args(&self.args).current_dir(root()).stdin(Stdio::null());
+        // `cargo run` has set these for this program. Build scripts watch them: passed on, they would recompile ring and
+        // everything above it after each plain call of cargo.
+        for (name, _) in std::env::vars_os() {
+            if name.to_str().is_some_and(|n| n.starts_with("CARGO_PKG_") || n.starts_with("CARGO_MANIFEST_"))
+            {
+                command.env_remove(name);
+            }
+        }
         command.envs(self.env.iter().map(|(name, value)| (name, value)));
         command
     }

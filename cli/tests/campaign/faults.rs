@@ -133,7 +133,7 @@ fn wait_for_job(wrapper: &Proc, begun: &Path) -> Option<i32> {
             return None;
         }
         assert!(started.elapsed() < TURN_MAX, "no turn within {TURN_MAX:?}");
-        std::thread::sleep(Duration::from_millis(3));
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
