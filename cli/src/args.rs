@@ -26,7 +26,8 @@ pub(crate) struct Cli {
     #[arg(long, global = true, value_name = "URL-OR-NAME")]
     pub(crate) store: Option<String>,
 
-    /// How long one operation of the store may take
+    /// How long one operation of the store may take, retries included. One try gets two fifths of it, at least 2s,
+    /// unless the URL sets op_timeout or connect_timeout
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s")]
     pub(crate) op_timeout: Duration,
 

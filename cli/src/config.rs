@@ -13,7 +13,9 @@
 //! error in a safety tool must not be ignored.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use leasehold::{StoreUrl, did_you_mean};
 
@@ -21,6 +23,14 @@ use crate::exit::Failure;
 
 /// The variable that names the store.
 pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
+/// The variable that names a file to read instead of `./leasehold.toml`.
+pub(crate) const CONFIG_VAR: &str = "LEASEHOLD_CONFIG";
+/// URL parameters that name a file.
+const FILE_PARAMS: &[&str] =
+    &["password_file", "sslcert", "sslkey", "sslrootcert", "tls_ca", "tls_cert", "tls_key"];
+/// Default and maximum of the URL parameters `connect_timeout` and `op_timeout`.
+const TRY_DEFAULT: Duration = Duration::from_secs(2);
+const TRY_MAX: Duration = Duration::from_secs(60);
 /// The system's file. The user's and the project's come after it.
 const SYSTEM_FILE: &str = "/etc/leasehold/config.toml";
 const PROJECT_FILE: &str = "leasehold.toml";
@@ -71,10 +81,13 @@ impl Surroundings {
         own.or_else(|| self.home.as_ref().map(|home| home.join(fallback)).and_then(absolute))
     }
 
+    fn project_file(&self) -> PathBuf {
+        (self.var)(CONFIG_VAR).map_or_else(|| self.directory.join(PROJECT_FILE), PathBuf::from)
+    }
+
     fn files(&self) -> Vec<PathBuf> {
         let user = self.dir("XDG_CONFIG_HOME", ".config").map(|dir| dir.join("leasehold/config.toml"));
-        let project = self.directory.join(PROJECT_FILE);
-        [Some(self.system_file.clone()), user, Some(project)].into_iter().flatten().collect()
+        [Some(self.system_file.clone()), user, Some(self.project_file())].into_iter().flatten().collect()
     }
 
     /// Chooses the store. `flag` is what `--store` said.
@@ -86,6 +99,10 @@ impl Surroundings {
         match chosen {
             Some((text, origin)) if text.contains(':') => self.parse(text, None, &origin),
             Some((name, origin)) => self.named(&self.config()?, &name, &origin),
+            // A default would be another store: its fence accepts any token, and it grants the name a second time.
+            None if (self.var)("LEASEHOLD_HELD").is_some() => Err(Failure::config(
+                "this command runs under a lease, but LEASEHOLD_STORE is not set, so its store is unknown. `leasehold run` does not pass on a --store URL that contains a password: put the URL into LEASEHOLD_STORE or a configuration file, or use password_file",
+            )),
             None => {
                 let config = self.config()?;
                 match &config.default {
@@ -114,6 +131,8 @@ impl Surroundings {
                 [] => "no configuration file defines any".to_owned(),
                 known => format!("there are {}", known.join(", ")),
             };
+            // A connection string in another form (`host=h password=…`) is not repeated.
+            let name = if name.contains(['=', '@']) { "***" } else { name };
             return Err(Failure::config(format_args!(
                 "{origin}: no store is named {name:?}{meant}: {there}. A URL has a scheme and a colon, as sqlite:///var/lib/leases.db"
             )));
@@ -141,6 +160,9 @@ impl Surroundings {
     }
 
     fn config(&self) -> Result<Config, Failure> {
+        if let Some(file) = (self.var)(CONFIG_VAR).filter(|file| !Path::new(file).exists()) {
+            return Err(Failure::config(format_args!("{CONFIG_VAR}: {file} does not exist")));
+        }
         let mut config = Config::default();
         for file in self.files() {
             let wrong = |e: &dyn std::fmt::Display| Failure::config(format_args!("{}: {e}", file.display()));
@@ -233,28 +255,72 @@ impl Store {
         if !self.url.is_public() {
             return self.name.clone();
         }
-        if self.url.scheme() != "sqlite" {
-            return Some(self.text.clone());
+        with_absolute_paths(&self.text)
+    }
+
+    /// The URL to connect to. One try gets two fifths of `op_timeout`, which leaves time for a retry; never less than by
+    /// default, and what the URL itself says stays.
+    pub(crate) fn url_within(&self, op_timeout: Duration) -> StoreUrl {
+        let mut url = self.url.clone();
+        let one_try = (op_timeout / 5 * 2).min(TRY_MAX);
+        let facts = leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()));
+        let known = facts.map_or(&[][..], |facts| facts.params);
+        for key in ["connect_timeout", "op_timeout"] {
+            if one_try > TRY_DEFAULT
+                && known.contains(&key)
+                && url.params().iter().all(|(name, _)| name != key)
+            {
+                url = url.with_param(key, &format!("{}ms", one_try.as_millis()));
+            }
         }
-        let path = std::path::absolute(self.url.file_path().ok()?).ok()?;
-        let query = self.text.split_once('?').map_or(String::new(), |(_, query)| format!("?{query}"));
-        Some(sqlite_url(&path) + &query)
+        url
     }
 }
 
-/// The URL of a file, percent-encoded. A path that is no UTF-8 cannot be named by a URL that passes
-/// through the environment, and gives a URL that is refused.
+/// The project's configuration file, if there is one, for a job that changes its directory.
+pub(crate) fn project_file_for_job() -> Option<String> {
+    let file = std::path::absolute(Surroundings::of_process().project_file()).ok()?;
+    file.is_file().then_some(file)?.into_os_string().into_string().ok()
+}
+
+/// The same URL, independent of the working directory.
+fn with_absolute_paths(text: &str) -> Option<String> {
+    let url: StoreUrl = text.parse().ok()?;
+    let mut out = match url.scheme() {
+        "sqlite" => sqlite_url(&std::path::absolute(url.file_path().ok()?).ok()?),
+        _ => text.split('?').next()?.to_owned(),
+    };
+    for (i, (name, value)) in url.params().iter().enumerate() {
+        let value = match name.as_str() {
+            "from" | "to" | "node" => encoded(with_absolute_paths(value)?.as_ref()),
+            // Not every value is a file: `sslrootcert=system`.
+            name if FILE_PARAMS.contains(&name) && Path::new(value).exists() => {
+                encoded(std::path::absolute(value).ok()?.as_os_str())
+            }
+            _ => encoded(value.as_ref()),
+        };
+        out += &format!("{}{name}={value}", if i == 0 { '?' } else { '&' });
+    }
+    Some(out)
+}
+
+/// The URL of a file. A path that is no UTF-8 cannot be named by a URL that passes through the environment, and gives a
+/// URL that is refused.
 fn sqlite_url(path: &Path) -> String {
-    use std::os::unix::ffi::OsStrExt;
-    let mut url = "sqlite://".to_owned();
-    for &b in path.as_os_str().as_bytes() {
+    format!("sqlite://{}", encoded(path.as_os_str()))
+}
+
+/// Percent-encodes a path, or the value of a parameter.
+fn encoded(text: &OsStr) -> String {
+    let mut out = String::new();
+    for &b in text.as_encoded_bytes() {
         if b.is_ascii_alphanumeric() || b"/._-~+,=@:".contains(&b) {
-            url.push(char::from(b));
+            out.push(char::from(b));
         } else {
-            url.push_str(&format!("%{b:02X}"));
+            out.push_str(&format!("%{b:02X}"));
         }
     }
-    url
+    out
 }
 
 fn make_private_dir(dir: &Path) -> std::io::Result<()> {
@@ -307,6 +373,8 @@ mod tests {
         assert_eq!(here.store(Some("memory://c")).expect("there").text, "memory://c");
         let missing = here.store(Some("prod")).expect_err("not there");
         assert!(missing.message.contains("there are a, b"), "{}", missing.message);
+        let libpq = here.store(Some("host=h password=hunter2")).expect_err("no URL");
+        assert!(!libpq.message.contains("hunter2"), "{}", libpq.message);
         let from_env = surroundings(dir.path(), |var| (var == STORE_VAR).then(|| "b".to_owned()));
         assert_eq!(from_env.store(None).expect("there").name.as_deref(), Some("b"));
     }
@@ -337,6 +405,13 @@ mod tests {
         let back: StoreUrl = job.parse().expect("legal");
         assert_eq!(back.file_path().expect("a file"), cwd.join("a b.db"));
         assert!(job.ends_with("?mode=rwc"), "{job}");
+        let role = "postgres://role@h/db?mode=advisory";
+        assert_eq!(store(role).for_job().as_deref(), Some(role));
+        let job = store("migrate:?from=sqlite:a.db&to=redis://u@h%3Fpassword_file=Cargo.toml").for_job();
+        let back: StoreUrl = job.expect("public").parse().expect("legal");
+        let [from, to] = [0, 1].map(|i| back.params()[i].1.parse::<StoreUrl>().expect("legal"));
+        assert_eq!(from.file_path().expect("a file"), cwd.join("a.db"));
+        assert_eq!(Path::new(&to.params()[0].1), cwd.join("Cargo.toml"));
         assert_eq!(store("redis://u:pw@h").for_job(), None);
         assert_eq!(store("sqlite:a.db?key=pw").for_job(), None);
         assert_eq!(store("memory://x").for_job().as_deref(), Some("memory://x"));

@@ -83,7 +83,7 @@ pub(crate) async fn client(
     let registry = Registry::default();
     let mut refused = None;
     loop {
-        let connecting = registry.connect_url(store.url.clone(), watchdog);
+        let connecting = registry.connect_url(store.url_within(op_timeout), watchdog);
         let connected = tokio::select! {
             connected = connecting => connected,
             () = context.sleep_until(until) => match refused {

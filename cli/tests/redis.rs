@@ -323,3 +323,36 @@ fn valkey_urls_reach_the_same_leases_with_tls_and_without() {
         assert!(refused.code != 0 && !bench.exists("ran"), "{url}: {refused:?}");
     }
 }
+
+/// With the default store instead, `fence` would accept any token.
+#[test]
+fn a_command_finds_the_store_of_its_run_or_none() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("a server");
+    server.must(["ACL", "SETUSER", "app", "on", ">hunter2", "~*", "&*", "+@all"]);
+    let with_login = |login: &str| server.url().replace("://", &format!("://{login}@"));
+    let config = format!("[stores.prod]\nurl = {:?}", with_login("app:hunter2"));
+    std::fs::write(bench.scratch.join("leasehold.toml"), config).expect("written");
+    std::fs::write(bench.scratch.join("password"), "hunter2").expect("written");
+    assert_eq!(bench.ran(&["fence", "--store", "prod", "j", "--token", "9000000000000000"]).code, 0);
+    let job = ["j", "--", "sh", "-c", "cd /; env; \"$0\" fence j", env!("CARGO_BIN_EXE_leasehold")];
+    for (store, code) in [
+        ("prod".to_owned(), 76),
+        (with_login("app") + "?password_file=password", 76),
+        (with_login("app:hunter2"), 78),
+    ] {
+        let ran = ran(&bench, &store, &job);
+        assert_eq!(ran.code, code, "{store}: {ran:?}");
+        assert!(ran.stdout.contains("LEASEHOLD_TOKEN") && !ran.stdout.contains("hunter2"), "{ran:?}");
+    }
+}
+
+#[test]
+fn a_longer_op_timeout_lengthens_the_call() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("a server");
+    // Longer than the 2 s that a call has by default.
+    server.must(["CLIENT", "PAUSE", "3500"]);
+    let ran = ran(&bench, &server.url(), &["-n", "--op-timeout", "30s", "j", "--", "true"]);
+    assert_eq!(ran.code, 0, "{ran:?}");
+}

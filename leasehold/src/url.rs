@@ -336,11 +336,21 @@ impl StoreUrl {
         Ok(PathBuf::from(text))
     }
 
-    /// Whether nothing in this URL can be a secret: no user information, and no parameter whose
-    /// value is not shown.
+    /// Whether nothing in this URL can be a secret: no password, no user name that might be one, and no unknown
+    /// parameter. The URLs inside a migration or a quorum count too.
     pub fn is_public(&self) -> bool {
         let certain = self.names_file() || !self.path.contains('@');
-        certain && self.split_authority().is_none() && self.params.iter().all(|(name, _)| is_shown(name))
+        // Elsewhere a lone word before the `@` may be a password or a token.
+        let user_is_a_name = matches!(self.scheme(), "postgres" | "postgresql")
+            || self.params.iter().any(|(name, _)| name == "password_file");
+        let is_harmless = |(name, value): &(String, String)| match name.as_str() {
+            "password_file" => true,
+            "from" | "to" | REPEATED => value.parse::<StoreUrl>().is_ok_and(|inner| inner.is_public()),
+            name => is_shown(name),
+        };
+        certain
+            && self.split_authority().is_none_or(|(user, _)| user_is_a_name && !user.contains(':'))
+            && self.params.iter().all(is_harmless)
     }
 
     /// User information and hosts; the last `@` divides them, so that a bare one in a password does
@@ -547,6 +557,8 @@ mod tests {
             "sqlite:x.db?key=hunter2",
             "sqlite://u:hunter2@h/x.db",
             "memory://hunter2@x",
+            "postgres://u:hunter2@h/db",
+            "quorum:?node=redis%3A%2F%2Fu%3Ahunter2%40h",
         ] {
             let Ok(url) = text.parse::<StoreUrl>() else { continue };
             assert!(!format!("{url} {url:?}").contains(SECRET), "{text} is shown as {url}");

@@ -15,7 +15,7 @@ use super::report::in_words;
 use super::supervise::Supervisor;
 use super::words::Told;
 use crate::args::RunArgs;
-use crate::config::{STORE_VAR, Store};
+use crate::config::{CONFIG_VAR, STORE_VAR, Store, project_file_for_job};
 use crate::duration::show;
 use crate::exit::{Exit, Failure};
 
@@ -128,6 +128,9 @@ impl Session<'_> {
             crate::trail::file_of(self.args).map(|path| path.into_os_string().into_string())
         {
             environment.push((crate::trail::HISTORY_VAR, Some(path)));
+        }
+        if store.name.is_some() && store.for_job() == store.name {
+            environment.push((CONFIG_VAR, project_file_for_job()));
         }
         match store.for_job() {
             Some(store) => environment.push((STORE_VAR, Some(store))),
