@@ -652,3 +652,16 @@ fn ignored_signals_stay_ignored_on_a_terminal() {
     terminal.prompts(2);
     terminal.assert_code(6);
 }
+
+#[test]
+fn a_command_whose_streams_are_all_redirected_keeps_the_terminal() {
+    let terminal = Terminal::new();
+    let job = "echo $$ >pid; read -r line </dev/tty; echo got $line >/dev/tty; exec sleep 600";
+    terminal.type_in(&format!("$L run j -- sh -c '{job}' </dev/null >log 2>&1\n"));
+    terminal.pid("pid");
+    terminal.type_in("a password\n");
+    terminal.wait_for("got a password");
+    terminal.type_in("\u{1a}");
+    terminal.wait_for("Stopped");
+    terminal.prompts(2);
+}

@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,6 +32,11 @@ impl Proc {
     /// When the program cannot be started.
     pub fn spawn(command: &mut Command) -> io::Result<Self> {
         let mark = put_mark(command);
+        // Out of the foreground of the terminal that the tests were started on, as if there was none. setsid(1) leaves
+        // it by itself, and would fork as a group's leader.
+        if command.get_program() != "setsid" && std::fs::File::open("/dev/tty").is_ok() {
+            command.process_group(0);
+        }
         Self::hold(command.spawn()?, mark)
     }
 

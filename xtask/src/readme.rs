@@ -12,6 +12,7 @@
 //! A block whose first command is `cargo` runs in the top folder, every other in an empty one.
 //! Rust blocks are compiled by the documentation tests of the package that includes the page.
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -125,6 +126,8 @@ fn session(
         .env("XDG_CONFIG_HOME", home.join("config"))
         .env_remove("LEASEHOLD_STORE")
         .stdin(Stdio::null())
+        // Out of the foreground of a terminal: there the program would have one process more.
+        .process_group(0)
         .stdout(log)
         .stderr(errors);
     for (name, folder) in [("CARGO_HOME", ".cargo"), ("RUSTUP_HOME", ".rustup")] {

@@ -63,7 +63,7 @@ pub(super) fn stop_message(signal: i32, job: Option<Pid>) -> [u8; 5] {
     [u8::try_from(signal).unwrap_or(0), a, b, c, d]
 }
 
-/// Whether this process is on its controlling terminal.
+/// Whether this process is on its controlling terminal: in its foreground, or with a standard stream on it.
 ///
 /// By `/proc`: in a pid namespace below the terminal's session there is no number for that, nor for the process group
 /// (both read 0), and no job that the command could join.
@@ -74,7 +74,10 @@ pub(crate) fn is_on_terminal() -> bool {
         let device = rustix::fs::fstat(fd).map_or(0, |stat| stat.st_rdev);
         rustix::termios::isatty(fd) && (device == me.terminal || device == DEV_TTY)
     };
-    is_ours(rustix::stdio::stdin()) || is_ours(rustix::stdio::stdout()) || is_ours(rustix::stdio::stderr())
+    me.foreground == me.group
+        || is_ours(rustix::stdio::stdin())
+        || is_ours(rustix::stdio::stdout())
+        || is_ours(rustix::stdio::stderr())
 }
 
 /// Runs the wrapper of the command `argv` behind this process, and tells how it ended.

@@ -63,6 +63,8 @@ pub(crate) struct Stat {
     pub(crate) session: i32,
     /// The device of its controlling terminal, as `stat` has devices; 0 without one.
     pub(crate) terminal: u64,
+    /// The foreground process group of that terminal.
+    pub(crate) foreground: i32,
     pub(crate) started: u64,
     /// Not a zombie, or one whose other threads live on.
     pub(crate) alive: bool,
@@ -237,6 +239,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
         group: fields.get(2)?.parse().ok()?,
         session: fields.get(3)?.parse().ok()?,
         terminal: device(fields.get(4)?.parse().ok()?),
+        foreground: fields.get(5)?.parse().ok()?,
         started: fields.get(19)?.parse().ok()?,
         alive: !matches!(*fields.first()?, "Z" | "X" | "x") || threads > 1,
         exiting: fields.get(6)?.parse::<u64>().ok()? & PF_EXITING != 0,
