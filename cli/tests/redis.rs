@@ -356,3 +356,16 @@ fn a_longer_op_timeout_lengthens_the_call() {
     let ran = ran(&bench, &server.url(), &["-n", "--op-timeout", "30s", "j", "--", "true"]);
     assert_eq!(ran.code, 0, "{ran:?}");
 }
+
+#[test]
+fn a_renewal_that_is_refused_says_why() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("a server");
+    let holder =
+        start(&bench, &server.url(), &["--ttl", "4s", "j", "--", "sh", "-c", "echo up >up; exec sleep 60"]);
+    bench.written("up");
+    server.must(["ACL", "SETUSER", "default", "-@scripting"]);
+    let ran = finish_started(holder);
+    let says_why = |line: &str| line.contains("could not be renewed") && line.contains("access list");
+    assert!(ran.code == 76 && ran.stderr.lines().any(says_why), "{ran:?}");
+}

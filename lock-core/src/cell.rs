@@ -18,7 +18,8 @@ use crate::settings::{Overrun, RenewalPlan};
 use crate::sync::{Arc, AtomicU64, Mutex, MutexGuard, Ordering, lock};
 use crate::watchdog::step::PAUSE_MIN;
 use crate::{
-    BootTime, Claim, EndReason, LeaseName, LeaseOver, LeaseState, LostCause, OwnerId, Token, deadline,
+    BackendError, BootTime, Claim, EndReason, LeaseName, LeaseOver, LeaseState, LostCause, OwnerId, Token,
+    deadline,
 };
 
 pub(crate) struct LeaseCell {
@@ -60,6 +61,8 @@ struct Cold {
     in_flight: u32,
     /// Until when a renewal that got no clear answer may still reach the store.
     unclear_until: BootTime,
+    /// The store's last error since the last successful renewal.
+    renewal_error: Option<Box<BackendError>>,
     signals: Option<Arc<Subscribers>>,
 }
 
@@ -192,6 +195,17 @@ impl LeaseCell {
         let mut cold = lock(&self.cold);
         cold.in_flight = cold.in_flight.saturating_sub(1);
         cold.unclear_until = cold.unclear_until.max(unclear_until.unwrap_or(BootTime::ZERO));
+    }
+
+    pub(crate) fn set_renewal_error(&self, error: Option<&BackendError>) {
+        let error = error.cloned().map(Box::new);
+        let before = std::mem::replace(&mut lock(&self.cold).renewal_error, error);
+        // After the lock: its source is a backend's type.
+        drop(before);
+    }
+
+    pub(crate) fn renewal_error(&self) -> Option<BackendError> {
+        lock(&self.cold).renewal_error.as_deref().cloned()
     }
 
     /// Whether every renewal that was sent has come to its end in the store.

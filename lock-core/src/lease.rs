@@ -140,6 +140,12 @@ impl Lease {
         plan
     }
 
+    /// Why the lease is at risk: the last error of the watchdog's renewals since one was answered. None when all is
+    /// well, and when the store is only silent.
+    pub fn renewal_error(&self) -> Option<BackendError> {
+        self.cell.renewal_error()
+    }
+
     /// Where the lease stands.
     pub fn state(&self) -> LeaseState {
         self.is_valid();

@@ -33,7 +33,9 @@ impl Session<'_> {
             return None;
         }
         let mut cause = None;
-        let (word, weight, line) = match lease.release().await {
+        let released = lease.release().await;
+        let error = released.as_ref().err().map(ToString::to_string);
+        let (word, weight, line) = match released {
             Ok(Released::Released) => ("released", Weight::Detail, format!("released {name:?}")),
             Ok(Released::AlreadyReleased) if lost => {
                 ("already_released", Weight::Detail, format!("{name:?} had ended in the store"))
@@ -70,7 +72,7 @@ impl Session<'_> {
                 format!("warning: nobody knows whether {name:?} was released; it ends within its ttl ({e})"),
             ),
         };
-        let fields = json!({ "lease": name.as_str(), "release": word });
+        let fields = json!({ "lease": name.as_str(), "release": word, "error": error });
         self.talk.say(weight, "released", fields, format_args!("{line}"));
         let state = LeaseState::Lost(cause?);
         if !lost {

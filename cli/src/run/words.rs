@@ -35,12 +35,16 @@ impl Told<'_> {
 
     pub(crate) fn at_risk(self, remaining: Duration) {
         let name = self.lease.name();
+        let error = self
+            .lease
+            .renewal_error()
+            .map_or_else(|| "the store did not answer".to_owned(), |e| e.to_string());
         self.talk.say(
             Weight::Warning,
             "at_risk",
-            json!({ "lease": name.as_str(), "remaining_ms": crate::show::millis(remaining) }),
+            json!({ "lease": name.as_str(), "remaining_ms": crate::show::millis(remaining), "error": error }),
             format_args!(
-                "warning: the lease {name:?} could not be renewed; it is lost in {} unless a renewal succeeds",
+                "warning: the lease {name:?} could not be renewed; it is lost in {} unless a renewal succeeds ({error})",
                 show(remaining)
             ),
         );

@@ -381,6 +381,9 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
             None => false,
         };
         cell.renewal_over((!clear).then_some(unclear_until));
+        if let Some(answer) = &answer {
+            cell.set_renewal_error(answer.as_ref().err());
+        }
         if let Some(meters) = batch.lanes.meters {
             let outcome = match &answer {
                 Some(Ok(RenewAnswer::Renewed { .. })) => "renewed",
