@@ -6,14 +6,17 @@
 //!
 //! Renewals have no time for a connection that may be dead, nor for a long pause: a lease of 2 s that is renewed after
 //! a third has 1.3 s left, and a command that runs under it is stopped before its end. So a renewal that had no answer
-//! is repeated on whatever answers first, a new connection or the silent one; and no pause is longer than the core's.
+//! is repeated on whatever answers first, a new connection or the silent one; and no pause is longer than the core's. A handshake
+//! takes several round trips, perhaps longer than a renewal waits: it goes on without its caller.
 
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
+use tokio::task::JoinSet;
 
 use crate::SCHEME;
 use crate::core::Store;
@@ -37,6 +40,32 @@ struct Making {
     failures: u32,
     not_before: BootTime,
     last: Option<BackendError>,
+    /// At most one: a handshake for renewals, which outlives the renewal that began it.
+    handshake: JoinSet<Result<Wire, BackendError>>,
+}
+
+impl Making {
+    /// Opens a connection for renewals. An earlier handshake may be slow or dead, so a new one races it.
+    async fn open_for_renewals(
+        &mut self,
+        op: &'static str,
+        store: &Arc<Store>,
+    ) -> Result<Wire, BackendError> {
+        let own = Arc::clone(store);
+        let fresh = async move { own.open(op, Purpose::Renewals).await };
+        if self.handshake.is_empty() {
+            self.handshake.spawn_on(fresh, store.context.io());
+            let joined = self.handshake.join_next().await.and_then(Result::ok);
+            return joined.unwrap_or_else(|| Err(closed(op)));
+        }
+        let opened = match select(pin!(self.handshake.join_next()), pin!(fresh)).await {
+            Either::Left((Some(Ok(Ok(wire))), _)) if wire.is_open() => Ok(wire),
+            Either::Left((_, fresh)) => fresh.await,
+            Either::Right((opened, _)) => opened,
+        };
+        self.handshake = JoinSet::new();
+        opened
+    }
 }
 
 /// What a connection is for.
@@ -92,6 +121,14 @@ impl Link {
             wire.close();
         }
         self.put(None);
+        self.drop_handshake();
+    }
+
+    /// Ends a handshake that nobody waits for.
+    fn drop_handshake(&self) {
+        if let Ok(mut making) = self.making.try_lock() {
+            making.handshake = JoinSet::new();
+        }
     }
 
     /// How often a connection was tried.
@@ -114,17 +151,21 @@ impl Link {
             Some(wire) if purpose.trusts(&wire) => return Ok(wire),
             silent => silent,
         };
-        let made = std::pin::pin!(self.make(op, store, purpose));
+        let made = Box::pin(self.make(op, store, purpose));
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
-        let revived = std::pin::pin!(revived(silent, &store.context));
+        let revived = pin!(revived(silent, &store.context));
         match select(select(made, revived), store.context.sleep_until(give_up)).await {
             Either::Left((Either::Left((made, _)), _)) => made,
-            Either::Left((Either::Right((wire, _)), _)) => Ok(wire),
+            Either::Left((Either::Right((wire, made)), _)) => {
+                drop(made);
+                self.drop_handshake();
+                Ok(wire)
+            }
             Either::Right(_) => Err(refused(
                 op,
                 ErrorKind::Unavailable,
-                "no connection to the server came about in time: is it running, and reachable from here?",
+                "connecting to the server timed out. Check that it is running and reachable; on a slow link raise connect_timeout and op_timeout in the URL",
             )),
         }
     }
@@ -151,7 +192,11 @@ impl Link {
             return Err(closed(op));
         }
         self.tries.fetch_add(1, Ordering::Relaxed);
-        match store.open(op, purpose).await {
+        let opened = match purpose {
+            Purpose::Renewals => making.open_for_renewals(op, store).await,
+            Purpose::Calls | Purpose::SharedCalls => store.open(op, purpose).await,
+        };
+        match opened {
             Ok(wire) => {
                 *making = Making::default();
                 let wire = Arc::new(wire);

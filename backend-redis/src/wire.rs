@@ -42,6 +42,8 @@ pub(crate) struct Wire {
     quiet_since: AtomicU64,
     /// How long calls that were given up have waited since the last answer, in µs.
     in_vain: AtomicU64,
+    /// What the last answer took, in µs, if that was one to a handshake or a ping. Else zero.
+    probe_took: AtomicU64,
 }
 
 /// Why a call gave no answer.
@@ -67,7 +69,7 @@ impl Wire {
     ) -> Result<Self, BackendError> {
         let mut wire = Wire::connect(op, transport).await?;
         wire.server = wire.shake_hands(op, transport, config).await?;
-        let time = wire.plain(redis::cmd("TIME")).await.map_err(|e| handshake_error(op, transport, e))?;
+        let time = wire.probe("TIME", context).await.map_err(|e| handshake_error(op, transport, e))?;
         if let Some(us) = micros(&accepted(op, time)?) {
             clock.learn(us, context.now());
         }
@@ -124,6 +126,7 @@ impl Wire {
             waiting,
             quiet_since: AtomicU64::new(0),
             in_vain: AtomicU64::new(0),
+            probe_took: AtomicU64::new(0),
         })
     }
 
@@ -156,24 +159,32 @@ impl Wire {
         !self.closed.load(Ordering::Acquire) && !self.driver.is_finished()
     }
 
-    /// Whether a call was given up, and nothing has come since it was sent.
+    /// Whether a call was given up, and nothing has come since it was sent. A call that a probe left less than one round trip
+    /// does not count: on a slow link each retry would spend its time on another probe.
     pub(crate) fn is_doubted(&self) -> bool {
-        self.in_vain.load(Ordering::Relaxed) != 0
+        self.in_vain.load(Ordering::Relaxed) > self.probe_took.load(Ordering::Relaxed)
     }
 
     /// Whether it answers after all, however long that takes. The question does no harm when it arrives late.
     pub(crate) async fn answers(&self, context: &BackendContext) -> bool {
-        let is_alive = self.plain(redis::cmd("PING")).await.is_ok();
-        if is_alive {
-            self.heard(context.now());
-        }
-        is_alive
+        self.probe("PING", context).await.is_ok()
+    }
+
+    /// Sends a command without arguments, and measures its round trip.
+    async fn probe(&self, command: &str, context: &BackendContext) -> Result<Value, RedisError> {
+        let sent_at = context.now();
+        let answer = self.plain(redis::cmd(command)).await?;
+        let now = context.now();
+        self.heard(now);
+        self.probe_took.store(now.as_micros().saturating_sub(sent_at.as_micros()), Ordering::Relaxed);
+        Ok(answer)
     }
 
     /// Something has come.
     fn heard(&self, now: BootTime) {
         self.quiet_since.store(now.as_micros(), Ordering::Relaxed);
         self.in_vain.store(0, Ordering::Relaxed);
+        self.probe_took.store(0, Ordering::Relaxed);
     }
 
     /// Ends the connection; what is under way on it is unknown.
@@ -228,10 +239,10 @@ impl Wire {
 /// requests then. The runtime would poll it right behind the first of them.
 async fn gathering(driver: impl Future<Output = ()>, waiting: Arc<AtomicUsize>) {
     let mut driver = pin!(driver);
-    let mut stood_back = false;
+    let mut has_yielded = false;
     poll_fn(|cx| {
-        stood_back = !stood_back && waiting.load(Ordering::Relaxed) > 1;
-        if stood_back {
+        has_yielded = !has_yielded && waiting.load(Ordering::Relaxed) > 1;
+        if has_yielded {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }

@@ -501,6 +501,25 @@ async fn a_connection_that_went_silent_costs_no_short_lease() {
     );
 }
 
+/// One round trip fits into a renewal's time limit. The two of a handshake do not.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handshake_longer_than_a_renewal_costs_no_lease() {
+    let (ttl, ms) = (Duration::from_secs(10), Duration::from_millis);
+    let fixture = Fixture::new().await;
+    let client = LeaseClient::with_backend(std::sync::Arc::new(fixture.backend.clone()), &fixture.watchdog);
+    let settings = Settings::new().ttl(ttl).renew_every(ms(1_000)).attempt_timeout(ms(550));
+    let granted = client.try_acquire(&name("n"), &settings).await;
+    let Ok(TryAcquire::Granted(lease)) = granted else { panic!("{granted:?}") };
+    fixture.proxy.latency(leasehold_testkit::proxy::Direction::ToClient, ms(300), Duration::ZERO);
+    assert!(fixture.proxy.reset() > 0);
+    let before = lease.valid_until();
+    until("a renewal over a new connection", ttl * 2, async || {
+        lease.check().expect("still held");
+        (lease.valid_until() > before).then_some(())
+    })
+    .await;
+}
+
 /// A lease is held for two ttls more after `fault` has met one of its connections.
 async fn outlives(what: &str, fault: fn(&Proxy)) {
     const SHORT: Duration = Duration::from_secs(3);
