@@ -253,7 +253,8 @@ pub(crate) fn is_same(key: &str, modified: i64, value: &[u8]) -> Vec<Compare> {
 
 /// Reads a key.
 pub(crate) fn found(op: &'static str, kv: &KeyValue) -> Result<Found, BackendError> {
-    let record = Record::from_text(kv.value()).ok_or_else(|| corrupt(op, "key of the lease"))?;
+    let record =
+        Record::from_text(kv.value()).ok_or_else(|| corrupt(op, "key of the lease (PREFIX/lease/NAME)"))?;
     let token = record.token(kv.create_revision()).map_err(|_| exhausted(op))?;
     let (created, modified, lease) = (kv.create_revision(), kv.mod_revision(), kv.lease());
     Ok(Found { record, token, value: kv.value().to_vec(), created, modified, lease })

@@ -221,7 +221,7 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
             (ErrorKind::Timeout, does.unanswered(), format!("the servers took too long ({said})"))
         }
         // Broken connections come as "unknown".
-        _ => (ErrorKind::Unavailable, does.unanswered(), format!("the call failed ({said}); it may be asked again")),
+        _ => (ErrorKind::Unavailable, does.unanswered(), format!("the call failed ({said}); retry it")),
     }
 }
 

@@ -209,7 +209,7 @@ async fn a_list_counts_who_waits_as_a_look_does() {
         grant(&rival, held, TTL).await;
     }
     let _waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("a place");
-    let admin = rival.facets().admin.expect("operations for people");
+    let admin = rival.facets().admin.expect("admin operations");
     let listed = admin.list("", &Page::first()).await.expect("an answer");
     let counted: Vec<_> = listed.iter().map(|seen| (seen.name.as_str(), seen.waiting)).collect();
     assert_eq!(counted, [("m", Some(0)), ("n", Some(1))]);

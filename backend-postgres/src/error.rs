@@ -130,7 +130,7 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         "42501" => (
             PermissionDenied,
             format!(
-                "the server refuses this role a right: {detail}. Nothing was changed; grant it (docs.md has the least that is needed)"
+                "the server refuses this role a right: {detail}. Nothing was changed; grant it (`leasehold init --print --role ROLE` prints the required grants)"
             ),
         ),
         "42P01" | "3F000" | "42703" | "42883" => (
@@ -274,7 +274,7 @@ fn io_trouble(error: &std::io::Error, encrypted: bool) -> (ErrorKind, String) {
 
 /// No connection came about in time.
 pub(crate) fn unconnected(op: &'static str) -> BackendError {
-    let message = "no connection to the server within the time limit: is it reachable?";
+    let message = "connecting to the server timed out: is it reachable? On a slow link raise connect_timeout and op_timeout in the URL";
     ERRORS.refused(op, ErrorKind::Unavailable, message)
 }
 

@@ -72,7 +72,7 @@ pub(crate) async fn ensure(
         .await;
     made.map_err(|e| match e.kind() {
         ErrorKind::PermissionDenied => {
-            let message = format!("{what}, and this role may not make them ({}): run what `leasehold init` prints, as a role that may", e.message());
+            let message = format!("{what}, and this role may not make them ({}): run the output of `leasehold init --print --role ROLE`, as a role that may", e.message());
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         }
         _ => e,
@@ -152,7 +152,7 @@ impl Found {
         let schema = &self.namespace;
         let denied = |what: &str| {
             let message = format!(
-                "this role lacks rights on the tables of leasehold: {what}. Run what `leasehold init` prints, as their owner"
+                "this role lacks rights on the tables of leasehold: {what}. Run the output of `leasehold init --print --role ROLE`, as their owner"
             );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         };

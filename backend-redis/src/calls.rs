@@ -427,7 +427,7 @@ pub(crate) fn released(op: &'static str, answer: Value) -> Result<Released, Back
 /// A record that leasehold did not write.
 fn corrupt(op: &'static str, what: &str) -> BackendError {
     let message = format!(
-        "the record of this name was not written by leasehold, or by a newer version ({what}): it was left as it is and nothing was granted. Update leasehold, or delete the key"
+        "the record of this name was not written by leasehold, or by a newer version ({what}): it was left as it is and nothing was granted. Update leasehold, or delete the key (it begins with lh:NAMESPACE:{{NAME}}:)"
     );
     refused(op, ErrorKind::Corrupt, message)
 }

@@ -223,7 +223,7 @@ const WRONG_TYPE: &str = "a key of leasehold holds another type of value: it was
 
 fn denied(detail: &str) -> String {
     format!(
-        "the server's access list forbids it: {detail}{}. Nothing was changed; grant the user what is named (docs.md has the least that is needed)",
+        "the server's access list forbids it: {detail}{}. Nothing was changed; grant the user what is named (the documentation of leasehold-redis lists the required ACL)",
         pattern(detail)
     )
 }
@@ -251,7 +251,7 @@ fn denied_in_script(detail: &str, source: &str) -> String {
         None => detail.to_owned(),
     };
     format!(
-        "the server's access list forbids a step of the script ({missing}); what the steps before it did stays. Grant the user what is named (docs.md has the least that is needed)"
+        "the server's access list forbids a step of the script ({missing}); what the steps before it did stays. Grant the user what is named (the documentation of leasehold-redis lists the required ACL)"
     )
 }
 

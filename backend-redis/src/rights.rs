@@ -59,7 +59,7 @@ impl Store {
         }
         let missing: Vec<String> = missing.into_iter().collect();
         let message = format!(
-            "the server's access list gives this user too few rights for leases: it lacks {}. Nothing was acquired; grant what is named (docs.md has the least that is needed)",
+            "the server's access list gives this user too few rights for leases: it lacks {}. Nothing was acquired; grant what is named (the documentation of leasehold-redis lists the required ACL)",
             missing.join(" ")
         );
         Err(refused(OP, ErrorKind::PermissionDenied, message))

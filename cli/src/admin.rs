@@ -145,7 +145,7 @@ fn failed(error: BackendError) -> Failure {
 
 pub(crate) fn admin(client: &LeaseClient) -> Result<&dyn LeaseAdmin, Failure> {
     client.backend().facets().admin.ok_or_else(|| {
-        Failure::config(format_args!("{} stores have no operations for people", client.profile().name))
+        Failure::config(format_args!("{} stores have no admin operations", client.profile().name))
     })
 }
 
@@ -244,9 +244,7 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
                 keep_for => format!("it stays taken for {}", show(keep_for)),
             };
             if inspection.holders.is_empty() {
-                return print(format!(
-                    "Nobody held {name:?}, and its time to stay taken was ended; {kept}.\n"
-                ));
+                return print(format!("Nobody held {name:?}, and its reservation was cleared; {kept}.\n"));
             }
             print(format!(
                 "Ended the grant of {name:?} with token {token}; {kept}.\n\

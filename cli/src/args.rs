@@ -53,7 +53,7 @@ pub(crate) enum Command {
     ForceRelease(ForceReleaseArgs),
     /// Ask somebody to give a lease back, and wait until that has happened
     Revoke(RevokeArgs),
-    /// Watch over holders by rules, and report, ask or force out those that are ill
+    /// Supervise holders by rules: report, revoke or force-release unhealthy ones
     Supervise(crate::supervise::SuperviseArgs),
     /// Show who holds what, again and again, those in trouble first
     Top(crate::top::TopArgs),
@@ -140,7 +140,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true)]
     pub(crate) max_hold: Option<Duration>,
 
-    /// Shortest hold: the name stays taken so long even if the command ends sooner
+    /// Shortest hold: the name stays taken so long even if the command ends sooner (but not if leasehold is killed)
     #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
     pub(crate) min_hold: Duration,
 
@@ -177,7 +177,7 @@ pub(crate) struct RunArgs {
     pub(crate) on_lost: OnLost,
 
     /// What happens to the command when somebody asks for the lease (`leasehold revoke`). The store is then asked for
-    /// requests once in each renewal interval [default: nobody is heard]
+    /// requests once in each renewal interval [default: requests are ignored]
     #[arg(long, value_enum)]
     pub(crate) on_revoke: Option<OnRevoke>,
 

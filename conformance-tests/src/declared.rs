@@ -53,7 +53,7 @@ fn looked_at(property: &Property, presence: &Presence, chosen: &impl Fn(&Case) -
 
 fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
     let offered = |word: &str, declared: Declared, cases| {
-        let answer = if declared == Declared::Yes { "yes" } else { "no, and refused" };
+        let answer = if declared == Declared::Yes { "yes" } else { "not supported" };
         Property { text: format!("{word}: {answer}"), cases }
     };
     let mut all = vec![
@@ -92,7 +92,7 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
     ]);
     if admin {
         let cases = &["admin/forced_release_compares_the_token", "name/names_round_trip_through_a_list"];
-        all.push(Property { text: "operations for people".to_owned(), cases });
+        all.push(Property { text: "admin operations".to_owned(), cases });
     }
     if fenced {
         let cases = &["fence/resource_refuses_a_lower_token", "fence/stale_writer_changes_nothing"];
@@ -115,7 +115,7 @@ fn ttl_change(profile: &Profile) -> Property {
     let (how, cases): (_, &[_]) = match profile.ttl_change {
         TtlChange::InPlace => ("in place", &["renew/changed_ttl_reaches_the_store"]),
         TtlChange::Move => ("by moving the grant", &["renew/changed_ttl_reaches_the_store"]),
-        TtlChange::Refused => ("no, and refused", &["config/ttl_change_is_refused_where_it_is_fixed"]),
+        TtlChange::Refused => ("not supported", &["config/ttl_change_is_refused_where_it_is_fixed"]),
         _ => (UNKNOWN, &[]),
     };
     Property { text: format!("ttl changed while held: {how}"), cases }

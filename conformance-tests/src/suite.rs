@@ -12,7 +12,7 @@
 //! * A case hangs: it is stopped after its limit, and after a few in a row the run ends
 //!   ([`Outcome::Failed`]).
 //! * The store goes away before the clean-up: [`Cleaned::left`] says what is left and for how long.
-//! * A store without operations for people: names that were kept taken run out by themselves.
+//! * A store without admin operations: names that were kept taken run out by themselves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

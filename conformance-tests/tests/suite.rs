@@ -128,7 +128,7 @@ fn an_interruption_ends_the_run_soon_and_the_clean_up_still_knows_everything() {
     assert_eq!(runtime.block_on(server.taken("conformance-")), []);
 }
 
-/// A store without operations for people, with calls that it never answers.
+/// A store without admin operations, with calls that it never answers.
 #[derive(Debug)]
 struct Hangs {
     memory: MemoryBackend,

@@ -27,7 +27,8 @@ pub enum Demand {
     Notified,
     /// `survives_restart`: what was granted stands after a crash of the store.
     SurvivesRestart,
-    /// `survives_failover`: what was granted stands after the loss of a minority of machines.
+    /// `survives_failover`: what was granted stands after the loss of a minority of machines. The members of etcd and
+    /// ZooKeeper are not counted: a single one never fails over.
     SurvivesFailover,
 }
 

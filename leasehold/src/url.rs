@@ -318,6 +318,10 @@ impl StoreUrl {
         if text.contains('\0') {
             return Err(UrlError::Shape("a file name cannot hold a NUL (%00)"));
         }
+        // It would be another store in each working directory.
+        if text.starts_with("~/") {
+            return Err(UrlError::Shape("~ is not expanded in a store URL: write sqlite://$HOME/leases.db"));
+        }
         Ok(PathBuf::from(text))
     }
 
@@ -539,6 +543,11 @@ mod tests {
                 answer = crate::connect(&text, &watchdog) => panic!("{text}: {:?}", answer.err()),
             }
         }
+    }
+
+    #[test]
+    fn an_unexpanded_home_is_refused() {
+        assert!(matches!(url("sqlite:~/x.db").file_path(), Err(UrlError::Shape(_))));
     }
 
     #[test]

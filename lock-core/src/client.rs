@@ -357,13 +357,13 @@ impl LeaseClient {
     /// All names that are taken and begin with `prefix`, sorted: as many questions as the store has pages.
     ///
     /// # Errors
-    /// The backend's; [`ErrorKind::Unsupported`] where it has no operations for people.
+    /// The backend's; [`ErrorKind::Unsupported`] where it has no admin operations.
     ///
     /// # Cancel safety
     /// Dropped, nothing remains.
     pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
         let Some(admin) = self.0.backend.facets().admin else {
-            let message = "this store has no operations for people, and lists no names";
+            let message = "this store has no admin operations, and lists no names";
             // why: nothing was asked of it.
             let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
             return Err(BackendError::new(kind, effect, self.profile().name, "list", message));

@@ -141,7 +141,7 @@ impl Grant {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Contention {
-    /// Who holds the name; none when it is kept free of holders (min_hold, lock_delay), or when it
+    /// Who holds the name; none when it is reserved without a holder (min_hold, lock_delay), or when it
     /// was freed while the store looked.
     pub holder: Option<HolderView>,
     /// How long until the name is free if nobody renews; none when the store cannot tell.

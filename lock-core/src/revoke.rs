@@ -401,7 +401,7 @@ impl PendingRevoke {
         const OP: &str = "force_release";
         let Facets { admin, fenced, .. } = self.client.backend().facets();
         let Some(admin) = admin else {
-            let message = "this store has no operations for people; nothing was released";
+            let message = "this store has no admin operations; nothing was released";
             // why: nothing was asked of it.
             let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
             return Err(BackendError::new(kind, effect, self.client.profile().name, OP, message));

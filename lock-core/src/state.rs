@@ -89,7 +89,7 @@ impl fmt::Display for LeaseState {
         match self {
             LeaseState::Held => f.write_str("held"),
             LeaseState::NearLimit { limit, .. } => {
-                write!(f, "held, and soon to end: its {} is near", limit.noun())
+                write!(f, "held, but its {} is near", limit.noun())
             }
             LeaseState::AtRisk { remaining } => {
                 write!(f, "at risk: lost in {remaining:?} unless a renewal succeeds")

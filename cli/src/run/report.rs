@@ -106,7 +106,7 @@ fn is_held_around_us(name: &LeaseName, seen: &Contention) -> bool {
 /// Who holds a name, since when, and for how long at most: the end of a sentence.
 pub(crate) fn held_by(seen: &Contention) -> String {
     let mut text = match &seen.holder {
-        None => "kept free of holders".to_owned(),
+        None => "reserved without a holder".to_owned(),
         Some(holder) => {
             let label = match holder.info.label() {
                 "" => String::new(),

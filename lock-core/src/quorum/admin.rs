@@ -23,7 +23,7 @@ const LOOKS_MAX: u32 = 8;
 
 fn admin<'a>(store: &'a dyn LeaseBackend, op: &'static str) -> Result<&'a dyn LeaseAdmin, BackendError> {
     store.facets().admin.ok_or_else(|| {
-        let message = format!("nodes on {} have no operations for people", store.profile().name);
+        let message = format!("nodes on {} have no admin operations", store.profile().name);
         // why: nobody has been asked.
         BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, op, message)
     })

@@ -132,9 +132,7 @@ async fn found(nodes: &Nodes, name: &LeaseName) -> Result<(), BackendError> {
     let said = nodes.ask_all(100, |store| async move {
         match store.facets().admin {
             Some(admin) => admin.raise_floor(None, first).await,
-            None => {
-                Err(error(ErrorKind::Unsupported, "a node needs operations for people: its epoch is raised"))
-            }
+            None => Err(error(ErrorKind::Unsupported, "a node needs admin operations: its epoch is raised")),
         }
     });
     nodes.of_majority("connect", Some(name), said.await).map(drop)
