@@ -140,6 +140,10 @@ fn planted(name: &str, sql: &str) -> String {
         "acquire" if leasehold_core::mutant!(PostgresLateAttemptGranted) => {
             change_each(2, "extract(epoch FROM clock_timestamp()) * 1000000 <= $6", "$6::bigint IS NOT NULL")
         }
+        "raise_floor" if leasehold_core::mutant!(PostgresRaisedFloorIgnored) => {
+            change("GREATEST(m.value, $1)", "GREATEST(m.value, LEAST($1, 0))")
+        }
+        "release" if leasehold_core::mutant!(PostgresKeptIsFreed) => change("WHEN $3 = 0", "WHEN $3 >= 0"),
         _ => sql.to_owned(),
     }
 }

@@ -28,6 +28,8 @@ fn prove() -> std::process::ExitCode {
     proof.found_like(Mutant::PostgresRenewIgnoresOwner, "RenewIgnoresOwner", |case| {
         with_fault(case) || beside_a_kept_name(case)
     });
+    proof.found_by(Mutant::PostgresRaisedFloorIgnored, &["admin/raised_floor_binds_later_tokens"]);
+    proof.found_by(Mutant::PostgresKeptIsFreed, &["release/kept_name_stays_taken"]);
     proof.found_natively(
         Mutant::PostgresLateAttemptGranted,
         "an attempt that was given up is granted when it arrives",

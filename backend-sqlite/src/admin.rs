@@ -13,7 +13,7 @@ use sqlx::Row as _;
 
 use crate::SCHEME;
 use crate::backend::SqliteBackend;
-use crate::calls::{end_us, micros, now_us};
+use crate::calls::{end_us, micros, now_us, raise_floor_sql};
 use crate::core::Patience;
 use crate::error::{native, refused};
 use crate::line::Driver;
@@ -22,7 +22,6 @@ use crate::schema;
 
 const LIST: &str = include_str!("sql/list.sql");
 const FORCE_RELEASE: &str = include_str!("sql/force_release.sql");
-const RAISE_FLOOR: &str = include_str!("sql/raise_floor.sql");
 const RAISE_EPOCH: &str = include_str!("sql/raise_epoch.sql");
 
 /// A floor that can be read.
@@ -123,7 +122,7 @@ impl LeaseAdmin for SqliteBackend {
         const OP: &str = "raise_floor";
         let store = &self.store;
         let file = store.file(OP).await?;
-        let raise = move |_| sqlx::query(RAISE_FLOOR).bind(token.as_i64());
+        let raise = move |_| sqlx::query(raise_floor_sql()).bind(token.as_i64());
         let raised = store.persist(OP, &file.writer, store.give_up(None), raise).await?;
         if raised.is_empty() { Err(bad_floor(OP)) } else { Ok(()) }
     }

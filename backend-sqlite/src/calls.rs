@@ -33,6 +33,7 @@ static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/relea
 static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/renew.sql")));
 const LOOK: &str = include_str!("sql/look.sql");
 const LOOK_MANY: &str = include_str!("sql/look_many.sql");
+const RAISE_FLOOR: &str = include_str!("sql/raise_floor.sql");
 const SIGHT: &str = include_str!("sql/sight.sql");
 
 /// Whole microseconds, rounded up: a countdown is never shorter than asked for.
@@ -90,7 +91,23 @@ fn renew_sql() -> &'static str {
             LazyLock::new(|| planted(&RENEW, "AND l.expires_us <= ?2)", "AND l.expires_us <= min(?2, 0))"));
         return &DEFECT;
     }
+    #[cfg(leasehold_mutants)]
+    if leasehold_core::mutant!(SqliteRenewIgnoresOwner) {
+        static DEFECT: LazyLock<String> =
+            LazyLock::new(|| planted(&RENEW, "l.owner = r.owner", "l.owner IS NOT NULL"));
+        return &DEFECT;
+    }
     &RENEW
+}
+
+pub(crate) fn raise_floor_sql() -> &'static str {
+    #[cfg(leasehold_mutants)]
+    if leasehold_core::mutant!(SqliteRaisedFloorIgnored) {
+        static DEFECT: LazyLock<String> =
+            LazyLock::new(|| planted(RAISE_FLOOR, "max(value, excluded.value)", "value"));
+        return &DEFECT;
+    }
+    RAISE_FLOOR
 }
 
 /// The statement with one condition changed.

@@ -23,6 +23,8 @@ fn prove() -> std::process::ExitCode {
     proof.found_like(Mutant::SqliteReleaseIgnoresOwner, "ReleaseIgnoresOwner", |_| false);
     proof.found_by(Mutant::SqliteRenewRevivesExpired, &["renew/expired_grant_is_not_revived"]);
     proof.found_by(Mutant::SqliteKeptIsFreed, &["release/kept_name_stays_taken"]);
+    proof.found_by(Mutant::SqliteRenewIgnoresOwner, &["renew/former_holder_disturbs_nobody"]);
+    proof.found_by(Mutant::SqliteRaisedFloorIgnored, &["admin/raised_floor_binds_later_tokens"]);
     // A rival whose boot clock is far ahead of the holder's asks for a live lease.
     proof.found_natively(
         Mutant::SqliteTakeoverOfForeignClock,

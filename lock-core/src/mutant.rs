@@ -295,6 +295,10 @@ mutants! {
     SqliteRenewRevivesExpired,
     /// SQLite: a name that is to stay taken is freed.
     SqliteKeptIsFreed,
+    /// SQLite: a renewal extends anybody's grant.
+    SqliteRenewIgnoresOwner,
+    /// SQLite: a raised floor is not written.
+    SqliteRaisedFloorIgnored,
     /// Redis: a release ends anybody's grant.
     RedisReleaseIgnoresOwner,
     /// Redis: a token is not made of the server's clock.
@@ -365,6 +369,10 @@ mutants! {
     PostgresRenewIgnoresOwner,
     /// PostgreSQL: an attempt is granted however late it comes.
     PostgresLateAttemptGranted,
+    /// PostgreSQL: a raised floor is not written.
+    PostgresRaisedFloorIgnored,
+    /// PostgreSQL: a name that is to stay taken is freed.
+    PostgresKeptIsFreed,
     /// ZooKeeper: a node that another session made for this owner is taken for its grant.
     ZkOldNodeAdopted,
     /// ZooKeeper: a deadline moves as long as the client library has not told of the session's end.
