@@ -56,6 +56,7 @@ mod answer;
 mod contended;
 mod error;
 pub mod examine;
+mod flag;
 #[cfg(feature = "net")]
 pub mod net;
 mod params;
@@ -68,6 +69,7 @@ mod tls;
 pub use answer::{Does, Errors, one_line};
 pub use contended::Contended;
 pub use error::ConfigError;
+pub use flag::{Flag, Raised};
 pub use params::{Param, Params};
 pub use pauses::Pauses;
 pub use secret::{Secret, WithoutSecret};

@@ -147,9 +147,9 @@ impl LeaseBackend for PostgresBackend {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }
         let give_up = store.give_up();
-        let seat = Hub::join(store, request.name.as_str(), give_up).await;
-        let seat = seat.map_err(|e| e.with_name(&request.name))?;
-        Ok(Box::new(PostgresWaiter::new(store, seat, request.name.clone())))
+        let subscription = Hub::join(store, request.name.as_str(), give_up).await;
+        let subscription = subscription.map_err(|e| e.with_name(&request.name))?;
+        Ok(Box::new(PostgresWaiter::new(store, subscription, request.name.clone())))
     }
 
     fn facets(&self) -> Facets<'_> {

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind, events};
 use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::sync::{Notify, watch};
@@ -34,9 +34,6 @@ use crate::session::{Purpose, Session, options};
 const LINGER: Duration = Duration::from_secs(2);
 /// How often a quiet connection is asked for a sign of life.
 const PING_EVERY: Duration = Duration::from_secs(2);
-/// The pauses between two tries to connect.
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The names that somebody waits for, and the task that listens.
 #[derive(Debug, Default)]
@@ -87,7 +84,7 @@ impl Default for State {
 
 /// A place at a name's bell. Dropping it leaves.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Subscription {
     hub: Arc<Hub>,
     store: Weak<Store>,
     name: String,
@@ -116,11 +113,11 @@ impl Hub {
         store: &Arc<Store>,
         name: &str,
         give_up: BootTime,
-    ) -> Result<Seat, BackendError> {
+    ) -> Result<Subscription, BackendError> {
         const OP: &str = "waiter";
         store.refuse_closed(OP)?;
         let hub = &store.hub;
-        let (mut seat, mut listening) = {
+        let (mut subscription, mut listening) = {
             let mut state = hub.state();
             // A close that came meanwhile has told all who were there.
             if state.is_closed {
@@ -137,7 +134,7 @@ impl Hub {
                 store.context.io().spawn(listen(Arc::downgrade(store), Arc::clone(hub)));
             }
             let (hub, name) = (Arc::clone(hub), name.to_owned());
-            (Seat { hub, store: Arc::downgrade(store), name, bell }, state.listening.subscribe())
+            (Subscription { hub, store: Arc::downgrade(store), name, bell }, state.listening.subscribe())
         };
         let failures = listening.borrow().failures;
         {
@@ -152,9 +149,9 @@ impl Hub {
                 Either::Right(_) => return Err(ERRORS.timed_out(OP, Does::Read, store.config.op_timeout)),
             }
         }
-        seat.bell.mark_unchanged();
+        subscription.bell.mark_unchanged();
         // One that came since has rung in vain.
-        if hub.state().is_closed { Err(ERRORS.closed(OP)) } else { Ok(seat) }
+        if hub.state().is_closed { Err(ERRORS.closed(OP)) } else { Ok(subscription) }
     }
 
     /// Rings one bell.
@@ -218,10 +215,10 @@ impl Hub {
     }
 }
 
-impl Seat {
+impl Subscription {
     /// Returns when the bell has rung since the last return, or since joining. Cancel-safe.
     pub(crate) async fn rung(&mut self) {
-        // An error means that the bell is gone, and it lives as long as this seat.
+        // An error means that the bell is gone, and it lives as long as this subscription.
         if self.bell.changed().await.is_err() {
             std::future::pending().await
         }
@@ -235,7 +232,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for Subscription {
     fn drop(&mut self) {
         // Asked before the lock: what this drops may be the store's last handle.
         let now = self.store.upgrade().map_or(BootTime::ZERO, |store| store.now());
@@ -261,7 +258,7 @@ enum End {
 
 /// Listens as long as somebody waits: one connection after another.
 async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
-    let mut pause = PAUSE_MIN;
+    let (pauses, mut failures) = (Pauses::default(), 0);
     let mut was_lost = false;
     loop {
         let Some(strong) = store.upgrade() else { return };
@@ -273,7 +270,7 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
         drop(strong);
         let end = match connected {
             Ok(listener) => {
-                pause = PAUSE_MIN;
+                failures = 0;
                 hub.up();
                 if was_lost {
                     events::reconnected(SCHEME, "the connection that listens");
@@ -288,8 +285,8 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
         let End::Broken(error) = end else { continue };
         let Some(strong) = store.upgrade() else { return };
         hub.down(error.without_secret(strong.config.password.as_ref()));
-        let until = strong.now() + strong.jittered(pause);
-        pause = (pause * 2).min(PAUSE_MAX);
+        let until = strong.now() + strong.jittered(pauses.after(failures));
+        failures = failures.saturating_add(1);
         let (context, sleep) = (strong.context.clone(), strong.context.sleep_until(until));
         drop(strong);
         sleep.await;

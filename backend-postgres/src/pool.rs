@@ -7,7 +7,7 @@
 //!    once a pause, however many callers there are.
 //!    Connections for leases, which are as many as the leases that begin together, are made side by side while none
 //!    fails.
-//! 3. A login may take longer than its caller has time for. It goes on when he has gone ([`Opening`]), and the next
+//! 3. A login may take longer than its caller has time for. It goes on when he has gone ([`PendingLogin`]), and the next
 //!    caller takes what is there first: that connection, or the one that he opens himself, since the other may hang.
 //! 4. When one connection breaks, or is silent, those that lie idle are given up, in every place: they lead to the same
 //!    server.
@@ -285,7 +285,7 @@ impl Pool {
                 pool.arrived.notify_one();
             }
         });
-        let _opening = Opening { pool: self, task: task.abort_handle() };
+        let _login = PendingLogin { pool: self, task: task.abort_handle() };
         // A runtime that nobody drives opens nothing, and keeps no time.
         let limit = store.now() + crate::hosts::limit(&store.config);
         let mut over = store.context.sleep_until(limit);
@@ -336,12 +336,12 @@ enum Unopened {
 }
 
 /// A connection that is being opened. Dropped, it is left to whoever comes next.
-struct Opening<'a> {
+struct PendingLogin<'a> {
     pool: &'a Pool,
     task: AbortHandle,
 }
 
-impl Drop for Opening<'_> {
+impl Drop for PendingLogin<'_> {
     fn drop(&mut self) {
         let oldest = {
             let mut idle = self.pool.idle();

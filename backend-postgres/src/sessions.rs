@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, Effect, ErrorKind, OwnerId};
 use sqlx::postgres::PgRow;
 use tokio::sync::{MutexGuard, Notify};
@@ -23,7 +23,6 @@ use crate::error::{Does, ERRORS, Spoiled};
 use crate::pool::{Pool, Taken};
 use crate::session::Purpose;
 use crate::statements::PgQuery;
-use crate::upkeep::Flag;
 
 /// Leases whose session has ended are remembered until they are released; beyond so many, none is.
 const ENDED_MAX: usize = 4_096;
@@ -67,9 +66,6 @@ pub(crate) struct Held {
     /// After how long without a statement the server ends it, in ms.
     pub(crate) cut_off_ms: u64,
 }
-
-/// The session as one call has it.
-pub(crate) type Turn<'a> = MutexGuard<'a, Option<Held>>;
 
 impl Sessions {
     pub(crate) fn new(most: usize) -> Self {
@@ -124,7 +120,7 @@ impl Sessions {
 
 impl Seat {
     /// The session, when others have done with it. One whose user waits in vain until `until` is closed.
-    pub(crate) async fn turn(&self, store: &Store, until: BootTime) -> Turn<'_> {
+    pub(crate) async fn turn(&self, store: &Store, until: BootTime) -> MutexGuard<'_, Option<Held>> {
         match select(std::pin::pin!(self.session.lock()), store.context.sleep_until(until)).await {
             Either::Left((session, _)) => session,
             Either::Right(_) => {

@@ -6,10 +6,11 @@
 //! looks at is four times what was granted meanwhile, so that the walk catches up with any churn; what it does at once
 //! is bounded. The caller of the grant waits for none of it.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use leasehold_backend_common::Flag;
 use leasehold_core::BackendError;
 
 use crate::Mode;
@@ -53,27 +54,6 @@ impl Upkeep {
     }
 }
 
-/// Up while a task is under way that there is to be one of.
-#[derive(Debug, Default)]
-pub(crate) struct Flag(Arc<AtomicBool>);
-
-/// The flag is up. However the task ends, by a panic or with its runtime, the flag goes down.
-#[derive(Debug)]
-pub(crate) struct Raised(Arc<AtomicBool>);
-
-impl Flag {
-    /// None when it is up already.
-    pub(crate) fn raise(&self) -> Option<Raised> {
-        (!self.0.swap(true, Ordering::AcqRel)).then(|| Raised(Arc::clone(&self.0)))
-    }
-}
-
-impl Drop for Raised {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
 /// One window. Whether there are more names behind it.
 pub(crate) async fn pass(store: &Arc<Store>, kept_for: Duration) -> Result<bool, BackendError> {
     const OP: &str = "collect";
@@ -88,22 +68,4 @@ pub(crate) async fn pass(store: &Arc<Store>, kept_for: Duration) -> Result<bool,
     let goes_on = last.is_some();
     *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = last.unwrap_or_default();
     Ok(goes_on)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_task_that_panics_lets_the_next_one_begin() {
-        let flag = Flag::default();
-        let raised = flag.raise().expect("nothing is under way");
-        assert!(flag.raise().is_none(), "one at a time");
-        let task = std::thread::spawn(move || {
-            let _raised = raised;
-            std::panic::resume_unwind(Box::new("a task"));
-        });
-        assert!(task.join().is_err());
-        assert!(flag.raise().is_some(), "none ever begins again");
-    }
 }

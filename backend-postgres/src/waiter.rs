@@ -1,4 +1,4 @@
-//! Waiting for a name: a seat at its bell, a mark on its row, and a look when the holder that was seen has run out, or
+//! Waiting for a name: a subscription at its bell, a mark on its row, and a look when the holder that was seen has run out, or
 //! a few seconds are over.
 //!
 //! A release only tells where somebody waits, and a refused attempt writes nothing: so the waiter notes in the row of
@@ -13,7 +13,7 @@ use futures_util::future::select;
 use leasehold_core::{Contention, LeaseName, PollWaiter, Waiter, async_trait};
 
 use crate::core::Store;
-use crate::hub::Seat;
+use crate::hub::Subscription;
 
 /// A row runs out within the microsecond after its end.
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
@@ -26,23 +26,23 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct PostgresWaiter {
     store: Arc<Store>,
-    seat: Seat,
+    subscription: Subscription,
     name: LeaseName,
     /// For a row that cannot be marked.
     poll: PollWaiter,
 }
 
 impl PostgresWaiter {
-    pub(crate) fn new(store: &Arc<Store>, seat: Seat, name: LeaseName) -> Self {
+    pub(crate) fn new(store: &Arc<Store>, subscription: Subscription, name: LeaseName) -> Self {
         let poll = PollWaiter::new(store.context.clone());
-        PostgresWaiter { store: Arc::clone(store), seat, name, poll }
+        PostgresWaiter { store: Arc::clone(store), subscription, name, poll }
     }
 }
 
 #[async_trait]
 impl Waiter for PostgresWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        if self.seat.has_rung() {
+        if self.subscription.has_rung() {
             return;
         }
         match self.store.mark(&self.name, seen).await {
@@ -59,6 +59,6 @@ impl Waiter for PostgresWaiter {
         let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
         let left = left.min(self.store.jittered(LOOK_EVERY));
         let end = self.store.context.sleep_until(self.store.now() + left);
-        select(pin!(self.seat.rung()), end).await;
+        select(pin!(self.subscription.rung()), end).await;
     }
 }

@@ -19,7 +19,7 @@ use crate::error::{Does, strange, timed_out};
 use crate::hub::Hub;
 use crate::keys::What;
 use crate::link::Purpose;
-use crate::record::Seen;
+use crate::record::Snapshot;
 use crate::waiter::RedisWaiter;
 use crate::{RedisConfig, SCHEME};
 
@@ -180,7 +180,7 @@ impl RedisBackend {
         &self,
         op: &'static str,
         names: &[&LeaseName],
-    ) -> Result<(Option<Token>, Vec<Result<Seen, BackendError>>), BackendError> {
+    ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
         at!(self, op, slot, server => {
             server.look(op, Purpose::Calls, names, server.now() + server.config.op_timeout)

@@ -15,7 +15,7 @@ use crate::core::{Request, Store};
 use crate::error::{Does, refused, strange};
 use crate::keys::What;
 use crate::link::Purpose;
-use crate::record::{self, KEPT, Note, Record, Seen};
+use crate::record::{self, KEPT, Note, Record, Snapshot};
 use crate::scripts;
 
 /// How long a floor outlives the lease that it belongs to. While it is there, tokens rise even if the server's clock
@@ -260,7 +260,7 @@ impl Store {
         purpose: Purpose,
         names: &[&LeaseName],
         give_up: BootTime,
-    ) -> Result<(Option<Token>, Vec<Result<Seen, BackendError>>), BackendError> {
+    ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let mut run =
             Request::new(&scripts::LOOK, 1 + 3 * names.len(), 1 + 3 * names.len(), 192 * names.len());
         run.arg(self.keys.namespace_in(names.first().map_or(0, |name| self.keys.slot_of(name))));
@@ -347,7 +347,7 @@ fn seen(
     left: i64,
     floor: Option<Token>,
     note: Option<&[u8]>,
-) -> Result<Seen, BackendError> {
+) -> Result<Snapshot, BackendError> {
     let record = Record::read(record).map_err(|what| corrupt(op, what))?;
     if record.owner.is_some() && record.token(floor).is_none() {
         return Err(corrupt(
@@ -356,11 +356,11 @@ fn seen(
         ));
     }
     let left = record::left(left);
-    Ok(Seen { record: Some(record), left, floor, note: note.and_then(Note::read) })
+    Ok(Snapshot { record: Some(record), left, floor, note: note.and_then(Note::read) })
 }
 
 /// One name of the look script.
-fn read_seen(op: &'static str, answer: Value) -> Result<Seen, BackendError> {
+fn read_seen(op: &'static str, answer: Value) -> Result<Snapshot, BackendError> {
     let strange = || strange(op, Does::Read);
     let Value::Array(parts) = answer else { return Err(strange()) };
     let [
@@ -378,14 +378,14 @@ fn read_seen(op: &'static str, answer: Value) -> Result<Seen, BackendError> {
         text => Some(record::token(text).ok_or_else(|| bad_floor(op, "floor"))?),
     };
     match kind {
-        0 => Ok(Seen { record: None, left: Duration::ZERO, floor, note: Note::read(note) }),
+        0 => Ok(Snapshot { record: None, left: Duration::ZERO, floor, note: Note::read(note) }),
         1 => seen(op, record, *left, floor, Some(note)),
         _ => Err(corrupt(op, "it is of another type")),
     }
 }
 
 /// Why the grant of `claim` is gone, by what is there now.
-fn cause(claim: &Claim, seen: &Seen) -> Result<LostCause, BackendError> {
+fn cause(claim: &Claim, seen: &Snapshot) -> Result<LostCause, BackendError> {
     if let Some((_, note)) = seen.note.as_ref().filter(|(owner, _)| *owner == claim.owner) {
         return Ok(LostCause::Revoked { by: note.by.clone(), reason: note.reason.clone() });
     }

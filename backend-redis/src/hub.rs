@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
-use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
 use redis::{RedisConnectionInfo, RedisError};
@@ -35,9 +35,6 @@ use crate::{Protocol, RedisConfig};
 const LINGER: Duration = Duration::from_secs(2);
 /// How often a quiet connection is asked for a sign of life.
 const PING_EVERY: Duration = Duration::from_secs(2);
-/// The pauses between two tries to connect.
-const PAUSE_MIN: Duration = Duration::from_millis(25);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Channels in one command.
 const CHANNELS_AT_ONCE: usize = 500;
 
@@ -289,7 +286,7 @@ impl From<BackendError> for End {
 
 /// Listens as long as somebody waits: one connection after another.
 async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
-    let mut pause = PAUSE_MIN;
+    let (pauses, mut failures) = (Pauses::default(), 0);
     let mut is_again = false;
     while !hub.may_stop() {
         let Some(strong) = store.upgrade() else { return };
@@ -297,7 +294,7 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
         let connected = connect(&strong).await;
         drop(strong);
         let end = match connected {
-            Ok((sink, stream)) => match attend(&store, &hub, sink, stream, is_again, &mut pause).await {
+            Ok((sink, stream)) => match attend(&store, &hub, sink, stream, is_again, &mut failures).await {
                 Ok(end) | Err(end) => end,
             },
             Err(error) => End::Broken(error),
@@ -306,8 +303,8 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
         is_again = true;
         hub.down(error);
         let Some(strong) = store.upgrade() else { return };
-        let until = strong.now() + Store::jittered(pause);
-        pause = (pause * 2).min(PAUSE_MAX);
+        let until = strong.now() + Store::jittered(pauses.after(failures));
+        failures = failures.saturating_add(1);
         let (context, sleep) = (strong.context.clone(), strong.context.sleep_until(until));
         drop(strong);
         sleep.await;
@@ -362,7 +359,7 @@ async fn attend(
     mut sink: PubSubSink,
     mut stream: PubSubStream,
     mut is_again: bool,
-    pause: &mut Duration,
+    failures: &mut u32,
 ) -> Result<End, End> {
     // Kept over the turns: waiters that come and go must not put it off.
     let mut ping_at = BootTime::ZERO;
@@ -372,7 +369,7 @@ async fn attend(
         for channels in wanted.chunks(CHANNELS_AT_ONCE) {
             within(&strong, sink.subscribe(channels)).await?;
             hub.up(channels, is_again);
-            *pause = PAUSE_MIN;
+            *failures = 0;
         }
         is_again = false;
         for channels in over.chunks(CHANNELS_AT_ONCE) {

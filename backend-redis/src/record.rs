@@ -150,7 +150,7 @@ pub(crate) fn left(pttl: i64) -> Duration {
 
 /// A name as one look found it.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct Snapshot {
     /// The record, where there is one that can be read.
     pub(crate) record: Option<Record>,
     /// How long it stays.
@@ -161,7 +161,7 @@ pub(crate) struct Seen {
     pub(crate) note: Option<(OwnerId, Note)>,
 }
 
-impl Seen {
+impl Snapshot {
     pub(crate) fn view(&self) -> Option<HolderView> {
         self.record.as_ref()?.view(self.floor, self.left)
     }

@@ -153,9 +153,9 @@ impl LeaseAdmin for SqliteBackend {
         let mode = store.config.schema;
         let patience = Patience { context: store.context.clone(), until: store.give_up(None) };
         file.writer
-            .run(OP, Driver::Io, async move |mut turn| {
-                turn.begin(OP).await?;
-                let connection = turn.connection().map_err(|e| native(OP, e))?;
+            .run(OP, Driver::Io, async move |mut checkout| {
+                checkout.begin(OP).await?;
+                let connection = checkout.connection().map_err(|e| native(OP, e))?;
                 schema::ensure(OP, connection, mode, &patience).await
             })
             .await

@@ -24,7 +24,7 @@ use sqlx::{Arguments as _, Row as _};
 use crate::SCHEME;
 use crate::core::{File, Store};
 use crate::error::{is_busy, is_without_token, native};
-use crate::line::{Driver, Query, Turn};
+use crate::line::{Checkout, Driver, Query};
 use crate::record::{Look, Standing};
 
 /// Bare, because each call hashes and copies the text.
@@ -214,9 +214,9 @@ impl Store {
         let (store, looked, wanted) = (Arc::clone(self), Arc::clone(file), request.clone());
         let tried = file
             .writer
-            .run("acquire", Driver::Caller, async move |mut turn: Turn| {
-                turn.begin("acquire").await?;
-                store.granted(&mut turn, &looked, &wanted, give_up).await
+            .run("acquire", Driver::Caller, async move |mut checkout: Checkout| {
+                checkout.begin("acquire").await?;
+                store.granted(&mut checkout, &looked, &wanted, give_up).await
             })
             .await?;
         match tried {
@@ -233,7 +233,7 @@ impl Store {
 
     async fn granted(
         self: &Arc<Self>,
-        turn: &mut Turn,
+        checkout: &mut Checkout,
         file: &File,
         request: &AcquireRequest,
         give_up: BootTime,
@@ -241,7 +241,7 @@ impl Store {
         const OP: &str = "acquire";
         loop {
             let now = self.now();
-            match turn.once(&self.calls, acquire_query(self, request, now)).await {
+            match checkout.once(&self.calls, acquire_query(self, request, now)).await {
                 Ok(rows) => {
                     let Some(row) = rows.first() else { return Ok(Tried::Refused) };
                     let token: i64 = row.try_get(0).map_err(|e| native(OP, e))?;
@@ -258,7 +258,7 @@ impl Store {
                     if self.now() >= give_up || !matches!(self.same_file(OP), Ok(Ok(_))) {
                         return Err(native(OP, e));
                     }
-                    turn.refuse_abandoned(OP)?;
+                    checkout.refuse_abandoned(OP)?;
                 }
                 Err(e) if is_without_token(&e) => {
                     // A floor that cannot be read is found by the look, and is its error.

@@ -33,7 +33,7 @@ use crate::clock_id::clock_id;
 use crate::error::{closed, is_busy, native, opening, refused};
 use crate::file::{self, Compared, Handle, Identity, MissingDirectory, Place};
 use crate::index::{self, Index};
-use crate::line::{Driver, Line, Query, Turn, Way};
+use crate::line::{Checkout, Driver, Query, SerialConnection, Way};
 use crate::watch::{Commits, wakeups_of};
 use crate::{SqliteConfig, schema};
 
@@ -84,9 +84,9 @@ pub(crate) struct File {
     handle: RwLock<Option<Handle>>,
     /// When it and its companions were last seen in their places, in ns of the boot clock.
     seen: AtomicU64,
-    pub(crate) writer: Line,
-    pub(crate) renewer: Line,
-    pub(crate) reader: Line,
+    pub(crate) writer: SerialConnection,
+    pub(crate) renewer: SerialConnection,
+    pub(crate) reader: SerialConnection,
     /// Wakes the waiters of this process.
     pub(crate) wakeups: Arc<Wakeups>,
     /// Tells of other processes' commits.
@@ -220,7 +220,7 @@ impl Store {
     pub(crate) async fn persist(
         self: &Arc<Self>,
         op: &'static str,
-        line: &Line,
+        line: &SerialConnection,
         give_up: BootTime,
         make: impl Fn(BootTime) -> Query + Send + 'static,
     ) -> Result<Vec<SqliteRow>, BackendError> {
@@ -231,7 +231,7 @@ impl Store {
     pub(crate) async fn persist_at(
         self: &Arc<Self>,
         op: &'static str,
-        line: &Line,
+        line: &SerialConnection,
         give_up: BootTime,
         make: impl Fn(BootTime) -> Query + Send + 'static,
     ) -> Result<(Vec<SqliteRow>, BootTime), BackendError> {
@@ -245,7 +245,7 @@ impl Store {
     pub(crate) async fn change(
         self: &Arc<Self>,
         op: &'static str,
-        line: &Line,
+        line: &SerialConnection,
         give_up: BootTime,
         make: impl Fn(BootTime) -> Query + Send + 'static,
     ) -> Result<u64, BackendError> {
@@ -258,24 +258,24 @@ impl Store {
     async fn persist_with(
         self: &Arc<Self>,
         op: &'static str,
-        line: &Line,
+        line: &SerialConnection,
         give_up: BootTime,
         make: impl Fn(BootTime) -> Query + Send + 'static,
         want: Want,
     ) -> Result<(Sent, BootTime), BackendError> {
         let store = Arc::clone(self);
-        line.run(op, Driver::Caller, async move |mut turn: Turn| {
-            turn.begin(op).await?;
+        line.run(op, Driver::Caller, async move |mut checkout: Checkout| {
+            checkout.begin(op).await?;
             loop {
                 let now = store.now();
                 let answer = match want {
-                    Want::Rows => turn.once(&store.calls, make(now)).await.map(Sent::Rows),
-                    Want::Changes => turn.change(&store.calls, make(now)).await.map(Sent::Changed),
+                    Want::Rows => checkout.once(&store.calls, make(now)).await.map(Sent::Rows),
+                    Want::Changes => checkout.change(&store.calls, make(now)).await.map(Sent::Changed),
                 };
                 match answer {
                     Err(e) if is_busy(&e) && store.now() < give_up => {
                         store.refuse_closed(op)?;
-                        turn.refuse_abandoned(op)?;
+                        checkout.refuse_abandoned(op)?;
                     }
                     answer => return answer.map(|answer| (answer, now)).map_err(|e| native(op, e)),
                 }
@@ -402,7 +402,7 @@ async fn open(
         };
         let renewals = watch::Sender::new(0);
         let line = |connection, way| {
-            Line::new(connection, &options, (identity, place.clone()), way, context.clone())
+            SerialConnection::new(connection, &options, (identity, place.clone()), way, context.clone())
         };
         let handle =
             Handle::of(&place, &identity).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;

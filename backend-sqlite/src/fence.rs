@@ -19,7 +19,7 @@ use crate::SCHEME;
 use crate::backend::SqliteBackend;
 use crate::core::Store;
 use crate::error::{is_busy, native, native_code};
-use crate::line::{Driver, Turn};
+use crate::line::{Checkout, Driver};
 
 const TABLES: &str = include_str!("sql/schema_fence.sql");
 const ADVANCE: &str = include_str!("sql/fence_advance.sql");
@@ -169,20 +169,20 @@ enum Change {
 /// One transaction: the mark, then the change, tried until the file is not busy.
 async fn change(
     store: Arc<Store>,
-    mut turn: Turn,
+    mut checkout: Checkout,
     op: &'static str,
     name: LeaseName,
     token: Token,
     change: Change,
 ) -> Result<Fenced, BackendError> {
-    turn.begin(op).await?;
+    checkout.begin(op).await?;
     let give_up = store.give_up(None);
     loop {
-        match try_change(&mut turn, &name, token, &change).await {
+        match try_change(&mut checkout, &name, token, &change).await {
             Ok(()) => return Ok(Fenced::Accepted),
             Err(FenceError::Stale(stale)) => return Ok(Fenced::Stale(stale)),
             Err(FenceError::NotPrepared) => {
-                let connection = turn.connection().map_err(|e| native(op, e))?;
+                let connection = checkout.connection().map_err(|e| native(op, e))?;
                 match prepare_fence(connection).await {
                     Err(e) if !is_busy(&e) || store.now() >= give_up => return Err(native(op, e)),
                     Ok(()) | Err(_) => {}
@@ -201,12 +201,12 @@ async fn change(
 }
 
 async fn try_change(
-    turn: &mut Turn,
+    checkout: &mut Checkout,
     name: &LeaseName,
     token: Token,
     change: &Change,
 ) -> Result<(), FenceError> {
-    let mut transaction = turn.connection()?.begin_with("BEGIN IMMEDIATE").await?;
+    let mut transaction = checkout.connection()?.begin_with("BEGIN IMMEDIATE").await?;
     match change {
         Change::Nothing => fence(&mut transaction, name, token).await?,
         Change::Put { key, value } => fenced_put(&mut transaction, name, key, value, token).await?,
@@ -229,7 +229,7 @@ impl SqliteBackend {
     ) -> Result<Fenced, BackendError> {
         let file = self.store.file(op).await?;
         let (store, name) = (Arc::clone(&self.store), name.clone());
-        let job = async move |turn| change(store, turn, op, name, token, what).await;
+        let job = async move |checkout| change(store, checkout, op, name, token, what).await;
         file.writer.run(op, Driver::Io, job).await
     }
 
@@ -244,9 +244,9 @@ impl SqliteBackend {
         let file = store.file(op).await?;
         let (lookup, argument) = (name.as_str().to_owned(), argument.to_owned());
         let counted = Arc::clone(store);
-        let job = async move |mut turn: Turn| {
-            turn.begin(op).await?;
-            match turn.once(&counted.calls, sqlx::query(sql).bind(lookup).bind(argument)).await {
+        let job = async move |mut checkout: Checkout| {
+            checkout.begin(op).await?;
+            match checkout.once(&counted.calls, sqlx::query(sql).bind(lookup).bind(argument)).await {
                 // Nothing was ever written under any name.
                 Err(e) if native_code(&e) == Some(1) => Ok(Vec::new()),
                 answer => answer.map_err(|e| native(op, e)),

@@ -102,14 +102,14 @@ pub(crate) enum Driver {
 }
 
 /// A connection, and the line of those who wait for it.
-pub(crate) struct Line {
+pub(crate) struct SerialConnection {
     connection: Arc<tokio::sync::Mutex<Slot>>,
-    shared: Arc<Shared>,
+    shared: Arc<JobContext>,
     queue: Mutex<Queue>,
 }
 
 /// What the jobs of a line share.
-struct Shared {
+struct JobContext {
     connector: Connector,
     way: Way,
     context: BackendContext,
@@ -131,13 +131,13 @@ struct Queue {
 }
 
 /// The use of the connection by one job.
-pub(crate) struct Turn {
+pub(crate) struct Checkout {
     slot: OwnedMutexGuard<Slot>,
     caller: Weak<()>,
-    line: Arc<Shared>,
+    line: Arc<JobContext>,
 }
 
-impl Line {
+impl SerialConnection {
     pub(crate) fn new(
         connection: Option<SqliteConnection>,
         options: &SqliteConnectOptions,
@@ -146,14 +146,14 @@ impl Line {
         context: BackendContext,
     ) -> Self {
         let connector = Connector { options: options.clone(), expected };
-        Line {
+        SerialConnection {
             connection: Arc::new(tokio::sync::Mutex::new(connection.map_or(Slot::Empty, Slot::Open))),
-            shared: Arc::new(Shared { connector, way, context }),
+            shared: Arc::new(JobContext { connector, way, context }),
             queue: Mutex::default(),
         }
     }
 
-    /// Runs a job when its turn has come. It begins with [`Turn::begin`].
+    /// Runs a job when its turn has come. It begins with [`Checkout::begin`].
     ///
     /// # Errors
     /// The job's; that of making the connection; [`ErrorKind::Closed`] with no effect when the line was closed, of
@@ -162,7 +162,7 @@ impl Line {
         &self,
         op: &'static str,
         driver: Driver,
-        job: impl FnOnce(Turn) -> W + Send + 'static,
+        job: impl FnOnce(Checkout) -> W + Send + 'static,
     ) -> Result<T, BackendError>
     where
         T: Send + 'static,
@@ -174,7 +174,7 @@ impl Line {
             let (line, caller) = (Arc::clone(&self.shared), Arc::downgrade(&caller));
             let announced = self.shared.way.announce();
             move |slot: OwnedMutexGuard<Slot>| {
-                let done = job(Turn { slot, caller, line });
+                let done = job(Checkout { slot, caller, line });
                 // A panic must not be handed to those who only help to drive. No block around the job: that would
                 // keep it twice, and every call allocates its future.
                 AssertUnwindSafe(done).catch_unwind().map(move |done| {
@@ -281,7 +281,7 @@ impl Connector {
     }
 }
 
-impl Turn {
+impl Checkout {
     /// Makes sure of the connection, and of somebody who waits for the job.
     ///
     /// # Errors

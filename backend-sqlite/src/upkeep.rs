@@ -9,9 +9,10 @@
 //! Rows of another clock are sighted on the way ([`crate::record`]), so that what a reboot left behind goes too,
 //! and sightings of versions that are gone are deleted.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use leasehold_backend_common::Flag;
 use leasehold_core::{BackendError, BootTime};
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
@@ -19,7 +20,7 @@ use sqlx::sqlite::SqliteRow;
 use crate::calls::{end_us, now_us};
 use crate::core::{Countdown, File, Store};
 use crate::error::native;
-use crate::line::{Driver, Query, Turn};
+use crate::line::{Checkout, Driver, Query};
 
 /// One pass for so many grants, on average.
 const EVERY: u32 = 256;
@@ -77,26 +78,6 @@ pub(crate) fn after_grant(store: &Arc<Store>, file: &Arc<File>) {
         let _ = pass(&store, &file, SPARED).await;
         drop(running);
     });
-}
-
-/// Up while a pass is under way.
-#[derive(Debug, Default)]
-struct Flag(Arc<AtomicBool>);
-
-/// The flag is up. However the pass ends, by a panic or with its runtime, the flag goes down.
-struct Raised(Arc<AtomicBool>);
-
-impl Flag {
-    /// None when it is up already.
-    fn raise(&self) -> Option<Raised> {
-        (!self.0.swap(true, Ordering::AcqRel)).then(|| Raised(Arc::clone(&self.0)))
-    }
-}
-
-impl Drop for Raised {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
 }
 
 /// One window, whose free names are deleted if there are more than `spared`.
@@ -170,28 +151,10 @@ async fn send(
         Kind::Write => &file.writer,
     };
     let counted = Arc::clone(store);
-    line.run(OP, Driver::Caller, async move |mut turn: Turn| {
-        turn.begin(OP).await?;
+    line.run(OP, Driver::Caller, async move |mut checkout: Checkout| {
+        checkout.begin(OP).await?;
         let query = make(counted.now());
-        turn.once(&counted.upkeep.statements, query).await.map_err(|e| native(OP, e))
+        checkout.once(&counted.upkeep.statements, query).await.map_err(|e| native(OP, e))
     })
     .await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pass_that_panics_lets_the_next_one_begin() {
-        let flag = Flag::default();
-        let raised = flag.raise().expect("nothing is under way");
-        assert!(flag.raise().is_none(), "one at a time");
-        let pass = std::thread::spawn(move || {
-            let _raised = raised;
-            std::panic::resume_unwind(Box::new("a pass"));
-        });
-        assert!(pass.join().is_err());
-        assert!(flag.raise().is_some(), "no pass ever begins again");
-    }
 }

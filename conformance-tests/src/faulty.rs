@@ -80,7 +80,7 @@ struct Control {
     token: Option<Token>,
 }
 
-struct Shared {
+struct FaultState {
     control: Mutex<Control>,
     /// Counts the openings: what is held goes on at the next one.
     opened: watch::Sender<u64>,
@@ -92,13 +92,13 @@ pub struct Faulty {
     inner: Recorded,
     profile: Profile,
     context: BackendContext,
-    shared: Arc<Shared>,
+    shared: Arc<FaultState>,
 }
 
 impl Faulty {
     /// Wraps a backend; `context` is the one that it was made with.
     pub fn new(inner: Arc<dyn LeaseBackend>, context: BackendContext) -> Self {
-        let shared = Shared { control: Mutex::default(), opened: watch::Sender::new(0) };
+        let shared = FaultState { control: Mutex::default(), opened: watch::Sender::new(0) };
         let profile = inner.profile().clone();
         let inner = Recorded::new(inner, context.clone(), Recorder::new());
         Faulty { inner, profile, context, shared: Arc::new(shared) }
@@ -274,7 +274,7 @@ pub(crate) async fn yield_times(polls: u32) {
 
 /// A call under way, counted unless it is held up on purpose.
 struct Running {
-    shared: Arc<Shared>,
+    shared: Arc<FaultState>,
     parked: bool,
 }
 
