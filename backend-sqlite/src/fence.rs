@@ -38,9 +38,9 @@ pub enum FenceError {
     /// Somebody with a larger token was here. Roll the transaction back.
     #[error(transparent)]
     Stale(#[from] Stale),
-    /// The table of marks is missing: call [`prepare_fence`] once.
+    /// A table of the fence is missing: call [`prepare_fence`] once.
     #[error(
-        "the table leasehold_fence is missing in this file: call prepare_fence once, before the first transaction"
+        "the table leasehold_fence or leasehold_fence_values is missing in this file: call prepare_fence once, before the first transaction"
     )]
     NotPrepared,
     /// The mark of this name is no token: something else wrote it.
@@ -52,6 +52,13 @@ pub enum FenceError {
 }
 
 leasehold_core::debug_as_display!(FenceError);
+
+/// The error of a statement on either table. They are created one after the other, so one may exist without the other.
+fn missing(error: sqlx::Error) -> FenceError {
+    let is_missing =
+        error.as_database_error().is_some_and(|e| e.message().starts_with("no such table: leasehold_fence"));
+    if is_missing { FenceError::NotPrepared } else { FenceError::Sqlx(error) }
+}
 
 /// Makes the tables of marks where they are missing. Call it once, outside of transactions that matter: it
 /// takes the write lock for a moment.
@@ -97,10 +104,6 @@ pub async fn fence(
     name: &LeaseName,
     token: Token,
 ) -> Result<(), FenceError> {
-    let missing = |e: sqlx::Error| match native_code(&e) {
-        Some(1) => FenceError::NotPrepared,
-        _ => FenceError::Sqlx(e),
-    };
     // All rows are taken, so that the statement is over when this returns.
     let rows = sqlx::query(ADVANCE)
         .bind(name.as_str())
@@ -155,7 +158,7 @@ pub async fn fenced_put(
 ) -> Result<(), FenceError> {
     fence(transaction, name, token).await?;
     let query = sqlx::query(PUT).bind(name.as_str()).bind(key).bind(value).bind(token.as_i64());
-    query.execute(transaction).await?;
+    query.execute(transaction).await.map_err(missing)?;
     Ok(())
 }
 
@@ -212,7 +215,7 @@ async fn try_change(
         Change::Put { key, value } => fenced_put(&mut transaction, name, key, value, token).await?,
         Change::Purge => {
             fence(&mut transaction, name, token).await?;
-            sqlx::query(PURGE).bind(name.as_str()).execute(&mut *transaction).await?;
+            sqlx::query(PURGE).bind(name.as_str()).execute(&mut *transaction).await.map_err(missing)?;
         }
     }
     transaction.commit().await?;

@@ -4,7 +4,9 @@ mod support;
 
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Fenced, LeaseBackend, LeaseClient, LeaseState, Settings, TryAcquire};
+use leasehold_core::{
+    ErrorKind, Fenced, FencedStore, LeaseBackend, LeaseClient, LeaseState, Settings, TryAcquire,
+};
 use leasehold_sqlite::{FenceError, fence, prepare_fence};
 use sqlx::{Connection, Executor};
 use support::*;
@@ -118,4 +120,26 @@ async fn a_longer_transaction_loses_the_lease_and_says_so_on_time() {
     assert!(state.is_loss(), "{state}");
     // Long before the transaction ends, also on a machine that stands still for a second.
     assert!(took <= ttl + Duration::from_secs(2), "{took:?}");
+}
+
+/// Another process has created the first table and not yet the second, or was killed in between.
+#[tokio::test]
+async fn a_half_prepared_fence_is_completed() {
+    let fixture = Fixture::new().await;
+    let (mut other, n) = (fixture.raw().await, name("n"));
+    prepare_fence(&mut other).await.expect("prepared");
+    other.execute("DROP TABLE leasehold_fence_values").await.expect("dropped");
+    assert_eq!(fixture.backend.put(&n, "k", b"v", token(1)).await.expect("put"), Fenced::Accepted);
+    other.execute("DROP TABLE leasehold_fence_values").await.expect("it was created again");
+    assert_eq!(fixture.backend.purge(&n, token(1)).await.expect("purged"), Fenced::Accepted);
+}
+
+/// Preparing does not repair a table with other columns, so the call fails instead of retrying for ever.
+#[tokio::test]
+async fn an_altered_fence_table_is_an_error() {
+    let fixture = Fixture::new().await;
+    fixture.raw().await.execute("CREATE TABLE leasehold_fence (other TEXT)").await.expect("created");
+    let answer = tokio::time::timeout(TTL, fixture.backend.advance(&name("n"), token(1))).await;
+    let error = answer.expect("the call ends").expect_err("no such column");
+    assert_eq!(error.kind(), ErrorKind::ConfigInvalid, "{error}");
 }
