@@ -17,16 +17,17 @@
 //! takes the idle ones along ([`Asking`]), and no pause is longer than the core's.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::Pauses;
-use leasehold_core::{BackendError, BootTime};
+use leasehold_core::{BackendError, BootTime, events};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 
+use crate::SCHEME;
 use crate::core::Store;
 use crate::error::{ERRORS, unconnected};
 use crate::session::{Purpose, Session};
@@ -48,6 +49,8 @@ pub(crate) struct Pool {
     arrived: Notify,
     making: tokio::sync::Mutex<Making>,
     tries: AtomicU64,
+    /// Connections broke or went silent: the next login is reported as a reconnect.
+    was_lost: AtomicBool,
     /// Between two tries, as those who use it have time.
     pub(crate) pauses: Pauses,
 }
@@ -89,6 +92,7 @@ impl Pool {
             arrived: Notify::new(),
             making: tokio::sync::Mutex::default(),
             tries: AtomicU64::new(0),
+            was_lost: AtomicBool::new(false),
             pauses: Pauses::default(),
         })
     }
@@ -109,6 +113,7 @@ impl Pool {
 
     /// Gives up what lies idle, and what is in use when it comes back.
     pub(crate) fn give_up_idle(&self) {
+        self.was_lost.store(self.tries() > 0, Ordering::Relaxed);
         let given_up = {
             let mut idle = self.idle();
             idle.generation += 1;
@@ -279,10 +284,14 @@ impl Pool {
         let (tell, mut told) = oneshot::channel();
         let task = handle.spawn(async move {
             let opened = Session::open(op, &opener, pool.purpose).await;
+            let is_reconnect = opened.is_ok() && pool.was_lost.swap(false, Ordering::Relaxed);
             // Its caller has gone.
             if let Err(Ok(session)) = tell.send(opened) {
                 pool.put(session, generation);
                 pool.arrived.notify_one();
+            }
+            if is_reconnect {
+                events::reconnected(SCHEME, "a connection");
             }
         });
         let _login = PendingLogin { pool: self, task: task.abort_handle() };
@@ -365,6 +374,7 @@ pub(crate) struct Asking<'a> {
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
         if !self.is_answered {
+            self.pool.was_lost.store(true, Ordering::Relaxed);
             // Those in use prove themselves by their answers.
             let silent = std::mem::take(&mut self.pool.idle().sessions);
             drop(silent);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 pub use leasehold_conformance::fixtures::*;
 use leasehold_core::Watchdog;
-use leasehold_postgres::{Host, PostgresBackend, PostgresConfig};
+use leasehold_postgres::{Host, Mode, PostgresBackend, PostgresConfig};
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
 use sqlx::postgres::{PgConnectOptions, PgConnection};
@@ -26,6 +26,11 @@ pub struct Fixture {
 impl Fixture {
     pub async fn new() -> Self {
         Self::with(PostgresOptions::new(), |_| {}).await
+    }
+
+    /// With time limits that a busy machine does not reach.
+    pub async fn patient(mode: Mode) -> Self {
+        Self::with(PostgresOptions::new(), |config| be_patient(config, mode)).await
     }
 
     /// With other options of the server, and another configuration.
@@ -73,6 +78,11 @@ pub async fn run(connection: &mut PgConnection, sql: &str) {
 pub fn config(addr: SocketAddr) -> PostgresConfig {
     let host = Host::Tcp { host: addr.ip().to_string(), port: addr.port() };
     PostgresConfig::new(host, "postgres", "postgres")
+}
+
+/// Sets the mode, and time limits that a busy machine does not reach.
+pub fn be_patient(config: &mut PostgresConfig, mode: Mode) {
+    (config.mode, config.op_timeout, config.connect_timeout) = (mode, SOON, SOON);
 }
 
 /// Until a statement of leasehold waits for a lock, for at least so long.
