@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leasehold_core::{BackendError, Effect, ErrorKind, LeaseBackend, Watchdog};
-use leasehold_redis::{Protocol, RedisBackend, RedisConfig, Secret};
+use leasehold_redis::{Address, Protocol, RedisBackend, RedisConfig, Secret};
 use leasehold_testkit::redis::RedisOptions;
 use support::*;
 
@@ -79,8 +79,8 @@ impl Hostile {
         self.error.store(error, Ordering::SeqCst);
     }
 
-    fn config(&self, protocol: Protocol) -> RedisConfig {
-        let mut config = config(self.addr);
+    fn config(&self, address: fn(String, u16) -> Address, protocol: Protocol) -> RedisConfig {
+        let mut config = RedisConfig::new(address(self.addr.ip().to_string(), self.addr.port()));
         config.password = Some(Secret::new(PASSWORD));
         config.protocol = protocol;
         config.op_timeout = Duration::from_millis(300);
@@ -93,13 +93,17 @@ impl Hostile {
 fn serve(mut stream: TcpStream, at: usize, error: &str, hit: &AtomicBool) {
     let Ok(reading) = stream.try_clone() else { return };
     let mut reading = BufReader::new(reading);
+    let Ok(own) = stream.local_addr() else { return };
     let mut number = 0;
     while let Some(command) = command(&mut reading) {
         let answer = if number == at {
             hit.store(true, Ordering::SeqCst);
             format!("{error}{PASSWORD} '{PASSWORD}' and {PASSWORD}\r\n")
+        } else if number == 0 && matches!(command[0].as_str(), "SENTINEL" | "CLUSTER") {
+            // These are sent without a login first. Demand one, so that its answer can be hostile too.
+            "-NOAUTH Authentication required.\r\n".to_owned()
         } else {
-            healthy(&command)
+            healthy(&command, own)
         };
         number += 1;
         if stream.write_all(answer.as_bytes()).is_err() {
@@ -129,7 +133,8 @@ fn command(reading: &mut impl BufRead) -> Option<Vec<String>> {
 }
 
 /// What a healthy server would say; to scripts, what none of ours says, with the password in it.
-fn healthy(command: &[String]) -> String {
+/// As a Sentinel or a node of a cluster it names itself as the primary.
+fn healthy(command: &[String], own: SocketAddr) -> String {
     let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
     match command[0].as_str() {
         "INFO" => bulk(
@@ -143,6 +148,9 @@ fn healthy(command: &[String]) -> String {
             let channel = command.get(1).map_or("", String::as_str);
             format!("*3\r\n{}{}:0\r\n", bulk(&kind), bulk(channel))
         }
+        "SENTINEL" if command[1] == "MASTER" => format!("*2\r\n{}{}", bulk("config-epoch"), bulk("1")),
+        "SENTINEL" => format!("*2\r\n{}{}", bulk(&own.ip().to_string()), bulk(&own.port().to_string())),
+        "CLUSTER" => bulk(&format!("a {own}@1 myself,master - 0 0 1 connected 0-16383\n")),
         "SCAN" => "*2\r\n$1\r\n0\r\n*0\r\n".to_owned(),
         _ => "+OK\r\n".to_owned(),
     }
@@ -156,6 +164,26 @@ fn assert_silent(what: &str, error: &BackendError) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_error_repeats_the_password() {
+    walk_errors(|host, port| Address::Tcp { host, port }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_error_repeats_the_password_behind_a_sentinel() {
+    walk_errors(|host, port| Address::Sentinel {
+        sentinels: vec![(host, port)],
+        primary: "main".to_owned(),
+        encrypted: false,
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_error_repeats_the_password_in_a_cluster() {
+    walk_errors(|host, port| Address::Cluster { nodes: vec![(host, port)], encrypted: false }).await;
+}
+
+/// Every hostile answer at every position, from a server behind this kind of address.
+async fn walk_errors(address: fn(String, u16) -> Address) {
     let hostile = Hostile::start();
     let watchdog = Watchdog::start().expect("a watchdog");
     let (mut refused, mut asked) = (0, 0);
@@ -165,7 +193,7 @@ async fn no_error_repeats_the_password() {
             for at in 0..8 {
                 hostile.set(at, error);
                 let what = format!("{protocol:?}, command {at}, {words:?}");
-                let connecting = RedisBackend::connect(hostile.config(protocol), watchdog.context());
+                let connecting = RedisBackend::connect(hostile.config(address, protocol), watchdog.context());
                 match tokio::time::timeout(AT_ONCE, connecting).await.expect("it answers in time") {
                     Err(told) => {
                         assert_silent(&what, &told);
@@ -184,6 +212,7 @@ async fn no_error_repeats_the_password() {
     }
     println!("{refused} connections were refused, and {asked} calls");
     assert!(refused >= 2 * 3 * ERRORS.len(), "the login and the looks met the hostile server: {refused}");
+    assert!(asked > 0, "no call met the hostile server");
 }
 
 /// A real server whose login commands were renamed prints what it was sent.

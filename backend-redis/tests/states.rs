@@ -5,7 +5,7 @@ mod support;
 use std::sync::Arc;
 
 use leasehold_core::{BackendError, Effect, ErrorKind, RenewAnswer, Watchdog};
-use leasehold_redis::{RedisBackend, RedisConfig};
+use leasehold_redis::{Address, RedisBackend, RedisConfig};
 use leasehold_testkit::redis::{RedisOptions, RedisServer, Reply};
 use support::*;
 
@@ -59,4 +59,36 @@ async fn a_cluster_that_is_down_is_told() {
     let error = connect(config(node.addr())).await.expect_err("refused");
     assert_eq!((error.kind(), error.effect()), (ErrorKind::ConfigInvalid, Effect::None), "{error}");
     assert!(error.message().contains("node of a Redis cluster"), "{error}");
+}
+
+/// A cluster that lacks a slot answers CLUSTERDOWN for every key. Calls are retryable errors without effect, and a held
+/// lease is renewed when the cluster is back.
+#[tokio::test(flavor = "multi_thread")]
+async fn clusterdown_is_retryable_and_costs_no_lease() {
+    let node = server(RedisOptions::new().config("cluster-enabled", "yes"));
+    let becomes = async |state: &str| {
+        let is_so = async || node.must(["CLUSTER", "INFO"]).text().filter(|info| info.contains(state));
+        until(state, TTL, is_so).await;
+    };
+    node.must(["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    becomes("cluster_state:ok").await;
+    let nodes = vec![(node.addr().ip().to_string(), node.addr().port())];
+    let backend =
+        connect(RedisConfig::new(Address::Cluster { nodes, encrypted: false })).await.expect("connected");
+    let held = grant(&backend, "n", TTL).await;
+
+    node.must(["CLUSTER", "DELSLOTS", "0"]);
+    becomes("cluster_state:fail").await;
+    for error in [
+        try_attempt(&backend, &request("m", TTL)).await.expect_err("the cluster is down"),
+        try_renew(&backend, &held).await.expect_err("the cluster is down"),
+    ] {
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::None), "{error}");
+        assert!(error.is_retryable() && error.message().contains("The cluster is down"), "{error}");
+    }
+
+    node.must(["CLUSTER", "ADDSLOTS", "0"]);
+    becomes("cluster_state:ok").await;
+    assert!(matches!(renew(&backend, &held).await, RenewAnswer::Renewed { .. }));
+    grant(&backend, "m", TTL).await;
 }
