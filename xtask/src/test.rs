@@ -73,7 +73,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "speed",
-        what: "no ratio to the raw clients is worse by a third than bench/baseline.json has it, and no count differs",
+        what: "no ratio to the raw clients is worse by a third than bench/baseline.json has it, no count differs, no waiter starves",
         budget_secs: 60,
         limit_secs: 150,
         when: When::Whole,
@@ -346,7 +346,8 @@ pub(crate) fn ratios() -> Cargo {
 }
 
 fn speed(turn: &Turn<'_>) -> Result<Done, String> {
-    side_by_side::run(Shown::Whole, ignored(ratios(), turn)?, 1, turn.mark, turn.until).map(Done::Tests)
+    let jobs = ignored(ratios().args(["--test", "starvation"]), turn)?;
+    side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until).map(Done::Tests)
 }
 
 /// Two thousand seeds, optimised.
