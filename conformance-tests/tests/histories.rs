@@ -59,8 +59,8 @@ fn bad_histories_are_found_by_the_rule_that_they_name() {
 
 #[test]
 fn good_histories_pass() {
-    let files = files("good");
-    assert!(files.len() >= 27, "{} good histories", files.len());
+    let (bad, files) = (files("bad").len(), files("good"));
+    assert!(files.len() >= bad, "{} good histories for {bad} bad ones", files.len());
     let mut dangers = Verdict::default();
     for (name, text) in &files {
         let verdict = judged(name, text);
