@@ -145,12 +145,23 @@ async fn whom_a_stepped_clock_ended_early_is_refused() {
     let held = grant(&fixture.backend, "n", TTL).await;
     // As a clock sees it that has gone an hour ahead.
     fixture.server.sql("UPDATE leasehold.leases SET expires_at = expires_at - interval '1 h'");
-    let next = grant(&fixture.rival().await, "n", TTL).await;
-    assert!(next.token > held.token, "{:?} after {:?}", next.token, held.token);
-    let accepted = fixture.backend.advance(&name("n"), next.token).await.expect("answered");
-    assert!(matches!(accepted, Fenced::Accepted), "{accepted:?}");
-    let late = fixture.backend.advance(&name("n"), held.token).await.expect("answered");
-    assert!(matches!(late, Fenced::Stale(_)), "{late:?}");
+    assert_fenced_out(&fixture.rival().await, &held).await;
+}
+
+/// The tables go back to a state before the last grant.
+#[tokio::test]
+async fn a_holder_that_a_restored_copy_lacks_is_fenced_out() {
+    let fixture = Fixture::new().await;
+    release(&fixture.backend, &grant(&fixture.backend, "n", TTL).await).await;
+    fixture.server.sql(
+        "CREATE TABLE old_leases AS TABLE leasehold.leases; CREATE TABLE old_meta AS TABLE leasehold.meta",
+    );
+    let held = grant(&fixture.backend, "n", TTL).await;
+    fixture.server.sql(
+        "TRUNCATE leasehold.leases, leasehold.meta;
+         INSERT INTO leasehold.leases TABLE old_leases; INSERT INTO leasehold.meta TABLE old_meta",
+    );
+    assert_fenced_out(&fixture.rival().await, &held).await;
 }
 
 /// Without its tables the fence says what to do.

@@ -92,3 +92,15 @@ async fn clusterdown_is_retryable_and_costs_no_lease() {
     assert!(matches!(renew(&backend, &held).await, RenewAnswer::Renewed { .. }));
     grant(&backend, "m", TTL).await;
 }
+
+/// A server clock that steps forward expires keys while their holder still believes.
+#[tokio::test]
+async fn a_holder_whose_keys_expired_early_is_fenced_out() {
+    let fixture = Fixture::new().await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    // What such a step does: every expiry lies in the past, also that of the name's token floor.
+    for key in fixture.keys().iter().filter(|key| fixture.pttl(key) > 0) {
+        fixture.server.must(["PEXPIREAT", key, "1"]);
+    }
+    assert_fenced_out(&fixture.rival().await, &held).await;
+}

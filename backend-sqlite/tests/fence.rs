@@ -143,3 +143,17 @@ async fn an_altered_fence_table_is_an_error() {
     let error = answer.expect("the call ends").expect_err("no such column");
     assert_eq!(error.kind(), ErrorKind::ConfigInvalid, "{error}");
 }
+
+/// The store goes on from a copy that was made before the last grant.
+#[tokio::test]
+async fn a_holder_that_a_restored_copy_lacks_is_fenced_out() {
+    let fixture = Fixture::new().await;
+    release(&fixture.backend, &grant(&fixture.backend, "n", TTL).await).await;
+    let copy = fixture.dir.path().join("copy.db");
+    let backup = sqlx::query("VACUUM INTO ?1").bind(copy.to_str().expect("UTF-8"));
+    backup.execute(&mut fixture.raw().await).await.expect("copied");
+    let held = grant(&fixture.backend, "n", TTL).await;
+    // SQLite reads the wall clock in whole milliseconds, and no real restore is faster than that.
+    tokio::time::sleep(Duration::from_millis(2)).await;
+    assert_fenced_out(&connect(copy, &fixture.watchdog).await, &held).await;
+}

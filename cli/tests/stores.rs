@@ -347,3 +347,15 @@ fn a_store_in_memory_says_that_it_excludes_no_other_program() {
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(ran.stderr.contains("seen by this program alone"), "{ran:?}");
 }
+
+/// The store ends with its process: so does the job, and the next process finds the name free long before the ttl.
+#[test]
+fn a_store_in_memory_and_its_holder_end_together() {
+    let bench = Bench::new();
+    let run = ["run", "--store", "memory://x", "-n", "--ttl", "1h", "j", "--", "sh", "-c"];
+    let mut holder = bench.start(&[&run[1..], &["echo up > up; exec sleep 600"]].concat());
+    bench.written("up");
+    assert!(holder.kill());
+    holder.wait_gone(common::SOON, "the job ends with its wrapper");
+    assert_eq!(bench.ran(&[&run[..], &["true"]].concat()).code, 0);
+}

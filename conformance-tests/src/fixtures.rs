@@ -21,8 +21,8 @@
 use std::time::{Duration, Instant};
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, BootTime, Clock, Contention, Grant, LeaseBackend, LeaseName,
-    OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, SystemClock, Token,
+    AcquireRequest, Attempt, BackendError, BootTime, Clock, Contention, Fenced, Grant, LeaseBackend,
+    LeaseName, OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, SystemClock, Token,
 };
 
 mod closing;
@@ -173,4 +173,20 @@ pub async fn until<T>(
         assert!(started.elapsed() < bound, "{what}: not within {bound:?}");
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// Shows "safe with fencing" on a store that has forgotten `old`: the name is granted again with a larger token, the fence
+/// refuses the old one, and the old holder learns of the loss by its next renewal.
+///
+/// # Panics
+/// When any of this is not so.
+pub async fn assert_fenced_out(backend: &dyn LeaseBackend, old: &Grant) {
+    let next = grant(backend, old.name.as_str(), TTL).await;
+    assert!(next.token > old.token, "token {} after {}", next.token, old.token);
+    let fence = backend.facets().fenced.expect("the store keeps fenced values");
+    assert_eq!(fence.advance(&old.name, next.token).await.expect("answered"), Fenced::Accepted);
+    let late = fence.advance(&old.name, old.token).await.expect("answered");
+    assert!(matches!(late, Fenced::Stale(_)), "{late:?}");
+    let renewed = renew(backend, old).await;
+    assert!(matches!(renewed, RenewAnswer::Lost(_)), "{renewed:?}");
 }
