@@ -4,10 +4,10 @@
 
 mod common;
 
-use common::{Bench, Ran, SOON, finish, finish_started, uptime};
+use common::{Bench, Ran, SOON, finish, finish_started, guardian_of, uptime};
 use leasehold_testkit::postgres::{PgBouncer, PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Framing, Proxy};
-use leasehold_testkit::{Proc, boot_now, eventually};
+use leasehold_testkit::{Proc, Process, boot_now, eventually};
 
 const MODES: [&str; 2] = ["rows", "advisory"];
 
@@ -75,6 +75,41 @@ fn a_holder_behind_a_silent_link_is_dead_before_the_rival_starts() {
         assert!(last > cut_at, "it went on behind the cut: that was the danger");
         assert!(last < first, "{mode}: both were inside");
     }
+}
+
+/// A killed wrapper loses its connections at once, and with them an advisory lock. Its job lives on while the guardian is
+/// frozen: the name stays taken, and the next job starts only after the old tree is gone.
+#[test]
+fn a_killed_wrapper_lets_nobody_in_beside_its_job() {
+    let scene = |mode| {
+        let (bench, server) = (Bench::new(), server());
+        let url = url(server.port(), mode);
+        let job = "trap '' TERM HUP; setsid sleep 600 & echo $$ $! > pids; wait";
+        let wrapper = start(&bench, &url, &["--ttl", "12s", "j", "--", "sh", "-c", job]);
+        let pids = bench.written("pids");
+        let open = |pid: &str| Process::open(pid.parse().expect("a pid")).expect("it runs");
+        let tree: Vec<Process> = pids.split(' ').map(open).collect();
+        let guardian = guardian_of(&wrapper);
+        assert!(guardian.freeze() && wrapper.kill());
+        let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'leasehold%'";
+        eventually(SOON, "its sessions end", || (server.sql(sessions) == "0").then_some(()));
+
+        let refused = ran(&bench, &url, &["-n", "j", "--", "true"]);
+        assert_eq!(refused.code, 75, "{mode}: {refused:?}");
+        assert!(tree.iter().all(Process::is_alive), "{mode}: the danger is a job without its session");
+
+        let alone = format!("for pid in {pids}; do test ! -e /proc/$pid/exe || exit 1; done");
+        let next = start(&bench, &url, &["--wait", "60s", "j", "--", "sh", "-c", &alone]);
+        assert!(guardian.thaw());
+        let next = finish_started(next);
+        assert_eq!(next.code, 0, "{mode}: {next:?}");
+    };
+    // Each waits for a ttl.
+    std::thread::scope(|scope| {
+        for mode in MODES {
+            scope.spawn(move || scene(mode));
+        }
+    });
 }
 
 /// Whoever is going to wait anyway waits for a server that is started again too. A name held in rows outlives the restart; one
