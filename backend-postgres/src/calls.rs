@@ -11,7 +11,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Mode;
 use crate::core::Store;
-use crate::error::{Does, ERRORS, bad_floor, is_exhausted, standby, strange};
+use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, standby, strange};
 use crate::record::{Look, get};
 use crate::session::Purpose;
 use crate::statements::{PgQuery, Statement};
@@ -218,17 +218,27 @@ impl Store {
                 renewals.iter().zip(&rows).map(|(renewal, row)| Renewed::read(OP, renewal, row)).collect()
             }
             Ok(_) => renewals.iter().map(|_| Renewed::Answer(Err(strange(OP, Does::Write)))).collect(),
-            // One exhausted token refuses the whole statement: find out whose it is.
-            Err(e) if is_exhausted(&e) && renewals.len() > 1 => {
-                let mut answers = Vec::with_capacity(renewals.len());
-                for renewal in renewals {
-                    answers.extend(Box::pin(self.renew_some(&[renewal], give_up)).await);
-                }
-                answers
+            // One exhausted token fails the whole statement, and so does one row without room.
+            Err(e)
+                if (is_exhausted(&e) || is_disk_full(&e)) && renewals.len() > 1 && self.now() < give_up =>
+            {
+                Box::pin(self.renew_halves(renewals, give_up)).await
             }
             // One statement carried them all: nobody knows of any.
             Err(e) => renewals.iter().map(|_| Renewed::Answer(Err(e.clone()))).collect(),
         }
+    }
+
+    /// Renews a batch that failed as a whole in two halves, each of which may be split again.
+    ///
+    /// A page has room for new versions of some of its rows, and the server reclaims the old versions after each commit.
+    /// So smaller batches fit into a table that cannot grow. Neighbours in a batch tend to share a page, which is why each
+    /// half takes every second renewal.
+    async fn renew_halves(self: &Arc<Self>, renewals: &[&Renewal], give_up: BootTime) -> Vec<Renewed> {
+        let half = |first| renewals.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
+        let even = self.renew_some(&half(0), give_up).await;
+        let mut odd = self.renew_some(&half(1), give_up).await.into_iter();
+        even.into_iter().flat_map(|answer| std::iter::once(answer).chain(odd.next())).collect()
     }
 
     /// Ends the grant of one owner.

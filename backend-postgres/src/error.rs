@@ -80,6 +80,13 @@ pub(crate) fn is_exhausted(error: &BackendError) -> bool {
     error.kind() == ErrorKind::TokenRegression
 }
 
+const DISK_FULL: &str = "the server's disk is full; nothing was changed. Free some space";
+
+/// Whether a statement was rolled back because a table could not grow.
+pub(crate) fn is_disk_full(error: &BackendError) -> bool {
+    error.effect() == Effect::None && error.message() == DISK_FULL
+}
+
 fn is_fatal(error: &PgDatabaseError) -> bool {
     matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic)
 }
@@ -162,7 +169,7 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
             Unavailable,
             "others changed the same row at the same time, again and again; nothing was changed",
         ),
-        "53100" => told(Unavailable, "the server's disk is full; nothing was changed. Free some space"),
+        "53100" => told(Unavailable, DISK_FULL),
         "53200" => told(Unavailable, "the server is out of memory; nothing was changed"),
         "53300" => told(
             Unavailable,

@@ -352,7 +352,7 @@ async fn full_servers() {
 async fn full_disks() {
     let fixture = Fixture::new().await;
     let held = grant(&fixture.backend, "held", TTL).await;
-    // The server's own answer, brought about by a trigger: a disk cannot be filled here.
+    // The server's own answer, brought about by a trigger: to fill a disk takes root (`full_disk.rs`).
     fixture.server.sql(
         "CREATE FUNCTION full_disk() RETURNS trigger LANGUAGE plpgsql AS
          $$ BEGIN RAISE EXCEPTION 'could not extend file: No space left on device' USING ERRCODE = '53100'; END $$;
