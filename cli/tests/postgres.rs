@@ -193,7 +193,9 @@ fn the_schema_is_printed_for_whoever_may_make_it() {
 /// The suite on a server that others use, in each way to reach it: also what becomes of connections that break.
 #[test]
 fn a_server_is_judged_in_every_mode() {
-    let (bench, server) = (Bench::new(), server());
+    let bench = Bench::new();
+    // Seven cases run at once, most with two clients. In advisory mode they take more than the test servers' usual 40.
+    let server = PostgresOptions::new().set("max_connections", "100").start().expect("a server");
     let pooler = PgBouncer::start(&server, 8, "").expect("apt-get install pgbouncer");
     for url in [
         url(server.port(), "rows"),
