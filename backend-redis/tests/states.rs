@@ -104,3 +104,13 @@ async fn a_holder_whose_keys_expired_early_is_fenced_out() {
     }
     assert_fenced_out(&fixture.rival().await, &held).await;
 }
+
+/// The server cannot tell a deleted key from an expired one, so the holder is not told that it merely expired.
+#[tokio::test]
+async fn the_loss_of_a_deleted_key_mentions_deletion() {
+    let fixture = Fixture::new().await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    assert_eq!(fixture.server.must(["DEL", &key("n", 'l')]).integer(), Some(1));
+    let RenewAnswer::Lost(cause) = renew(&fixture.backend, &held).await else { panic!("renewed") };
+    assert!(cause.to_string().contains("somebody deleted"), "{cause}");
+}
