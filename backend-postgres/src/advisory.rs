@@ -117,9 +117,9 @@ impl Store {
         let (Some(((is_granted, has_lock), rows)), Some(held)) = (answer, session.as_mut()) else {
             return Ok(None);
         };
+        self.look_after_sessions();
         if is_granted {
             (held.has_lease, held.cut_off_ms) = (true, cut_off_ms);
-            self.look_after_sessions();
         } else if !held.has_lease {
             let is_free = !has_lock || {
                 let query = self.statements.lock_give_back.query();

@@ -24,7 +24,8 @@ use crate::session::{Purpose, Session};
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 impl Store {
-    /// Starts the task that looks, if there is none. It ends with the last lease.
+    /// Starts the task that looks, if there is none. It also closes surplus idle sessions, and ends when neither
+    /// those nor leases are left.
     pub(crate) fn look_after_sessions(self: &Arc<Self>) {
         let Some(raised) = self.sessions.is_looked_after.raise() else { return };
         let (store, context) = (Arc::downgrade(self), self.context.clone());
@@ -35,9 +36,10 @@ impl Store {
                 context.sleep_until(at).await;
                 // Sleeps end at once when the watchdog has stopped.
                 let Some(store) = store.upgrade().filter(|_| context.now() >= at) else { return };
+                let has_surplus = store.sessions.free.trim();
                 let leases = store.sessions.leases();
                 if leases.is_empty() {
-                    if store.sessions.are_used() {
+                    if has_surplus || store.sessions.are_used() {
                         continue;
                     }
                     drop(raised);

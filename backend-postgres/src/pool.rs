@@ -32,8 +32,8 @@ use crate::core::Store;
 use crate::error::{ERRORS, unconnected};
 use crate::session::{Purpose, Session};
 
-/// Connections for leases that lie idle at most: the next leases need not open theirs.
-const IDLE_LOCKS_MAX: usize = 8;
+/// Idle connections that [`Pool::trim`] leaves: the next leases need not open theirs.
+const IDLE_KEPT: usize = 8;
 /// Logins that go on without their callers at most. Of the time after a ttl's third, each try of a renewal takes a
 /// quarter.
 const LEFT_MAX: usize = 4;
@@ -58,6 +58,8 @@ pub(crate) struct Pool {
 #[derive(Debug, Default)]
 struct Idle {
     sessions: Vec<Session>,
+    /// So many at the start of `sessions` were not used since the last trim.
+    unused: usize,
     /// Counts what was given up, so that a connection from before is not put back.
     generation: u64,
     /// Logins that go on without their callers, the oldest first.
@@ -87,7 +89,7 @@ impl Pool {
         Arc::new(Pool {
             purpose,
             room: Arc::new(Semaphore::new(most)),
-            idle_max: if purpose == Purpose::Lock { IDLE_LOCKS_MAX } else { most },
+            idle_max: most,
             idle: Mutex::default(),
             arrived: Notify::new(),
             making: tokio::sync::Mutex::default(),
@@ -176,7 +178,22 @@ impl Pool {
 
     fn take_idle(&self) -> (Option<Session>, u64) {
         let mut idle = self.idle();
-        (idle.sessions.pop(), idle.generation)
+        let session = idle.sessions.pop();
+        idle.unused = idle.unused.min(idle.sessions.len());
+        (session, idle.generation)
+    }
+
+    /// Closes surplus connections that were not used since the last call. Returns whether a surplus is left.
+    ///
+    /// Closing them as they come back would cost each burst of leases its logins again.
+    pub(crate) fn trim(&self) -> bool {
+        let mut idle = self.idle();
+        let surplus = idle.sessions.len().saturating_sub(IDLE_KEPT);
+        let unused = idle.unused.min(surplus);
+        let closed: Vec<Session> = idle.sessions.drain(..unused).collect();
+        idle.unused = idle.sessions.len();
+        drop(idle);
+        closed.len() < surplus
     }
 
     /// Lays a whole connection to those that are idle, unless they were given up since it was made.

@@ -374,3 +374,25 @@ async fn a_transactions_token_is_above_the_rows_latest() {
     let taken = asking.await.expect("no panic");
     assert!(matches!(taken, XactAttempt::Granted(token) if token.get() > ahead), "{taken:?}");
 }
+
+/// A burst of leases reuses the sessions of the one before. Afterwards the server gets its connections back.
+#[tokio::test]
+async fn sessions_of_a_burst_are_reused_and_then_closed() {
+    let fixture = fixture().await;
+    let logins_of_a_burst = async || {
+        let before = fixture.backend.counters().connects;
+        let mut held = Vec::new();
+        for n in 0..16 {
+            held.push(grant(&fixture.backend, &format!("n{n}"), TTL).await);
+        }
+        for grant in &held {
+            release(&fixture.backend, grant).await;
+        }
+        fixture.backend.counters().connects - before
+    };
+    assert!(logins_of_a_burst().await >= 15);
+    // On a busy machine a session may be idle for long enough to be closed.
+    until("a burst without a login", SOON, async || (logins_of_a_burst().await == 0).then_some(())).await;
+    let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold lock'";
+    until("eight stay", SOON, async || (fixture.server.sql(count).trim() == "8").then_some(())).await;
+}
