@@ -28,10 +28,11 @@ use crate::session::{Beat, Session};
 use crate::table::{Entry, Kind};
 
 const OP: &str = "renew";
-/// A call of so many renewals is one of several: the watchdog asks for 1,000 at a time.
+/// So many names of a session are renewed in several calls, and their list is too long to read for each.
 const MANY: usize = 256;
-/// These count on a heartbeat that is younger than this part of the ttl: a quarter of the time between two renewals.
-const YOUNG: u32 = 12;
+/// These count on a heartbeat that is younger than this part of the ttl. That is more than half the time between two
+/// renewals, so of any two calls one takes the anchor of the other, and from then on they are due together.
+const YOUNG: u32 = 5;
 
 type Answer = Result<RenewAnswer, BackendError>;
 
@@ -142,7 +143,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Beat, Failure> {
         let asked = self.link.now();
-        if held.len() >= MANY {
+        if held.len().max(session.nodes()) >= MANY {
             let since = asked.before(session.granted / YOUNG);
             let beat = session.beat_since(since, &self.link, &self.keys, OP, give_up).await?;
             let until = beat.sent + session.granted;

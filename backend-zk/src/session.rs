@@ -108,6 +108,8 @@ struct State {
     used: BootTime,
     /// Until then nodes may come up that nobody wants any more.
     strays_until: BootTime,
+    /// How many nodes the last heartbeat listed.
+    nodes: usize,
 }
 
 /// An answered heartbeat.
@@ -131,6 +133,7 @@ impl Session {
                 is_retired: false,
                 used: sent,
                 strays_until: BootTime::ZERO,
+                nodes: 0,
             }),
             beats: tokio::sync::Mutex::new(None),
         }
@@ -196,6 +199,11 @@ impl Session {
     /// Somebody joins it.
     pub(crate) fn used(&self, now: BootTime) {
         self.state().used = now;
+    }
+
+    /// How many nodes it had at its last heartbeat.
+    pub(crate) fn nodes(&self) -> usize {
+        self.state().nodes
     }
 
     pub(crate) fn last_used(&self) -> BootTime {
@@ -289,6 +297,7 @@ impl Session {
         let paths = paths.into_iter().filter(|path| path.starts_with(&below)).collect();
         let beat = Beat { sent, paths: Arc::new(paths) };
         self.answered(sent);
+        self.state().nodes = beat.paths.len();
         *last = Some(beat.clone());
         Ok(beat)
     }

@@ -386,12 +386,13 @@ async fn ten_thousand_leases_are_one_heartbeat() {
     assert_eq!(answers.iter().map(|part| renewed(part)).sum::<usize>(), LEASES);
 
     let (writes, asked) = (fixture.writes(), now());
-    for part in renewals.chunks(CALL) {
-        assert_eq!(renewed(&backend.renew(part).await), CALL);
+    // Small calls too: leases that were granted one after another are due one after another.
+    for part in renewals.chunks(CALL / 10) {
+        assert_eq!(renewed(&backend.renew(part).await), part.len());
     }
     let took = now().since(asked);
-    // A heartbeat counts for a twelfth of the ttl: on a busy machine one may not be enough.
-    let most = 1 + took.as_millis() / (ttl / 12).as_millis();
+    // A heartbeat counts for a fifth of the ttl: on a busy machine one may not be enough.
+    let most = 1 + took.as_millis() / (ttl / 5).as_millis();
     let written = u128::from(fixture.writes() - writes);
     assert!((1..=most).contains(&written), "{written} writes in {took:?}");
 }
