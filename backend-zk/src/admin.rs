@@ -27,6 +27,9 @@ impl LeaseAdmin for ZkBackend {
     /// The floor of one name is the floor of all: tokens come from one counter.
     async fn raise_floor(&self, _name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         const OP: &str = "raise_floor";
+        if leasehold_core::mutant!(ZkFloorNotWritten) {
+            return Ok(());
+        }
         let give_up = self.store.link.give_up(Duration::MAX);
         let is_seal = token == Token::LAST;
         let lift = |meta, zxid| if is_seal { Some(Meta::SEALED) } else { raised(meta, zxid, token) };

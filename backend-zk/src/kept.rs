@@ -53,7 +53,9 @@ impl Store {
         let writing = async {
             let mut writer = client.new_multi_writer();
             writer.add_delete(&held, None)?;
-            writer.add_create(&path, kept.as_bytes(), &ephemeral)?;
+            if !leasehold_core::mutant!(ZkKeptIsFreed) {
+                writer.add_create(&path, kept.as_bytes(), &ephemeral)?;
+            }
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };
         self.link.call(op, Does::Write, give_up, writing).await.map(drop)

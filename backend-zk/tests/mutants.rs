@@ -36,5 +36,12 @@ fn prove() -> std::process::ExitCode {
         let (before, after) = runtime.block_on(support::scenes::tokens_around_a_lost_directory());
         after <= before
     });
+    proof.found_by(
+        Mutant::ZkKeptIsFreed,
+        &["release/kept_name_stays_taken", "admin/forced_release_may_keep_the_name"],
+    );
+    proof.found_natively(Mutant::ZkFloorNotWritten, "a grant lies below a raised floor", || {
+        !runtime.block_on(support::scenes::grant_exceeds_a_raised_floor())
+    });
     proof.conclude("Zk")
 }

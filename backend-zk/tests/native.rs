@@ -396,3 +396,9 @@ async fn ten_thousand_leases_are_one_heartbeat() {
     let written = u128::from(fixture.writes() - writes);
     assert!((1..=most).contains(&written), "{written} writes in {took:?}");
 }
+
+/// A floor also binds a process that has cached the base of the tokens.
+#[tokio::test]
+async fn a_raised_floor_binds_other_processes() {
+    assert!(scenes::grant_exceeds_a_raised_floor().await);
+}

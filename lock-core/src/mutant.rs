@@ -389,6 +389,10 @@ mutants! {
     ZkPlaceIsReleased,
     /// ZooKeeper: a token is made of the sequence in the node's name.
     ZkTokenOfTheSequence,
+    /// ZooKeeper: a raised floor does not lift the base of the tokens.
+    ZkFloorNotWritten,
+    /// ZooKeeper: a name that is to stay taken is freed.
+    ZkKeptIsFreed,
 }
 
 /// Nothing planted: beyond every index.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Attempt, Lease, LeaseBackend, LeaseClient, Settings, TryAcquire, Wait};
+use leasehold_core::{Attempt, Lease, LeaseAdmin, LeaseBackend, LeaseClient, Settings, TryAcquire, Wait};
 
-use super::{Fixture, SHORT, attempt, dir, grant, name, now, refusal, release, request, until};
+use super::{Fixture, SHORT, attempt, dir, grant, name, now, refusal, release, request, token, until};
 
 /// A holder is cut off without a word; somebody else waits for its name. Whether two held at once.
 pub async fn two_hold_when_one_is_cut_off() -> bool {
@@ -21,6 +21,16 @@ pub async fn two_hold_when_one_is_cut_off() -> bool {
     let _next = rival.client.acquire(&name("n"), &settings, wait).await.expect("the servers let go");
     // Asked now, and not watched until now: a test that stood still meanwhile would take that for an overlap.
     held.check().is_ok()
+}
+
+/// Whether the next token exceeds a floor that another process has raised.
+pub async fn grant_exceeds_a_raised_floor() -> bool {
+    /// An hour of tokens: no clock gets there during the test.
+    const AHEAD: u64 = 3_600_000_000;
+    let fixture = Fixture::new().await;
+    let floor = token(grant(&fixture.backend, "before", SHORT).await.token.get() + AHEAD);
+    fixture.rival().await.backend.raise_floor(None, floor).await.expect("raised");
+    grant(&fixture.backend, "after", SHORT).await.token > floor
 }
 
 /// The tokens of two grants between which the directory of the name is deleted.
