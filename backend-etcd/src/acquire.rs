@@ -15,7 +15,7 @@ use crate::chunk::{Fresh, Seat, seconds};
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy, exhausted, refused};
 use crate::line::{Between, Sight};
-use crate::places::{Place, Turn};
+use crate::places::{Place, Position};
 use crate::record::Record;
 use crate::table::Entry;
 use crate::tokens::Known;
@@ -82,7 +82,9 @@ impl Store {
             let (owner, name, now) = (&request.owner, &request.name, self.link.now());
             let place = self.places.of(owner, name, now);
             let place = place.as_ref();
-            if place.map_or_else(|| self.contended.is_met(name, now), |place| place.turn != Turn::Come) {
+            if place
+                .map_or_else(|| self.contended.is_met(name, now), |place| place.position != Position::Front)
+            {
                 let sight = self.sight(OP, name, place, give_up).await?;
                 if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
                     return Ok(answer);
@@ -149,7 +151,7 @@ impl Store {
             Between::Own(token) => self.again(request, token, give_up).await.map(Some),
             Between::Others(contention, before) => {
                 self.contended.met(name, self.link.now());
-                self.places.set_turn(owner, Turn::After(before));
+                self.places.set_position(owner, Position::After(before));
                 Ok(Some(Attempt::Held(contention)))
             }
             Between::PlaceLost => {

@@ -30,7 +30,7 @@ use leasehold_core::{
 use crate::chunk::{Fresh, seconds};
 use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{Does, Failure, busy, refused};
-use crate::places::{Before, Place, Turn};
+use crate::places::{Before, Place, Position};
 
 /// How long a place lives at most unless it is kept alive: as long as a lease that outlives the loss of a leader.
 const PLACE_TTL: Duration = Duration::from_secs(6);
@@ -240,7 +240,7 @@ impl Store {
                     self.places.remove(owner);
                     self.unstand(
                         op,
-                        &Place { key: key.clone(), chunk, created, turn: Turn::Unknown },
+                        &Place { key: key.clone(), chunk, created, position: Position::Unknown },
                         give_up,
                     )
                     .await?;

@@ -35,18 +35,18 @@ pub(crate) struct Place {
     pub(crate) chunk: Arc<Chunk>,
     /// The revision that made it; 0 while nobody knows.
     pub(crate) created: i64,
-    pub(crate) turn: Turn,
+    pub(crate) position: Position,
 }
 
 /// What a place waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum Position {
     /// Nobody has looked yet.
     Unknown,
     /// The end of a key, behind a revision at which it was there.
     After(Before),
     /// It is the first one, and the name was free.
-    Come,
+    Front,
 }
 
 /// The key that a place waits for.
@@ -67,7 +67,7 @@ impl Places {
     pub(crate) fn begin(&self, owner: OwnerId, name: &LeaseName, key: &str, seat: Seat, now: BootTime) {
         let chunk = Arc::clone(&seat.chunk);
         let until = now + chunk.granted;
-        let place = Place { key: key.to_owned(), chunk, created: 0, turn: Turn::Unknown };
+        let place = Place { key: key.to_owned(), chunk, created: 0, position: Position::Unknown };
         let entry = Entry { name: name.clone(), place, seat, until, is_leaving: false };
         let old = self.lock().insert(owner, entry);
         drop(old);
@@ -99,9 +99,9 @@ impl Places {
         Some(entry.place.clone())
     }
 
-    pub(crate) fn set_turn(&self, owner: &OwnerId, turn: Turn) {
+    pub(crate) fn set_position(&self, owner: &OwnerId, position: Position) {
         if let Some(entry) = self.lock().get_mut(owner) {
-            entry.place.turn = turn;
+            entry.place.position = position;
         }
     }
 

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
+use leasehold_backend_common::Pauses;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, LeaseName, OwnerId};
 use tokio::sync::Notify;
 
@@ -37,9 +38,6 @@ use crate::release::Ended;
 
 /// Ends under way at once.
 const ENDS_AT_ONCE: usize = 16;
-/// Between two tries to end.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The sweeper looks at least so often: leases that nobody is on any more are forgotten then.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How long the seat of a move is kept of which nothing more is heard: longer than anything is under way.
@@ -339,7 +337,7 @@ pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: Backen
 /// Ends one grant whose time is over.
 async fn end(store: Weak<Store>, due: Due) {
     let last = due.expires + due.chunk.granted / 2;
-    let mut pause = PAUSE_MIN;
+    let (pauses, mut failures) = (Pauses::default(), 0);
     loop {
         let Some(store) = store.upgrade() else { return };
         let link = &store.link;
@@ -353,8 +351,8 @@ async fn end(store: Weak<Store>, due: Due) {
             due.chunk.retire();
             return store.table.remove_if(&due.owner, due.modified);
         }
-        let until = now + pause;
-        pause = (pause * 2).min(PAUSE_MAX);
+        let until = now + pauses.after(failures);
+        failures += 1;
         link.context.sleep_until(until).await;
         if link.now() < until {
             // The watchdog has stopped: the etcd lease is the end.

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp, WatchOptions, WatchStream};
 use futures_util::future::{Either, select};
+use leasehold_backend_common::Pauses;
 use leasehold_core::{BackendContext, BackendError, BootTime, Token, events};
 use tokio::sync::oneshot;
 
@@ -48,9 +49,6 @@ const HEADROOM: u64 = 10 * 366 * 24 * 3_600 * 1_000_000;
 const SET_SINCE: u64 = 1_577_836_800_000_000;
 /// How often a lift is tried while others lift it too.
 const TRIES_MAX: usize = 8;
-/// Between two tries to watch.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Epoch and base as they were last seen.
 #[derive(Debug)]
@@ -287,7 +285,7 @@ impl Tokens {
 /// Watches the key as long as the backend lives; `opened` is told when it does so for the first time, or cannot.
 pub(crate) async fn guard(store: Weak<Store>, context: BackendContext, opened: oneshot::Sender<()>) {
     let mut opened = Some(opened);
-    let mut pause = PAUSE_MIN;
+    let (pauses, mut failures) = (Pauses::default(), 0);
     // The connection that broke under the last watch.
     let mut broken = None;
     loop {
@@ -300,7 +298,7 @@ pub(crate) async fn guard(store: Weak<Store>, context: BackendContext, opened: o
             drop(strong);
             // Nobody may wait for it any more.
             let _ = opened.take().map(|opened| opened.send(()));
-            pause = PAUSE_MIN;
+            failures = 0;
             // The client has made it anew by itself. Of another one whoever looked for it tells.
             if broken.take() == Some(conn) {
                 events::reconnected(SCHEME, "the connection to a member");
@@ -336,8 +334,8 @@ pub(crate) async fn guard(store: Weak<Store>, context: BackendContext, opened: o
         }
         drop(strong);
         opened = None;
-        let until = context.now() + pause;
-        pause = (pause * 2).min(PAUSE_MAX);
+        let until = context.now() + pauses.after(failures);
+        failures += 1;
         context.sleep_until(until).await;
         if context.now() < until {
             // The watchdog has stopped.

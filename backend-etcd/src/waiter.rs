@@ -33,7 +33,7 @@ use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, Failure, refused};
 use crate::line::Between;
 use crate::link::{Headed, Link};
-use crate::places::{Before, Turn};
+use crate::places::{Before, Position};
 
 const OP: &str = "waiter";
 /// etcd looks for leases that are over every half second: as late may the end of one be.
@@ -75,10 +75,10 @@ impl EtcdWaiter {
             let give_up = store.link.give_up(Duration::MAX);
             store.stand(OP, &self.request, give_up).await?;
             let Some(place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
-            let before = match &place.turn {
-                Turn::After(before) => before.clone(),
-                Turn::Come => return Ok(false),
-                Turn::Unknown => {
+            let before = match &place.position {
+                Position::After(before) => before.clone(),
+                Position::Front => return Ok(false),
+                Position::Unknown => {
                     let sight = store.sight(OP, &name, Some(&place), give_up).await?;
                     match sight.between(&owner, Some(&place), &store.keys.lease(&name)) {
                         Between::Others(_, before) => before,
@@ -86,7 +86,7 @@ impl EtcdWaiter {
                     }
                 }
             };
-            store.places.set_turn(&owner, Turn::After(before.clone()));
+            store.places.set_position(&owner, Position::After(before.clone()));
             if self.watch.as_ref().is_some_and(|watch| watch.before.key == before.key) {
                 return Ok(true);
             }
@@ -95,7 +95,7 @@ impl EtcdWaiter {
                 return Ok(true);
             }
             // Its beginning was compacted, perhaps; or a login ran out, which the look has made anew.
-            store.places.set_turn(&owner, Turn::Unknown);
+            store.places.set_position(&owner, Position::Unknown);
         }
         Err(refused(OP, ErrorKind::Unavailable, "the servers do not watch the key before the place in line"))
     }
@@ -114,7 +114,7 @@ impl EtcdWaiter {
     }
 
     /// Returns when the key before ours has ended, or the watch has; with what the place waits for from here on.
-    async fn ended(watch: &mut Watch) -> Turn {
+    async fn ended(watch: &mut Watch) -> Position {
         loop {
             // Cancel-safe: a message is taken whole, or not at all.
             match watch.stream.message().await {
@@ -124,11 +124,11 @@ impl EtcdWaiter {
                         response.events().iter().filter_map(|event| event.kv()).map(KeyValue::mod_revision);
                     watch.before.revision = told.fold(watch.before.revision, i64::max);
                     if response.events().iter().any(|event| event.event_type() == EventType::Delete) {
-                        return if watch.before.is_holder { Turn::Come } else { Turn::Unknown };
+                        return if watch.before.is_holder { Position::Front } else { Position::Unknown };
                     }
                 }
-                Ok(Some(response)) if response.compact_revision() > 0 => return Turn::Unknown,
-                _ => return Turn::After(watch.before.clone()),
+                Ok(Some(response)) if response.compact_revision() > 0 => return Position::Unknown,
+                _ => return Position::After(watch.before.clone()),
             }
         }
     }
@@ -166,7 +166,7 @@ impl Waiter for EtcdWaiter {
             Either::Right(_) => return,
         };
         let Some(watch) = self.watch.take() else { return };
-        store.places.set_turn(&self.request.owner, turn.unwrap_or(Turn::After(watch.before)));
+        store.places.set_position(&self.request.owner, turn.unwrap_or(Position::After(watch.before)));
     }
 }
 

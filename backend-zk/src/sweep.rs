@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, join_all, ready, select};
+use leasehold_backend_common::Pauses;
 use leasehold_core::{BackendContext, BootTime, LeaseName, Token};
 
 use crate::core::Store;
@@ -36,9 +37,8 @@ const OP: &str = "end";
 const DELETES_AT_ONCE: usize = 16;
 /// Names that change their session at once: each is two requests.
 const MOVES_AT_ONCE: usize = 64;
-/// Between two tries to delete, or to move.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Between two tries to move.
+const MOVE_PAUSE: Duration = Duration::from_millis(50);
 /// Between two searches for nodes that nobody knows: most come up at once. Each is a write, and after an outage many
 /// processes search.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -80,7 +80,7 @@ pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: Backen
 
 /// Deletes one node whose time is over.
 async fn end(store: Weak<Store>, entry: Entry) {
-    let mut pause = PAUSE_MIN;
+    let (pauses, mut failures) = (Pauses::default(), 0);
     let mut last = None;
     loop {
         // A store that is closed has ended its sessions.
@@ -108,8 +108,8 @@ async fn end(store: Weak<Store>, entry: Entry) {
             store.table.remove(entry.place);
             return retire(&store, session).await;
         }
-        let until = now + pause;
-        pause = (pause * 2).min(PAUSE_MAX);
+        let until = now + pauses.after(failures);
+        failures += 1;
         link.context.sleep_until(until).await;
         if link.now() < until {
             // The watchdog has stopped: the session is the end.
@@ -172,7 +172,7 @@ async fn retire(store: &Arc<Store>, session: &Arc<Session>) {
         let moving = futures_util::stream::iter(left)
             .map(|entry| async move { store.relocate(OP, &entry, give_up).await.is_err().then_some(entry) });
         left = moving.buffer_unordered(MOVES_AT_ONCE).filter_map(ready).collect().await;
-        let until = link.now() + if left.is_empty() { Duration::ZERO } else { PAUSE_MIN };
+        let until = link.now() + if left.is_empty() { Duration::ZERO } else { MOVE_PAUSE };
         link.context.sleep_until(until).await;
         if link.now() < until {
             return;
