@@ -54,7 +54,7 @@ pub(crate) struct Store {
     pub(crate) stale: std::sync::atomic::AtomicU64,
     /// For tests: ends are not carried out, as if their answers were lost.
     pub(crate) keeps_ends: std::sync::atomic::AtomicBool,
-    /// Tells waiters that the backend is closed.
+    /// Tells background tasks that the backend is closed.
     pub(crate) closing: tokio::sync::watch::Sender<bool>,
 }
 

@@ -15,7 +15,8 @@
 //! * The stream hangs (a frozen server): nobody waits longer than what the holder that it saw had left (I9), nor than
 //!   [`LOOK_EVERY`].
 //! * The login ran out meanwhile: a look has it made anew, and the watch is asked for once more.
-//! * The place is lost: it returns, the attempt is told, and the next wait stands in line again.
+//! * The place is lost: the same stream watches it, so the waiter returns at once. The attempt fails, and the next wait
+//!   stands in line again.
 //! * The servers are away: after a pause the caller asks, and is told.
 
 use std::fmt;
@@ -23,17 +24,19 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{EventType, KeyValue, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{EventType, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
 use futures_util::future::{Either, select};
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
 };
+use tokio::task::JoinHandle;
 
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, Failure, refused};
 use crate::line::Between;
 use crate::link::{Headed, Link};
-use crate::places::{Before, Position};
+use crate::members::{Abort, Members};
+use crate::places::{Before, Place, Position};
 
 const OP: &str = "waiter";
 /// etcd looks for leases that are over every half second: as late may the end of one be.
@@ -49,13 +52,15 @@ pub(crate) struct EtcdWaiter {
     poll: PollWaiter,
 }
 
-/// A watch on the key before ours.
+/// A watch on the key before ours, and on our own place.
 struct Watch {
-    stream: WatchStream,
-    /// The connection that the stream is on.
-    conn: u64,
-    /// What it tells of, behind the last revision that it told.
-    before: Before,
+    /// The key before ours.
+    key: String,
+    /// The revision that made our place.
+    created: i64,
+    /// Owns the stream, so that closing the backend drops it even if nobody polls the waiter.
+    reader: JoinHandle<Position>,
+    _abort: Abort,
 }
 
 impl EtcdWaiter {
@@ -87,10 +92,14 @@ impl EtcdWaiter {
                 }
             };
             store.places.set_position(&owner, Position::After(before.clone()));
-            if self.watch.as_ref().is_some_and(|watch| watch.before.key == before.key) {
+            if self
+                .watch
+                .as_ref()
+                .is_some_and(|watch| watch.key == before.key && watch.created == place.created)
+            {
                 return Ok(true);
             }
-            self.watch = self.open(before, give_up).await?;
+            self.watch = self.open(before, &place, give_up).await?;
             if self.watch.is_some() {
                 return Ok(true);
             }
@@ -101,34 +110,55 @@ impl EtcdWaiter {
     }
 
     /// Opens the watch, and waits until it is acknowledged. None when the servers refuse.
-    async fn open(&self, before: Before, give_up: BootTime) -> Result<Option<Watch>, BackendError> {
+    async fn open(
+        &self,
+        before: Before,
+        place: &Place,
+        give_up: BootTime,
+    ) -> Result<Option<Watch>, BackendError> {
         let options = if leasehold_core::mutant!(EtcdWatchFromNow) {
             WatchOptions::new()
         } else {
             WatchOptions::new().with_start_revision(before.revision + 1)
         };
-        let opening = open_watch(&self.store.link, OP, &before.key, options, give_up).await;
-        let (stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
+        let link = &self.store.link;
+        let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
+        let (mut stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
         let Some(_) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
-        Ok(Some(Watch { stream, conn, before }))
+        // This fails only on a broken stream, which the reader reports.
+        let _ = stream.watch(place.key.as_str(), Some(options)).await;
+        let key = before.key.clone();
+        let reader = link.context.io().spawn(read_watch(stream, before, Arc::clone(&link.members), conn));
+        Ok(Some(Watch { key, created: place.created, _abort: Abort(reader.abort_handle()), reader }))
     }
+}
 
-    /// Returns when the key before ours has ended, or the watch has; with what the place waits for from here on.
-    async fn ended(watch: &mut Watch) -> Position {
-        loop {
-            // Cancel-safe: a message is taken whole, or not at all.
-            match watch.stream.message().await {
-                Ok(Some(response)) if !response.canceled() => {
-                    // That of the header may lie behind events that come with the next message.
-                    let told =
-                        response.events().iter().filter_map(|event| event.kv()).map(KeyValue::mod_revision);
-                    watch.before.revision = told.fold(watch.before.revision, i64::max);
-                    if response.events().iter().any(|event| event.event_type() == EventType::Delete) {
-                        return if watch.before.is_holder { Position::Front } else { Position::Unknown };
-                    }
-                }
-                Ok(Some(response)) if response.compact_revision() > 0 => return Position::Unknown,
-                _ => return Position::After(watch.before.clone()),
+/// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends. Returns
+/// what the place waits for from then on.
+async fn read_watch(
+    mut stream: WatchStream,
+    mut before: Before,
+    members: Arc<Members>,
+    conn: u64,
+) -> Position {
+    let mut is_left = pin!(members.left(conn));
+    loop {
+        let response = match select(pin!(stream.message()), &mut is_left).await {
+            Either::Left((Ok(Some(response)), _)) if !response.canceled() => response,
+            Either::Left((Ok(Some(response)), _)) if response.compact_revision() > 0 => {
+                return Position::Unknown;
+            }
+            // The next wait resumes the watch, on the member that is in use then.
+            _ => return Position::After(before),
+        };
+        for event in response.events() {
+            let predecessor = event.kv().filter(|kv| kv.key() == before.key.as_bytes());
+            match (event.event_type(), predecessor) {
+                (EventType::Delete, Some(_)) if before.is_holder => return Position::Front,
+                (EventType::Delete, _) => return Position::Unknown,
+                // Not the header's revision, which may be later than events of the next message.
+                (EventType::Put, Some(kv)) => before.revision = before.revision.max(kv.mod_revision()),
+                (EventType::Put, None) => {}
             }
         }
     }
@@ -154,19 +184,12 @@ impl Waiter for EtcdWaiter {
         // A few seconds, different for each.
         let left = left.min(LOOK_EVERY.mul_f64(0.5 + fastrand::f64() / 2.0));
         let end = link.context.sleep_until(link.now() + left);
-        let mut closing = store.closing.subscribe();
-        let is_closing = pin!(closing.wait_for(|is_closing| *is_closing));
-        let is_left = pin!(link.members.left(watch.conn));
         let is_lost = pin!(store.keep_place(OP, &self.request));
-        let over = select(is_left, select(end, select(is_closing, is_lost)));
-        let turn = match select(pin!(Self::ended(watch)), over).await {
-            Either::Left((turn, _)) => Some(turn),
-            // A member that was left tells nothing any more: the next wait watches elsewhere.
-            Either::Right((Either::Left(_), _)) => None,
-            Either::Right(_) => return,
+        let Either::Left((position, _)) = select(&mut watch.reader, select(end, is_lost)).await else {
+            return;
         };
-        let Some(watch) = self.watch.take() else { return };
-        store.places.set_position(&self.request.owner, turn.unwrap_or(Position::After(watch.before)));
+        self.watch = None;
+        store.places.set_position(&self.request.owner, position.unwrap_or(Position::Unknown));
     }
 }
 

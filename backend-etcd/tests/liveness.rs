@@ -3,10 +3,12 @@
 mod scenarios;
 mod support;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, Effect, ErrorKind, LeaseBackend, ReleaseRequest, Released, RenewAnswer, Renewal, Watchdog,
+    Attempt, Contention, Effect, ErrorKind, LeaseBackend, ReleaseRequest, Released, RenewAnswer, Renewal,
+    Waiter, Watchdog,
 };
 use leasehold_etcd::{EtcdBackend, Secret};
 use leasehold_testkit::etcd::EtcdOptions;
@@ -467,4 +469,51 @@ async fn a_grant_that_a_close_cuts_off_has_an_unknown_outcome() {
     let (answer, ()) = tokio::time::timeout(SOON * 2, both).await.expect("an answer");
     let error = answer.expect_err("closed");
     assert_eq!((error.kind(), error.effect()), (ErrorKind::Closed, Effect::Unknown), "{error}");
+}
+
+/// A waiter behind the holder of `n`. Its watch is open, and nobody polls it.
+async fn idle_waiter(fixture: &Fixture) -> (Box<dyn Waiter>, Contention) {
+    grant(&fixture.backend, "n", TTL).await;
+    let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("a place");
+    // It returns when it is time to poll, and keeps its watch.
+    waiter.wait(&Contention::new(None, Some(Duration::ZERO))).await;
+    (waiter, refusal(&fixture.backend, "n", TTL).await)
+}
+
+/// A waiter watches its own key: it wakes when that is deleted, while the holder's key stays.
+#[tokio::test]
+async fn a_waiter_wakes_when_its_own_place_is_deleted() {
+    let fixture = Fixture::new().await;
+    let (mut waiter, seen) = idle_waiter(&fixture).await;
+    assert_eq!(fixture.server.must(["del", "--prefix", "leasehold/wait/"]).trim(), "1");
+    // A waiter sleeps for 2.5 s at least before it polls.
+    tokio::time::timeout(Duration::from_millis(2_400), waiter.wait(&seen))
+        .await
+        .expect("woken by the delete");
+}
+
+/// The watch of a waiter that outlives its backend ends with the backend.
+#[tokio::test]
+async fn an_idle_waiter_keeps_no_connection_after_close() {
+    let fixture = Fixture::new().await;
+    let _waiter = idle_waiter(&fixture).await;
+    assert!(fixture.proxy.connections() > 0);
+    fixture.backend.close().await;
+    until("the connection is closed", SOON, async || (fixture.proxy.connections() == 0).then_some(())).await;
+}
+
+/// Calls that are under way when the backend is closed neither keep a connection nor open one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closing_amid_calls_leaves_no_connection() {
+    let fixture = Fixture::new().await;
+    fixture.backend.close().await;
+    let mut patient = config(fixture.proxy.addr());
+    (patient.connect_timeout, patient.op_timeout) = (SOON, SOON);
+    for _ in 0..20 {
+        let backend = EtcdBackend::connect(patient.clone(), fixture.watchdog.context()).await;
+        let backend: Arc<dyn LeaseBackend> = Arc::new(backend.expect("connect"));
+        assert!(fixture.proxy.connections() > 0);
+        close_amid_calls(&backend).await;
+        until("nothing is open", SOON, async || (fixture.proxy.connections() == 0).then_some(())).await;
+    }
 }

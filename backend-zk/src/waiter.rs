@@ -8,6 +8,7 @@
 //!
 //! What can go wrong, and where it is handled:
 //! * Its own session ends: the place is gone. It returns, the attempt is told, and the next wait stands in line again.
+//! * Somebody deletes its node: it watches that too, returns at once, and stands in line again.
 //! * The servers are away: after a pause the caller asks, and is told.
 //! * The watch never comes (a frozen server): nobody waits longer than what the holder that it saw had left (I9).
 
@@ -15,8 +16,9 @@ use std::fmt;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, OptionFuture, select};
 use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
+use zookeeper_client::WatchedEvent;
 
 use crate::core::Store;
 use crate::decide::Decision;
@@ -26,13 +28,18 @@ use crate::table::Kind;
 
 const OP: &str = "waiter";
 
+/// Completes when a node has changed.
+type Watch = Pin<Box<dyn Future<Output = WatchedEvent> + Send>>;
+
 /// A place in the line of a name.
 pub(crate) struct ZkWaiter {
     store: Arc<Store>,
     request: AcquireRequest,
     place: Option<Place>,
-    /// Completes when the node before ours has changed.
-    watching: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// On the node before ours.
+    watching: Option<Watch>,
+    /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
+    own: Option<(Place, Watch)>,
     poll: PollWaiter,
 }
 
@@ -43,7 +50,8 @@ impl ZkWaiter {
         let poll = PollWaiter::new(store.link.context.clone());
         let mut request = request.clone();
         request.admission = Admission::Queue;
-        let mut waiter = ZkWaiter { store: Arc::clone(store), request, place: None, watching: None, poll };
+        let mut waiter =
+            ZkWaiter { store: Arc::clone(store), request, place: None, watching: None, own: None, poll };
         waiter.stand().await?;
         Ok(waiter)
     }
@@ -63,8 +71,10 @@ impl ZkWaiter {
     /// Returns when asking makes sense.
     async fn turn(&mut self) -> Result<(), Failure> {
         loop {
-            if let Some(watching) = &mut self.watching {
-                watching.await;
+            if let (Some(before), Some((_, own))) = (&mut self.watching, &mut self.own) {
+                if matches!(select(before, own).await, Either::Right(_)) {
+                    self.own = None;
+                }
                 self.watching = None;
             }
             let Some(place) = self.place else { return Ok(()) };
@@ -78,12 +88,21 @@ impl ZkWaiter {
             let Decision::Behind { before, .. } = line.decide(entry.place) else { return Ok(()) };
             let client = entry.session.client()?;
             let path = format!("{}/{before}", self.store.keys.dir(name));
-            let asking = async { client.check_and_watch_stat(&path).await };
-            let (stat, watcher) = self.store.link.call(OP, Does::Read, give_up, asking).await?;
+            let is_watched = self.own.as_ref().is_some_and(|(place, _)| *place == entry.place);
+            let asking = async {
+                // Both are sent at once.
+                let own = (!is_watched).then(|| client.check_and_watch_stat(&entry.path));
+                let before = client.check_and_watch_stat(&path).await?;
+                Ok((before, OptionFuture::from(own).await.transpose()?))
+            };
+            let ((stat, watcher), own) = self.store.link.call(OP, Does::Read, give_up, asking).await?;
+            match own {
+                Some((Some(_), own)) => self.own = Some((entry.place, Box::pin(own.changed()))),
+                Some((None, _)) => return Ok(()),
+                None => {}
+            }
             if stat.is_some() {
-                self.watching = Some(Box::pin(async move {
-                    watcher.changed().await;
-                }));
+                self.watching = Some(Box::pin(watcher.changed()));
             }
         }
     }

@@ -4,6 +4,7 @@ mod support;
 
 use std::time::Duration;
 
+use leasehold_core::{Attempt, LeaseBackend};
 use support::*;
 
 /// Waiters of several processes are granted in the order in which they came, and what a release costs does not grow with
@@ -48,9 +49,33 @@ async fn a_dead_waiter_is_passed_over() {
     let fixture = Fixture::new().await;
     let (healthy, rival) = (fixture.rival().await, fixture.rival().await);
     // Its place stays until its session ends, as that of a process that was killed.
-    let dead = (&fixture.backend as &dyn leasehold_core::LeaseBackend, SHORT);
+    let dead = (&fixture.backend as &dyn LeaseBackend, SHORT);
     let silence = || fixture.proxy.black_hole();
     let took = line_passes_over_the_dead(&healthy.backend, dead, &rival.client, silence).await;
     println!("granted after {took:?}");
     assert!(took > SHORT / 4, "the danger: its place was in the way: {took:?}");
+}
+
+/// A waiter watches its own node: it wakes when that is deleted, while the holder's node stays.
+#[tokio::test]
+async fn a_waiter_wakes_when_its_own_place_is_deleted() {
+    let fixture = Fixture::new().await;
+    let (rival, operator) = (fixture.rival().await, fixture.operator().await);
+    grant(&rival.backend, "n", TTL).await;
+    let holder = operator.children(&dir("n")).await;
+    let wanted = request("n", TTL);
+    let mut waiter = fixture.backend.waiter(&wanted).await.expect("a place");
+    let Attempt::Held(seen) = attempt(&fixture.backend, &wanted).await else { panic!("two holders") };
+    assert!(seen.remaining > Some(TTL / 2), "the danger: it would not poll in time: {seen:?}");
+    let own = operator.children(&dir("n")).await.into_iter().find(|node| !holder.contains(node));
+    let own = format!("{}/{}", dir("n"), own.expect("its node"));
+    let is_watched = async || fixture.server.ask("wchp").expect("an answer").contains(&own).then_some(());
+    let mut waiting = waiter.wait(&seen);
+    tokio::select! {
+        _ = until("the server has the watch", TTL / 4, is_watched) => {}
+        () = &mut waiting => panic!("woken for nothing"),
+    }
+    operator.0.delete(&own, None).await.expect("deleted");
+    tokio::time::timeout(TTL / 4, waiting).await.expect("woken by the delete");
+    assert!(matches!(attempt(&fixture.backend, &wanted).await, Attempt::Held(_)));
 }
