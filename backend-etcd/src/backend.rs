@@ -101,12 +101,19 @@ impl LeaseBackend for EtcdBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         Self::PROFILE.refuse(request)?;
+        self.store.link.members.refuse_two_clusters("acquire").map_err(|e| e.with_name(&request.name))?;
         self.store.acquire(request).await.map_err(|e| e.with_name(&request.name))
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
         if renewals.is_empty() {
             return Vec::new();
+        }
+        if let Err(error) = self.store.link.members.refuse_two_clusters("renew") {
+            return renewals
+                .iter()
+                .map(|renewal| Err(error.clone().with_name(&renewal.claim.name)))
+                .collect();
         }
         self.store.renew_all(renewals).await
     }

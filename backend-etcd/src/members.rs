@@ -12,6 +12,7 @@
 //! What can go wrong, and where it is handled:
 //! * A frozen member takes connections, and answers nothing: its status is waited for [`PROBE_WITHIN`] at most.
 //! * The endpoints belong to two clusters: [`other_cluster`], at connect.
+//! * An endpoint is silent at connect: it is queried in the background until it answers ([`Members::verify_later`]).
 //! * An endpoint is given to another cluster later: [`Members::check`], with every answer.
 
 use std::fmt;
@@ -43,6 +44,8 @@ const _: () = assert!(PING_EVERY.as_secs() > 5);
 pub(crate) const HUNG_AFTER: Duration = Duration::from_millis(500);
 /// How long another member may take to tell its status before it counts as silent too.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
+/// Between two queries of an endpoint whose cluster is not known yet. Each may cost the server a login.
+const VERIFY_EVERY: Duration = Duration::from_secs(2);
 const OP: &str = "connect";
 
 /// A connection to one member.
@@ -97,6 +100,8 @@ pub(crate) struct Members {
     state: watch::Sender<State>,
     made: AtomicU64,
     cluster: OnceLock<u64>,
+    /// An endpoint that was silent at connect and belongs to another cluster, with the id of that cluster.
+    foreign: OnceLock<(usize, u64)>,
 }
 
 #[derive(Clone, Default)]
@@ -122,11 +127,13 @@ impl Members {
             state: watch::Sender::default(),
             made: AtomicU64::new(0),
             cluster: OnceLock::new(),
+            foreign: OnceLock::new(),
         });
         let all = &members;
         let mut opening: FuturesUnordered<_> = (0..all.len()).map(|at| all.open(at, give_up)).collect();
         let mut first: Option<Arc<Conn>> = None;
         let mut told: Option<Opening> = None;
+        let mut unverified: Vec<usize> = (0..all.len()).collect();
         let mut patience = give_up;
         loop {
             let next = match select(opening.next(), members.context.sleep_until(patience)).await {
@@ -136,6 +143,7 @@ impl Members {
             };
             match next {
                 Ok(conn) => {
+                    unverified.retain(|at| *at != conn.at);
                     if first.is_none() {
                         first = Some(conn);
                         // The others are asked only whether they belong to it.
@@ -155,12 +163,57 @@ impl Members {
         match (first, told) {
             (Some(conn), _) => {
                 members.state.send_modify(|state| state.current = Some(conn));
+                for at in unverified {
+                    members.verify_later(at)?;
+                }
                 Ok(members)
             }
             (None, Some(told)) => Err(told.error),
             (None, None) if members.context.now() < give_up => Err(stopped(OP, Does::Read)),
             (None, None) => Err(timed_out(OP, Does::Read, members.config.connect_timeout)),
         }
+    }
+
+    /// Queries an endpoint in the background until it names its cluster, or the backend is closed or dropped.
+    fn verify_later(self: &Arc<Self>, at: usize) -> Result<(), BackendError> {
+        let (url, options) = target(&self.config, at)?;
+        let (members, context, limit) =
+            (Arc::downgrade(self), self.context.clone(), self.config.connect_timeout);
+        let verifying = async move {
+            let status = loop {
+                let next = context.now() + VERIFY_EVERY;
+                let timeout = context.sleep_until(context.now() + limit);
+                if let Either::Left((Ok((_, status)), _)) =
+                    select(pin!(dial(url.clone(), options.clone())), timeout).await
+                {
+                    break status;
+                }
+                context.sleep_until(next).await;
+                if context.now() < next {
+                    // The watchdog has stopped.
+                    return;
+                }
+            };
+            if let Some(members) = members.upgrade()
+                && let Err((_, other)) = members.check(status.header())
+            {
+                members.foreign.get_or_init(|| (at, other));
+            }
+        };
+        let mut state = self.state.subscribe();
+        drop(self.context.io().spawn(async move {
+            select(pin!(state.wait_for(|state| state.current.is_none())), pin!(verifying)).await;
+        }));
+        Ok(())
+    }
+
+    /// Fails once the endpoints are known to span two clusters: another client with the same endpoints may be using the
+    /// other one, so no lease here is exclusive.
+    pub(crate) fn refuse_two_clusters(&self, op: &'static str) -> Result<(), BackendError> {
+        let (Some((at, other)), Some(known)) = (self.foreign.get(), self.cluster.get()) else {
+            return Ok(());
+        };
+        Err(other_cluster(op, Does::Read, *known, *other, Some(&self.config.endpoints[*at].authority())))
     }
 
     fn len(&self) -> usize {

@@ -129,6 +129,29 @@ async fn another_cluster_behind_an_endpoint_is_refused_later() {
     assert_eq!(other.must(["get", "--keys-only", "--prefix", "leasehold/lease/"]).trim(), key("n"));
 }
 
+/// An endpoint that is down at connect is compared when it is back: others may have connected to its cluster.
+#[tokio::test]
+async fn an_endpoint_that_was_silent_at_connect_is_compared_later() {
+    let other = EtcdServer::plain().expect("a server");
+    let silent = Proxy::start(other.addr(), Framing::Reads).expect("a proxy");
+    silent.reset_new();
+    let fixture =
+        Fixture::with(EtcdOptions::new(), |both| both.endpoints.extend(config(silent.addr()).endpoints))
+            .await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    silent.accept();
+    let is_refused =
+        async || try_renew(&fixture.backend, &held).await.err().filter(|error| !error.is_retryable());
+    let (renewal, _) = until("a refused renewal", SOON, is_refused).await;
+    let acquire = try_attempt(&fixture.backend, &request("m", TTL)).await.expect_err("two clusters");
+    for error in [renewal, acquire] {
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::ConfigInvalid, Effect::None), "{error}");
+        assert!(error.message().contains(&silent.addr().to_string()), "{error}");
+    }
+    release(&fixture.backend, &held).await;
+    assert_eq!(fixture.keys(), [] as [String; 0]);
+}
+
 const YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// The boot clock of this machine, and a wall clock that is ahead.
