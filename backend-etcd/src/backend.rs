@@ -57,7 +57,7 @@ impl EtcdBackend {
     /// |---|---|
     /// | [`ConfigInvalid`](leasehold_core::ErrorKind::ConfigInvalid) | a setting is wrong; certificates cannot be read |
     /// | [`PermissionDenied`](leasehold_core::ErrorKind::PermissionDenied) | the login is refused, or lacks a right under the prefix |
-    /// | [`Unavailable`](leasehold_core::ErrorKind::Unavailable), [`Timeout`](leasehold_core::ErrorKind::Timeout) | nobody listens there, there is no leader, the database is full |
+    /// | [`Unavailable`](leasehold_core::ErrorKind::Unavailable), [`Timeout`](leasehold_core::ErrorKind::Timeout) | nobody listens there, there is no leader |
     /// | [`Corrupt`](leasehold_core::ErrorKind::Corrupt) | the key of the tokens holds something else |
     /// | [`Closed`](leasehold_core::ErrorKind::Closed) | the watchdog behind `context` has stopped |
     ///

@@ -21,7 +21,7 @@ use leasehold_core::{
 
 use crate::EtcdConfig;
 use crate::chunk::{Pool, grant};
-use crate::error::{Does, exhausted};
+use crate::error::{Does, exhausted, is_alarm};
 use crate::keys::Keys;
 use crate::link::Link;
 use crate::places::Places;
@@ -106,6 +106,8 @@ impl Store {
         let give_up = store.link.now() + store.link.config.connect_timeout;
         let looking = store.tokens.look(&store.link, "connect", give_up);
         let (rights, looked) = futures_util::future::join(store.ask_rights(give_up), looking).await;
+        // A cluster with an alarm can still be examined. The base stays unknown, so the first grant reads and lifts it.
+        let looked = looked.or_else(|error| if is_alarm(&error) { Ok(()) } else { Err(error) });
         // The first names the right that the second may have stumbled over.
         rights.and(looked)?;
         let sweeper = sweep(Arc::downgrade(&store), Arc::clone(&store.table), context.clone());

@@ -7,6 +7,7 @@ use crate::SCHEME;
 
 /// Told when the database takes no writes.
 const FULL: &str = "etcd's database is full (NOSPACE alarm) and takes no writes; nothing was granted. Compact and defragment it, then disarm the alarm";
+const DIVERGED: &str = "etcd's members have different data (CORRUPT alarm), and it takes no reads or writes. Replace the member that the alarm names, then disarm the alarm";
 
 /// Whether the database takes no writes: from nobody, then.
 pub(crate) fn is_full(error: &BackendError) -> bool {
@@ -141,6 +142,11 @@ pub(crate) fn has_no_leader(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().contains(NO_LEADER))
 }
 
+/// Whether the cluster refused because an alarm is raised.
+pub(crate) fn is_alarm(error: &BackendError) -> bool {
+    [FULL, DIVERGED].contains(&error.message())
+}
+
 /// Whether the server does not know the login any more: it ran out, or users or roles were changed since.
 pub(crate) fn is_stale_login(error: &etcd_client::Error) -> bool {
     let etcd_client::Error::GRpcStatus(status) = error else { return false };
@@ -189,6 +195,7 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
             refused,
             FULL.to_owned(),
         ),
+        _ if words.contains("etcdserver: corrupt cluster") => (ErrorKind::Unavailable, does.unanswered(), DIVERGED.to_owned()),
         RESOURCE_EXHAUSTED => (ErrorKind::Unavailable, refused, format!("the server is overloaded ({said})")),
         INVALID_ARGUMENT if words.contains("too many operations") => (
             ErrorKind::ConfigInvalid,

@@ -6,9 +6,10 @@ mod support;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leasehold_core::{
-    Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, ReleaseRequest, Released,
+    Effect, ErrorKind, Examine, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, ReleaseRequest, Released,
     RenewAnswer, Renewal, Settings, TryAcquire,
 };
+use leasehold_etcd::etcd_client::{AlarmAction, AlarmType, Client};
 use leasehold_testkit::proxy::{Action, When};
 use support::*;
 
@@ -359,4 +360,24 @@ async fn a_full_database_is_told() {
     assert!(error.message().contains("NOSPACE"), "{error}");
     assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }));
     assert!(matches!(release(&fixture.backend, &held).await, Released::Released));
+}
+
+/// `doctor` connects after the alarm was raised, when the base of the tokens cannot be written.
+#[tokio::test]
+async fn a_cluster_with_an_alarm_can_be_connected_to_and_examined() {
+    let fixture = Fixture::new().await;
+    let mut operator = Client::connect([fixture.server.addr().to_string()], None).await.expect("connect");
+    for (alarm, id, word) in
+        [(AlarmType::Nospace, "LH401", "NOSPACE"), (AlarmType::Corrupt, "LH402", "CORRUPT")]
+    {
+        fixture.server.must(["del", "leasehold/meta"]);
+        operator.alarm(AlarmAction::Activate, alarm, None).await.expect("raised");
+        let backend = fixture.rival().await;
+        let found = backend.examine().await.expect("examined");
+        assert!(found.iter().any(|finding| finding.diagnosis.id == id), "{found:?}");
+        let error = try_attempt(&backend, &request(word, TTL)).await.expect_err("an alarm");
+        assert!(error.message().contains(word), "{error}");
+        operator.alarm(AlarmAction::Deactivate, alarm, None).await.expect("disarmed");
+        grant(&backend, word, TTL).await;
+    }
 }
