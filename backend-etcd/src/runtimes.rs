@@ -10,6 +10,8 @@
 //! * It breaks, hangs, or its login is stale: it is let go ([`Using`]), and the call goes the other way.
 //! * It answers while the other connection hangs, or the other way round: neither says anything of the other.
 //! * A runtime without worker threads drives nothing between two calls of `block_on`: it gets none.
+//! * A runtime was built without I/O or timers. Tokio reveals that only by a panic in the task that connects; calls then
+//!   stay on the I/O thread. Where a panic would abort the process, no runtime gets a connection.
 //! * The runtime ends, and its connection with it.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -61,7 +63,7 @@ impl Runtimes {
         F: Future<Output = Option<Client>> + Send + 'static,
     {
         let here = Handle::try_current().ok()?;
-        if here.runtime_flavor() != RuntimeFlavor::MultiThread {
+        if cfg!(panic = "abort") || here.runtime_flavor() != RuntimeFlavor::MultiThread {
             return None;
         }
         let mut runtimes = self.lock();

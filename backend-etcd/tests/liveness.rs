@@ -517,3 +517,14 @@ async fn closing_amid_calls_leaves_no_connection() {
         until("nothing is open", SOON, async || (fixture.proxy.connections() == 0).then_some(())).await;
     }
 }
+
+/// A runtime that cannot drive a connection is served by the I/O thread.
+#[test]
+fn a_runtime_without_io_is_served() {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
+    runtime.block_on(async {
+        let fixture = Fixture::new().await;
+        pairs(&fixture, 40).await;
+        assert!(fixture.backend.counters().1 > 1, "the danger: it tried to open a connection of its own");
+    });
+}
