@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leasehold_core::{
     Effect, ErrorKind, Examine, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, ReleaseRequest, Released,
-    RenewAnswer, Renewal, Settings, TryAcquire,
+    RenewAnswer, Renewal, Settings, TryAcquire, Wait,
 };
 use leasehold_etcd::etcd_client::{AlarmAction, AlarmType, Client};
 use leasehold_testkit::proxy::{Action, When};
@@ -379,5 +379,28 @@ async fn a_cluster_with_an_alarm_can_be_connected_to_and_examined() {
         assert!(error.message().contains(word), "{error}");
         operator.alarm(AlarmAction::Deactivate, alarm, None).await.expect("disarmed");
         grant(&backend, word, TTL).await;
+    }
+}
+
+/// The next renewal finds a deleted key or a revoked lease, without any watch. The message does not blame expiry alone.
+#[tokio::test]
+async fn a_deleted_key_and_a_revoked_lease_are_reported_within_a_period() {
+    const PERIOD: Duration = Duration::from_secs(2);
+    let fixture = Fixture::new().await;
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
+    let settings = Settings::new().ttl(TTL).renew_every(PERIOD);
+    let take = async |text| client.acquire(&name(text), &settings, Wait::AtMost(TTL)).await.expect("granted");
+    let (deleted, sibling) = (take("deleted").await, take("sibling").await);
+    let [shared] = &fixture.leases()[..] else { panic!("the danger: one lease for both") };
+    for (lease, command) in
+        [(&deleted, &["del", &key("deleted")][..]), (&sibling, &["lease", "revoke", shared])]
+    {
+        lease.check().expect("held until now");
+        fixture.server.must(command);
+        let gone = now();
+        // Beyond the period there is time for the renewal itself, and not for a second one.
+        let over = tokio::time::timeout(PERIOD.mul_f64(1.75), lease.lost()).await.expect("noticed");
+        println!("after {:?}: {over}", now().since(gone));
+        assert!(over.to_string().contains("deleted or revoked"), "{over}");
     }
 }

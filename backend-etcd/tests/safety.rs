@@ -29,6 +29,12 @@ async fn an_end_after_a_wipe_leaves_the_next_holder_alone() {
     scenarios::end_after_a_wipe().await;
 }
 
+/// So does a forced release that read the record before the wipe.
+#[tokio::test]
+async fn a_forced_release_over_a_wipe_leaves_the_next_holder_alone() {
+    scenarios::forced_release_over_a_wipe().await;
+}
+
 /// A renewal after a wipe does not take another owner's grant of the same process for its own.
 #[tokio::test]
 async fn a_renewal_after_a_wipe_takes_no_other_owner_for_its_own() {

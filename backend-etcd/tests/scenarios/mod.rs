@@ -10,8 +10,8 @@ use leasehold_core::{
 use leasehold_core::{LeaseClient, Settings, TryAcquire, Watchdog};
 use leasehold_etcd::etcd_client::Client;
 use leasehold_etcd::{Endpoint, EtcdBackend, EtcdConfig};
-use leasehold_testkit::etcd::{EtcdCluster, EtcdOptions, EtcdServer};
-use leasehold_testkit::proxy::{Action, Ending, Rule, When};
+use leasehold_testkit::etcd::{EtcdCluster, EtcdOptions, EtcdServer, GrpcProxy};
+use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, Rule, When};
 
 use crate::support::*;
 
@@ -96,6 +96,35 @@ pub async fn release_after_a_wipe() {
         Released::NotHeld { by: Some(by) } => assert_eq!(by.token, next.token),
         other => panic!("{other:?}"),
     }
+}
+
+pub async fn forced_release_over_a_wipe() {
+    let fixture = at_forty().await;
+    let rival = fixture.rival().await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    // It keeps the operator's connection open while the server restarts.
+    let gateway = GrpcProxy::start(&fixture.server).expect("a proxy");
+    let proxy = Proxy::start(gateway.addr(), Framing::Reads).expect("a proxy");
+    let mut patient = config(proxy.addr());
+    (patient.connect_timeout, patient.op_timeout) = (SOON, SOON * 4);
+    let operator = EtcdBackend::connect(patient, fixture.watchdog.context()).await.expect("connect");
+    // The first request that compares the record: it was read before the wipe, and is acted on after it.
+    let write = proxy.always(When::request().containing(RECORD), Action::Hold);
+    let request = force("n", held.token, Duration::ZERO);
+    let mut forcing = operator.force_release(&request);
+    tokio::select! {
+        () = write.hit() => {}
+        answer = &mut forcing => panic!("nothing was held back: {answer:?}"),
+    }
+    let next = wiped_and_taken(&fixture, 40, &rival).await;
+    write.cancel();
+    write.release();
+    let answer = forcing.await;
+    still_held(&rival, &next).await;
+    assert!(
+        matches!(&answer, Ok(Released::NotHeld { by: Some(by) }) if by.token == next.token),
+        "{answer:?}"
+    );
 }
 
 pub async fn end_after_a_wipe() {
