@@ -4,7 +4,9 @@ mod support;
 
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Effect, ErrorKind, LeaseAdmin, Page, Released, RenewAnswer, Watchdog};
+use leasehold_core::{
+    Effect, ErrorKind, ForceRelease, LeaseAdmin, LeaseBackend, Page, Released, RenewAnswer, Watchdog,
+};
 use leasehold_testkit::Port;
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::{Secret, ZkBackend, ZkConfig};
@@ -108,6 +110,41 @@ async fn another_login_is_refused_at_connect() {
     let error = operator.0.get_data("/leasehold/meta").await.expect_err("not for everybody");
     assert_eq!(error, zookeeper_client::Error::NoAuth);
     assert!(!format!("{:?}", ours()).contains("p@ss"));
+}
+
+/// A root of several levels is created on first use. A stranger can neither read nor change any node, its parents included.
+#[tokio::test]
+async fn every_node_of_a_deep_root_is_closed_to_strangers() {
+    let server = ZkOptions::new().start().expect(NEEDS);
+    let mut deep = with_login(config(server.addr()), "app", PASSWORD);
+    deep.root = "/org/team/locks".to_owned();
+    let owner = Rival::with(deep).await;
+    let held = grant(&owner.backend, "held", TTL).await;
+    let _waiter = owner.backend.waiter(&request("held", TTL)).await.expect("a place");
+    let fenced = owner.backend.facets().fenced.expect("fenced values");
+    let _ = fenced.put(&held.name, "key", b"value", held.token).await.expect("written");
+    let kept = grant(&owner.backend, "forced", TTL).await;
+    let mut force = ForceRelease::new(kept.name, kept.token, "an operator", "stuck", now());
+    force.keep_for = TTL;
+    owner.backend.force_release(&force).await.expect("forced");
+
+    let insider = Operator::with(server.addr(), Some(&format!("app:{PASSWORD}"))).await;
+    let stranger = Operator::with(server.addr(), Some("stranger:secret")).await;
+    let (mut pending, mut checked) = (vec!["/org".to_owned()], Vec::new());
+    while let Some(path) = pending.pop() {
+        let denied = Some(zookeeper_client::Error::NoAuth);
+        assert_eq!(stranger.0.get_data(&path).await.err(), denied, "read {path}");
+        assert_eq!(stranger.0.set_data(&path, b"", None).await.err(), denied, "write {path}");
+        let (acl, _) = insider.0.get_acl(&path).await.expect("its ACL");
+        assert!(acl.iter().all(|entry| entry.id().starts_with("app:")), "{path}: {acl:?}");
+        pending.extend(insider.children(&path).await.iter().map(|child| format!("{path}/{child}")));
+        checked.push(path);
+    }
+    // Holder and waiter; kept record and note; mark and value.
+    for dir in ["lease/held", "lease/forced", "fence"] {
+        let below = format!("/org/team/locks/{dir}/");
+        assert!(checked.iter().filter(|path| path.starts_with(&below)).count() >= 2, "{dir}: {checked:?}");
+    }
 }
 
 /// Servers that want a login say so.
