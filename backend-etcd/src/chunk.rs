@@ -38,7 +38,7 @@ use leasehold_core::{BackendError, BootTime, ErrorKind};
 
 use crate::error::{Does, Failure, refused, timed_out};
 use crate::link::{Headed, Link};
-use crate::members::HUNG_AFTER;
+use crate::members::{Abort, HUNG_AFTER};
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
 pub(crate) const KEYS_MAX: usize = 128;
@@ -96,6 +96,8 @@ struct Stream {
     answers: LeaseKeepAliveStream,
     /// Over which connection.
     conn: u64,
+    /// See [`Chunk::close_stream_with`].
+    _closer: Option<Abort>,
 }
 
 impl Stream {
@@ -219,7 +221,7 @@ impl Chunk {
 
     /// The keep-alive of [`Chunk::keep_alive`], for whoever asked at `asked`.
     async fn exchange(
-        &self,
+        self: &Arc<Self>,
         link: &Arc<Link>,
         op: &'static str,
         asked: BootTime,
@@ -263,7 +265,7 @@ impl Chunk {
             let (mut leases, id, conn) = (conn.client.lease_client(), self.id, conn.id);
             async move {
                 let (keeper, answers) = leases.keep_alive(id).await?;
-                let mut stream = Stream { keeper, answers, conn };
+                let mut stream = Stream { keeper, answers, conn, _closer: None };
                 // The client hides the header of the first answer.
                 let sent = link.now();
                 let answer = stream.exchange().await?;
@@ -272,7 +274,7 @@ impl Chunk {
         });
         match opening.await.map(|answered| answered.value) {
             Ok(Opened { stream, answer: Some(answer), sent }) if answer.ttl() > 0 => {
-                *slot = Some(stream);
+                *slot = Some(Stream { _closer: Some(self.close_stream_with(link, stream.conn)), ..stream });
                 Ok(self.kept(sent, &answer))
             }
             Ok(Opened { answer: Some(_), .. }) | Err(Failure::LeaseGone) => Err(self.gone()),
@@ -282,6 +284,19 @@ impl Chunk {
             }
             Err(failure) => Err(failure),
         }
+    }
+
+    /// Drops the stream when its connection is left or closed, which it would keep open. A keep-alive that is under way
+    /// finishes first.
+    fn close_stream_with(self: &Arc<Self>, link: &Link, conn: u64) -> Abort {
+        let (chunk, members) = (Arc::downgrade(self), Arc::clone(&link.members));
+        let closer = link.context.io().spawn(async move {
+            members.left(conn).await;
+            if let Some(chunk) = chunk.upgrade() {
+                chunk.stream.lock().await.take_if(|stream| stream.conn == conn);
+            }
+        });
+        Abort(closer.abort_handle())
     }
 
     fn kept(&self, sent: BootTime, answer: &LeaseKeepAliveResponse) -> Kept {
@@ -411,9 +426,6 @@ impl Pool {
             let Ok(chunks) = class.try_lock() else { continue };
             for chunk in chunks.iter() {
                 chunk.state().is_retired = true;
-                if let Ok(mut stream) = chunk.stream.try_lock() {
-                    stream.take();
-                }
                 if chunk.state().seats == 0 {
                     idle.push(chunk.id);
                 }

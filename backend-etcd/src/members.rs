@@ -378,6 +378,7 @@ async fn connect_again(config: EtcdConfig, at: usize, cluster: Option<u64>) -> O
 }
 
 /// Ends a task that nobody waits for any more.
+#[derive(Debug)]
 pub(crate) struct Abort(pub(crate) tokio::task::AbortHandle);
 
 impl Drop for Abort {

@@ -528,3 +528,21 @@ fn a_runtime_without_io_is_served() {
         assert!(fixture.backend.counters().1 > 1, "the danger: it tried to open a connection of its own");
     });
 }
+
+/// A keep-alive that is answered after the backend was closed does not keep its stream.
+#[tokio::test]
+async fn a_keep_alive_under_way_keeps_no_connection_after_close() {
+    let fixture = Fixture::new().await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    renew(&fixture.backend, &held).await;
+    let reply = fixture.proxy.always(When::reply(), Action::Hold);
+    let calls = fixture.backend.counters().0;
+    let closing = async {
+        until("it is sent", SOON, async || (fixture.backend.counters().0 > calls).then_some(())).await;
+        fixture.backend.close().await;
+        reply.release();
+    };
+    let (answer, ()) = tokio::join!(try_renew(&fixture.backend, &held), closing);
+    answer.expect_err("the danger: it was under way");
+    until("the connection is closed", SOON, async || (fixture.proxy.connections() == 0).then_some(())).await;
+}
