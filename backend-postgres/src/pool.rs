@@ -275,7 +275,8 @@ impl Pool {
     ) -> Result<(Session, u64), BackendError> {
         let io = store.context.io();
         let opened = match (self.purpose, Handle::try_current()) {
-            (Purpose::Calls, Ok(own)) if own.id() != io.id() => {
+            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
+            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
                 match self.open_on(&own, op, store, generation).await {
                     // A runtime that was built without I/O: the watchdog's has it.
                     Err(Unopened::Panicked) => self.open_on(io, op, store, generation).await,

@@ -253,7 +253,8 @@ impl Store {
         let io = self.context.io();
         let limit = self.now() + self.config.connect_timeout;
         match (purpose, tokio::runtime::Handle::try_current()) {
-            (Purpose::Calls, Ok(own)) if own.id() != io.id() => {
+            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
+            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
                 match self.open_on(&own, op, look, limit).await {
                     // A runtime that was built without I/O: the watchdog's has it.
                     Err(Unopened::Panicked) => self.open_on(io, op, look, limit).await,
