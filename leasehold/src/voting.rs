@@ -170,7 +170,9 @@ async fn keep_trying(
             }
             Err(error) => {
                 let is_over = !may_pass(&error);
-                *place.why.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                let before = place.why.lock().unwrap_or_else(PoisonError::into_inner).replace(error);
+                // After the lock: the source of an error runs a backend's code when it is dropped.
+                drop(before);
                 // Nobody listens any more, or there is something to read already.
                 let _ = tell.try_send(());
                 if is_over {

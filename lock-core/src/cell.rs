@@ -62,7 +62,7 @@ struct Cold {
     /// Until when a renewal that got no clear answer may still reach the store.
     unclear_until: BootTime,
     /// The store's last error since the last successful renewal.
-    renewal_error: Option<Box<BackendError>>,
+    renewal_error: Option<BackendError>,
     signals: Option<Arc<Subscribers>>,
 }
 
@@ -198,14 +198,12 @@ impl LeaseCell {
     }
 
     pub(crate) fn set_renewal_error(&self, error: Option<&BackendError>) {
-        let error = error.cloned().map(Box::new);
-        let before = std::mem::replace(&mut lock(&self.cold).renewal_error, error);
-        // After the lock: its source is a backend's type.
-        drop(before);
+        let error = error.map(BackendError::without_source);
+        lock(&self.cold).renewal_error = error;
     }
 
     pub(crate) fn renewal_error(&self) -> Option<BackendError> {
-        lock(&self.cold).renewal_error.as_deref().cloned()
+        lock(&self.cold).renewal_error.clone()
     }
 
     /// Whether every renewal that was sent has come to its end in the store.

@@ -76,6 +76,13 @@ struct Inner {
 }
 
 impl BackendError {
+    /// A copy that may be kept, and dropped under a lock: the source is a backend's own type.
+    pub(crate) fn without_source(&self) -> Self {
+        let mut copy = self.clone();
+        copy.0.source = None;
+        copy
+    }
+
     /// An error of `backend` (its profile's name) in `op` (`acquire`, `renew`, `connect`, …).
     ///
     /// `message` says what happened and what to do, in words, without secrets. Beside an

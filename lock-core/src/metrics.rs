@@ -252,8 +252,13 @@ mod live {
             if !ENABLED.load(Ordering::Acquire) {
                 return None;
             }
-            let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-            Some(known.entry(backend).or_insert_with(|| Box::leak(Box::new(Self::new(backend)))))
+            let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(meters) = known().get(backend) {
+                return Some(meters);
+            }
+            // Outside the lock: the recorder is the user's code. Threads that race here leak one set each, once.
+            let meters = Box::leak(Box::new(Self::new(backend)));
+            Some(known().entry(backend).or_insert(meters))
         }
 
         fn new(backend: &'static str) -> Self {

@@ -177,6 +177,14 @@ struct Reading {
     rung: Result<Option<Vec<u8>>, BackendError>,
 }
 
+impl Bell {
+    fn keep(&self, reading: Reading) {
+        let before = lock(&self.last).reading.replace(reading);
+        // After the lock: the source of an error runs a backend's code when it is dropped.
+        drop(before);
+    }
+}
+
 /// The right to read the bell, which goes on to the next one when it is dropped.
 struct Turn<'a>(&'a Bell);
 
@@ -291,7 +299,7 @@ impl LeaseClient {
             let turn = Turn(shared);
             let rung = self.read(&bell(), BELL_KEY).await.map(|found| found.map(|(_, value)| value));
             let reading = Reading { at: now, rung };
-            lock(&shared.last).reading = Some(reading.clone());
+            shared.keep(reading.clone());
             drop(turn);
             return reading;
         }
@@ -584,5 +592,24 @@ mod tests {
         ] {
             assert_eq!(Written::parse(other.as_bytes()), None, "{other}");
         }
+    }
+
+    #[test]
+    fn a_replaced_error_is_dropped_outside_the_lock() {
+        #[derive(thiserror::Error)]
+        #[error("looks at the lock when it is dropped")]
+        struct Looks(std::sync::Arc<Bell>);
+        crate::debug_as_display!(Looks);
+        impl Drop for Looks {
+            fn drop(&mut self) {
+                assert!(self.0.last.try_lock().is_ok(), "dropped under the lock");
+            }
+        }
+        let bell = std::sync::Arc::new(Bell::default());
+        let error = BackendError::new(ErrorKind::Unavailable, Effect::Unknown, "test", "get", "cut");
+        let rung = Err(error.with_source(Looks(std::sync::Arc::clone(&bell))));
+        bell.keep(Reading { at: BootTime::ZERO, rung });
+        bell.keep(Reading { at: BootTime::ZERO, rung: Ok(None) });
+        assert_eq!(std::sync::Arc::strong_count(&bell), 1, "it was dropped");
     }
 }
