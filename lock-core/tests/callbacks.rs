@@ -202,6 +202,15 @@ impl Alarm for Late {
 
 #[test]
 fn a_late_answer_that_finds_the_lease_over() {
+    answered_after_a_pause(None);
+}
+
+#[test]
+fn a_late_answer_that_the_grant_is_gone_hides_no_pause() {
+    answered_after_a_pause(Some(LostCause::ExpiredInStore));
+}
+
+fn answered_after_a_pause(gone: Option<LostCause>) {
     let manual = ManualClock::new();
     let late = LateAlarm { inner: manual.clone(), held: Arc::default() };
     let mut world = World::with_clock(manual.clone(), Arc::new(late.clone()));
@@ -209,6 +218,7 @@ fn a_late_answer_that_finds_the_lease_over() {
     manual.advance(TTL / 3);
     let asked = world.next_renewal();
     let answers = world.runtime.block_on(asked.applied());
+    let answers = gone.map_or(answers, |cause| vec![Ok(RenewAnswer::Lost(cause))]);
     late.hold(true);
     manual.advance(TTL);
     let (waker, told) = world.calls_back(Some(&lease));

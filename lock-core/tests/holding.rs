@@ -361,3 +361,40 @@ fn the_works_own_error_is_not_masked_by_a_lost_lease() {
         lease.release().await.expect("no error to mask the work's");
     });
 }
+
+/// A renewal that panics is one that failed: it is retried, and if all panic the lease ends at its deadline.
+#[test]
+fn renewals_that_panic_are_retried_and_end_the_lease_on_time() {
+    const TTL: Duration = Duration::from_secs(30);
+    let clock = leasehold_core::ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("watchdog");
+    let store = Moody::new(&watchdog);
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&calls);
+    store.on_renew(move |()| match counted.fetch_add(1, Ordering::SeqCst) {
+        1 => Ok(()),
+        _ => std::panic::resume_unwind(Box::new("a defect of the backend")),
+    });
+    let client = LeaseClient::with_backend(store, &watchdog);
+    let scene = async {
+        let lease = granted(client.try_acquire(&name("n"), &Settings::new().ttl(TTL)).await.expect("free"));
+        let (first, mut states) = (lease.valid_until(), lease.states());
+        for (time, is_at_risk) in [(TTL / 3, true), (TTL / 12, false), (TTL / 3, true)] {
+            clock.advance(time);
+            let is_so = |state: &LeaseState| matches!(state, LeaseState::AtRisk { .. }) == is_at_risk;
+            states.wait_for(is_so).await.expect("the lease is there");
+        }
+        assert!(
+            lease.valid_until() > first && calls.load(Ordering::SeqCst) == 3,
+            "the second call renewed it"
+        );
+        clock.advance(lease.remaining() - Duration::from_millis(1));
+        lease.check().expect("not before its deadline");
+        clock.advance(Duration::from_millis(1));
+        states.wait_for(LeaseState::is_loss).await.expect("the lease is there");
+    };
+    // The clock is the test's own: only what hangs takes so long.
+    runtime(1)
+        .block_on(async { tokio::time::timeout(Duration::from_secs(20), scene).await })
+        .expect("no hang");
+}

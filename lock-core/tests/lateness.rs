@@ -7,15 +7,15 @@ use std::collections::HashMap;
 use std::future::Future;
 use std::io::{BufRead, BufReader};
 use std::pin::Pin;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use leasehold_core::{
-    BootTime, Clock, Lease, LeaseClient, LeaseName, MemoryBackend, Settings, SystemClock, TryAcquire,
-    Watchdog,
+    BootTime, Clock, Lease, LeaseClient, LeaseName, LeaseState, LostCause, MemoryBackend, Settings,
+    SystemClock, TryAcquire, Wait, Watchdog,
 };
 
 mod moody;
@@ -159,19 +159,56 @@ fn stopped() {
     }
 }
 
-#[test]
-fn a_loss_is_told_right_after_a_process_goes_on() {
-    let mut child = Command::new(std::env::current_exe().expect("this test"))
-        .args(["--exact", "stopped", "--nocapture", "--test-threads=1"])
+/// Runs a test of this program as the process that is stopped. Returns it, and what sends it a signal.
+fn to_be_stopped(test: &str) -> (Child, impl Fn(&str)) {
+    let child = Command::new(std::env::current_exe().expect("this test"))
+        .args(["--exact", test, "--nocapture", "--test-threads=1"])
         .env(STOPPED, "1")
         .stdout(Stdio::piped())
         .spawn()
         .expect("this test");
     let pid = child.id();
-    let signal = |name: &str| {
+    (child, move |name: &str| {
         let sent = Command::new("sh").args(["-c", &format!("kill -{name} {pid}")]).status();
         assert!(sent.is_ok_and(|status| status.success()), "SIG{name}");
-    };
+    })
+}
+
+#[test]
+fn the_first_check_after_sigcont_reports_the_pause() {
+    const TTL: Duration = Duration::from_secs(2);
+    if std::env::var_os(STOPPED).is_none() {
+        let (mut child, signal) = to_be_stopped("the_first_check_after_sigcont_reports_the_pause");
+        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line == "held"), "it ended early");
+        signal("STOP");
+        std::thread::sleep(TTL * 2); // the pause
+        signal("CONT");
+        return assert!(child.wait().expect("ended").success());
+    }
+    let watchdog = Watchdog::start().expect("watchdog");
+    let client = LeaseClient::new(MemoryBackend::new(watchdog.context()), &watchdog);
+    let (name, settings) = ("n".parse().expect("legal"), Settings::new().ttl(TTL));
+    let lease = runtime(1).block_on(client.acquire(&name, &settings, Wait::Forever)).expect("free");
+    let began = now();
+    println!("\nheld");
+    // Spinning, so that the check races the watchdog's threads.
+    let mut last = began;
+    while std::mem::replace(&mut last, now()) + TTL > last {
+        assert!(last < began + TTL * 30, "nobody stopped this process");
+    }
+    match lease.check().map_err(|over| over.state) {
+        // Counted from when the watchdog was to run, which is less than a ttl after the stop.
+        Err(LeaseState::Lost(LostCause::Paused { paused })) => {
+            assert!(TTL < paused && paused <= now().since(began), "{paused:?}")
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_loss_is_told_right_after_a_process_goes_on() {
+    let (mut child, signal) = to_be_stopped("stopped");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines().map_while(Result::ok);
     let (mut stood, mut best) = (0, Duration::MAX);
     for _ in 0..ROUNDS {

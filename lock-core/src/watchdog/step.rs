@@ -294,7 +294,13 @@ impl State {
                 if let Some(entry) = find(&mut self.entries, key) {
                     let cell = Arc::clone(&entry.cell);
                     self.rest(key.index);
-                    actions.push(Action::End { cell, state: LeaseState::Lost(cause) });
+                    // After the deadline, the grant is gone because the time ran out. The cause must not depend on
+                    // which thread runs first after a pause.
+                    actions.push(if cell.deadline().is_some_and(|deadline| now >= deadline) {
+                        Action::EndDue { cell, paused }
+                    } else {
+                        Action::End { cell, state: LeaseState::Lost(cause) }
+                    });
                 }
             }
             Event::Failed { key } => self.failed(key, now, actions),

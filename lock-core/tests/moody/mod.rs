@@ -91,7 +91,7 @@ impl LeaseBackend for Moody {
         if let Some(f) = &*self.renewals.lock().expect("hook") {
             f(renewals.to_vec());
         }
-        let refused = match &*self.renew.lock().expect("hook") {
+        let refused = match &*self.renew.lock().unwrap_or_else(std::sync::PoisonError::into_inner) {
             Some(f) => f(()).err(),
             None => None,
         };
