@@ -21,6 +21,7 @@ pub const DANGERS: &[&str] = &[
     "reply lost: release",
     "reply broken: renew",
     "slow message",
+    "request overtook another",
     "request lost in a cut: renew",
     "reply lost in a cut: renew",
     // Processes and machines.
@@ -28,9 +29,11 @@ pub const DANGERS: &[&str] = &[
     "paused beyond a ttl",
     "machine suspended",
     "crashed while holding",
+    "process restarted",
     "request to a frozen store",
     "request to a store that is down",
     "wall clock stepped",
+    "clock drifts",
     "clock thread late",
     // Rare branches of the product.
     "renewed",

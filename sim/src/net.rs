@@ -28,6 +28,8 @@ struct Inner {
     weather: Weather,
     /// Until when the link of each process is cut.
     cut: Vec<u64>,
+    /// When the last request of each process arrives.
+    last_arrival: Vec<u64>,
     /// Until when the store does not run. Frozen, it takes messages and answers later; down, it loses them.
     store_stands: u64,
     store_is_down: bool,
@@ -51,6 +53,7 @@ impl Net {
             rng,
             weather,
             cut: vec![0; processes],
+            last_arrival: vec![0; processes],
             store_stands: 0,
             store_is_down: false,
         })))
@@ -129,6 +132,9 @@ impl Net {
         }
         let delay = inner.delay();
         let at = inner.time.get() + delay;
+        if at < std::mem::replace(&mut inner.last_arrival[process], at) {
+            Counts::add("request overtook another");
+        }
         let net = self.clone();
         inner.put(at, Box::new(move || net.arrive(process, op, apply, answer)));
         receiver

@@ -124,6 +124,9 @@ impl Run {
         let time = TrueTime::default();
         let clock = |rng: &mut fastrand::Rng| {
             let ppm = rng.i64(-plan.drift_ppm..=plan.drift_ppm);
+            if ppm != 0 {
+                Counts::add("clock drifts");
+            }
             MachineClock::new(&time, rng.u64(SECOND..SECOND * 100_000), ppm)
         };
         let store_clock = clock(&mut rng);
@@ -208,6 +211,9 @@ impl Run {
     fn start(&mut self, number: usize) {
         let machine = &mut self.machines[number];
         machine.starts += 1;
+        if machine.starts > 1 {
+            Counts::add("process restarted");
+        }
         let mut process = Process::start(&self.world, number, Arc::clone(&machine.clock));
         let line = format!("p{number}.{}", machine.starts);
         for task in 0..self.plan.tasks {
