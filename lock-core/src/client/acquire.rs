@@ -1,0 +1,239 @@
+//! Acquiring leases: what a program asks of one store.
+//!
+//! A try is one attempt ([`Pursuit`] has its story). A waiting acquire goes on from there:
+//!
+//! 1. It stands in the line of this client for the name; whoever is at the head contends in the store.
+//! 2. It tries. Refused, it subscribes to the end of the holder's grant, and tries once more before it waits (I9).
+//! 3. Woken, it tries again, until it is granted or the wait is over.
+//!
+//! # What can go wrong, and where it is handled
+//! * The store does not answer: the same owner asks again, after pauses that grow with the outage.
+//! * One client takes a name back again and again: it yields first to others ([`crate::handover`]).
+//! * The caller drops the future at any await: each part cleans up after itself, [`Pursuit`] in the store.
+
+use std::time::Duration;
+
+use tracing::Instrument;
+
+use crate::metrics::Meters;
+use crate::pursuit::Pursuit;
+use crate::rng::Jitter;
+use crate::{
+    AcquireError, BackendError, BootTime, Contention, Lease, LeaseClient, LeaseName, Settings, TryAcquire,
+    Wait, events,
+};
+
+/// Pauses between tries while the store does not answer. They grow with the outage, so that many waiting clients
+/// do not meet a store that comes back with a storm, and end at a few seconds, so that nobody waits long after it.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
+const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A pause is at most this part of the outage so far.
+const OUTAGE_PAUSE_DIVISOR: u32 = 8;
+
+impl LeaseClient {
+    /// One try, without waiting: at most the operation timeout.
+    ///
+    /// # Errors
+    /// [`AcquireError`]. Whatever the store may have granted all the same is taken back within the
+    /// operation timeout.
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves no grant (I7, `cancel/dropped_at_every_poll_leaves_nothing`).
+    pub async fn try_acquire(
+        &self,
+        name: &LeaseName,
+        settings: &Settings,
+    ) -> Result<TryAcquire, AcquireError> {
+        self.refuse(settings)?;
+        let span = events::acquire_span(self.profile().name, name);
+        let counted = Acquiring::new(self);
+        let answer = async { Pursuit::new(self, name, settings).attempt().await }.instrument(span).await;
+        counted.ended(match &answer {
+            Ok(TryAcquire::Granted(_)) => "granted",
+            Ok(TryAcquire::Held(_)) => "busy",
+            Err(_) => "error",
+        });
+        answer
+    }
+
+    /// Waits until the name is granted, or the wait is over.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use leasehold_core::{LeaseClient, MemoryBackend, Settings, Wait, Watchdog};
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let watchdog = Watchdog::start()?;
+    /// let client = LeaseClient::new(MemoryBackend::new(watchdog.context()), &watchdog);
+    /// let name = "deploy".parse()?;
+    /// let lease = client.acquire(&name, &Settings::new(), Wait::AtMost(Duration::from_secs(60))).await?;
+    /// let answer = lease.run(async { 6 * 7 }).await?; // stopped if the lease is lost
+    /// lease.release().await?;
+    /// # assert_eq!(answer, 42);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Order
+    /// Tasks of one client that wait for one name stand in one line, first come, first served; the
+    /// head of the line contends in the store. Between processes the store's
+    /// [`Order`](crate::Profile::order) says who is next. A client that released the name just now yields
+    /// before it acquires it again, for a fiftieth of the time that it held the name and 100 ms at most, so
+    /// that a leader that resigns and stands again does not win against everybody who waits (on a store that
+    /// waiters have to poll: a tenth of it, and 250 ms).
+    ///
+    /// # Outages
+    /// A store that does not answer is asked again, with
+    /// the same owner, until the wait is over or the outage has lasted for [`Settings::outage_limit`]; the
+    /// pauses between two tries grow to 5 s. What asking again cannot mend (a missing right, a wrong
+    /// setting, a corrupt record) ends the wait at once.
+    ///
+    /// # Errors
+    /// [`AcquireError`]; [`AcquireError::TimedOut`] when the wait is over while somebody holds the name, the
+    /// store's own error when it is over during an outage.
+    ///
+    /// # Cancel safety
+    /// As [`LeaseClient::try_acquire`]; the place in line is lost.
+    pub async fn acquire(
+        &self,
+        name: &LeaseName,
+        settings: &Settings,
+        wait: Wait,
+    ) -> Result<Lease, AcquireError> {
+        self.acquire_observed(name, settings, wait, |_| {}).await
+    }
+
+    /// As [`LeaseClient::acquire`], telling `observe` about every refusal, so that a person can be
+    /// told who holds the name.
+    ///
+    /// # Errors
+    /// As [`LeaseClient::acquire`].
+    pub async fn acquire_observed(
+        &self,
+        name: &LeaseName,
+        settings: &Settings,
+        wait: Wait,
+        observe: impl FnMut(&Contention) + Send,
+    ) -> Result<Lease, AcquireError> {
+        let span = events::acquire_span(self.profile().name, name);
+        let counted = Acquiring::new(self);
+        let answer = self.pursue(name, settings, wait, observe).instrument(span).await;
+        counted.ended(match &answer {
+            Ok(_) => "granted",
+            Err(AcquireError::TimedOut { .. }) => "timeout",
+            Err(_) => "error",
+        });
+        answer
+    }
+
+    async fn pursue(
+        &self,
+        name: &LeaseName,
+        settings: &Settings,
+        wait: Wait,
+        mut observe: impl FnMut(&Contention) + Send,
+    ) -> Result<Lease, AcquireError> {
+        self.refuse(settings)?;
+        let started = self.now();
+        let until = match wait {
+            Wait::Forever => BootTime::MAX,
+            Wait::AtMost(_) if mutant!(WaitNeverTimesOut) => BootTime::MAX,
+            Wait::AtMost(d) => started + d,
+        };
+        let timed_out = |seen: Contention| AcquireError::TimedOut {
+            name: name.clone(),
+            waited: self.now().since(started),
+            seen: Box::new(seen),
+        };
+        let place = self.0.queues.enter(name);
+        let Some(_place) = self.by(until, place).await else { return Err(timed_out(Contention::default())) };
+        if let Some(pause) = self.0.handover.owed(name, self.now()) {
+            let at = (self.now() + pause).min(until);
+            self.0.watchdog.sleep_until(at).await;
+        }
+        let mut pursuit = Pursuit::new(self, name, settings);
+        let mut waiter = None;
+        let mut answered = self.now();
+        let mut pause = RETRY_PAUSE_MIN;
+        let mut jitter = Jitter::seeded();
+        loop {
+            let error = match pursuit.attempt().await {
+                Ok(TryAcquire::Granted(lease)) => return Ok(lease),
+                Ok(TryAcquire::Held(seen)) => {
+                    answered = self.now();
+                    pause = RETRY_PAUSE_MIN;
+                    observe(&seen);
+                    if answered >= until {
+                        return Err(timed_out(seen));
+                    }
+                    // A place in a line is its owner's.
+                    match waiter.as_mut().filter(|(owner, _)| *owner == pursuit.owner()) {
+                        // Subscribed now: look once more before waiting (I9).
+                        None => match pursuit.waiter().await {
+                            Ok(made) => {
+                                waiter = Some((pursuit.owner(), made));
+                                continue;
+                            }
+                            Err(e) => e.into(),
+                        },
+                        Some((_, waiter)) => match self.by(until, waiter.wait(&seen)).await {
+                            Some(()) => {
+                                // Nobody has asked meanwhile: an outage begins with the first question after it.
+                                answered = self.now();
+                                continue;
+                            }
+                            None => return Err(timed_out(seen)),
+                        },
+                    }
+                }
+                Err(e) => e,
+            };
+            let now = self.now();
+            let silence = now.since(answered);
+            let again = error.backend().is_some_and(BackendError::is_retryable)
+                && now < until
+                && settings.outage_limit.is_none_or(|limit| silence < limit)
+                && !mutant!(OutageEndsTheWait);
+            if !again {
+                return Err(error);
+            }
+            let at = (now + jitter.shorten(pause, 50)).min(until);
+            if let Some(error) = error.backend() {
+                events::no_answer(self.profile().name, name, error, at.since(now));
+            }
+            self.0.watchdog.sleep_until(at).await;
+            let longest = (silence / OUTAGE_PAUSE_DIVISOR).clamp(RETRY_PAUSE_MAX, OUTAGE_PAUSE_MAX);
+            pause = (pause * 2).min(longest);
+        }
+    }
+}
+
+/// An acquire under way, for whoever wants figures. Dropped before its end, it was cancelled.
+struct Acquiring<'a> {
+    client: &'a LeaseClient,
+    measured: Option<(&'static Meters, BootTime)>,
+    outcome: &'static str,
+}
+
+impl<'a> Acquiring<'a> {
+    #[inline]
+    fn new(client: &'a LeaseClient) -> Self {
+        let measured = client.0.lanes.meters.map(|meters| (meters, client.now()));
+        Acquiring { client, measured, outcome: "cancelled" }
+    }
+
+    #[inline]
+    fn ended(mut self, outcome: &'static str) {
+        self.outcome = outcome;
+    }
+}
+
+impl Drop for Acquiring<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some((meters, started)) = self.measured {
+            meters.acquired(self.outcome, self.client.now().since(started));
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! The client: one store, and the watchdog that keeps its leases.
+//!
+//! 1. A new client registers with the watchdog, which renews its leases in batches.
+//! 2. Settings that the store cannot keep are refused before any I/O ([`validate`]).
+//! 3. An acquire tries, waits and retries ([`acquire`]). Every call to the store has a time limit ([`timeout`]).
+//! 4. Dropped guards and abandoned attempts leave clean-ups to the watchdog's I/O thread. A shutdown waits for them, and
+//!    then closes the backend.
+
+mod acquire;
+mod timeout;
+mod validate;
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::handover::Handover;
+use crate::queue::LocalQueues;
+use crate::revoke::Bell;
+use crate::token_marks::TokenMarks;
+use crate::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
+use crate::{
+    BackendError, BootTime, Claim, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Page, Profile,
+    Watchdog,
+};
+
+/// Acquires leases from one store. Clones share everything.
+///
+/// See [`LeaseClient::acquire`] for an example.
+#[derive(Clone)]
+pub struct LeaseClient(pub(crate) Arc<ClientInner>);
+
+pub(crate) struct ClientInner {
+    pub(crate) backend: Arc<dyn LeaseBackend>,
+    pub(crate) watchdog: Watchdog,
+    pub(crate) group: u32,
+    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) operation_timeout: Duration,
+    pub(crate) pending: Arc<Pending>,
+    pub(crate) handover: Handover,
+    queues: LocalQueues,
+    pub(crate) token_marks: TokenMarks,
+    pub(crate) bell: Bell,
+    /// What the handshake measured; zero before.
+    round_trip_nanos: AtomicU64,
+    closed: AtomicBool,
+}
+
+impl LeaseClient {
+    /// Default time limit of one store operation.
+    pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// A client of `backend` whose leases `watchdog` keeps.
+    pub fn new(backend: impl LeaseBackend, watchdog: &Watchdog) -> Self {
+        Self::with_backend(Arc::new(backend), watchdog)
+    }
+
+    /// As [`LeaseClient::new`], for a backend that is shared.
+    pub fn with_backend(backend: Arc<dyn LeaseBackend>, watchdog: &Watchdog) -> Self {
+        Self::with_operation_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
+    }
+
+    /// As [`LeaseClient::with_backend`], with another time limit for one store operation.
+    pub fn with_operation_timeout(
+        backend: Arc<dyn LeaseBackend>,
+        watchdog: &Watchdog,
+        timeout: Duration,
+    ) -> Self {
+        #[cfg(leasehold_mutants)]
+        let (backend, timeout) = crate::mutant::misled(backend, timeout);
+        let lanes = Arc::new(Lanes::new(timeout).metered(backend.profile().name));
+        let group = watchdog.shared().add_group(Arc::clone(&backend), Arc::clone(&lanes));
+        let handover = Handover::new(backend.profile().wait);
+        LeaseClient(Arc::new(ClientInner {
+            backend,
+            watchdog: watchdog.clone(),
+            group,
+            lanes,
+            operation_timeout: timeout,
+            pending: Arc::default(),
+            handover,
+            queues: LocalQueues::default(),
+            token_marks: TokenMarks::default(),
+            bell: Bell::default(),
+            round_trip_nanos: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
+        }))
+    }
+
+    /// What the store promises.
+    pub fn profile(&self) -> &Profile {
+        self.0.backend.profile()
+    }
+
+    /// The backend, for its facets.
+    pub fn backend(&self) -> &Arc<dyn LeaseBackend> {
+        &self.0.backend
+    }
+
+    /// The name as the store holds it now.
+    ///
+    /// # Errors
+    /// The backend's, or a timeout.
+    pub async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.bounded("inspect", Effect::None, self.0.backend.inspect(name)).await
+    }
+
+    /// All names that are taken and begin with `prefix`, sorted: as many questions as the store has pages.
+    ///
+    /// # Errors
+    /// The backend's; [`ErrorKind::Unsupported`] where it has no admin operations.
+    ///
+    /// # Cancel safety
+    /// Dropped, nothing remains.
+    pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
+        let Some(admin) = self.0.backend.facets().admin else {
+            let message = "this store has no admin operations, and lists no names";
+            // why: nothing was asked of it.
+            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
+            return Err(BackendError::new(kind, effect, self.profile().name, "list", message));
+        };
+        let (mut taken, mut page) = (Vec::new(), Page::first());
+        loop {
+            let piece = admin.list(prefix, &page).await?;
+            let last = piece.last().filter(|_| piece.len() >= page.limit).map(|last| last.name.clone());
+            taken.extend(piece);
+            match last {
+                Some(last) => page = Page::after(last),
+                None => return Ok(taken),
+            }
+        }
+    }
+
+    /// Takes no more acquires, waits at most `limit` for the clean-ups under way (dropped guards,
+    /// abandoned attempts), and closes the backend. Returns how many clean-ups were left.
+    ///
+    /// Release your leases first: what is still held is no longer renewed and runs out.
+    ///
+    /// # Cancel safety
+    /// May be called again.
+    pub async fn shutdown(&self, limit: Duration) -> usize {
+        self.0.closed.store(true, Ordering::Release);
+        if !mutant!(ShutdownDoesNotWait) {
+            let _ = self.by(self.now() + limit, self.0.pending.idle()).await;
+        }
+        let _ = self.by(self.now() + self.0.operation_timeout, self.0.backend.close()).await;
+        self.0.pending.pending()
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.0.watchdog.shared().now()
+    }
+
+    /// Whether it was shut down.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.closed.load(Ordering::Acquire)
+    }
+
+    /// The task that takes back whatever `claim` may hold, for `store_ttl` at most.
+    pub(crate) fn release_task(
+        &self,
+        claim: Claim,
+        store_ttl: Duration,
+        keep_until: BootTime,
+        now: BootTime,
+    ) -> ReleaseTask {
+        ReleaseTask {
+            backend: Arc::clone(&self.0.backend),
+            lanes: Arc::clone(&self.0.lanes),
+            claim,
+            keep_until,
+            timeout: self.0.operation_timeout,
+            until: now + store_ttl,
+            again_at: None,
+            counted: self.0.pending.cleanup(),
+        }
+    }
+
+    pub(crate) fn submit(&self, task: IoTask) {
+        self.0.watchdog.shared().submit(task);
+    }
+}
+
+impl Drop for ClientInner {
+    fn drop(&mut self) {
+        self.watchdog.shared().remove_group(self.group);
+    }
+}
+
+impl fmt::Debug for LeaseClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseClient").field("backend", &self.0.backend).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,128 @@
+//! Refusing settings that a store cannot keep, before any I/O.
+//!
+//! The profile has the static bounds. A handshake adds the measured round trip, which bounds the ttl from below.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use crate::{
+    AcquireError, BackendError, Declared, Effect, ErrorKind, Expiry, LeaseClient, LeaseName, Settings,
+    SettingsError,
+};
+
+/// How often a handshake asks: the first answer may have waited for a connection, or for a busy machine.
+const HANDSHAKE_TRIES: u32 = 3;
+/// A renewed lease lasts for so many round trips at least. A renewal is given up after two; with the next one that makes
+/// three, and the fourth is what is left of the ttl when the first one is sent.
+const ROUND_TRIPS_MIN: u32 = 4;
+
+impl LeaseClient {
+    /// Measures how fast the store answers: the shortest of a few looks at a name that nobody uses. From then on a ttl
+    /// is refused that leaves no time to repeat a renewal ([`LeaseClient::refuse_ttl`]), and the first lease is
+    /// [planned](crate::Lease::plan) by it. For after connecting. What grows later is told as a warning, and refuses nothing.
+    ///
+    /// # Errors
+    /// The backend's, or a timeout; nothing changed then.
+    ///
+    /// # Cancel safety
+    /// Dropped, nothing changed.
+    pub async fn handshake(&self) -> Result<Duration, BackendError> {
+        let name = LeaseName::new("leasehold-handshake").expect("legal");
+        let mut round_trip = Duration::MAX;
+        for _ in 0..HANDSHAKE_TRIES {
+            let asked_at = self.now();
+            self.inspect(&name).await?;
+            round_trip = round_trip.min(self.now().since(asked_at));
+            // Fast enough for whatever the store takes.
+            if round_trip * ROUND_TRIPS_MIN <= self.profile().ttl_min {
+                break;
+            }
+        }
+        self.0.lanes.trips.add(round_trip);
+        self.0.round_trip_nanos.store(round_trip.as_nanos() as u64, Ordering::Relaxed);
+        Ok(round_trip)
+    }
+
+    /// Refuses a ttl that the store does not take, or that is too short to be renewed in time, as far as the
+    /// [handshake](LeaseClient::handshake) tells.
+    ///
+    /// # Errors
+    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`], and the ttl that would do.
+    pub fn refuse_ttl(&self, ttl: Duration) -> Result<(), BackendError> {
+        let profile = self.profile();
+        profile.refuse_ttl(ttl)?;
+        let round_trip = Duration::from_nanos(self.0.round_trip_nanos.load(Ordering::Relaxed));
+        let least = round_trip * ROUND_TRIPS_MIN;
+        if ttl >= least {
+            return Ok(());
+        }
+        let whole = |time: Duration| Duration::from_millis(time.as_micros().div_ceil(1_000) as u64);
+        let (round_trip, least) = (whole(round_trip), whole(least));
+        let message = format!(
+            "the ttl of {ttl:?} is too short for this store, which takes {round_trip:?} to answer: a renewal that failed could not be repeated in time. Use {least:?} at least, or a store that is nearer"
+        );
+        // why: refused before anything was sent.
+        Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, profile.name, "acquire", message))
+    }
+
+    pub(super) fn refuse(&self, settings: &Settings) -> Result<(), AcquireError> {
+        if self.is_closed() && !mutant!(ShutdownForgotten) {
+            return Err(AcquireError::Closed);
+        }
+        settings.validate()?;
+        // Nobody repeats a renewal of a fixed lease.
+        let refused = match settings.auto_renew {
+            true => self.refuse_ttl(settings.ttl),
+            false => self.profile().refuse_ttl(settings.ttl),
+        };
+        refused?;
+        self.refuse_min_hold(settings)?;
+        self.refuse_lock_delay(settings)?;
+        if settings.deadline.is_some_and(|at| at <= SystemTime::now()) {
+            return Err(SettingsError::DeadlinePassed.into());
+        }
+        Ok(())
+    }
+
+    /// Refuses a min_hold that the store cannot keep.
+    fn refuse_min_hold(&self, settings: &Settings) -> Result<(), BackendError> {
+        let profile = self.profile();
+        let (kind, message) = if settings.min_hold.is_zero() {
+            return Ok(());
+        } else if profile.keep_for == Declared::No {
+            let message = "this store cannot keep a name taken after its release (min_hold)".to_owned();
+            (ErrorKind::Unsupported, message)
+        } else if settings.min_hold > profile.ttl_max {
+            let (min_hold, limit) = (settings.min_hold, profile.ttl_max);
+            (
+                ErrorKind::ConfigInvalid,
+                format!("the min_hold of {min_hold:?} is too long for this store: the maximum is {limit:?}"),
+            )
+        } else {
+            return Ok(());
+        };
+        // why: refused before anything was sent.
+        let message = format!("{message}; nothing was granted");
+        Err(BackendError::new(kind, Effect::None, profile.name, "acquire", message))
+    }
+
+    /// Refuses a lock_delay that the store cannot keep.
+    fn refuse_lock_delay(&self, settings: &Settings) -> Result<(), BackendError> {
+        let profile = self.profile();
+        if settings.lock_delay.is_zero() {
+            return Ok(());
+        }
+        if profile.expiry != Expiry::Ttl {
+            let message = "a grant of this store ends with its session, so that no name stays taken after a crash (lock_delay); nothing was granted. Ask without it, or choose a store that keeps a ttl with each name";
+            // why: refused before anything was sent.
+            return Err(BackendError::new(
+                ErrorKind::Unsupported,
+                Effect::None,
+                profile.name,
+                "acquire",
+                message,
+            ));
+        }
+        profile.refuse_ttl(settings.store_ttl())
+    }
+}
