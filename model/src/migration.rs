@@ -12,8 +12,8 @@ use std::collections::HashMap;
 
 use leasehold_core::Token;
 use leasehold_core::migrate::decide::{
-    Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Side, Situation, Stage, Step, Verdict, carry,
-    epoch_without_source, floor_after_switch, next_move, next_step, verdict,
+    AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Side, Situation, Stage, Verdict,
+    carry, epoch_without_source, floor_after_switch, next_move, next_step, verdict,
 };
 use stateright::{Model, Property};
 
@@ -279,12 +279,12 @@ impl Scope {
     fn step(&self, state: &mut State, c: usize, phase: Phase, mut locks: Locks) {
         let owner = (c as u8, state.clients[c].attempt);
         match next_step(phase, &locks) {
-            Step::Lock(Side::Source) | Step::WriteBack { .. } if state.is_lost => return,
-            Step::Lock(Side::Source) => match state.source.acquire(owner, None) {
+            AcquireStep::Lock(Side::Source) | AcquireStep::WriteBack { .. } if state.is_lost => return,
+            AcquireStep::Lock(Side::Source) => match state.source.acquire(owner, None) {
                 None => return,
                 token => locks.source = token,
             },
-            Step::Lock(Side::Target) => {
+            AcquireStep::Lock(Side::Target) => {
                 let lifted = Token::from_parts(state.epoch, 0).ok().filter(|_| phase == Phase::Target);
                 // Without an epoch of its own the target has no such floor either.
                 let is_told = !self.lacks(Mutant::OldTokenKept) && !self.lacks(Mutant::EpochNotRaised);
@@ -294,13 +294,13 @@ impl Scope {
                     token => locks.target = token,
                 }
             }
-            Step::WriteBack { token, .. } => {
+            AcquireStep::WriteBack { token, .. } => {
                 locks.written_back = true;
                 if state.source.lock.is_some_and(|(holder, _)| holder == owner) {
                     state.source.floor = state.source.floor.max(Some(token));
                 }
             }
-            Step::Grant(token) => {
+            AcquireStep::Grant(token) => {
                 state.went_back |= Some(token) <= state.highest;
                 state.highest = state.highest.max(Some(token));
                 state.clients[c].at = At::Holding(phase, token);

@@ -1,6 +1,6 @@
 //! What is told of a migration, in words and in JSON.
 
-use leasehold::migrate::{MigrationStatus, Phase, Plan, PresentClient, Stage, Waiting};
+use leasehold::migrate::{DryRun, MigrationStatus, Phase, PresentClient, Stage, Waiting};
 use serde_json::{Value, json};
 
 use crate::admin::print_line;
@@ -89,7 +89,7 @@ pub(super) fn status_json(status: &MigrationStatus) -> Value {
     })
 }
 
-pub(super) fn plan_text(plan: &Plan) -> String {
+pub(super) fn plan_text(plan: &DryRun) -> String {
     let mut text = format!(
         "both stores can take part; {} names are taken in the old one, {} wait for one, {} have fenced values",
         plan.names, plan.waiting, plan.fenced_names
@@ -104,7 +104,7 @@ pub(super) fn plan_text(plan: &Plan) -> String {
     text
 }
 
-pub(super) fn plan_json(plan: &Plan) -> Value {
+pub(super) fn plan_json(plan: &DryRun) -> Value {
     let lost =
         |lost: &leasehold::migrate::Loss| json!({ "property": lost.property.word(), "what": lost.what });
     json!({

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures_util::future::join;
 
 use super::coordinator::refuse_unfit;
-use super::decide::{self, Locks, Phase, Side, Step};
+use super::decide::{self, AcquireStep, Locks, Phase, Side};
 use super::presence::{Acting, Desk, Stores};
 use super::record::RESERVED;
 use super::waiter::MigratingWaiter;
@@ -89,7 +89,7 @@ impl MigratingBackend {
         };
         loop {
             match decide::next_step(acting.phase, &locks) {
-                Step::Lock(side) => {
+                AcquireStep::Lock(side) => {
                     let mut ask = request.clone();
                     ask.sent_at = sent_at;
                     // Beside the source's, the target's token is nobody's.
@@ -123,12 +123,12 @@ impl MigratingBackend {
                     };
                     (*slot, *countdown) = (Some(grant.token), Some((grant.anchor, grant.ttl)));
                 }
-                Step::WriteBack { side, token } => {
+                AcquireStep::WriteBack { side, token } => {
                     let told = self.write_back(request, side, token).await;
                     countdowns[0] = told.map_err(|e| unclear(e, &locks))?.or(countdowns[0]);
                     locks.written_back = true;
                 }
-                Step::Grant(token) => {
+                AcquireStep::Grant(token) => {
                     let grant = self.granted(request, token, acting.until, countdowns)?;
                     return Ok(Tried::Answered(Attempt::Granted(grant)));
                 }

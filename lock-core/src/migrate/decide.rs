@@ -149,7 +149,7 @@ pub struct Locks {
 
 /// The next step of an acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Step {
+pub enum AcquireStep {
     /// Lock the name here.
     Lock(Side),
     /// Renew here by owner, so that later tokens are above this one.
@@ -173,16 +173,16 @@ pub enum Step {
 ///
 /// So the target need not be told the source's token: where tokens are the store's own, that would cost a write of what
 /// all its grants compare. An attempt that is repeated after the switch needs [`floor_after_switch`] instead.
-pub fn next_step(phase: Phase, locks: &Locks) -> Step {
+pub fn next_step(phase: Phase, locks: &Locks) -> AcquireStep {
     match (locks.source, locks.target) {
-        (None, _) if phase.locks(Side::Source) => Step::Lock(Side::Source),
-        (_, None) if phase.locks(Side::Target) => Step::Lock(Side::Target),
-        (Some(source), Some(target)) if source.epoch() >= target.epoch() => Step::Grant(source),
-        (Some(_), Some(token)) if !locks.written_back => Step::WriteBack { side: Side::Source, token },
-        (Some(_), Some(token)) => Step::Grant(token),
-        (Some(token), None) | (None, Some(token)) => Step::Grant(token),
+        (None, _) if phase.locks(Side::Source) => AcquireStep::Lock(Side::Source),
+        (_, None) if phase.locks(Side::Target) => AcquireStep::Lock(Side::Target),
+        (Some(source), Some(target)) if source.epoch() >= target.epoch() => AcquireStep::Grant(source),
+        (Some(_), Some(token)) if !locks.written_back => AcquireStep::WriteBack { side: Side::Source, token },
+        (Some(_), Some(token)) => AcquireStep::Grant(token),
+        (Some(token), None) | (None, Some(token)) => AcquireStep::Grant(token),
         // A phase locks one store at least.
-        (None, None) => Step::Lock(Side::Source),
+        (None, None) => AcquireStep::Lock(Side::Source),
     }
 }
 
@@ -367,21 +367,24 @@ mod tests {
     #[test]
     fn an_acquire_goes_by_the_source_whose_token_counts_within_an_epoch() {
         let mut locks = Locks::default();
-        assert_eq!(next_step(Phase::Source, &locks), Step::Lock(Side::Source));
-        assert_eq!(next_step(Phase::Target, &locks), Step::Lock(Side::Target));
-        assert_eq!(next_step(Phase::Both, &locks), Step::Lock(Side::Source));
+        assert_eq!(next_step(Phase::Source, &locks), AcquireStep::Lock(Side::Source));
+        assert_eq!(next_step(Phase::Target, &locks), AcquireStep::Lock(Side::Target));
+        assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Lock(Side::Source));
         locks.source = Some(token(5));
-        assert_eq!(next_step(Phase::Source, &locks), Step::Grant(token(5)));
-        assert_eq!(next_step(Phase::Both, &locks), Step::Lock(Side::Target));
+        assert_eq!(next_step(Phase::Source, &locks), AcquireStep::Grant(token(5)));
+        assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Lock(Side::Target));
         locks.target = Some(token(9));
-        assert_eq!(next_step(Phase::Both, &locks), Step::Grant(token(5)));
+        assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Grant(token(5)));
         let later = Token::from_parts(1, 3).expect("legal");
         locks.target = Some(later);
-        assert_eq!(next_step(Phase::Both, &locks), Step::WriteBack { side: Side::Source, token: later });
+        assert_eq!(
+            next_step(Phase::Both, &locks),
+            AcquireStep::WriteBack { side: Side::Source, token: later }
+        );
         locks.written_back = true;
-        assert_eq!(next_step(Phase::Both, &locks), Step::Grant(later));
+        assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Grant(later));
         let alone = Locks { target: Some(token(9)), ..Locks::default() };
-        assert_eq!(next_step(Phase::Target, &alone), Step::Grant(token(9)));
+        assert_eq!(next_step(Phase::Target, &alone), AcquireStep::Grant(token(9)));
         assert_eq!(floor_after_switch(Phase::Target, Some(later)), Some(later));
         assert_eq!(floor_after_switch(Phase::Both, Some(later)), None);
     }

@@ -46,4 +46,4 @@ pub use backend::MigratingBackend;
 pub use coordinator::{Migration, MigrationError, MigrationStatus, Moved, PresentClient, Waiting};
 pub use decide::{Goal, Phase, Stage};
 pub use movable::{Movable, is_sealed_by_floor};
-pub use plan::{Loss, Plan, Property};
+pub use plan::{DryRun, Loss, Property};

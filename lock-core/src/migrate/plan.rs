@@ -125,7 +125,7 @@ pub(super) fn losses(from: &Profile, to: &Profile) -> Vec<Loss> {
 /// What a migration would mean.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Plan {
+pub struct DryRun {
     /// Names that are taken in the source.
     pub names: usize,
     /// How many wait for one of them, as far as the source tells.
@@ -146,7 +146,7 @@ impl Migration {
     ///
     /// # Cancel safety
     /// Dropped, a lease of a few seconds may remain.
-    pub async fn plan(&self) -> Result<Plan, MigrationError> {
+    pub async fn plan(&self) -> Result<DryRun, MigrationError> {
         self.refuse_used_target().await?;
         self.refuse_missing_rights().await?;
         self.tell_apart(self.movable(Side::Target)?.is_sealed().await?).await?;
@@ -171,7 +171,7 @@ impl Migration {
             }
         }
         let fenced_names = values::moving(self.movable(Side::Source)?.fenced_names().await?).len();
-        Ok(Plan { names, waiting, fenced_names, lost: self.losses()? })
+        Ok(DryRun { names, waiting, fenced_names, lost: self.losses()? })
     }
 
     pub(super) fn losses(&self) -> Result<Vec<Loss>, MigrationError> {
