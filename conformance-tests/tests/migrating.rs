@@ -603,3 +603,65 @@ async fn a_record_that_cannot_be_read_stops_everybody() {
         assert_eq!(left.value, text.as_bytes());
     }
 }
+
+/// A holder that is told of a loss must not be shown as the holder afterwards.
+#[tokio::test]
+async fn a_renewal_between_the_halves_of_its_release_reports_no_loss() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    assert_eq!(stores.migration().step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
+    let source = Faulty::new(Arc::new(stores.source.clone()), stores.context.clone());
+    let (slow, target) = (Arc::new(source.clone()), Arc::new(stores.target.clone()));
+    let client = MigratingBackend::new(slow, target, stores.context.clone()).expect("both can take part");
+    let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
+    assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))));
+    let release = ReleaseRequest::new(request.claim(), stores.context.now());
+    let renewals = [Renewal::new(request.claim(), TTL, stores.context.now())];
+    source.set(Op::Release, Fate::Refuse);
+    client.release(&release).await.expect_err("only the target has released it");
+    assert!(matches!(client.renew(&renewals).await[..], [Err(_)]));
+    source.set(Op::Release, Fate::Pass);
+    client.release(&release).await.expect("both answer");
+    assert!(matches!(client.renew(&renewals).await[..], [Ok(RenewAnswer::Lost(_))]));
+}
+
+/// Two coordinators freeze on their way to the seal, at every pair of points. The first one continues first.
+#[tokio::test]
+async fn an_overtaken_coordinator_never_lifts_the_source_into_the_targets_epoch() {
+    let watchdog = Watchdog::start().expect("threads");
+    let freeze_at = async |stores: &Stores, point| {
+        let life = Life::of(point);
+        let [source, target] =
+            [&stores.source, &stores.target].map(|store| Arc::new(Mortal::new(store, &life)) as _);
+        let migration = Migration::new(source, target, stores.context.clone()).expect("both can take part");
+        let mut step = tokio::spawn(async move { drop(migration.step(FINISH).await) });
+        let is_frozen = tokio::select! {
+            () = life.died.notified() => true,
+            _ = &mut step => false,
+        };
+        is_frozen.then_some(async move {
+            life.thaw();
+            step.await.expect("no panic")
+        })
+    };
+    let mut granted = 0;
+    'all: for first in 0.. {
+        for second in 0.. {
+            let stores = Stores::new(&watchdog);
+            go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+            let Some(overtaken) = freeze_at(&stores, first).await else { break 'all };
+            let Some(later) = freeze_at(&stores, second).await else { break };
+            overtaken.await;
+            let before = stores.token(&stores.source).await.ok().flatten();
+            later.await;
+            go(&stores.migration(), FINISH).await.expect("finished");
+            let after = stores.token_of_the_fleet().await.expect("free");
+            assert!(
+                before.map(Token::epoch) < Some(after.epoch()),
+                "points {first}, {second}: {before:?}, {after}"
+            );
+            granted += usize::from(before.is_some());
+        }
+    }
+    assert!(granted > 100, "the source granted only {granted} times");
+}

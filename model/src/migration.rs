@@ -45,6 +45,16 @@ pub enum Mutant {
     OldTokenKept,
     /// A lost source is given up before the leases are over that were held in it alone.
     GivenUpAtOnce,
+    /// A source is given up that some clients still reach.
+    GivenUpAlive,
+    /// The target's epoch is raised at the start, and not at the seal.
+    EpochRaisedAtStart,
+    /// The target's token is returned without being written back to the source.
+    NoWriteBack,
+    /// The first client locks the target before the source.
+    OppositeOrder,
+    /// A coordinator raises the epoch by one from wherever it is when the call arrives.
+    EpochChosenLate,
 }
 
 /// Without the seal: presences alone keep clients apart.
@@ -52,7 +62,7 @@ pub const NO_SEAL: [Mutant; 2] = [Mutant::NotSealed, Mutant::StrangersNotAwaited
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 10] = [
+    pub const ALL: [Mutant; 15] = [
         Mutant::ClientsNotAwaited,
         Mutant::NoSecondLook,
         Mutant::GrantOutlivesPresence,
@@ -63,6 +73,11 @@ impl Mutant {
         Mutant::StrangersNotAwaited,
         Mutant::OldTokenKept,
         Mutant::GivenUpAtOnce,
+        Mutant::GivenUpAlive,
+        Mutant::EpochRaisedAtStart,
+        Mutant::NoWriteBack,
+        Mutant::OppositeOrder,
+        Mutant::EpochChosenLate,
     ];
 }
 
@@ -205,6 +220,13 @@ pub struct State {
     went_back: bool,
 }
 
+impl State {
+    /// An epoch above those of both stores; none while the source is sealed.
+    fn unused_epoch(&self) -> Option<u64> {
+        Some(self.source.epoch().max(self.target.epoch()) + 1).filter(|epoch| *epoch <= Token::EPOCH_MAX)
+    }
+}
+
 /// What may happen next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
@@ -278,7 +300,15 @@ impl Scope {
     /// One step of an acquire.
     fn step(&self, state: &mut State, c: usize, phase: Phase, mut locks: Locks) {
         let owner = (c as u8, state.clients[c].attempt);
-        match next_step(phase, &locks) {
+        let is_opposite = self.lacks(Mutant::OppositeOrder) && c == 0 && phase == Phase::Both;
+        let step = match next_step(phase, &locks) {
+            _ if is_opposite && locks.target.is_none() => AcquireStep::Lock(Side::Target),
+            AcquireStep::WriteBack { token, .. } if self.lacks(Mutant::NoWriteBack) => {
+                AcquireStep::Grant(token)
+            }
+            step => step,
+        };
+        match step {
             AcquireStep::Lock(Side::Source) | AcquireStep::WriteBack { .. } if state.is_lost => return,
             AcquireStep::Lock(Side::Source) => match state.source.acquire(owner, None) {
                 None => return,
@@ -343,20 +373,22 @@ impl Scope {
     /// What has to be done before the record is written, and what is written then.
     fn prepare(&self, state: &mut State, epoch: u64, next: Move) -> Option<(Stage, u64)> {
         Some(match next {
+            Move::Seal if self.lacks(Mutant::EpochRaisedAtStart) => (Stage::Sealed, epoch),
             Move::ToBoth => {
+                if self.lacks(Mutant::EpochRaisedAtStart) {
+                    // The switch asks for this same epoch, and so changes nothing.
+                    state.target.lift(epoch + 1);
+                }
                 state.is_joined = true;
                 (Stage::Both, epoch)
             }
             Move::BackToSource => (Stage::Source, epoch),
             Move::Seal => {
-                if state.source.epoch() == Token::EPOCH_MAX {
-                    return None;
-                }
                 if self.steps == Self::ENDLESS {
                     // Each coordinator that dies here would lift them once more, and the states had no end.
                     return Some((Stage::Sealed, epoch));
                 }
-                let epoch = state.source.epoch().max(state.target.epoch()) + 1;
+                let epoch = if self.lacks(Mutant::EpochChosenLate) { state.unused_epoch()? } else { epoch };
                 state.source.lift(epoch);
                 state.target.lift(epoch);
                 (Stage::Sealed, epoch)
@@ -480,10 +512,10 @@ impl Model for Scope {
                 At::Away | At::Read(_) | At::Registered(_) => false,
             };
             let is_over = self.lacks(Mutant::GivenUpAtOnce) || !state.clients.iter().any(is_alone);
-            match state.is_lost {
-                false => actions.push(Action::Lose),
-                true if state.is_joined && !state.is_final && is_over => actions.push(Action::GiveUp),
-                true => {}
+            actions.extend((!state.is_lost).then_some(Action::Lose));
+            let is_gone = state.is_lost || self.lacks(Mutant::GivenUpAlive);
+            if is_gone && state.is_joined && !state.is_final && is_over {
+                actions.push(Action::GiveUp);
             }
         }
         for (k, coordinator) in (0u8..).zip(&state.coordinators).filter(|_| !state.is_lost) {
@@ -641,6 +673,14 @@ impl Model for Scope {
                     self.seal(&mut state);
                 }
                 let next = self.decide(&state, read.0, goal);
+                let mut read = read;
+                if next == Move::Seal {
+                    // The epoch is chosen now, and confirmed by the record's version. It may reach the stores at any time.
+                    let epoch = state.unused_epoch().filter(|_| may_write)?;
+                    if self.steps != Self::ENDLESS && !self.lacks(Mutant::EpochRaisedAtStart) {
+                        read.1 = epoch;
+                    }
+                }
                 state.coordinators[usize::from(k)] = Coordinator::Decided(may_write, read, next);
             }
             Action::Prepare(k) => {
@@ -687,6 +727,17 @@ impl Model for Scope {
             Property::always("tokens rise", |_, state: &State| !state.went_back),
             Property::always("the holder has the highest token", |_, state: &State| {
                 tokens(state).all(|token| Some(token) == state.highest)
+            }),
+            Property::always("no wait cycle", |_, state: &State| {
+                let has_only = |stores: (bool, bool)| {
+                    state.clients.iter().any(|client| match client.at {
+                        At::Acting(Phase::Both, locks) => {
+                            (locks.source.is_some(), locks.target.is_some()) == stores
+                        }
+                        _ => false,
+                    })
+                };
+                !(has_only((true, false)) && has_only((false, true)))
             }),
             // What is never reached proves nothing.
             Property::sometimes(FINISHED, |_, state: &State| {

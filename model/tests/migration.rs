@@ -6,6 +6,9 @@ use leasehold_model::migration::{Mutant, NO_SEAL, Scope, can_always_finish, chec
 
 /// A client that follows the migration, and one that knows the source alone.
 const MIXED: Scope = Scope { clients: 1, strangers: 1, ..Scope::SMALL };
+/// The same with two coordinators that both go forward. With `steps: 6, aborts: 1` the protocol has a known
+/// counter-example: see "What to know" in `docs/migration.md`.
+const RIVALS: Scope = Scope { coordinators: 2, ..MIXED };
 
 fn holds(scope: Scope) {
     match check(scope) {
@@ -59,6 +62,7 @@ fn a_lost_source_is_given_up_when_its_leases_are_over() {
     const LOSSY: Scope = Scope { is_lossy: true, ..Scope::SMALL };
     holds(LOSSY);
     fails(Scope { without: &[Mutant::GivenUpAtOnce], ..LOSSY });
+    fails(Scope { without: &[Mutant::GivenUpAlive], ..LOSSY });
 }
 
 #[test]
@@ -84,4 +88,31 @@ fn each_rule_of_the_seal_is_needed() {
     for without in [&[Mutant::NotSealed], &[Mutant::StrangersNotAwaited], &[Mutant::EpochNotRaised]] {
         fails(Scope { without, ..MIXED });
     }
+}
+
+#[test]
+fn the_source_is_locked_first() {
+    fails(Scope { without: &[Mutant::OppositeOrder], ..Scope::SMALL });
+}
+
+#[test]
+fn tokens_need_the_write_back_and_an_epoch_at_the_seal() {
+    fails(Scope { without: &[Mutant::NoWriteBack], ..MIXED });
+    fails(Scope { without: &[Mutant::EpochRaisedAtStart], attempts: 2, ..MIXED });
+}
+
+/// A coordinator is overtaken by another, and still finds the stage that it had read.
+#[test]
+fn the_record_is_compared_by_its_version() {
+    fails(Scope { without: &[Mutant::ComparedByStage], ..RIVALS });
+}
+
+#[test]
+fn two_coordinators_may_finish_at_once() {
+    holds(RIVALS);
+}
+
+#[test]
+fn a_coordinator_that_was_overtaken_creates_no_epoch() {
+    fails(Scope { without: &[Mutant::EpochChosenLate], ..RIVALS });
 }

@@ -4,23 +4,31 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leasehold_core::migrate::Movable;
+use leasehold_core::quorum::Member;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
     ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Page, Profile,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter, async_trait,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 /// How many points a client passes before it dies.
 #[derive(Debug)]
 pub(crate) struct Life {
     left: AtomicUsize,
     pub(crate) died: Notify,
+    /// Closed when the client turns out to have been frozen only.
+    frozen: Semaphore,
 }
 
 impl Life {
     pub(crate) fn of(points: usize) -> Arc<Self> {
-        Arc::new(Life { left: AtomicUsize::new(points), died: Notify::new() })
+        Arc::new(Life { left: AtomicUsize::new(points), died: Notify::new(), frozen: Semaphore::new(0) })
+    }
+
+    /// Lets the client continue, to its end.
+    pub(crate) fn thaw(&self) {
+        self.frozen.close();
     }
 
     async fn point(&self) {
@@ -29,7 +37,7 @@ impl Life {
         let one_less = |left: usize| left.checked_sub(1);
         if self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_err() {
             self.died.notify_one();
-            std::future::pending::<()>().await;
+            drop(self.frozen.acquire().await);
         }
     }
 }
@@ -82,6 +90,7 @@ impl LeaseBackend for Mortal {
         facets.admin = Some(self);
         facets.fenced = Some(self);
         facets.movable = Some(self);
+        facets.member = Some(self);
         facets
     }
     async fn close(&self) {
@@ -151,5 +160,15 @@ impl Movable for Mortal {
     }
     async fn reopen(&self, floor: Token) -> Result<(), BackendError> {
         passing!(self, self.store.reopen(floor))
+    }
+}
+
+#[async_trait]
+impl Member for Mortal {
+    async fn highest_token(&self) -> Result<Option<Token>, BackendError> {
+        passing!(self, self.store.highest_token())
+    }
+    async fn raise_floor_while(&self, _: &LeaseName, _: Token, _: Token) -> Result<bool, BackendError> {
+        unreachable!("only a quorum calls it")
     }
 }

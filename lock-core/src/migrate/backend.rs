@@ -146,7 +146,9 @@ impl MigratingBackend {
         countdowns: [Option<Countdown>; 2],
     ) -> Result<Grant, BackendError> {
         let earliest = countdowns.into_iter().flatten().reduce(decide::earlier);
-        let (anchor, ttl) = decide::within(earliest.unwrap_or_default(), until);
+        let (anchor, ttl) = earliest.unwrap_or_default();
+        // Counted from the request, also where the phase had to be read first (I3).
+        let (anchor, ttl) = decide::within((anchor.min(request.sent_at), ttl), until);
         if self.now() >= anchor + ttl {
             let message = format!("the stores took longer than {ttl:?}; what they granted is over");
             let error = BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "acquire", message);
@@ -294,6 +296,7 @@ impl LeaseBackend for MigratingBackend {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let (phase, sides) = self.sides(&request.claim).await?;
+        self.desk.update(&request.claim, |held| held.is_releasing = true);
         // The target first: whoever is woken by the source finds it free.
         let target = if sides[1] { Some(self.at(Side::Target).release(request).await) } else { None };
         let source = if sides[0] { Some(self.at(Side::Source).release(request).await) } else { None };

@@ -301,7 +301,7 @@ impl Migration {
         let seen = Situation { stage, present: &present, strangers: strangers.count, is_sealed };
         let (to, epoch) = match decide::next_move(goal, &seen) {
             Move::ToBoth => {
-                self.make_ready(&now).await?;
+                self.make_ready(&change, &now).await?;
                 (Stage::Both, epoch)
             }
             Move::BackToSource => {
@@ -311,7 +311,7 @@ impl Migration {
             Move::Seal => {
                 self.copy_values().await?;
                 // Fresh each time: in an attempt that was taken back the source has gone beyond the one before.
-                (Stage::Sealed, self.one_epoch().await?)
+                (Stage::Sealed, self.one_epoch(&change).await?)
             }
             Move::Switch => {
                 // Once more: strangers have written to the source alone, as long as they held a name.
@@ -448,7 +448,7 @@ impl Migration {
     }
 
     /// Before the first client locks the target.
-    async fn make_ready(&self, now: &Record) -> Result<(), MigrationError> {
+    async fn make_ready(&self, change: &Change, now: &Record) -> Result<(), MigrationError> {
         let place = self.place(Side::Target)?;
         match place.read().await? {
             Some(there) if there.stage == Stage::Target && there.id == now.id => {
@@ -469,11 +469,11 @@ impl Migration {
         let target = self.movable(Side::Target)?;
         if target.is_sealed().await? {
             // It was left, and sealed, by an earlier migration. The source has gone on in a later epoch.
-            let epoch = self.admin(Side::Source)?.raise_epoch().await?;
+            let epoch = self.unused_epoch(Side::Source, change).await?;
             target.reopen(floor(epoch + 1)?).await?;
         }
         self.tell_apart(false).await?;
-        let epoch = self.one_epoch().await?;
+        let epoch = self.one_epoch(change).await?;
         // Before the source says so: a client compares the two.
         let change = place.begin().await?;
         Ok(place.commit(change, &Record::new(Stage::Both, epoch, &now.id)).await?)
@@ -482,12 +482,43 @@ impl Migration {
     /// Lifts both stores to one epoch that neither has granted in. Tokens are the source's while clients lock both, and it
     /// must not be behind the target; and the target alone has to tell what the source may have granted, should that be
     /// lost.
-    async fn one_epoch(&self) -> Result<u64, MigrationError> {
+    ///
+    /// The epoch is chosen before any later coordinator begins, so that one chooses the same or a higher one. However late
+    /// these raises arrive, they cannot lift the source into the epoch that the target gets at the switch.
+    async fn one_epoch(&self, change: &Change) -> Result<u64, MigrationError> {
         let (source, target) = (self.admin(Side::Source)?, self.admin(Side::Target)?);
-        let epoch = source.raise_epoch().await?.max(target.raise_epoch().await?);
+        let epoch = self.unused_epoch(Side::Source, change).await?;
+        let epoch = epoch.max(self.unused_epoch(Side::Target, change).await?);
+        self.place(Side::Source)?.confirm(change).await?;
         source.raise_floor(None, floor(epoch)?).await?;
         target.raise_floor(None, floor(epoch)?).await?;
         Ok(epoch)
+    }
+
+    /// An epoch above all that a store has granted in. The store's own epoch stays, where it can be read.
+    async fn unused_epoch(&self, side: Side, change: &Change) -> Result<u64, MigrationError> {
+        let store = self.at(side)?;
+        if let Some(member) = store.facets().member {
+            return Ok(member.highest_token().await?.map_or(0, Token::epoch) + 1);
+        }
+        if store.profile().token == TokenSource::Native {
+            // Such a store has one epoch for all names: any grant shows it.
+            let request = self.trial(store, &OwnerId::random().to_hex());
+            let granted = store.acquire(&request).await?;
+            store.release(&ReleaseRequest::new(request.claim(), self.context.now())).await?;
+            if let Attempt::Granted(grant) = granted {
+                return Ok(grant.token.epoch() + 1);
+            }
+        }
+        self.place(Side::Source)?.confirm(change).await?;
+        Ok(self.admin(side)?.raise_epoch().await?)
+    }
+
+    /// A request for a short lease under a name of the migration's own.
+    fn trial(&self, store: &dyn LeaseBackend, mark: &str) -> AcquireRequest {
+        let name = LeaseName::new(format!("{RESERVED}:trial:{mark}")).unwrap_or_else(|_| Place::name());
+        let ttl = TRIAL_TTL.clamp(store.profile().ttl_min, store.profile().ttl_max);
+        AcquireRequest::new(name, OwnerId::random(), ttl, self.context.now())
     }
 
     async fn copy_values(&self) -> Result<(), MigrationError> {
@@ -520,14 +551,12 @@ impl Migration {
     /// since two stores may share what is kept beside leases. `is_sealed`: the target is, and will be opened.
     pub(super) async fn tell_apart(&self, is_sealed: bool) -> Result<(), MigrationError> {
         let mark = OwnerId::random().to_hex();
-        let name = LeaseName::new(format!("{RESERVED}:trial:{mark}")).unwrap_or_else(|_| Place::name());
         let mut clocks = Vec::new();
         for (side, other) in [(Side::Source, Side::Target), (Side::Target, Side::Source)] {
             let store = self.at(side)?;
-            let ttl = TRIAL_TTL.clamp(store.profile().ttl_min, store.profile().ttl_max);
-            let request = AcquireRequest::new(name.clone(), OwnerId::random(), ttl, self.context.now());
+            let request = self.trial(store, &mark);
             let granted = store.acquire(&request).await;
-            let seen = self.at(other)?.inspect(&name).await;
+            let seen = self.at(other)?.inspect(&request.name).await;
             store.release(&ReleaseRequest::new(request.claim(), self.context.now())).await?;
             let granted = match granted {
                 Err(e) if e.kind() == ErrorKind::TokenRegression && side == Side::Target && is_sealed => {

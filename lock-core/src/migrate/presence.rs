@@ -108,6 +108,8 @@ pub(super) struct Held {
     /// It is over by then at the latest.
     pub(super) until: BootTime,
     pub(super) info: HolderInfo,
+    /// Its release has begun, and may have reached only the target so far.
+    pub(super) is_releasing: bool,
 }
 
 impl Held {
@@ -211,6 +213,7 @@ impl State {
             token: None,
             until,
             info: info.clone(),
+            is_releasing: false,
         };
         let held = self.held.entry(key).or_insert(fresh);
         (held.phase, held.presence) = (acting.phase, acting.presence);

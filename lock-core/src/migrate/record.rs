@@ -161,6 +161,14 @@ impl Place<'_> {
         })
     }
 
+    /// Fails if somebody else has begun since `change` did.
+    pub(super) async fn confirm(&self, change: &Change) -> Result<(), BackendError> {
+        match self.store.advance(&Self::name(), change.version).await? {
+            Fenced::Accepted => Ok(()),
+            Fenced::Stale(_) => Err(self.beaten()),
+        }
+    }
+
     /// Writes the record, unless somebody else has begun meanwhile. One change writes once.
     pub(super) async fn commit(&self, change: Change, record: &Record) -> Result<(), BackendError> {
         let text = serde_json::to_vec(record).unwrap_or_default();

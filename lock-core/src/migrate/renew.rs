@@ -16,7 +16,8 @@ use super::backend::{MigratingBackend, marked, one_error};
 use super::decide::{self, Carry, Phase, Side};
 use super::presence::{Acting, Held};
 use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, LostCause, ReleaseRequest, RenewAnswer, Renewal,
+    AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, ErrorKind, LostCause, ReleaseRequest,
+    RenewAnswer, Renewal,
 };
 
 /// Leases that are carried at the same time.
@@ -59,8 +60,14 @@ impl MigratingBackend {
         .await;
         let answers = leases.into_iter().zip(source.into_iter().zip(target));
         let mut answers: Vec<Answer> = answers
-            .map(|(lease, (source, target))| {
+            .zip(renewals)
+            .map(|((lease, (source, target)), renewal)| {
                 let (_, presence) = lease?;
+                if let (Some(Ok(RenewAnswer::Renewed { .. })), Some(Ok(RenewAnswer::Lost(_)))) =
+                    (&source, &target)
+                {
+                    self.refuse_half_released(&renewal.claim)?;
+                }
                 let until = ends.get(&presence).copied().unwrap_or(BootTime::ZERO);
                 answer(source, target, until)
             })
@@ -78,6 +85,16 @@ impl MigratingBackend {
             }
         }
         answers
+    }
+
+    /// A renewal may run between the two halves of its own release. The lease is not lost then: the source still shows it.
+    fn refuse_half_released(&self, claim: &Claim) -> Result<(), BackendError> {
+        if !self.desk.held(claim).is_some_and(|held| held.is_releasing) {
+            return Ok(());
+        }
+        let message = "the lease is being released, and only the old store still has it";
+        Err(BackendError::new(ErrorKind::Unavailable, Effect::Unknown, "migrate", "renew", message)
+            .with_name(&claim.name))
     }
 
     /// Renews at one store what is locked there; none for the others.
