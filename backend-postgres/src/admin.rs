@@ -129,6 +129,10 @@ impl LeaseAdmin for PostgresBackend {
         u64::try_from(epoch).map_err(|_| strange(OP, Does::Write))
     }
 
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        crate::upkeep::collect_all(&self.store).await
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         crate::schema::ensure("prepare", &self.store, self.store.give_up()).await
     }

@@ -56,16 +56,36 @@ impl Upkeep {
 
 /// One window. Whether there are more names behind it.
 pub(crate) async fn pass(store: &Arc<Store>, kept_for: Duration) -> Result<bool, BackendError> {
-    const OP: &str = "collect";
     let after = store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (_, last) = collect_window(store, after, kept_for).await?;
+    let goes_on = last.is_some();
+    *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = last.unwrap_or_default();
+    Ok(goes_on)
+}
+
+/// Walks over all names, and returns how many rows were deleted.
+pub(crate) async fn collect_all(store: &Arc<Store>) -> Result<u64, BackendError> {
+    let (mut next, mut total) = (Some(String::new()), 0);
+    while let Some(after) = next {
+        let (deleted, last) = collect_window(store, after, KEPT_FOR).await?;
+        (next, total) = (last, total + deleted);
+    }
+    Ok(total)
+}
+
+/// The window behind `after`: how many rows were deleted, and its last name unless the walk is over.
+async fn collect_window(
+    store: &Arc<Store>,
+    after: String,
+    kept_for: Duration,
+) -> Result<(u64, Option<String>), BackendError> {
+    const OP: &str = "collect";
     let statement = match store.config.mode {
         Mode::Rows => &store.statements.collect,
         Mode::Advisory => &store.statements.lock_collect,
     };
     let query = || statement.query().bind(after.clone()).bind(WINDOW).bind(micros(kept_for));
     let rows = store.run(OP, Does::Write, Purpose::Calls, store.give_up(), query).await?;
-    let last: Option<String> = get(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "last")?;
-    let goes_on = last.is_some();
-    *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = last.unwrap_or_default();
-    Ok(goes_on)
+    let row = rows.first().ok_or_else(|| strange(OP, Does::Write))?;
+    Ok((get::<i64>(OP, row, "deleted")?.unsigned_abs(), get(OP, row, "last")?))
 }

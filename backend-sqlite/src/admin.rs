@@ -146,6 +146,10 @@ impl LeaseAdmin for SqliteBackend {
         Ok(epoch as u64)
     }
 
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        crate::upkeep::collect_all(&self.store).await
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         const OP: &str = "prepare";
         let store = &self.store;

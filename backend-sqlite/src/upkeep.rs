@@ -83,10 +83,33 @@ pub(crate) fn after_grant(store: &Arc<Store>, file: &Arc<File>) {
 /// One window, whose free names are deleted if there are more than `spared`.
 pub(crate) async fn pass(store: &Arc<Store>, file: &File, spared: i64) -> Result<(), BackendError> {
     let after = store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (_, last) = collect_window(store, file, after, spared).await?;
+    *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = last.unwrap_or_default();
+    Ok(())
+}
+
+/// Walks over all names, and returns how many rows were deleted.
+pub(crate) async fn collect_all(store: &Arc<Store>) -> Result<u64, BackendError> {
+    let file = store.file(OP).await?;
+    let (mut next, mut total) = (Some(String::new()), 0);
+    while let Some(after) = next {
+        let (deleted, last) = collect_window(store, &file, after, 0).await?;
+        (next, total) = (last, total + deleted);
+    }
+    Ok(total)
+}
+
+/// The window behind `after`: how many rows were deleted, and its last name unless the walk is over.
+async fn collect_window(
+    store: &Arc<Store>,
+    file: &File,
+    after: String,
+    spared: i64,
+) -> Result<(u64, Option<String>), BackendError> {
     let clock_id = &store.clock_id;
     let query = sqlx::query(LOOK).bind(after.clone()).bind(WINDOW).bind(Arc::clone(clock_id));
     let window = send(store, file, Kind::Look, move |now| query.bind(now_us(now))).await?;
-    let Some(window) = window.first() else { return Ok(()) };
+    let Some(window) = window.first() else { return Ok((0, None)) };
     let column = |n: usize| window.try_get::<i64, _>(n).map_err(|e| native(OP, e));
     let (scanned, free, unsighted, sightings) = (column(1)?, column(2)?, column(3)?, column(4)?);
     let is_last = scanned < WINDOW;
@@ -97,17 +120,16 @@ pub(crate) async fn pass(store: &Arc<Store>, file: &File, spared: i64) -> Result
     if unsighted > 0 {
         sight(store, file, &after, &last).await?;
     }
+    let mut deleted = 0;
     if free > spared {
         let query = sqlx::query(COLLECT).bind(after.clone()).bind(last.clone()).bind(Arc::clone(clock_id));
-        send(store, file, Kind::Write, move |now| query.bind(now_us(now))).await?;
+        deleted = send(store, file, Kind::Write, move |now| query.bind(now_us(now))).await?.len() as u64;
     }
     if sightings > 0 {
         let query = sqlx::query(SIGHTINGS).bind(after).bind(last.clone()).bind(SIGHTINGS_MAX);
         send(store, file, Kind::Write, move |_| query).await?;
     }
-    let next = if is_last { String::new() } else { last };
-    *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = next;
-    Ok(())
+    Ok((deleted, (!is_last).then_some(last)))
 }
 
 /// Notes sightings of what another clock dated.

@@ -74,6 +74,7 @@ enum Question {
     Fence { name: LeaseName, token: Token, quiet: bool },
     Init(InitArgs),
     RaiseEpoch,
+    Gc,
 }
 
 impl Question {
@@ -92,6 +93,7 @@ impl Question {
             }
             Command::Init(args) => Question::Init(args),
             Command::Epoch(EpochCommand::Raise) => Question::RaiseEpoch,
+            Command::Gc => Question::Gc,
             Command::Run(_)
             | Command::Migrate(_)
             | Command::Conformance(_)
@@ -118,6 +120,7 @@ impl Question {
             Question::Fence { name, token, quiet } => fence(client, name, *token, *quiet).await,
             Question::Init(_) => init(client).await,
             Question::RaiseEpoch => raise_epoch(client).await,
+            Question::Gc => gc(client).await,
         }
     }
 }
@@ -323,6 +326,15 @@ async fn raise_epoch(client: &LeaseClient) -> Result<Ending, Failure> {
     print(format!(
         "Epoch {epoch}: every later token is larger than all before. Leases that are held keep theirs until they end.\n"
     ))
+}
+
+async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
+    match admin(client)?.collect_garbage().await.map_err(failed)? {
+        0 => print("Nothing to remove.\n"),
+        removed => {
+            print(format!("Records of free names removed: {removed}. Later tokens are larger than theirs.\n"))
+        }
+    }
 }
 
 async fn init(client: &LeaseClient) -> Result<Ending, Failure> {

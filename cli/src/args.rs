@@ -68,6 +68,8 @@ pub(crate) enum Command {
     /// Look after the epoch of the fencing tokens
     #[command(subcommand)]
     Epoch(EpochCommand),
+    /// Remove the records that free names have left behind; no token can fall
+    Gc,
     /// Move a working fleet from one store to another, without a moment of two holders
     Migrate(crate::migrate::MigrateArgs),
     /// Judge a store: run the suite of cases against it, under names of its own, and clean up

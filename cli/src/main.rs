@@ -6,7 +6,7 @@
 //! | [`config`] | which store: flag, variable, files |
 //! | [`exit`] | the one table of exit codes |
 //! | [`run`] | `leasehold run`: wrapper, guardian, process tree |
-//! | [`admin`] | list, inspect, force-release, check, fence, init, epoch |
+//! | [`admin`] | list, inspect, force-release, check, fence, init, epoch, gc |
 //! | [`doctor`] | what is wrong with a store's set-up |
 //! | [`step`] | one step of a shell job |
 //! | [`explain`] | codes, ids and the tables of the book |

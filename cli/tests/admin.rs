@@ -363,6 +363,18 @@ fn a_job_frozen_with_both_its_keepers_is_stopped_by_the_fence() {
 }
 
 #[test]
+fn gc_removes_the_records_of_free_names() {
+    let bench = Bench::new();
+    for name in ["a", "b"] {
+        assert_eq!(bench.ran(&["run", name, "--", "true"]).code, 0);
+    }
+    for told in ["removed: 2.", "Nothing to remove"] {
+        let ran = bench.ran(&["gc"]);
+        assert!(ran.code == 0 && ran.stdout.contains(told), "{ran:?}");
+    }
+}
+
+#[test]
 fn a_raised_epoch_lifts_every_later_token() {
     let bench = Bench::new();
     let token = |name: &str| {

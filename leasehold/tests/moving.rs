@@ -9,57 +9,17 @@
 
 #[path = "moving/fleet.rs"]
 mod fleet;
+#[path = "moving/servers.rs"]
+mod servers;
 
 use std::time::{Duration, Instant};
 
 use leasehold::{Effect, ErrorKind, Released, RenewAnswer, Token, Watchdog, connect};
-use leasehold_conformance::fixtures::{grant, name, release, renew, request};
-use leasehold_testkit::Scratch;
-use leasehold_testkit::etcd::EtcdServer;
-use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
-use leasehold_testkit::redis::RedisServer;
-use leasehold_testkit::zk::{ZkOptions, ZkServer};
+use leasehold_conformance::fixtures::{grant, granted, name, release, renew, request};
+use servers::Servers;
 
 /// What all pairs may take together: a minute, and far more on a machine that has other things to do.
 const WHOLE_MAX: Duration = Duration::from_secs(240);
-
-struct Servers {
-    redis: RedisServer,
-    etcd: EtcdServer,
-    postgres: PostgresServer,
-    zk: ZkServer,
-    files: Scratch,
-}
-
-impl Servers {
-    fn start() -> Self {
-        std::thread::scope(|scope| {
-            let zk = scope.spawn(ZkServer::plain);
-            let postgres = scope.spawn(|| PostgresOptions::new().set("max_connections", "900").start());
-            let etcd = scope.spawn(EtcdServer::plain);
-            Servers {
-                redis: RedisServer::plain().expect("apt-get install redis-server"),
-                etcd: etcd.join().expect("no panic").expect("apt-get install etcd-server etcd-client"),
-                postgres: postgres.join().expect("no panic").expect("apt-get install postgresql-15"),
-                zk: zk.join().expect("no panic").expect("apt-get install zookeeper"),
-                files: Scratch::new(),
-            }
-        })
-    }
-
-    /// The stores, each in a place of its own that `pair` names.
-    fn urls(&self, pair: &str) -> [String; 6] {
-        let tick = ZkOptions::TICK.as_millis();
-        [
-            format!("memory://{pair}"),
-            format!("sqlite://{}", self.files.join(format!("{pair}.db")).display()),
-            format!("{}?namespace={pair}", self.redis.url()),
-            format!("etcd://{}/{pair}", self.etcd.addr()),
-            format!("zk://{}/{pair}?tick={tick}ms", self.zk.addr()),
-            format!("postgres://postgres@{}/postgres?namespace={pair}", self.postgres.addr()),
-        ]
-    }
-}
 
 #[test]
 #[ignore = "keeps every processor busy for most of a minute: `cargo xtask test campaigns`"]
@@ -140,5 +100,41 @@ async fn every_store_is_sealed_and_opened_again() {
         for client in [one, other, late] {
             client.close().await;
         }
+    }
+}
+
+/// `leasehold gc` on every store: a held name stays held, and a name that was free goes on above its last token.
+#[tokio::test]
+async fn garbage_collection_lowers_no_token_and_ends_no_lease() {
+    /// More than the SQL stores look at in one statement.
+    const OLD_ROWS: u64 = 1_500;
+    let (servers, watchdog) = (Servers::start(), Watchdog::start().expect("threads"));
+    let mut urls = servers.urls("gc");
+    urls[5] = format!("postgres://postgres@{}/postgres", servers.postgres.addr());
+    for url in urls {
+        let store = connect(&url, &watchdog).await.expect("it answers");
+        let ttl = Duration::from_secs(10);
+        let mut asked = request("freed", ttl);
+        // Far ahead of the store's clock, which would otherwise hide a lost floor.
+        let has_floors = store.profile().token == leasehold::TokenSource::Value;
+        asked.token_floor = Token::from_parts(3, 0).ok().filter(|_| has_floors);
+        let freed = granted(&*store, &asked).await;
+        release(&*store, &freed).await;
+        let held = grant(&*store, "held", ttl).await;
+        let mut garbage = u64::from(url.starts_with("sqlite"));
+        if url.starts_with("postgres") {
+            servers.postgres.sql(&format!(
+                "INSERT INTO leasehold.leases (name, token, token_at, expires_at, acquired_at)
+                 SELECT 'old/' || n, 7, now(), 'epoch', now() FROM generate_series(1, {OLD_ROWS}) AS n;
+                 UPDATE leasehold.leases SET token_at = now() - interval '1 h'"
+            ));
+            garbage = OLD_ROWS + 1;
+        }
+        let admin = store.facets().admin.expect("for people");
+        assert_eq!(admin.collect_garbage().await.expect("answered"), garbage, "{url}");
+        assert_eq!(admin.collect_garbage().await.expect("answered"), 0, "{url}");
+        assert!(matches!(renew(&*store, &held).await, RenewAnswer::Renewed { .. }), "{url}");
+        let other = connect(&url, &watchdog).await.expect("it answers");
+        assert!(grant(&*other, "freed", ttl).await.token > freed.token, "{url}");
     }
 }

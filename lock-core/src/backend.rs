@@ -211,6 +211,20 @@ pub trait LeaseAdmin: Debug + Send + Sync {
     /// Dropped, the epoch may have been raised.
     async fn raise_epoch(&self) -> Result<u64, BackendError>;
 
+    /// Removes the records that free names have left behind, and returns their number. The floor of all names is
+    /// raised to a record's token in the step that removes it, so no token can fall. Taken names and fenced values stay.
+    ///
+    /// The default removes nothing: it suits a store whose records are deleted on release, or expire.
+    ///
+    /// # Errors
+    /// Any kind. With an unknown effect some records may be gone: a retry removes the rest.
+    ///
+    /// # Cancel safety
+    /// Dropped, some records may be gone. No lease is touched.
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        Ok(0)
+    }
+
     /// Makes schema, directory or prefix where they are missing.
     ///
     /// # Errors

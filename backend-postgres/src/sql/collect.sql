@@ -3,7 +3,7 @@
 -- same transaction. A row with a note of a forced release stays for a day.
 --
 -- $1 after this name  $2 so many names  $3 how long ago, µs
--- Returns the last name of the piece, or NULL when there is none: the walk is over.
+-- Returns the last name of the piece (NULL when the walk is over), and how many rows were deleted.
 WITH piece AS (
     SELECT l.name
       FROM leasehold.leases AS l
@@ -23,4 +23,4 @@ WITH piece AS (
      USING free AS f
      WHERE l.name = f.name
 )
-SELECT (SELECT max(p.name) FROM piece AS p) AS last
+SELECT (SELECT max(p.name) FROM piece AS p) AS last, (SELECT count(*) FROM free) AS deleted

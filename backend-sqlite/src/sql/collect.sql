@@ -19,3 +19,4 @@ DELETE FROM leasehold_leases AS l
      OR EXISTS (SELECT 1 FROM leasehold_sightings AS s
                  WHERE s.name = l.name AND s.clock_id = ?3 AND s.token = l.token AND s.seq = l.seq
                    AND s.expires_us <= ?4))
+RETURNING 1

@@ -54,6 +54,11 @@ impl LeaseAdmin for MemoryBackend {
         Ok(epoch)
     }
 
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        let now = self.context.now();
+        Ok(self.open("collect")?.remove_expired(now) as u64)
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.open("prepare").map(drop)
     }

@@ -69,6 +69,12 @@ impl Contents {
             self.acquires_until_sweep -= 1;
             return;
         }
+        self.remove_expired(now);
+    }
+
+    /// Removes the records that have expired, and returns their number. The floor keeps their tokens.
+    pub(super) fn remove_expired(&mut self, now: BootTime) -> usize {
+        let before = self.records.len();
         let Contents { records, floor, .. } = self;
         records.retain(|_, record| {
             let live = record.is_live(now);
@@ -78,5 +84,6 @@ impl Contents {
             live
         });
         self.acquires_until_sweep = self.records.len().max(SWEEP_EVERY_MIN);
+        before - self.records.len()
     }
 }

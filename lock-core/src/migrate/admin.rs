@@ -118,6 +118,14 @@ impl LeaseAdmin for MigratingBackend {
         Ok(epoch)
     }
 
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        let mut removed = 0;
+        for side in self.locked().await? {
+            removed += self.admin(side)?.collect_garbage().await?;
+        }
+        Ok(removed)
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.admin(Side::Source)?.prepare().await?;
         self.admin(Side::Target)?.prepare().await
