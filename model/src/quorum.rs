@@ -47,11 +47,13 @@ pub enum Mutant {
     SeededFromOne,
     /// A renewal counts however late it is answered.
     LateRenewal,
+    /// The proposed token is taken when a majority has issued it or a larger one.
+    ProposalTaken,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 11] = [
+    pub const ALL: [Mutant; 12] = [
         Mutant::NoWriteBack,
         Mutant::WrittenToAnybody,
         Mutant::NotLookedAtAgain,
@@ -63,6 +65,7 @@ impl Mutant {
         Mutant::SeededEarly,
         Mutant::SeededFromOne,
         Mutant::LateRenewal,
+        Mutant::ProposalTaken,
     ];
 }
 
@@ -87,6 +90,10 @@ pub struct Scope {
     pub renewals: u8,
     /// How often a node forgets.
     pub losses: u8,
+    /// How many requests arrive twice.
+    pub duplicates: u8,
+    /// The time that each client proposes for its tokens; none where the list ends.
+    pub proposals: &'static [u8],
     /// What the nodes have issued before.
     pub floors: [u8; NODES],
     /// Rules that are left out.
@@ -115,8 +122,8 @@ struct Forgot {
 }
 
 impl Node {
-    fn issue(&mut self, owner: Owner, round: u8, least: Option<Token>) -> Option<Token> {
-        let token = Token::next(self.floor, 0, None).ok()?.max(least?);
+    fn issue(&mut self, owner: Owner, round: u8, time: u64, least: Option<Token>) -> Option<Token> {
+        let token = Token::next(self.floor, time, None).ok()?.max(least?);
         (self.lease, self.floor) = (Some((owner, round)), Some(token));
         Some(token)
     }
@@ -204,6 +211,7 @@ pub struct State {
     clients: Vec<Client>,
     messages: BTreeSet<(Owner, u8, Message)>,
     losses: u8,
+    duplicates: u8,
     highest: Option<Token>,
     /// A grant whose token was not above all before it.
     went_back: bool,
@@ -216,6 +224,8 @@ pub enum Action {
     Begin(u8),
     /// A message arrives.
     Deliver(Owner, u8, Message),
+    /// A request arrives, and a copy of it is still on its way.
+    Duplicate(Owner, u8, Message),
     /// A client looks at what it has been told.
     Decide(u8),
     /// A holder renews at all nodes.
@@ -291,12 +301,18 @@ impl Scope {
         attempts: &[1, 1],
         renewals: 0,
         losses: 0,
+        duplicates: 0,
+        proposals: &[],
         floors: [1, 0, 0],
         without: &[],
     };
 
     fn lacks(&self, mutant: Mutant) -> bool {
         self.without.contains(&mutant)
+    }
+
+    fn proposal(&self, client: u8) -> u64 {
+        self.proposals.get(usize::from(client)).map_or(0, |time| u64::from(*time))
     }
 
     /// A node acts on a request, and answers.
@@ -307,7 +323,8 @@ impl Scope {
             // The same owner asks again.
             Message::Ask if is_mine => Message::Granted(node.floor?),
             Message::Ask if node.lease.is_none() => {
-                let granted = Message::Granted(node.issue(owner, 0, Token::new(1).ok())?);
+                let granted =
+                    Message::Granted(node.issue(owner, 0, self.proposal(owner.0), Token::new(1).ok())?);
                 state.take_late(owner);
                 granted
             }
@@ -327,7 +344,7 @@ impl Scope {
             // Nobody waits for the answer. A node that has forgotten is left again.
             Message::Repair(round, token) => {
                 if node.lease.is_none() && node.floor.is_some_and(|floor| remembers(floor, EPOCH)) {
-                    node.issue(owner, round, Some(token))?;
+                    node.issue(owner, round, 0, Some(token))?;
                     state.take_late(owner);
                 }
                 return None;
@@ -373,6 +390,11 @@ impl Scope {
                         _ => None,
                     });
                     choice = issued.max().map_or(choice, Choice::Grant);
+                }
+                if self.lacks(Mutant::ProposalTaken)
+                    && matches!(choice, Choice::Grant(_) | Choice::WriteBack(_))
+                {
+                    choice = Token::from_parts(EPOCH, self.proposal(c)).map_or(choice, Choice::Grant);
                 }
                 match choice {
                     Choice::Grant(token) => {
@@ -446,6 +468,7 @@ impl Model for Scope {
             clients: vec![client; self.attempts.len()],
             messages: BTreeSet::new(),
             losses: 0,
+            duplicates: 0,
             highest: None,
             went_back: false,
         };
@@ -471,6 +494,10 @@ impl Model for Scope {
         actions.extend(
             state.messages.iter().map(|&(owner, node, message)| Action::Deliver(owner, node, message)),
         );
+        if state.duplicates < self.duplicates {
+            let requests = state.messages.iter().filter(|(_, _, message)| !message.is_reply());
+            actions.extend(requests.map(|&(owner, node, message)| Action::Duplicate(owner, node, message)));
+        }
         for (c, (client, attempts)) in (0..).zip(state.clients.iter().zip(self.attempts)) {
             match client.at {
                 At::Away if client.asked < *attempts => actions.push(Action::Begin(c)),
@@ -524,6 +551,11 @@ impl Model for Scope {
                         state.messages.insert((owner, node, reply));
                     }
                 }
+            }
+            Action::Duplicate(owner, node, message) => {
+                state = self.next_state(before, Action::Deliver(owner, node, message))?;
+                state.messages.insert((owner, node, message));
+                state.duplicates += 1;
             }
             Action::Decide(c) => self.decide(&mut state, c),
             Action::Renew(c) => {

@@ -73,3 +73,40 @@ fn a_node_that_returns_exceeds_what_a_majority_of_the_others_stores_in_the_end()
     fails(&[Mutant::SeededFromOne], LOSS);
     fails(&[Mutant::SeededEarly], LOSS);
 }
+
+#[test]
+fn a_proposal_counts_only_where_it_was_issued() {
+    const PROPOSED: Scope = Scope { proposals: &[2, 2], floors: [0, 1, 2], ..Scope::SMALL };
+    holds(PROPOSED);
+    fails(&[Mutant::ProposalTaken], PROPOSED);
+}
+
+/// Not yet together with `losses`: a node of the model answers a repeated request with its floor, which a readmission
+/// has raised, and not with the token of the lease.
+#[test]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+fn a_request_may_arrive_twice() {
+    holds(Scope { duplicates: 1, ..Scope::SMALL });
+}
+
+#[test]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+fn a_node_may_forget() {
+    holds(LOSS);
+}
+
+#[test]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+fn two_clients_make_three_attempts() {
+    holds(Scope { attempts: &[2, 1], floors: [0; 3], ..Scope::SMALL });
+}
+
+#[test]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+fn clients_may_propose_different_times() {
+    for proposals in [&[1, 2], &[1, 3], &[2, 3], &[3, 3]] {
+        for floors in [[0, 0, 0], [0, 1, 2]] {
+            holds(Scope { proposals, floors, ..Scope::SMALL });
+        }
+    }
+}
