@@ -118,7 +118,7 @@ fn planted(sql: &str, right: &str, wrong: &str) -> String {
 }
 
 fn acquire_query(store: &Store, request: &AcquireRequest, now: BootTime) -> Query {
-    with_room(acquire_sql(), 9)
+    with_room(acquire_sql(), 10)
         .bind(Arc::<str>::from(&request.name))
         .bind(Arc::<str>::from(hex(&request.owner).as_str()))
         .bind(now_us(now))
@@ -128,6 +128,16 @@ fn acquire_query(store: &Store, request: &AcquireRequest, now: BootTime) -> Quer
         .bind(request.token_floor.map_or(0, Token::as_i64))
         .bind(end_us(now, request.store_ttl))
         .bind(wall_ms())
+        .bind(proposed_us(request))
+}
+
+/// The time that a quorum proposes for the token, so that all its nodes issue the same one.
+fn proposed_us(request: &AcquireRequest) -> Option<i64> {
+    if request.token_time_us == 0 {
+        return None;
+    }
+    let time_us = request.token_time(wall_ms().unsigned_abs().saturating_mul(1_000));
+    i64::try_from(time_us).ok().filter(|_| time_us < Token::NATIVE_MAX)
 }
 
 /// The wall clock, for people.

@@ -122,7 +122,7 @@ fn a_supervisor_tells_which_limit_the_store_cannot_show() {
 
 /// A quorum keeps no fenced values: what needs them is refused before the command runs, and force needs none.
 #[test]
-fn where_no_holder_can_be_asked_it_can_be_forced_out() {
+fn a_holder_on_a_quorum_is_asked_and_forced_out() {
     let bench = Bench::new();
     let nodes = ["1", "2", "3"].map(|node| {
         let url = format!("sqlite://{}", bench.path(&format!("{node}.db")));
@@ -130,16 +130,13 @@ fn where_no_holder_can_be_asked_it_can_be_forced_out() {
     });
     let quorum = format!("quorum:?{}", nodes.join("&"));
     let ran = |args: &[&str]| bench.ran(&[&["--store", quorum.as_str()], args].concat());
-    for option in ["--on-revoke=finish", "--steps=job"] {
-        let refused = ran(&["run", option, "j", "--", "touch", "never"]);
-        assert!(refused.code == 78 && refused.stderr.contains("nothing was started"), "{refused:?}");
-        assert!(!bench.exists("never"));
-    }
+    let job = "echo up >up; sleep 120";
     let holder =
-        bench.start(&["--store", &quorum, "--ttl", "3s", "j", "--", "sh", "-c", "echo up >up; sleep 60"]);
+        bench.start(&["--store", &quorum, "--ttl", "6s", "--on-revoke=refuse", "j", "--", "sh", "-c", job]);
     bench.written("up");
+    let asked = ran(&["revoke", "j", "--within", "40s", "--reason", "an update"]);
+    assert!(asked.code == 75 && asked.stderr.contains("refuses"), "{asked:?}");
     let revoke = ["revoke", "j", "--within", "100ms", "--reason", "an update"];
-    assert_eq!(ran(&revoke).code, 78, "nobody can be asked");
     let forced = ran(&[&revoke[..], &["--force"]].concat());
     assert!(forced.code == 0 && forced.stdout.contains("Forced the holder"), "{forced:?}");
     assert_eq!(finish_started(holder).code, 76);

@@ -509,3 +509,18 @@ async fn what_cannot_vote_is_refused() {
     assert_eq!(refused(join(vec![member, store(), store()]).await), ErrorKind::TokenRegression);
     assert!(join(vec![store(), store(), store(), store()]).await.is_ok(), "an even number is allowed");
 }
+
+/// Two nodes grant, two refuse, and the fifth is silent.
+#[tokio::test]
+async fn a_split_vote_does_not_wait_for_a_silent_node() {
+    let cluster = Cluster::new(5);
+    let (quorum, links) = cluster.client().await;
+    let rival = cluster.request("job");
+    for store in &cluster.stores[..2] {
+        assert!(matches!(store.acquire(&rival).await, Ok(Attempt::Granted(_))));
+    }
+    links[4].set(Op::Acquire, Fate::DropRequest);
+    let began = cluster.clock.now();
+    assert!(cluster.try_for(&quorum, "job").await.is_none());
+    assert!(cluster.clock.now().since(began) < TTL / 2);
+}

@@ -110,7 +110,36 @@ fn nodes(url: &StoreUrl) -> Result<Vec<StoreUrl>, ConnectError> {
     if urls.iter().any(|url| is_quorum(url.scheme())) {
         return Err(UrlError::Shape("a node of a quorum is one store, not a quorum").into());
     }
+    refuse_mismatched(&urls)?;
     Ok(urls)
+}
+
+/// Refuses nodes whose URLs show that they fail together, or that they serve different namespaces.
+fn refuse_mismatched(urls: &[StoreUrl]) -> Result<(), BackendError> {
+    let namespace = |url: &StoreUrl| url.params().iter().find(|(name, _)| name == "namespace").cloned();
+    let server = |url: &StoreUrl| url.hosts().ok().filter(|hosts| !hosts.is_empty());
+    for (second, url) in urls.iter().enumerate() {
+        let alike = urls[..second].iter().enumerate().filter(|(_, other)| other.scheme() == url.scheme());
+        for (first, other) in alike {
+            let why = if server(url).is_some() && server(url) == server(other) {
+                "are one store, or on one server, and would fail together: give each node its own server"
+            } else if namespace(url) != namespace(other) {
+                "have different namespaces: give all nodes the same one"
+            } else {
+                continue;
+            };
+            let message = format!("nodes {} and {} {why}", first + 1, second + 1);
+            // why: no node has been contacted.
+            return Err(BackendError::new(
+                ErrorKind::ConfigInvalid,
+                Effect::None,
+                SCHEME,
+                "connect",
+                message,
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Where a node will be.

@@ -44,6 +44,11 @@ async fn what_is_no_quorum_is_refused_with_a_reason() {
         ("memory+quorum://q1,q2,q3?max_ttl=soon", "a time such as"),
         ("memory+quorum://q1,q2,q3?max_ttl=1ms", "longest ttl"),
         ("memory+quorum://q1,q2,q1", "one store"),
+        ("quorum:?node=redis%3A%2F%2Fa%2F1&node=redis%3A%2F%2Fa%2F2&node=memory%3A", "on one server"),
+        (
+            "quorum:?node=redis%3A%2F%2Fa%3Fnamespace%3Dx&node=redis%3A%2F%2Fb&node=memory%3A",
+            "different namespaces",
+        ),
         ("memory+quorum://q1:1,q2,q3", "named by one word"),
         ("memroy+quorum://q1,q2,q3", "memory"),
         ("quorum:?node=memory%3A&node=memory%2Bquorum%3A%2F%2Fa&node=memory%3A", "not a quorum"),
@@ -53,4 +58,23 @@ async fn what_is_no_quorum_is_refused_with_a_reason() {
         assert_eq!(error.kind(), ErrorKind::ConfigInvalid, "{url}: {error}");
         assert!(error.to_string().contains(told), "{url}: {error}");
     }
+}
+
+#[tokio::test]
+async fn a_member_of_another_quorum_is_refused() {
+    let watchdog = Watchdog::start().expect("threads");
+    let _ours = connect("memory+quorum://our1,our2,our3", &watchdog).await.expect("founded");
+    let _theirs = connect("memory+quorum://their1,their2,their3", &watchdog).await.expect("founded");
+    let error = connect("memory+quorum://their1,our2,our3", &watchdog).await.expect_err("two quorums");
+    assert_eq!(error.kind(), ErrorKind::ConfigInvalid, "{error}");
+    assert!(error.to_string().contains("belong to different quorums"), "{error}");
+    connect("memory+quorum://empty,our2,our3", &watchdog).await.expect("an empty node may replace one");
+}
+
+#[tokio::test]
+async fn an_even_number_of_nodes_works_with_a_warning() {
+    let told = leasehold_testkit::events::Told::by("leasehold::quorum");
+    let watchdog = Watchdog::start().expect("threads");
+    assert!(is_granted("memory+quorum://even1,even2,even3,even4", &watchdog).await);
+    assert_eq!(told.all().iter().filter(|event| event.contains("even number")).count(), 1);
 }

@@ -53,6 +53,11 @@ async fn two_servers_may_go_and_the_third_is_missed() {
         assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout), "{error:?}");
         assert!(error.to_string().contains("node 3"), "{error}");
         assert!(took < IN_TIME, "{took:?}");
+        if what == "killed" {
+            let error = connect().await.expect_err("a new client finds no majority");
+            assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
+            assert!((1..=3).all(|node| error.to_string().contains(&format!("node {node}"))), "{error}");
+        }
         servers[..3].iter().for_each(back);
         last = works(&*a, &*b).await;
         assert!(last > token, "{last} after {token}");

@@ -13,6 +13,7 @@
 //! | `leasehold::client` | INFO | `released` | `outcome` |
 //! | `leasehold::client` | WARN | `release goes on` | `error`: retried in the background |
 //! | `leasehold::backend` | INFO | `reconnected` | `what`: which connection was made anew; no `lease`, `token` or `owner` |
+//! | `leasehold::quorum` | WARN | `an even number of nodes tolerates no more failures than one fewer` | `nodes`; no `lease` |
 //! | `leasehold::quorum` | WARN | `node has lost its data` | `node`, from 1; `out_ms`: how long it does not vote; no `lease`, `token` or `owner` |
 //! | `leasehold::quorum` | INFO | `node votes again` | `node`; no `lease`, `token` or `owner` |
 //! | `leasehold::watchdog` | TRACE | `renewed` | |
@@ -54,6 +55,10 @@ pub fn reconnected(backend: &'static str, what: &str) {
 
 pub(crate) fn forgot(backend: &'static str, node: usize, out: Duration) {
     warn!(target: QUORUM, backend, node, out_ms = ms(out), "node has lost its data");
+}
+
+pub(crate) fn even_quorum(backend: &'static str, nodes: usize) {
+    warn!(target: QUORUM, backend, nodes, "an even number of nodes tolerates no more failures than one fewer");
 }
 
 pub(crate) fn votes_again(backend: &'static str, node: usize) {

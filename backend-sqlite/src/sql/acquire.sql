@@ -2,7 +2,7 @@
 --
 -- ?1 name  ?2 owner  ?3 now, µs of the boot clock  ?4 store ttl, µs  ?5 clock id  ?6 holder info
 -- ?7 token floor of the request, or 0  ?8 end of the grant, µs of the boot clock
--- ?9 wall clock in ms, for people
+-- ?9 wall clock in ms, for people  ?10 the time that a quorum proposes for the token, µs, or NULL
 -- Returns: the token. NOT NULL refuses a token that is NULL (code 1299): beyond the epoch's last, or without a
 -- floor of all names that can be read. A look at the name tells the two apart.
 --
@@ -17,7 +17,7 @@ VALUES (?1, 1, ?2,
        (SELECT CASE WHEN typeof(value) = 'integer' AND value >= 0
                      AND max(?7, value) & 4503599627370495 <> 4503599627370495
                     THEN ((max(?7, value) >> 52) << 52)
-                       | max((max(?7, value) & 4503599627370495) + 1,
+                       | max((max(?7, value) & 4503599627370495) + 1, coalesce(?10, 0),
                              CASE WHEN unixepoch('subsec') BETWEEN 0 AND 4503599627.3704
                                   THEN CAST(round(unixepoch('subsec') * 1000) AS INTEGER) * 1000 ELSE 0 END) END
           FROM leasehold_meta WHERE key = 'floor'),

@@ -225,6 +225,10 @@ async fn run(bench: &Bench, nodes: &[Node], (mut model, calls, seen): Sequence) 
             return Ok(Agreed { dropped: 1, ..Agreed::default() });
         }
         answered?;
+        if nodes[0].profile().name == "quorum" {
+            // The model takes calls one after the other, and a quorum answers before its last nodes have.
+            bench.settle().await;
+        }
         agreed.calls += 1;
         model = after;
     }

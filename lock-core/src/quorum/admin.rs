@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use super::backend::QuorumBackend;
 use super::decide::{majority, remembers};
 use super::nodes::{NAME, Nodes, STRAGGLERS};
+use super::quarantine::PATIENCE;
 use super::view;
 use crate::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page,
@@ -92,6 +93,14 @@ impl LeaseAdmin for QuorumBackend {
             BackendError::new(ErrorKind::TokenRegression, Effect::None, NAME, OP, e.to_string())
         })?;
         self.nodes.raise(OP, floor).await.map(|()| epoch)
+    }
+
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        const OP: &str = "collect";
+        self.refuse_closed(OP)?;
+        let said =
+            self.nodes.ask_all(PATIENCE, |store| async move { admin(&*store, OP)?.collect_garbage().await });
+        Ok(self.nodes.of_majority(OP, None, said.await)?.into_iter().sum())
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {

@@ -25,7 +25,8 @@ use crate::{
 /// * A name is held while a majority of the nodes holds it. No node is waited for that a majority can do without.
 /// * Tokens increase from grant to grant, whichever nodes have granted them.
 /// * A node that has lost its data does not count until the longest ttl has passed since it was found out.
-/// * Permits, shared leases and fenced values are not offered: compare tokens at the resource.
+/// * The fenced values of one name have at most 1 MiB together.
+/// * Permits and shared leases are not offered.
 #[derive(Debug)]
 pub struct QuorumBackend {
     pub(super) nodes: Arc<Nodes>,
@@ -49,8 +50,8 @@ impl QuorumBackend {
     ///
     /// # Errors
     /// With no effect on any lease:
-    /// * `ConfigInvalid` for fewer than three nodes, where two of them are one store, and for a `max_ttl` that a node cannot
-    ///   keep a name for four times over;
+    /// * `ConfigInvalid` for fewer than three nodes, where two of them are one store or belong to different quorums,
+    ///   and for a `max_ttl` that a node cannot keep a name for four times over;
     /// * `Unsupported` for a store that numbers its grants itself, or keeps them by a session;
     /// * `Unavailable`, or the nodes' own kind, when too few of them answer;
     /// * `TokenRegression` when a majority has lost its data.
@@ -63,6 +64,9 @@ impl QuorumBackend {
         context: BackendContext,
     ) -> Result<Self, BackendError> {
         let profile = profile(&stores, max_ttl)?;
+        if stores.len().is_multiple_of(2) {
+            crate::events::even_quorum(NAME, stores.len());
+        }
         let nodes = Arc::new(join::join(stores, context, profile.margin, max_ttl).await?);
         Ok(QuorumBackend { nodes, desk: Desk::default(), profile, is_closed: AtomicBool::new(false) })
     }
@@ -210,7 +214,8 @@ impl LeaseBackend for QuorumBackend {
     }
 
     fn facets(&self) -> Facets<'_> {
-        Facets { admin: Some(self), ..Facets::default() }
+        let fenced = self.nodes.keeps_values().then_some(self as _);
+        Facets { admin: Some(self), fenced, ..Facets::default() }
     }
 
     async fn close(&self) {

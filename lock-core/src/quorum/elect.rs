@@ -15,6 +15,11 @@ use crate::{
 /// When a majority has issued tokens that do not agree, the others are awaited for this part of the time until then:
 /// all together agree without another round trip.
 const OTHERS_AWAITED: u32 = 4;
+/// After a split vote, the deciding nodes are awaited for so many times as long as the majority took. They may be dead,
+/// and the votes of this attempt block everybody meanwhile.
+const SPLIT_AWAITED: u32 = 4;
+/// The shortest such wait: a busy node is not taken for a dead one.
+const SPLIT_AWAITED_MIN: Duration = Duration::from_millis(250);
 /// The nodes are asked for a token of a time that is so far ahead of this client's clock, and mostly of theirs: they all
 /// issue the same one. So one round trip is enough, and a majority can tell the holder's token.
 const TOKEN_AHEAD: Duration = Duration::from_secs(1);
@@ -95,7 +100,7 @@ impl Election<'_> {
         }
         // Asked again, an owner is granted the same token.
         let mut before = self.held.token.filter(|token| request.token_floor < Some(*token));
-        let (mut others_until, mut told_until) = (None, None);
+        let (mut others_until, mut told_until, mut split_until) = (None, None, None);
         let mut written = vec![false; self.votes.len()];
         loop {
             while let Some((node, said)) = answers.ready() {
@@ -146,6 +151,15 @@ impl Election<'_> {
                         until = others_until.min(give_up);
                     }
                 }
+                Choice::Await if self.is_split() => {
+                    let now = nodes.context.now();
+                    let patience = (now.since(request.sent_at) * SPLIT_AWAITED).max(SPLIT_AWAITED_MIN);
+                    let split_until = *split_until.get_or_insert(now + patience);
+                    if now >= split_until {
+                        return Ok(self.refused());
+                    }
+                    until = split_until.min(give_up);
+                }
                 Choice::Await => {}
             }
             if nodes.context.now() >= give_up {
@@ -184,6 +198,12 @@ impl Election<'_> {
         let others = self.votes.iter().filter(|vote| **vote == Vote::Held).count();
         let is_believed = self.held.token.is_some() && self.nodes.context.now() < self.held.ballot.until();
         is_believed && others <= self.votes.len() - majority(self.votes.len())
+    }
+
+    /// Whether a majority has voted, partly for somebody else, on a name that this owner does not hold yet.
+    fn is_split(&self) -> bool {
+        let cast = self.votes.iter().filter(|vote| matches!(vote, Vote::Mine { .. } | Vote::Held));
+        cast.count() >= majority(self.votes.len()) && self.votes.contains(&Vote::Held) && !self.may_hold()
     }
 
     fn hear(&mut self, node: usize, said: Said) {

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::decide::{Membership, majority, membership};
+use super::identity;
 use super::nodes::{NAME, Nodes, Said};
-use super::quarantine::Quarantine;
+use super::quarantine::{PATIENCE, Quarantine};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, LeaseBackend, LeaseName,
     OwnerId, ReleaseRequest, Token,
@@ -64,6 +65,7 @@ pub(super) async fn join(
         match membership(&epochs) {
             Membership::Of(epoch) => {
                 nodes.epoch = epoch;
+                refuse_foreign(&nodes, &epochs).await?;
                 return Ok(nodes);
             }
             Membership::New => {
@@ -126,10 +128,28 @@ fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
     Ok(())
 }
 
+/// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once.
+async fn refuse_foreign(nodes: &Nodes, epochs: &[Option<u64>]) -> Result<(), BackendError> {
+    let said = nodes.ask_all(3, |store| async move { identity::read(&*store).await }).await;
+    // A node in quarantine may have received only some of its ids yet.
+    let of_members = said.into_iter().zip(epochs).map(|(ids, epoch)| ids?.ok().filter(|_| *epoch > Some(0)));
+    let ids: Vec<Vec<String>> = of_members.map(Option::unwrap_or_default).collect();
+    let Some((one, other)) = identity::mismatch(&ids) else { return Ok(()) };
+    let message = format!(
+        "nodes {} and {} belong to different quorums: correct the list of nodes, or empty the one that is to join",
+        one + 1,
+        other + 1
+    );
+    Err(error(ErrorKind::ConfigInvalid, message))
+}
+
 /// Lifts all nodes out of the epoch in which stores begin. May be done by several at once.
 async fn found(nodes: &Nodes, name: &LeaseName) -> Result<(), BackendError> {
     let first = Token::from_parts(1, 0).map_err(|e| error(ErrorKind::Other, e.to_string()))?;
-    let said = nodes.ask_all(100, |store| async move {
+    let id = OwnerId::random().to_hex();
+    let writing = nodes.stores.iter().map(|store| identity::write(&**store, &id));
+    futures_util::future::try_join_all(writing).await?;
+    let said = nodes.ask_all(PATIENCE, |store| async move {
         match store.facets().admin {
             Some(admin) => admin.raise_floor(None, first).await,
             None => Err(error(ErrorKind::Unsupported, "a node needs admin operations: its epoch is raised")),

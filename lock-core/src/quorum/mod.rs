@@ -15,6 +15,7 @@
 //! * **Renewal**: at all nodes. One that is free is taken again, and counts only while the old deadline is ahead.
 //! * **A node that forgot** issues tokens of the epoch in which every store begins, and is not counted (`join.rs`). It votes
 //!   again when all is over that it has forgotten, above what a majority of the others stores (`quarantine.rs`).
+//! * **Fenced values**: one replicated register for each name (`fenced.rs`).
 //!
 //! # What can go wrong, and where it is handled
 //! * A node is slow or dead: every call to it is a task of its own, and nobody waits for it.
@@ -32,11 +33,14 @@ mod backend;
 mod ballot;
 pub mod decide;
 mod elect;
+mod fenced;
+mod identity;
 mod join;
 mod member;
 mod nodes;
 mod quarantine;
 mod renew;
+mod snapshot;
 mod view;
 
 pub use backend::QuorumBackend;

@@ -4,7 +4,7 @@
 //! 2. Whoever meets it takes a name at that node alone, for much longer than the quarantine lasts. This record shows, by the
 //!    node's own clock, for how long it has remembered everything.
 //! 3. When that is longer than the longest ttl, nobody relies any more on anything that the node has forgotten. Only now
-//!    the largest tokens of a majority of others are read ([`seed`]).
+//!    its fenced values are restored, and the largest tokens of a majority of others are read ([`seed`]).
 //! 4. The node's floor is raised above them in the step in which it finds the record still there. So its tokens are of the
 //!    quorum's epoch again, and it votes.
 //!
@@ -33,20 +33,22 @@ const LASTS_KEY: &str = "leasehold:lasts-ms";
 /// answer.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Those who are late are awaited for so many times as long as a majority took.
-const PATIENCE: u32 = 100;
+pub(super) const PATIENCE: u32 = 100;
 
 /// When each node that does not count is looked at again.
 #[derive(Debug)]
 pub(super) struct Quarantine {
     /// The longest time for which somebody may rely on what a node has forgotten.
     pub(super) lasts: Duration,
+    /// The longest ttl that clients may ask for.
+    pub(super) max_ttl: Duration,
     next: Mutex<Vec<BootTime>>,
 }
 
 impl Quarantine {
     pub(super) fn new(nodes: usize, max_ttl: Duration, margin: Duration) -> Self {
         let lasts = max_ttl + deadline::drift(max_ttl) + margin;
-        Quarantine { lasts, next: Mutex::new(vec![BootTime::ZERO; nodes]) }
+        Quarantine { lasts, max_ttl, next: Mutex::new(vec![BootTime::ZERO; nodes]) }
     }
 
     /// The longest ttl that nodes must be able to keep a name for.
@@ -90,7 +92,7 @@ impl Nodes {
     }
 
     /// One look at a node that has lost its data. How long until the next one makes sense.
-    async fn readmit(&self, node: usize) -> Result<Duration, BackendError> {
+    async fn readmit(self: &Arc<Self>, node: usize) -> Result<Duration, BackendError> {
         let (store, lasts) = (&self.stores[node], self.quarantine.lasts);
         // An operator will raise its epoch.
         let Some(member) = store.facets().member else { return Ok(lasts) };
@@ -111,6 +113,7 @@ impl Nodes {
         if remembered < lasts {
             return Ok(lasts - remembered);
         }
+        self.restore(node, token).await?;
         let mut highest: Vec<Option<Token>> =
             self.highest().await.into_iter().map(|said| said?.ok()?).collect();
         highest.remove(node);

@@ -150,7 +150,9 @@ pub(super) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) 
 pub(super) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Released {
     let answered = answers.len();
     let ended = answers.iter().filter(|answer| matches!(answer, Released::Released)).count();
-    if ended >= if to_end { 1 } else { majority(nodes) } {
+    // A leftover vote must not hide that others have a majority.
+    let taken = answers.iter().filter(|answer| matches!(answer, Released::NotHeld { .. })).count();
+    if taken < majority(nodes) && ended >= if to_end { 1 } else { majority(nodes) } {
         return Released::Released;
     }
     let others: Vec<Option<HolderView>> = answers
@@ -251,6 +253,9 @@ mod tests {
         assert!(matches!(released(own(), false, 3), Released::AlreadyReleased), "it was refused");
         let others = vec![Released::Released, Released::Released, Released::AlreadyReleased];
         assert!(matches!(released(others, false, 3), Released::Released), "another client was granted it");
+        let mut leftover = vec![Released::NotHeld { by: Some(view(&OwnerId::random(), 7, 9)) }; 2];
+        leftover.push(Released::Released);
+        assert!(matches!(released(leftover, true, 3), Released::NotHeld { .. }), "the lease was lost");
     }
 
     #[test]

@@ -1,0 +1,323 @@
+//! Fenced values on a majority: one replicated register for each name, changed as in CASPaxos (Rystsov, 2018).
+//!
+//! The register holds the name's mark and all its values (`snapshot.rs`), so a token is compared in the same step as
+//! its write. A node's own [`FencedStore`] is the acceptor. A write is one *round*:
+//!
+//! 1. Acquire a short internal lease. Its token numbers the round: it is unique, and above all earlier ones.
+//! 2. A majority promises to refuse earlier rounds, and returns its snapshots. The latest one is the current state.
+//! 3. Apply the change, and store the result on a majority.
+//!
+//! A read returns what a majority stores under one round. If there is no such majority, it runs a round without a change.
+//!
+//! # What can go wrong, and where it is handled
+//! * A writer stalls beyond its internal lease: the promises of the next round refuse it.
+//! * A write reaches a minority: the next round adopts it or discards it for good. It cannot appear after a later
+//!   holder has advanced the mark.
+//! * A node loses its data: its answers do not count ([`Nodes::as_member`]), no round outlasts its quarantine, and it
+//!   receives every register before it votes again ([`Nodes::restore`]).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::backend::QuorumBackend;
+use super::ballot::Desk;
+use super::decide::majority;
+use super::identity;
+use super::nodes::{NAME, Nodes};
+use super::snapshot::{self, Replica, Snapshot, Versioned};
+use super::view::{RESERVED, reserved};
+use crate::{
+    AcquireRequest, Attempt, BackendError, BootTime, Effect, ErrorKind, Fenced, FencedStore, FencedValue,
+    LeaseBackend, LeaseName, OwnerId, PollWaiter, ReleaseRequest, Stale, Token, Waiter, refuse_fenced,
+};
+
+const OP: &str = "fence";
+/// The ttl of the internal lease: a writer that dies delays others for so long.
+const ROUND_TTL: Duration = Duration::from_secs(2);
+/// The longest wait for the internal lease: several writers in a row may die.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Names share so many internal leases, which bounds the records that these leave behind.
+const STRIPES: u32 = 251;
+/// Names that are restored concurrently.
+const RESTORED_AT_ONCE: usize = 16;
+/// Under this key a node records in which quarantine a name was restored.
+const RESTORED: &str = "quorum/restored";
+
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Advance,
+    Put(&'a str, &'a [u8]),
+    Purge,
+}
+
+impl Change<'_> {
+    fn apply(self, token: Token, to: &mut Snapshot) -> Fenced {
+        if let Some(highest) = to.mark.filter(|mark| *mark > token) {
+            return Fenced::Stale(Stale { presented: token, highest });
+        }
+        to.mark = Some(token);
+        match self {
+            Change::Advance => {}
+            Change::Put(key, value) => {
+                to.values.insert(key.to_owned(), FencedValue { value: value.to_vec(), token });
+            }
+            Change::Purge => to.values.clear(),
+        }
+        Fenced::Accepted
+    }
+}
+
+/// What a majority stores after a round.
+struct Committed {
+    round: Token,
+    snapshot: Snapshot,
+    answer: Fenced,
+}
+
+/// A node's fenced values, if it can also list their names: otherwise no other node could be restored from it.
+pub(super) fn values_of(store: &dyn LeaseBackend) -> Option<&dyn FencedStore> {
+    let facets = store.facets();
+    facets.movable.and(facets.fenced)
+}
+
+fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
+    // why: used before a changed snapshot is sent; after that the caller makes the effect unknown.
+    BackendError::new(kind, Effect::None, NAME, OP, message)
+}
+
+/// The error of a step that changes no mark and no value.
+fn unchanged(cause: BackendError) -> BackendError {
+    error(cause.kind(), cause.message()).with_source(cause)
+}
+
+impl Nodes {
+    /// Whether enough nodes keep fenced values.
+    pub(super) fn keeps_values(&self) -> bool {
+        let keeping = self.stores.iter().filter(|store| values_of(&***store).is_some());
+        keeping.count() >= majority(self.stores.len())
+    }
+
+    fn replica<'a>(&'a self, node: usize, name: &'a LeaseName) -> Result<Replica<'a>, BackendError> {
+        let missing =
+            || error(ErrorKind::Unavailable, "this node is not connected, or keeps no fenced values");
+        Ok(Replica { store: values_of(&*self.stores[node]).ok_or_else(missing)?, name })
+    }
+
+    /// Runs `call` between two checks of the node's epoch: it may be readmitted, or lose its data, during the call.
+    async fn as_member<T>(
+        self: &Arc<Self>,
+        node: usize,
+        call: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        self.check_epoch(node).await?;
+        let answer = call.await?;
+        self.check_epoch(node).await?;
+        Ok(answer)
+    }
+
+    async fn check_epoch(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
+        // A name that is never acquired shows the floor of all names.
+        let floor = self.stores[node].inspect(&reserved("epoch")?).await?.token_floor;
+        self.refuse_forgetful(floor.unwrap_or(Token::FIRST)).inspect_err(|_| self.look_after(node))
+    }
+
+    /// Refuses answers so old that their node may have lost its data and been readmitted since.
+    fn refuse_outdated(&self, began: BootTime) -> Result<(), BackendError> {
+        if self.context.now().since(began) < self.quarantine.max_ttl {
+            return Ok(());
+        }
+        Err(error(ErrorKind::Timeout, "the nodes took longer than the quorum's longest ttl: retry"))
+    }
+
+    /// The snapshots of a majority, each read after its node has promised `round`, if one is given.
+    async fn load(
+        self: &Arc<Self>,
+        name: &LeaseName,
+        round: Option<Token>,
+    ) -> Result<Vec<Versioned>, BackendError> {
+        let said = self.ask_each(1, |node, _| {
+            let (nodes, name) = (Arc::clone(self), name.clone());
+            async move {
+                let replica = nodes.replica(node, &name)?;
+                let load = async {
+                    if let Some(round) = round {
+                        replica.promise(round).await?;
+                    }
+                    replica.load().await
+                };
+                nodes.as_member(node, load).await
+            }
+        });
+        self.of_majority(OP, Some(name), said.await).map_err(unchanged)
+    }
+
+    async fn read(self: &Arc<Self>, name: &LeaseName) -> Result<Snapshot, BackendError> {
+        let began = self.context.now();
+        let mut copies = self.load(name, None).await?;
+        self.refuse_outdated(began)?;
+        let is_committed = |(round, _): &Versioned| {
+            copies.iter().filter(|(other, _)| other == round).count() >= majority(self.stores.len())
+        };
+        match copies.iter().position(is_committed) {
+            Some(at) => Ok(copies.swap_remove(at).1),
+            None => Ok(self.commit(name, None).await.map_err(unchanged)?.snapshot),
+        }
+    }
+
+    /// Runs one round under the name's internal lease.
+    async fn commit(
+        self: &Arc<Self>,
+        name: &LeaseName,
+        change: Option<(Change<'_>, Token)>,
+    ) -> Result<Committed, BackendError> {
+        // Part of the format: all clients must draw a name's rounds from the same lease.
+        let stripe = name.as_str().bytes().fold(0, |hash, byte| (hash * 31 + u32::from(byte)) % STRIPES);
+        let lease = reserved(&format!("round/{stripe}"))?;
+        let ttl = self.stores.iter().map(|store| store.profile().ttl_min).fold(ROUND_TTL, Duration::max);
+        let ttl = ttl.min(self.quarantine.max_ttl);
+        let (give_up, mut waiter) = (self.context.now() + WAIT_MAX, PollWaiter::new(self.context.clone()));
+        let desk = Desk::default();
+        while self.context.now() < give_up {
+            let request = AcquireRequest::new(lease.clone(), OwnerId::random(), ttl, self.context.now());
+            let held = desk.ask(request.owner, &request.holder_info, request.sent_at);
+            let committed = match self.elect(&request, &held).await {
+                Ok(Attempt::Granted(grant)) => self.round(name, grant.token, change).await,
+                Ok(Attempt::Held(seen)) => {
+                    waiter.wait(&seen).await;
+                    continue;
+                }
+                Err(cause) => Err(unchanged(cause)),
+            };
+            let now = self.context.now();
+            let (held, _) = desk.leave(request.owner, now);
+            // What is not released expires.
+            drop(self.release(&ReleaseRequest::new(request.claim(), now), &held.ballot).await);
+            return committed;
+        }
+        Err(error(ErrorKind::Timeout, "other writers kept the fenced values busy; nothing was written"))
+    }
+
+    async fn round(
+        self: &Arc<Self>,
+        name: &LeaseName,
+        round: Token,
+        change: Option<(Change<'_>, Token)>,
+    ) -> Result<Committed, BackendError> {
+        let began = self.context.now();
+        let copies = self.load(name, Some(round)).await?;
+        self.refuse_outdated(began)?;
+        let (latest, mut snapshot) = copies.into_iter().max_by_key(|(round, _)| *round).unwrap_or_default();
+        if latest >= Some(round) {
+            return Err(error(ErrorKind::Unavailable, "a later write has overtaken this call: retry"));
+        }
+        // A refusal is stored too: the mark that causes it may be on a minority so far.
+        let answer = change.map_or(Fenced::Accepted, |(change, token)| change.apply(token, &mut snapshot));
+        let bytes: Arc<[u8]> = snapshot.encode().into();
+        if bytes.len() > snapshot::BYTES_MAX {
+            let message = format!(
+                "on a quorum the fenced values of a name have at most {} bytes together; nothing was written",
+                snapshot::BYTES_MAX
+            );
+            return Err(error(ErrorKind::ConfigInvalid, message));
+        }
+        let said = self.ask_each(1, |node, _| {
+            let (nodes, name, bytes) = (Arc::clone(self), name.clone(), Arc::clone(&bytes));
+            async move { nodes.as_member(node, nodes.replica(node, &name)?.save(round, &bytes)).await }
+        });
+        let stored = self.of_majority(OP, Some(name), said.await).and_then(|_| self.refuse_outdated(began));
+        stored.map_err(BackendError::with_unknown_effect)?;
+        Ok(Committed { round, snapshot, answer })
+    }
+
+    /// Copies every register to a node at the end of the quarantine whose record has the token `record`. Any client
+    /// continues where another one stopped.
+    pub(super) async fn restore(self: &Arc<Self>, node: usize, record: Token) -> Result<(), BackendError> {
+        let Some(store) = values_of(&*self.stores[node]) else { return Ok(()) };
+        let said = self.ask_each(1, |other, store| {
+            let nodes = Arc::clone(self);
+            async move {
+                let list = async {
+                    let Some(movable) = store.facets().movable else { return Ok(Default::default()) };
+                    Ok((movable.fenced_names().await?, identity::read(&*store).await?))
+                };
+                nodes.as_member(other, list).await
+            }
+        });
+        let (names, ids): (Vec<Vec<LeaseName>>, Vec<Vec<String>>) =
+            self.of_majority(OP, None, said.await)?.into_iter().unzip();
+        for id in BTreeSet::from_iter(ids.concat()) {
+            identity::write(&*self.stores[node], &id).await?;
+        }
+        let mut names = Vec::from_iter(BTreeSet::from_iter(names.concat()));
+        names.retain(|name| !name.as_str().starts_with(RESERVED));
+        // Clients that restore at the same time share the work.
+        fastrand::shuffle(&mut names);
+        let record = record.get().to_be_bytes();
+        let restoring = futures_util::stream::iter(names).map(|name: LeaseName| async move {
+            if store.get(&name, RESTORED).await?.is_some_and(|found| found.value == record) {
+                return Ok(());
+            }
+            let Committed { round, snapshot, .. } = self.commit(&name, None).await?;
+            let replica = Replica { store, name: &name };
+            replica.save(round, &snapshot.encode()).await?;
+            replica.put(RESTORED, &record, round).await
+        });
+        restoring.buffer_unordered(RESTORED_AT_ONCE).try_collect::<()>().await
+    }
+}
+
+impl QuorumBackend {
+    async fn change(
+        &self,
+        name: &LeaseName,
+        change: Change<'_>,
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        self.refuse_closed(OP)?;
+        if name.as_str().starts_with(RESERVED) {
+            let message =
+                format!("names that begin with {RESERVED:?} belong to the quorum; nothing was written");
+            return Err(error(ErrorKind::ConfigInvalid, message).with_name(name));
+        }
+        Ok(self.nodes.commit(name, Some((change, token))).await.map_err(|e| e.with_name(name))?.answer)
+    }
+
+    async fn snapshot(&self, name: &LeaseName) -> Result<Snapshot, BackendError> {
+        self.refuse_closed(OP)?;
+        self.nodes.read(name).await.map_err(|e| e.with_name(name))
+    }
+}
+
+#[async_trait]
+impl FencedStore for QuorumBackend {
+    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.change(name, Change::Advance, token).await
+    }
+
+    async fn put(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        refuse_fenced(NAME, key, value)?;
+        self.change(name, Change::Put(key, value), token).await
+    }
+
+    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        Ok(self.snapshot(name).await?.values.remove(key))
+    }
+
+    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+        Ok(self.snapshot(name).await?.values.into_keys().filter(|key| key.starts_with(prefix)).collect())
+    }
+
+    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.change(name, Change::Purge, token).await
+    }
+}
