@@ -44,6 +44,11 @@ pub enum FenceError {
     /// The mark of this name is no token: something else wrote it.
     #[error("the mark of this name in the table fence was not written by leasehold: nothing was accepted")]
     Corrupt,
+    /// A newer leasehold has changed the tables, to this version. Roll the transaction back.
+    #[error(
+        "the fence tables have version {0}, which this leasehold does not know: upgrade it. Nothing was accepted"
+    )]
+    NewerVersion(i64),
     /// PostgreSQL could not answer. Roll the transaction back.
     #[error("the fence could not be asked: {0}")]
     Sqlx(#[from] sqlx::Error),
@@ -146,6 +151,7 @@ impl Fence {
         }
         let query = self.highest.query().bind(name.as_str().to_owned()).persistent(false);
         let rows = (**transaction).fetch_all(query).await?;
+        refuse_newer(&rows)?;
         let highest = rows.first().and_then(|row| row.try_get::<i64, _>(0).ok());
         match highest.and_then(|n| Token::try_from(n).ok()) {
             Some(highest) => {
@@ -198,6 +204,12 @@ fn code(error: &sqlx::Error) -> Option<String> {
     }
 }
 
+/// Fails if the answer to [`HIGHEST`] names a newer version.
+fn refuse_newer(rows: &[PgRow]) -> Result<(), FenceError> {
+    let newer = rows.first().and_then(|row| row.try_get("newer_version").ok());
+    newer.map_or(Ok(()), |version| Err(FenceError::NewerVersion(version)))
+}
+
 impl PostgresBackend {
     /// A statement that answers a row where the token was accepted.
     async fn fenced(
@@ -216,6 +228,7 @@ impl PostgresBackend {
         let rows = self
             .fenced_rows(op, name, || store.statements.fence_highest.query().bind(name.as_str().to_owned()));
         let rows = rows.await?;
+        refuse_newer(&rows).map_err(|e| ERRORS.refused(op, ErrorKind::ConfigInvalid, e.to_string()))?;
         let highest: i64 = get(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "highest")?;
         let highest = Token::try_from(highest)
             .map_err(|_| corrupt(op, "the mark of this name is no token").with_name(name))?;

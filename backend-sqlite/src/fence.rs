@@ -24,6 +24,7 @@ use crate::line::{Checkout, Driver};
 const TABLES: &str = include_str!("sql/schema_fence.sql");
 const ADVANCE: &str = include_str!("sql/fence_advance.sql");
 const HIGHEST: &str = "SELECT highest FROM leasehold_fence WHERE name = ?1";
+const NEWER: &str = "SELECT version FROM leasehold_fence_version WHERE version > 1";
 const PUT: &str = "INSERT INTO leasehold_fence_values (name, key, value, token) VALUES (?1, ?2, ?3, ?4)
      ON CONFLICT (name, key) DO UPDATE SET value = excluded.value, token = excluded.token";
 const GET: &str = "SELECT value, token FROM leasehold_fence_values WHERE name = ?1 AND key = ?2";
@@ -46,6 +47,11 @@ pub enum FenceError {
     /// The mark of this name is no token: something else wrote it.
     #[error("the mark of this name in leasehold_fence was not written by leasehold: nothing was accepted")]
     Corrupt,
+    /// A newer leasehold has changed the tables, to this version. Roll the transaction back.
+    #[error(
+        "the fence tables have version {0}, which this leasehold does not know: upgrade it. Nothing was accepted"
+    )]
+    NewerVersion(i64),
     /// SQLite could not answer. Roll the transaction back.
     #[error("the fence could not be asked: {0}")]
     Sqlx(#[from] sqlx::Error),
@@ -104,6 +110,21 @@ pub async fn fence(
     name: &LeaseName,
     token: Token,
 ) -> Result<(), FenceError> {
+    advance(transaction, name, token).await.inspect_err(count)
+}
+
+/// Counts a rejection in a user's transaction. Those of [`FencedStore`] are counted by its callers.
+fn count(error: &FenceError) {
+    if matches!(error, FenceError::Stale(_)) {
+        leasehold_core::metrics::fencing_rejected(SCHEME);
+    }
+}
+
+async fn advance(
+    transaction: &mut SqliteConnection,
+    name: &LeaseName,
+    token: Token,
+) -> Result<(), FenceError> {
     // All rows are taken, so that the statement is over when this returns.
     let rows = sqlx::query(ADVANCE)
         .bind(name.as_str())
@@ -114,13 +135,13 @@ pub async fn fence(
     if !rows.is_empty() {
         return Ok(());
     }
+    if let Some(version) = sqlx::query_scalar(NEWER).fetch_all(&mut *transaction).await?.pop() {
+        return Err(FenceError::NewerVersion(version));
+    }
     let rows = sqlx::query(HIGHEST).bind(name.as_str()).fetch_all(transaction).await?;
     let highest = rows.first().and_then(|row| row.try_get::<i64, _>(0).ok());
     match highest.and_then(|n| Token::try_from(n).ok()) {
-        Some(highest) => {
-            leasehold_core::metrics::fencing_rejected(SCHEME);
-            Err(Stale { presented: token, highest }.into())
-        }
+        Some(highest) => Err(Stale { presented: token, highest }.into()),
         None => Err(FenceError::Corrupt),
     }
 }
@@ -156,7 +177,17 @@ pub async fn fenced_put(
     value: &[u8],
     token: Token,
 ) -> Result<(), FenceError> {
-    fence(transaction, name, token).await?;
+    put(transaction, name, key, value, token).await.inspect_err(count)
+}
+
+async fn put(
+    transaction: &mut SqliteConnection,
+    name: &LeaseName,
+    key: &str,
+    value: &[u8],
+    token: Token,
+) -> Result<(), FenceError> {
+    advance(transaction, name, token).await?;
     let query = sqlx::query(PUT).bind(name.as_str()).bind(key).bind(value).bind(token.as_i64());
     query.execute(transaction).await.map_err(missing)?;
     Ok(())
@@ -193,6 +224,13 @@ async fn change(
             }
             Err(FenceError::Sqlx(e)) if is_busy(&e) && store.now() < give_up => {}
             Err(FenceError::Sqlx(e)) => return Err(native(op, e).with_name(&name)),
+            Err(e @ FenceError::NewerVersion(_)) => {
+                return Err(crate::error::refused(
+                    op,
+                    leasehold_core::ErrorKind::ConfigInvalid,
+                    e.to_string(),
+                ));
+            }
             Err(e @ FenceError::Corrupt) => {
                 let kind = leasehold_core::ErrorKind::Corrupt;
                 // why: the transaction was rolled back.
@@ -211,10 +249,10 @@ async fn try_change(
 ) -> Result<(), FenceError> {
     let mut transaction = checkout.connection()?.begin_with("BEGIN IMMEDIATE").await?;
     match change {
-        Change::Nothing => fence(&mut transaction, name, token).await?,
-        Change::Put { key, value } => fenced_put(&mut transaction, name, key, value, token).await?,
+        Change::Nothing => advance(&mut transaction, name, token).await?,
+        Change::Put { key, value } => put(&mut transaction, name, key, value, token).await?,
         Change::Purge => {
-            fence(&mut transaction, name, token).await?;
+            advance(&mut transaction, name, token).await?;
             sqlx::query(PURGE).bind(name.as_str()).execute(&mut *transaction).await.map_err(missing)?;
         }
     }

@@ -108,8 +108,10 @@ fn a_fence_refuses_whoever_comes_late() {
     let inside = bench.ran(&["run", "j", "--", env!("CARGO_BIN_EXE_leasehold"), "fence", "the resource"]);
     assert_eq!(inside.code, 0, "{inside:?}");
     assert_eq!(fence(&new).code, 76, "a newer one was there");
-    let broken = finish(bench.program().env("LEASEHOLD_TOKEN", "ten").args(["fence", "the resource"]));
-    assert_eq!(broken.code, 64, "{broken:?}");
+    for token in ["ten", "0", "-7"] {
+        let broken = finish(bench.program().env("LEASEHOLD_TOKEN", token).args(["fence", "the resource"]));
+        assert_eq!(broken.code, 64, "{broken:?}");
+    }
 }
 
 /// A file is replaced in one step with the comparison, and no store is asked.

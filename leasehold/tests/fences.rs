@@ -28,6 +28,32 @@ fn writer(place: &str) -> Command {
     command
 }
 
+/// Token 7 is still refused by a server that was killed and restarted after token 8 had written.
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "redis", feature = "zk"))]
+fn still_refused(command: Command, content: impl Fn() -> String) {
+    let mut late = Writer::start(command, 7);
+    late.feed("late");
+    refused(late, content);
+}
+
+/// What one accepted write sends through `proxy` that names the lease.
+#[cfg(any(feature = "etcd", feature = "zk"))]
+fn sent_about_the_mark(proxy: &Proxy, command: Command) -> Vec<String> {
+    use leasehold_testkit::proxy::{Action, When};
+    let sent = proxy.always(When::request().containing("nightly"), Action::Watch);
+    written(command, 8, "eight");
+    sent.captured().iter().map(|bytes| String::from_utf8_lossy(bytes).into_owned()).collect()
+}
+
+/// Token 9 is refused by tables of a newer version, in these words.
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+fn refused_as_newer(command: Command, words: &str) {
+    let mut writer = Writer::start(command, 9);
+    writer.feed("nine");
+    let ended = writer.ended();
+    assert!(!ended.accepted && ended.said.contains(words), "{}", ended.said);
+}
+
 #[test]
 fn a_file_refuses_a_frozen_writer() {
     let dir = Scratch::new();
@@ -137,6 +163,24 @@ mod sqlite {
         frozen_before_its_write(|| writer(&url), || runtime.block_on(newest(&mut db.borrow_mut())));
     }
 
+    #[tokio::test]
+    async fn a_sqlite_fence_is_one_statement_and_refuses_newer_tables() {
+        let dir = Scratch::new();
+        let (url, mut db) = database(&dir).await;
+        written(writer(&url), 7, "seven");
+        let (name, token) =
+            (leasehold_testkit::late::NAME.parse().expect("legal"), Token::new(8).expect("legal"));
+        db.clear_cached_statements().await.expect("cleared");
+        leasehold::sqlite::fence(&mut db, &name, token).await.expect("accepted");
+        assert_eq!(db.cached_statements_size(), 1);
+
+        let upgrade =
+            "DROP VIEW leasehold_fence_version; CREATE VIEW leasehold_fence_version AS SELECT 2 AS version";
+        db.execute(upgrade).await.expect("upgraded");
+        refused_as_newer(writer(&url), "have version 2");
+        assert_eq!(newest(&mut db).await, "seven");
+    }
+
     /// Its write is under way and waits for the lock of the database.
     #[test]
     fn a_sqlite_database_refuses_a_writer_that_was_frozen_in_its_turn() {
@@ -171,6 +215,8 @@ mod postgres {
 
     use super::*;
 
+    const UPGRADE: &str = "UPDATE leasehold.meta SET value = 2 WHERE key = 'schema'";
+
     fn server() -> PostgresServer {
         let server = PostgresServer::plain().expect("apt-get install postgresql-15");
         server.sql(&schema_sql(&Namespace::default()));
@@ -195,6 +241,20 @@ mod postgres {
         server.sql("TRUNCATE report, leasehold.fence");
         // What is sent first is the check, which names the lease.
         frozen_with_its_write_sent(direct, (&proxy, through, NAME), || newest(&server));
+        server.kill();
+        server.restart().expect("restarted");
+        still_refused(direct(), || newest(&server));
+
+        server.sql("ALTER ROLE postgres SET log_statement = 'all'");
+        let before = server.log().len();
+        written(direct(), 8, "eight");
+        let log = server.log().split_off(before);
+        let statements = log.matches("LOG:  statement").count() + log.matches("LOG:  execute").count();
+        assert_eq!(statements, 4, "BEGIN, the fence, the write and COMMIT: {log}");
+
+        server.sql(UPGRADE);
+        refused_as_newer(direct(), "have version 2");
+        assert_eq!(newest(&server), "eight");
     }
 
     /// It has passed its check and keeps the mark locked: the server ends its transaction, and the next one goes on.
@@ -235,19 +295,35 @@ mod postgres {
         server.sql("TRUNCATE report, leasehold.fence");
         let through = (&proxy, || psql(proxy.port()), "late");
         frozen_with_its_write_sent(|| psql(server.port()), through, || newest(&server));
+        server.sql(UPGRADE);
+        refused_as_newer(psql(server.port()), "newer than this trigger");
     }
 }
 
 #[cfg(feature = "redis")]
 #[test]
 fn a_redis_script_refuses_a_frozen_writer() {
-    let server = leasehold_testkit::redis::RedisServer::plain().expect("apt-get install redis-server");
+    use leasehold_testkit::redis::{Keep, Persistence, RedisOptions};
+    let options = RedisOptions::new().persistence(Persistence::AppendAlways);
+    let server = options.start().expect("apt-get install redis-server");
     let proxy = Proxy::start(server.addr(), Framing::Resp).expect("a proxy");
     let content = || server.must(["GET", "report"]).text().expect("written");
     frozen_before_its_write(|| writer(&server.url()), content);
     server.must(["FLUSHALL"]);
     let through = || writer(&format!("redis://{}", proxy.addr()));
     frozen_with_its_write_sent(|| writer(&server.url()), (&proxy, through, "late"), content);
+
+    server.must(["CONFIG", "RESETSTAT"]);
+    written(writer(&server.url()), 8, "eight");
+    let calls = server.must(["INFO", "commandstats"]).text().expect("text");
+    assert!(
+        calls.contains("cmdstat_evalsha:calls=1,") && !calls.contains("cmdstat_eval:"),
+        "one script: {calls}"
+    );
+
+    server.kill();
+    server.restart(Keep::Data).expect("restarted");
+    still_refused(writer(&server.url()), content);
 }
 
 #[cfg(feature = "etcd")]
@@ -262,6 +338,11 @@ fn an_etcd_transaction_refuses_a_frozen_writer() {
     server.must(["del", "--prefix", ""]);
     let through = || writer(&format!("etcd://{}", proxy.addr()));
     frozen_with_its_write_sent(direct, (&proxy, through, "late"), content);
+
+    assert_eq!(sent_about_the_mark(&proxy, through()).len(), 1, "the user's own transaction");
+    server.kill();
+    server.restart().expect("restarted");
+    still_refused(direct(), content);
 }
 
 #[cfg(feature = "zk")]
@@ -293,4 +374,18 @@ fn a_zookeeper_transaction_refuses_a_frozen_writer() {
     runtime.block_on(client.delete(&fence, None)).expect("deleted");
     let through = || writer(&format!("zk://{}", proxy.addr()));
     frozen_with_its_write_sent(direct, (&proxy, through, "late"), content);
+
+    let sent = sent_about_the_mark(&proxy, through());
+    let transaction = sent.last().expect("a request");
+    assert!(
+        transaction.contains("eight") && transaction.matches(&fence).count() == 1,
+        "one operation more: {sent:?}"
+    );
+    assert_eq!(sent.concat().matches(&fence).count(), 4, "a sync and two reads before it: {sent:?}");
+    server.kill();
+    server.restart().expect("restarted");
+    still_refused(direct(), || {
+        let client = runtime.block_on(Client::connect(&server.addr().to_string())).expect("connect");
+        String::from_utf8(runtime.block_on(client.get_data("/report")).expect("there").0).expect("text")
+    });
 }

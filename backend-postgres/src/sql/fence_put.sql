@@ -3,7 +3,8 @@
 -- $1 name  $2 token  $3 key  $4 value
 -- Returns: one row if the token was accepted.
 WITH mark AS (
-    INSERT INTO leasehold.fence AS f (name, highest) VALUES ($1, $2)
+    INSERT INTO leasehold.fence AS f (name, highest)
+    SELECT $1, $2 WHERE NOT EXISTS (SELECT FROM leasehold.meta AS m WHERE m.key = 'schema' AND m.value > 1)
         ON CONFLICT (name) DO UPDATE SET highest = excluded.highest
      WHERE excluded.highest >= f.highest
     RETURNING f.highest

@@ -9,6 +9,9 @@ BEGIN
     IF presented IS NULL OR presented <= 0 THEN
         RAISE EXCEPTION 'the column % holds no fencing token', TG_ARGV[1] USING ERRCODE = 'LH002';
     END IF;
+    IF EXISTS (SELECT FROM leasehold.meta AS m WHERE m.key = 'schema' AND m.value > 1) THEN
+        RAISE EXCEPTION 'the tables of leasehold are newer than this trigger: create it again' USING ERRCODE = 'LH003';
+    END IF;
     INSERT INTO leasehold.fence AS f (name, highest) VALUES (TG_ARGV[0], presented)
         ON CONFLICT (name) DO UPDATE SET highest = excluded.highest
      WHERE excluded.highest >= f.highest;

@@ -12,3 +12,6 @@ CREATE TABLE IF NOT EXISTS leasehold_fence_values (
     token INTEGER NOT NULL,
     PRIMARY KEY (name, key)
 );
+
+-- The version of these two tables. The file of a resource has no leases, and so no leasehold_meta.
+CREATE VIEW IF NOT EXISTS leasehold_fence_version AS SELECT 1 AS version;
