@@ -46,7 +46,7 @@ pub const CASES: &[Case] = cases! {
         => fence::regressed_token_is_not_accepted;
     "fence/resource_refuses_a_lower_token" needs [Fenced] proven_by [FenceAcceptsLower, FenceRefusesEqual]
         => fence::resource_refuses_a_lower_token;
-    "fence/stale_writer_changes_nothing" needs [Fenced] proven_by [FenceAcceptsLower]
+    "fence/stale_writer_changes_nothing" needs [Fenced] proven_by [FenceAcceptsLower, MarkApartFromWrite]
         => fence::stale_writer_changes_nothing;
     "fence/write_from_before_a_standstill_is_refused" needs [Fenced] proven_by [FenceAcceptsLower]
         => fence::write_from_before_a_standstill_is_refused;

@@ -157,6 +157,8 @@ mutants! {
     FenceAcceptsLower,
     /// A resource refuses the token that it has seen last.
     FenceRefusesEqual,
+    /// A value is written some time after its token was checked, and not in the same step.
+    MarkApartFromWrite,
     /// A purge forgets the highest token.
     PurgeForgetsMark,
     /// A key or a value beyond the bounds is written.

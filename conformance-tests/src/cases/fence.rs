@@ -193,6 +193,14 @@ pub(crate) async fn stale_writer_changes_nothing(bench: Bench) -> Result<(), Fai
     check!(keys == ["step/1", "step/2"], "keys {keys:?}");
     check!(b.fenced()?.list(&name, "other").await?.is_empty(), "keys beyond the prefix");
     check!(b.fenced()?.get(&name, "none").await?.is_none(), "a value that nobody wrote");
+    // Two writers at once: in either order, the newer one's value stays.
+    let newest = Token::new(7_002)?;
+    let older = a.fenced()?.put(&name, "race", &[b'o'; 256], high);
+    let newer = b.fenced()?.put(&name, "race", b"new", newest);
+    let (_, answer) = tokio::try_join!(older, newer)?;
+    check!(accepted(answer), "the newer writer was refused");
+    let value = take!(a.fenced()?.get(&name, "race").await?, Some(v) => v, "no value");
+    check!(value.value == b"new" && value.token == newest, "token {} overwrote token {newest}", value.token);
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::{BackendError, FencePost, Fenced, FencedStore, FencedValue, LeaseName
 #[derive(Default)]
 pub(crate) struct FencedRecord {
     pub(crate) post: FencePost,
-    values: BTreeMap<String, FencedValue>,
+    pub(crate) values: BTreeMap<String, FencedValue>,
 }
 
 impl MemoryBackend {

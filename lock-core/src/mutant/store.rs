@@ -537,6 +537,23 @@ impl FencedStore for Defective {
         if planted() == Some(Mutant::FencedBoundsIgnored) && refuse_fenced("memory", key, value).is_err() {
             return Ok(Fenced::Accepted);
         }
+        if planted() == Some(Mutant::MarkApartFromWrite)
+            && self.store.advance(name, token).await? == Fenced::Accepted
+        {
+            // A longer value takes longer to write.
+            for _ in value {
+                tokio::task::yield_now().await;
+            }
+            let value = FencedValue { value: value.to_vec(), token };
+            self.store
+                .contents()
+                .fenced
+                .entry(name.clone())
+                .or_default()
+                .values
+                .insert(key.to_owned(), value);
+            return Ok(Fenced::Accepted);
+        }
         match self.mistake(name, token) {
             Some(fenced) => Ok(fenced),
             None => self.store.put(name, key, value, token).await,
