@@ -20,7 +20,7 @@ const RESOURCE: &str = "LEASEHOLD_TEST_RESOURCE";
 /// How often a process is killed: `LEASEHOLD_TEST_KILLS=50` for a campaign.
 const KILLS: &str = "LEASEHOLD_TEST_KILLS";
 const KILLS_SHORT: u32 = 6;
-/// A step takes so long for each kill: the job is not over before they are.
+/// A step takes so long for each kill: they are spread over the job.
 const STEP: Duration = Duration::from_millis(16);
 /// Between two kills at most.
 const PAUSE_MAX_MS: u64 = 400;
@@ -83,6 +83,13 @@ async fn effect(path: &str, name: &LeaseName, token: Token, step: u32) -> Result
 /// The work of one step.
 async fn one(path: String, token: Token, step: u32) -> Result<u32, Failure> {
     tokio::time::sleep(STEP * kills() / 2).await;
+    if step == STEPS - 1 {
+        // Every kill hits a job that is not finished.
+        let mut db = resource(&path).await?;
+        while db.fetch_all("SELECT 1 FROM kills_done").await?.is_empty() {
+            tokio::time::sleep(STEP).await;
+        }
+    }
     pass(&path, BEFORE).await?;
     let result = effect(&path, &"job".parse()?, token, step).await?;
     pass(&path, AFTER).await?;
@@ -159,7 +166,7 @@ impl Seen {
             prepare_fence(&mut db).await.expect("its marks");
             let tables =
                 "CREATE TABLE tries (step, token, pid); CREATE TABLE effects (step PRIMARY KEY, token);
-                CREATE TABLE refused (token); CREATE TABLE done (x);
+                CREATE TABLE refused (token); CREATE TABLE done (x); CREATE TABLE kills_done (x);
                 CREATE TABLE stops (moment); CREATE TABLE stopped (pid)";
             db.execute(tables).await.expect("its tables");
             db
@@ -224,7 +231,12 @@ fn killed_at_random(store: &str) {
         (seen.count("SELECT count(*) FROM refused") > 0).then_some(())
     });
 
-    while killed < kills && seen.count("SELECT count(*) FROM done") == 0 {
+    while killed < kills {
+        // Kills keep pace with the job: else most would hit processes that wait for a killed holder's ttl.
+        let due = i64::from(killed * (STEPS - 1) / kills);
+        eventually(SOON, "the job goes on", || {
+            (seen.count("SELECT count(*) FROM effects") >= due).then_some(())
+        });
         // Often the one at work, else any.
         let at_work = seen.count("SELECT pid FROM tries ORDER BY rowid DESC LIMIT 1");
         let at_work = workers.iter().position(|worker| i64::from(worker.pid()) == at_work);
@@ -233,6 +245,7 @@ fn killed_at_random(store: &str) {
         killed += 1;
         std::thread::sleep(Duration::from_millis(random.u64(..PAUSE_MAX_MS)));
     }
+    seen.change("INSERT INTO kills_done VALUES (1)");
     for worker in &mut workers {
         let status = worker.wait(Duration::from_secs(120), "the job comes to its end");
         assert!(status.success(), "{status:?}, seed {seed}");
