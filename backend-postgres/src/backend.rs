@@ -155,6 +155,7 @@ impl LeaseBackend for PostgresBackend {
     fn facets(&self) -> Facets<'_> {
         let mut facets = Facets::default();
         facets.admin = Some(self);
+        facets.audit = Some(self);
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.member = Some(self);

@@ -4,6 +4,7 @@
 
 mod admin;
 mod advisory;
+mod audit;
 mod backend;
 mod calls;
 mod config;

@@ -16,7 +16,7 @@ use crate::session::{Failure, Purpose, Session};
 use crate::statements::in_schema;
 use crate::{Namespace, SchemaMode};
 
-/// The version that this code writes and reads.
+/// The version that this code writes and reads. The statements of the fence name it too.
 const CURRENT: i64 = 1;
 /// Our tables, in the order in which they are made.
 const TABLES: [&str; 5] = ["meta", "leases", "locks", "fence", "fence_values"];
@@ -57,6 +57,20 @@ pub(crate) async fn ensure(
 ) -> Result<(), BackendError> {
     let found = Found::look(op, store, give_up).await?;
     let Some(what) = found.judge(op)? else { return Ok(()) };
+    create(op, store, give_up, &what).await?;
+    match Found::look(op, store, give_up).await?.judge(op)? {
+        None => Ok(()),
+        Some(what) => Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what)),
+    }
+}
+
+/// Creates the tables that are missing; `what` says which, for an error.
+pub(crate) async fn create(
+    op: &'static str,
+    store: &Arc<Store>,
+    give_up: BootTime,
+    what: &str,
+) -> Result<(), BackendError> {
     if store.config.schema == SchemaMode::Refuse {
         let message = format!("{what}, and schema=refuse forbids to make them: run `leasehold init`");
         return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
@@ -76,11 +90,7 @@ pub(crate) async fn ensure(
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         }
         _ => e,
-    })?;
-    match Found::look(op, store, give_up).await?.judge(op)? {
-        None => Ok(()),
-        Some(what) => Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what)),
-    }
+    })
 }
 
 /// What is in the database.

@@ -189,6 +189,7 @@ impl LeaseBackend for SqliteBackend {
     fn facets(&self) -> Facets<'_> {
         let mut facets = Facets::default();
         facets.admin = Some(self);
+        facets.audit = Some(self);
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.member = Some(self);

@@ -3,6 +3,7 @@
 #![doc = include_str!("../docs.md")]
 
 mod admin;
+mod audit;
 mod backend;
 mod calls;
 mod clock_id;

@@ -284,7 +284,8 @@ mod postgres {
         assert_eq!(printed.code, 0, "{printed:?}");
         server.sql(&printed.stdout);
         let mut rights = 0;
-        for line in printed.stdout.lines() {
+        // Leases need no rights on the audit trail: `history.rs` tests those.
+        for line in printed.stdout.lines().filter(|line| !line.contains(".history")) {
             // GRANT SELECT, UPDATE ON "leasehold".meta TO "app";
             let Some((granted, on)) = line.strip_prefix("GRANT ").and_then(|rest| rest.split_once(" ON "))
             else {

@@ -161,6 +161,8 @@ pub struct Facets<'a> {
     pub movable: Option<&'a dyn crate::migrate::Movable>,
     /// What a quorum asks of a node that has lost its data.
     pub member: Option<&'a dyn crate::quorum::Member>,
+    /// A table for the audit trail.
+    pub audit: Option<&'a dyn crate::AuditLog>,
 }
 
 /// Operations for people who look after leases. They never touch a grant without comparing it.

@@ -68,6 +68,7 @@ pub const fn no_mutant() -> bool {
     false
 }
 
+mod audit;
 mod backend;
 mod blocking;
 mod cell;
@@ -118,6 +119,7 @@ mod work;
 
 pub use async_trait::async_trait;
 
+pub use audit::{AUDIT_RECORDS_MAX, AuditLog};
 pub use backend::{
     FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
     LeaseAdmin, LeaseBackend, Page, Stale, Waiter, refuse_fenced,

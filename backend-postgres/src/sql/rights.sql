@@ -5,3 +5,5 @@ GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold.locks TO leasehold_role;
 GRANT SELECT, UPDATE ON leasehold.meta TO leasehold_role;
 GRANT SELECT, INSERT, UPDATE ON leasehold.fence TO leasehold_role;
 GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold.fence_values TO leasehold_role;
+-- Only for the audit trail.
+GRANT SELECT, INSERT, DELETE ON leasehold.history TO leasehold_role;

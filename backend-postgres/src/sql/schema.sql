@@ -68,6 +68,13 @@ CREATE TABLE IF NOT EXISTS leasehold.fence_values (
     PRIMARY KEY (name, key)
 );
 
+-- The audit trail, as JSON. It stays empty unless a client asks for it; leases work without this table.
+CREATE TABLE IF NOT EXISTS leasehold.history (
+    id     bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    name   text COLLATE "C" NOT NULL,
+    record text NOT NULL
+);
+
 -- Whoever deletes a lease, leasehold or a person, raises the floor to its token in the same transaction.
 CREATE OR REPLACE FUNCTION leasehold.keep_floor() RETURNS trigger LANGUAGE plpgsql AS $body$
 BEGIN

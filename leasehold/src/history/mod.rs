@@ -7,6 +7,9 @@
 //! 3. A file that is full is put aside as `FILE.1`, in the place of the one before.
 //! 4. [`read`] gives the lines, and [`holds`] what people want to know.
 //!
+//! SQLite and PostgreSQL can keep the same records in a table, for all their clients: [`History::in_store`] writes it
+//! and [`read_store`] reads it.
+//!
 //! ```
 //! use leasehold::history::{self, History, Recorder};
 //! use leasehold::{Settings, Wait};
@@ -37,8 +40,11 @@
 //! * The disk hangs: so does who writes. Ends are written by the watchdog's I/O thread, which also renews: keep the
 //!   file on a local disk. Loss signals are never delayed.
 //! * Power fails: the last lines may be gone. Nothing waits for the disk.
+//! * The store with the table is unavailable: records wait in a bounded queue, and are lost if the process ends first.
 
-use std::collections::BTreeMap;
+mod table;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
@@ -46,15 +52,17 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold_core::{Lease, LeaseName, LeaseState, Stale, Token};
+use leasehold_core::{BackendError, Lease, LeaseClient, LeaseName, LeaseState, Stale, Token};
 use serde::{Deserialize, Serialize};
 use tracing::field::{Field, Visit};
 use tracing::subscriber::SetGlobalDefaultError;
 use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+
+use table::Table;
 
 /// How each record begins. No text within one can hold this: quotes are escaped there.
 const BEGIN: &str = r#"{"unix_ms":"#;
@@ -132,11 +140,31 @@ mod as_text {
     }
 }
 
-/// A file of records, for who writes it. Clones count what they missed together.
+/// A file or a table of records, for who writes it. Clones count what they missed together.
 #[derive(Clone, Debug)]
 pub struct History {
-    path: PathBuf,
-    missed: Arc<AtomicU64>,
+    sink: Sink,
+    missed: Missed,
+}
+
+#[derive(Clone, Debug)]
+enum Sink {
+    File(LogFile),
+    Table(Table),
+}
+
+/// A shared count of records that are not written.
+#[derive(Clone, Debug, Default)]
+struct Missed(Arc<AtomicU64>);
+
+impl Missed {
+    fn add(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn remove(&self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl History {
@@ -148,8 +176,32 @@ impl History {
     /// # Errors
     /// The file cannot be written.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<Self> {
-        let history = History { path: path.into(), missed: Arc::default() };
-        history.file().map(|_| history)
+        let log = LogFile { path: path.into() };
+        log.file().map(|_| History { sink: Sink::File(log), missed: Missed::default() })
+    }
+
+    /// The history in the table of the client's store, which is created if it is missing; none if the store has no
+    /// such table. A task on the current Tokio runtime writes it: call [`flush`](Self::flush) before the client shuts down.
+    ///
+    /// # Errors
+    /// As [`AuditLog::create`](crate::AuditLog::create).
+    ///
+    /// # Cancel safety
+    /// Dropped, the table may have been created.
+    pub async fn in_store(client: &LeaseClient) -> Result<Option<Self>, BackendError> {
+        let missed = Missed::default();
+        let table = Table::open(Arc::clone(client.backend()), missed.clone()).await?;
+        Ok(table.map(|table| History { sink: Sink::Table(table), missed }))
+    }
+
+    /// Waits until the records so far are written, for `limit` at most. [`missed`](Self::missed) tells the result.
+    ///
+    /// # Cancel safety
+    /// Dropped, the writing goes on.
+    pub async fn flush(&self, limit: Duration) {
+        if let Sink::Table(table) = &self.sink {
+            let _ = tokio::time::timeout(limit, table.flush()).await;
+        }
     }
 
     /// Records that a resource refused a write under the lease `name`: for who was told so. `site` says in a few words
@@ -164,31 +216,47 @@ impl History {
         self.note(lease.name(), Event::Ended { owner: lease.fingerprint(), how: end.word().to_owned() });
     }
 
-    /// How many records could not be written.
+    /// How many records could not be written, or still wait for the store.
     pub fn missed(&self) -> u64 {
-        self.missed.load(Ordering::Relaxed)
+        self.missed.0.load(Ordering::Relaxed)
     }
 
     fn note(&self, name: &LeaseName, event: Event) {
         if self.append(name, event).is_err() {
-            self.missed.fetch_add(1, Ordering::Relaxed);
+            self.missed.add();
         }
     }
 
     fn append(&self, name: &LeaseName, event: Event) -> io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let mut line = serde_json::to_vec(&Record { unix_ms, lease: name.clone(), event })?;
-        line.push(b'\n');
+        let record = serde_json::to_string(&Record { unix_ms, lease: name.clone(), event })?;
+        match &self.sink {
+            Sink::File(log) => log.append(record)?,
+            Sink::Table(table) => table.enqueue(name, record, &self.missed),
+        }
+        Ok(())
+    }
+}
+
+/// Opened for each line, since another process may have rotated it.
+#[derive(Clone, Debug)]
+struct LogFile {
+    path: PathBuf,
+}
+
+impl LogFile {
+    fn append(&self, mut line: String) -> io::Result<()> {
+        line.push('\n');
         let mut file = self.file()?;
-        if file.metadata()?.len() >= Self::BYTES_MAX {
+        if file.metadata()?.len() >= History::BYTES_MAX {
             self.put_aside(&file)?;
             file = self.file()?;
-            if file.metadata()?.len() >= 2 * Self::BYTES_MAX {
+            if file.metadata()?.len() >= 2 * History::BYTES_MAX {
                 return Err(io::Error::other("the history is full, and nobody puts it aside"));
             }
         }
-        file.write_all(&line)
+        file.write_all(line.as_bytes())
     }
 
     fn file(&self) -> io::Result<File> {
@@ -243,15 +311,38 @@ pub fn read(path: &Path) -> io::Result<(Vec<Record>, usize)> {
         bytes.push(b'\n');
     }
     let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    Ok(parse_all(lines.map(String::from_utf8_lossy)))
+}
+
+/// As [`read`], from the table of the client's store, for the names that start with `prefix`; none if the store has no
+/// such table.
+///
+/// # Errors
+/// As [`AuditLog::records`](crate::AuditLog::records).
+///
+/// # Cancel safety
+/// Dropped, nothing remains.
+pub async fn read_store(
+    client: &LeaseClient,
+    prefix: &str,
+) -> Result<Option<(Vec<Record>, usize)>, BackendError> {
+    let Some(log) = client.backend().facets().audit else { return Ok(None) };
+    let lines = log.records(prefix).await?;
+    // A write whose reply was lost has been repeated.
+    let mut seen = BTreeSet::new();
+    Ok(Some(parse_all(lines.iter().filter(|line| seen.insert(*line)))))
+}
+
+fn parse_all(lines: impl Iterator<Item: AsRef<str>>) -> (Vec<Record>, usize) {
     let (mut records, mut unreadable) = (Vec::new(), 0);
     for line in lines {
-        match parse(&String::from_utf8_lossy(line)) {
+        match parse(line.as_ref()) {
             Some(record) => records.push(record),
             None => unreadable += 1,
         }
     }
     records.sort_by_key(|record| record.unix_ms);
-    Ok((records, unreadable))
+    (records, unreadable)
 }
 
 /// The record at the end of a line, behind what is left of a torn one.

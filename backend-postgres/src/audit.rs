@@ -1,0 +1,57 @@
+//! The audit trail: the table `history`. Leases need neither the table nor rights on it.
+
+use leasehold_core::{AUDIT_RECORDS_MAX, AuditLog, BackendError, ErrorKind, LeaseName, async_trait};
+
+use crate::backend::PostgresBackend;
+use crate::error::{Does, ERRORS};
+use crate::record::get;
+use crate::schema;
+use crate::session::Purpose;
+
+impl PostgresBackend {
+    /// Whether this role may write the table; none if it is missing.
+    async fn may_write_history(&self, op: &'static str) -> Result<Option<bool>, BackendError> {
+        let store = &self.store;
+        let query = || store.statements.history_found.query();
+        let rows = store.run(op, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+        rows.first().map(|row| get(op, row, "writable")).transpose()
+    }
+}
+
+#[async_trait]
+impl AuditLog for PostgresBackend {
+    async fn create(&self) -> Result<(), BackendError> {
+        const OP: &str = "create_history";
+        match self.may_write_history(OP).await? {
+            Some(true) => Ok(()),
+            Some(false) => {
+                let message = "this role needs SELECT, INSERT and DELETE on the table history";
+                Err(ERRORS.refused(OP, ErrorKind::PermissionDenied, message))
+            }
+            None => {
+                let what = "the tables of the audit trail are missing (`leasehold init --print` shows them)";
+                schema::create(OP, &self.store, self.store.give_up(), what).await
+            }
+        }
+    }
+
+    async fn append(&self, name: &LeaseName, record: &str) -> Result<(), BackendError> {
+        let store = &self.store;
+        let query = || {
+            let query = store.statements.history_append.query().bind(name.to_string());
+            query.bind(record.to_owned()).bind(i64::from(AUDIT_RECORDS_MAX))
+        };
+        store.run("append_history", Does::Write, Purpose::Calls, store.give_up(), query).await.map(drop)
+    }
+
+    async fn records(&self, prefix: &str) -> Result<Vec<String>, BackendError> {
+        const OP: &str = "history";
+        if self.may_write_history(OP).await?.is_none() {
+            return Ok(Vec::new());
+        }
+        let store = &self.store;
+        let query = || store.statements.history_records.query().bind(prefix.to_owned());
+        let rows = store.run(OP, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+        rows.iter().map(|row| get(OP, row, "record")).collect()
+    }
+}
