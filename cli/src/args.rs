@@ -200,8 +200,12 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     pub(crate) metrics_label: Vec<(String, String)>,
 
-    /// Record here who holds the lease, and how that ends: see `leasehold history` [env: LEASEHOLD_HISTORY]
-    #[arg(long, value_name = "FILE")]
+    /// Send traces and metrics to the OpenTelemetry collector at OTEL_EXPORTER_OTLP_ENDPOINT (feature otel)
+    #[arg(long)]
+    pub(crate) otel: bool,
+
+    /// Record who holds the lease, and how that ends; auto is the store's own table, else a local file. See `leasehold history` [env: LEASEHOLD_HISTORY]
+    #[arg(long, value_name = "auto|FILE")]
     pub(crate) history: Option<PathBuf>,
 
     /// Stop the command, or the wait, when the process that started leasehold ends

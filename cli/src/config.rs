@@ -159,6 +159,18 @@ impl Surroundings {
         self.parse(sqlite_url(&dir.join("leases.db")), None, "the default store")
     }
 
+    /// The directory for the history of stores that have no table for it.
+    pub(crate) fn history_dir(&self) -> Result<PathBuf, Failure> {
+        let state = self.dir("XDG_STATE_HOME", ".local/state");
+        let dir = state
+            .ok_or_else(|| Failure::config("there is no home directory for the history: name a file"))?
+            .join("leasehold");
+        make_private_dir(&dir).map_err(|e| {
+            Failure::config(format_args!("cannot make {} for the history: {e}", dir.display()))
+        })?;
+        Ok(dir)
+    }
+
     fn config(&self) -> Result<Config, Failure> {
         if let Some(file) = (self.var)(CONFIG_VAR).filter(|file| !Path::new(file).exists()) {
             return Err(Failure::config(format_args!("{CONFIG_VAR}: {file} does not exist")));

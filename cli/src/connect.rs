@@ -30,11 +30,12 @@ pub(crate) fn session(
     })
 }
 
-fn connected(
+/// As [`session`], for a caller that goes on with the result.
+pub(crate) fn connected<T>(
     store: Option<&str>,
     op_timeout: Duration,
-    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
-) -> Result<Ending, Failure> {
+    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let store = Surroundings::of_process().store(store)?;
     let runtime = runtime()?;
     let result = runtime.block_on(async {

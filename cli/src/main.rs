@@ -78,8 +78,8 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
         Command::Revoke(args) => revoke::run(store, cli.op_timeout, &args),
         Command::Supervise(args) => supervise::run(store, cli.op_timeout, &args),
         Command::Top(args) => top::run(store, cli.op_timeout, &args),
-        Command::History(args) => trail::list(&args),
-        Command::Timeline(args) => trail::timeline(&args),
+        Command::History(args) => trail::list(store, cli.op_timeout, &args),
+        Command::Timeline(args) => trail::timeline(store, cli.op_timeout, &args),
         Command::Explain { word } => match explain::explain(&word) {
             Some(text) => admin::print_line(text.trim_end()),
             None => {

@@ -186,7 +186,7 @@ fn a_history_that_cannot_be_written_or_read_is_told() {
     assert!(run.code == 78 && run.stderr.contains("nothing was acquired"), "{run:?}");
     assert!(!bench.exists("never"));
     let unnamed = bench.ran(&["history", "j"]);
-    assert!(unnamed.code == 64 && unnamed.stderr.contains("LEASEHOLD_HISTORY"), "{unnamed:?}");
+    assert!(unnamed.code == 0 && unnamed.stderr.contains("LEASEHOLD_HISTORY"), "{unnamed:?}");
     let gone = bench.ran(&["timeline", "-f", "gone"]);
     assert!(gone.code == 78 && gone.stderr.contains("No such file"), "{gone:?}");
 
@@ -201,4 +201,93 @@ fn a_history_that_cannot_be_written_or_read_is_told() {
         told.stdout.contains("\"token\": \"6\"") && told.stdout.contains("\"highest\": \"7\""),
         "{told:?}"
     );
+}
+
+/// Records a job with a refused write by `--history auto`, and reads it back. Tells whether a local file was used.
+fn recorded_automatically(bench: &Bench, store: &str) -> bool {
+    let ran = |args: &[&str]| {
+        let ran = finish(
+            bench.program().env("XDG_STATE_HOME", bench.path("local")).args(["--store", store]).args(args),
+        );
+        assert!(ran.code == 0 && !ran.stderr.contains("warning"), "{ran:?}");
+        ran.stdout
+    };
+    ran(&["fence", "report", "--token", &Token::LAST.to_string()]);
+    let script = format!("{LEASEHOLD} history job && ! {LEASEHOLD} fence report");
+    let amid = ran(&["run", "--history", "auto", "--owner", "web-1", "job", "--", "sh", "-c", &script]);
+    assert!(amid.trim_end().ends_with("web-1  held"), "on record before the job starts: {amid}");
+    let listed = ran(&["history", "job"]);
+    let [_, hold, refusal] = listed.lines().collect::<Vec<_>>()[..] else { panic!("{listed}") };
+    assert!(hold.ends_with("web-1  released") && refusal.ends_with("refused by report"), "{listed}");
+    assert!(ran(&["timeline", "j"]).contains("web-1") && !ran(&["timeline", "k"]).contains("web-1"));
+    bench.exists("local")
+}
+
+/// Fills a table up to its bound, behind the three records of [`recorded_automatically`].
+macro_rules! fill {
+    ($table:literal) => {
+        concat!(
+            "WITH RECURSIVE n (i) AS (SELECT 4 UNION ALL SELECT i + 1 FROM n WHERE i < 50000) INSERT INTO ",
+            $table,
+            " (name, record) SELECT 'filler', CAST(i AS text) FROM n"
+        )
+    };
+}
+
+#[test]
+fn sqlite_keeps_a_bounded_history_in_its_own_table() {
+    let bench = Bench::new();
+    assert!(!recorded_automatically(&bench, &bench.url()));
+    bench.alter(fill!("leasehold_history"));
+    for _ in 0..2 {
+        assert_eq!(bench.ran(&["run", "--history", "auto", "next", "--", "true"]).code, 0);
+    }
+    // Four new records have replaced those three, and one of the others.
+    assert!(bench.ran(&["history", "job"]).stderr.contains("nothing is recorded"));
+    assert!(bench.ran(&["history", "filler"]).stderr.contains("49996 line(s)"));
+
+    bench.alter(
+        "CREATE TRIGGER refuse BEFORE INSERT ON leasehold_history BEGIN SELECT RAISE(ABORT, 'no'); END",
+    );
+    let ran = bench.ran(&["run", "--history", "auto", "next", "--", "true"]);
+    assert!(ran.code == 0 && ran.stderr.contains("2 record(s) could not be written"), "{ran:?}");
+}
+
+#[cfg(feature = "postgres")]
+#[test]
+fn postgres_keeps_a_bounded_history_in_its_own_table() {
+    use leasehold::postgres::{Namespace, rights_sql, schema_sql};
+    let bench = Bench::new();
+    let server = leasehold_testkit::postgres::PostgresServer::plain().expect("apt-get install postgresql-15");
+    let url = |role: &str| format!("postgres://{role}@127.0.0.1:{}/postgres", server.port());
+    // A database from before there was such a table.
+    server.sql(&schema_sql(&Namespace::default()));
+    server.sql("DROP TABLE leasehold.history; CREATE ROLE app LOGIN");
+    assert!(!recorded_automatically(&bench, &url("postgres")));
+
+    server.sql(fill!("leasehold.history"));
+    server.sql(&rights_sql(&Namespace::default(), "app"));
+    let run = || bench.ran(&["run", "--store", &url("app"), "--history", "auto", "next", "--", "true"]);
+    assert_eq!(run().code, 0);
+    assert_eq!(server.sql("SELECT count(*) || ' from ' || min(id) FROM leasehold.history"), "50000 from 3");
+    server.sql("REVOKE DELETE ON leasehold.history FROM app");
+    let refused = run();
+    assert!(refused.code == 77 && refused.stderr.contains("nothing was acquired"), "{refused:?}");
+}
+
+#[cfg(feature = "redis")]
+#[test]
+fn a_store_without_tables_has_its_history_in_a_local_file() {
+    let server = leasehold_testkit::redis::RedisServer::plain().expect("apt-get install redis-server");
+    assert!(recorded_automatically(&Bench::new(), &server.url()));
+}
+
+/// The store's own fence and the step log both see the refusal: it is one all the same.
+#[test]
+fn a_refused_write_is_counted_once() {
+    let bench = Bench::new();
+    let overtake = [LEASEHOLD, "fence", "j", "--token", &Token::LAST.to_string()];
+    let ran =
+        bench.ran(&[&["run", "--steps", "s", "--metrics-textfile", "m", "j", "--"][..], &overtake].concat());
+    assert_eq!(figure(&bench, &["m"], "leasehold_fencing_rejected_total", ""), 1.0, "{ran:?}");
 }

@@ -276,8 +276,9 @@ fn at_once() -> usize {
     std::thread::available_parallelism().map_or(2, usize::from) + 1
 }
 
-/// The stores that the program has only on request are tested too.
-pub(crate) const ON_REQUEST: [&str; 3] = ["--workspace", "--features", "leasehold-cli/etcd"];
+/// The features that the program has only on request are tested too.
+pub(crate) const ON_REQUEST: [&str; 3] =
+    ["--workspace", "--features", "leasehold-cli/etcd,leasehold-cli/otel"];
 
 fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
     let tests = turn.options.put_on(Cargo::new("test").args(ON_REQUEST));

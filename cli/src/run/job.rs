@@ -124,10 +124,8 @@ impl Session<'_> {
         ];
         // Not that of a run around this one.
         environment.push((crate::step::JOB_VAR, self.args.steps.clone()));
-        if let Some(Ok(path)) =
-            crate::trail::file_of(self.args).map(|path| path.into_os_string().into_string())
-        {
-            environment.push((crate::trail::HISTORY_VAR, Some(path)));
+        if let Some(place) = crate::trail::Place::chosen(self.args.history.as_deref()) {
+            environment.push((crate::trail::HISTORY_VAR, place.for_job()));
         }
         if store.name.is_some() && store.for_job() == store.name {
             environment.push((CONFIG_VAR, project_file_for_job()));

@@ -32,6 +32,9 @@ mod handle;
 mod job;
 mod kin;
 mod leftovers;
+mod observers;
+#[cfg(feature = "otel")]
+mod otel;
 mod outcome;
 mod pairs;
 mod parent;
@@ -60,6 +63,7 @@ use crate::exit::{Ending, Exit, Failure};
 use behind::{Behind, FrontHandle, FrontSays};
 use caller::Caller;
 use figures::Figures;
+use observers::Observers;
 use outcome::{JobEnd, Outcome};
 use parent::Parent;
 use plan::StopPlan;
@@ -143,7 +147,8 @@ fn run_or_fail(
         let senses = Senses { signals: &signals, bell: &bell, parent: &parent, front: front.as_ref() };
         let progress = Progress::new(&args)
             .map_err(|e| internal("--progress-fd: no pipe could be made (ulimit -n)", e))?;
-        let session = Session { args: &args, talk, senses, caller, plan, progress, op_timeout };
+        let observers = Observers::new(&args)?;
+        let session = Session { args: &args, talk, senses, caller, plan, progress, observers, op_timeout };
         let ending = session.run(&store, settings).await;
         // The shell waits for the front, and takes a job for stopped whose front is.
         if let Some(front) = &front {
@@ -188,13 +193,17 @@ struct Session<'a> {
     caller: Caller,
     plan: StopPlan,
     progress: Progress,
+    observers: Observers,
     op_timeout: Duration,
 }
 
 impl Session<'_> {
     async fn run(&self, store: &Store, settings: Settings) -> Result<Ending, Failure> {
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        let history = crate::trail::record(self.args)?;
+        #[cfg(feature = "otel")]
+        if let Some(otel) = &self.observers.otel {
+            otel.watch(watchdog.clone());
+        }
         let figures = Figures::start(self.args, &watchdog).await?;
         let ending = self.run_watched(&watchdog, store, settings).await;
         if let Some(Err(e)) = figures.map(|figures| figures.write()) {
@@ -205,7 +214,14 @@ impl Session<'_> {
                 format_args!("warning: the last figures could not be written: {e}"),
             );
         }
-        if let Some(missed @ 1..) = history.map(|history| history.missed()) {
+        #[cfg(feature = "otel")]
+        if let Some(otel) = &self.observers.otel
+            && let Err(e) = otel.finish(&watchdog).await
+        {
+            let message = format_args!("warning: the last export to OpenTelemetry failed: {e}");
+            self.talk.say(Weight::Warning, "otel", json!({ "error": e.to_string() }), message);
+        }
+        if let missed @ 1.. = self.observers.missed() {
             self.talk.say(
                 Weight::Warning,
                 "history",
@@ -224,11 +240,15 @@ impl Session<'_> {
     ) -> Result<Ending, Failure> {
         let client = self.connect(store, watchdog).await?;
         self.refuse_what_the_store_cannot_do(&client, store)?;
+        self.observers.subscribe(self.args, &client).await?;
         let lease = match self.acquired(&client, watchdog, &settings).await {
             Ok(lease) => lease,
             Err(failure) => return Err(self.closed(&client, watchdog, failure).await),
         };
+        // The grant is on record before the command starts, in case this process is killed.
+        self.observers.flush().await;
         let result = self.hold(&client, lease, watchdog, store).await;
+        self.observers.flush().await;
         match result {
             Ok(outcome) => {
                 crate::connect::finish(&client, watchdog, SHUTDOWN_LIMIT).await;
@@ -262,7 +282,7 @@ impl Session<'_> {
                     finished = crate::step::finish(client, &lease, job).await;
                 }
                 if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
-                    crate::trail::stopped(self.args, &lease, end);
+                    self.observers.stopped(&lease, end);
                 }
                 let found = self.release(lease, outcome.loss.is_some()).await;
                 // The release is the last look: what it finds lost was lost while the command ran.

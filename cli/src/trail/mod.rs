@@ -1,27 +1,27 @@
 //! The audit trail: who held what from when to when, and how it ended.
 //!
-//! `leasehold run --history FILE` writes it, `leasehold history` lists and `leasehold timeline` draws it. The variable
-//! `LEASEHOLD_HISTORY` names the file for all of them, and for the commands of a job: their refusals belong to it.
+//! `leasehold run --history auto|FILE` writes it, `leasehold history` lists and `leasehold timeline` draws it. The variable
+//! `LEASEHOLD_HISTORY` names the place for all of them, and for the commands of a job: their refusals belong to it.
 
 mod draw;
+mod place;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use leasehold::history::{Event, History, Hold, Record, Recorder, holds, read};
-use leasehold::{Lease, LeaseName, LeaseState, Stale};
+use leasehold::history::{Event, Hold, Record, holds, read, read_store};
+use leasehold::{LeaseClient, LeaseName};
 use serde_json::{Value, json};
 
 use crate::admin::print;
-use crate::args::{RunArgs, name};
+use crate::args::name;
 use crate::duration::{parse_positive, show};
-use crate::exit::{Ending, Failure};
+use crate::exit::{Ending, Failure, of_kind};
 use crate::run::report::write_line;
-use crate::show::{aligned, millis, rfc3339, to_json_text, who};
+use crate::show::{aligned, millis, rfc3339, to_json_text};
 
-/// The variable that names the file.
-pub(crate) const HISTORY_VAR: &str = "LEASEHOLD_HISTORY";
+pub(crate) use place::{FLUSH_LIMIT, HISTORY_VAR, Place, refused};
 
 #[derive(Debug, Args)]
 pub(crate) struct HistoryArgs {
@@ -49,38 +49,63 @@ pub(crate) struct TimelineArgs {
 
 #[derive(Debug, Args)]
 struct Files {
-    /// What `run --history` wrote; may be repeated, for the files of several machines [env: LEASEHOLD_HISTORY]
+    /// What `run --history` wrote; may be repeated, for the files of several machines [default: auto, the store's history] [env: LEASEHOLD_HISTORY]
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
 }
 
 impl Files {
-    /// The records of all files, oldest first.
-    fn records(&self) -> Result<Vec<Record>, Failure> {
-        let of_environment = of_environment();
-        let files: Vec<&PathBuf> = match self.files.as_slice() {
-            [] => of_environment.iter().collect(),
-            files => files.iter().collect(),
-        };
-        if files.is_empty() {
-            return Err(Failure::usage(format_args!(
-                "which history? Give --file, or set {HISTORY_VAR} as for the runs that write it"
-            )));
+    /// The records of the names that start with `prefix`, oldest first.
+    fn records(
+        &self,
+        store: Option<&str>,
+        op_timeout: Duration,
+        prefix: &str,
+    ) -> Result<Vec<Record>, Failure> {
+        let mut places: Vec<Place> = self.files.iter().filter_map(|file| Place::chosen(Some(file))).collect();
+        if places.is_empty() {
+            places.push(Place::chosen(None).unwrap_or(Place::Auto));
         }
         let mut records = Vec::new();
-        for file in files {
-            let place = file.display();
-            let (found, unreadable) = read(file)
-                .map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
-            if unreadable > 0 {
-                write_line(&format!(
-                    "leasehold: {place}: {unreadable} line(s) cannot be read, and are left out"
-                ));
-            }
-            records.extend(found);
+        for place in places {
+            records.extend(match place {
+                Place::File(file) => of_file(&file)?,
+                Place::Auto => crate::connect::connected(store, op_timeout, async |client, _| {
+                    of_store(client, prefix).await
+                })?,
+            });
         }
+        records.retain(|record| record.lease.as_str().starts_with(prefix));
         Ok(once(records))
     }
+}
+
+fn of_file(file: &Path) -> Result<Vec<Record>, Failure> {
+    let place = file.display();
+    let found =
+        read(file).map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
+    Ok(readable(place, found))
+}
+
+async fn of_store(client: &LeaseClient, prefix: &str) -> Result<Vec<Record>, Failure> {
+    let found = read_store(client, prefix).await.map_err(|e| Failure::new(of_kind(e.kind()), e))?;
+    let records = match found {
+        Some(found) => readable("the store's history", found),
+        None => of_file(&place::local_file(client)?)?,
+    };
+    if records.is_empty() {
+        write_line(&format!(
+            "leasehold: nothing is recorded. Runs record with --history auto, or {HISTORY_VAR}=auto"
+        ));
+    }
+    Ok(records)
+}
+
+fn readable(place: impl std::fmt::Display, (records, unreadable): (Vec<Record>, usize)) -> Vec<Record> {
+    if unreadable > 0 {
+        write_line(&format!("leasehold: {place}: {unreadable} line(s) cannot be read, and are left out"));
+    }
+    records
 }
 
 /// The records, oldest first, and each once: a file may be named twice, or beside the one that was put aside from it,
@@ -97,61 +122,17 @@ fn once(mut records: Vec<Record>) -> Vec<Record> {
     told
 }
 
-fn of_environment() -> Option<PathBuf> {
-    std::env::var_os(HISTORY_VAR).filter(|path| !path.is_empty()).map(PathBuf::from)
-}
-
-/// The file that a run writes, wherever its job changes its directory to.
-pub(crate) fn file_of(args: &RunArgs) -> Option<PathBuf> {
-    let path = args.history.clone().or_else(of_environment)?;
-    Some(std::path::absolute(&path).unwrap_or(path))
-}
-
-/// Begins to record what this process holds. A file that cannot be written is a wrong command line; later troubles cost
-/// records, and never the lease.
-pub(crate) fn record(args: &RunArgs) -> Result<Option<History>, Failure> {
-    let Some(path) = file_of(args) else { return Ok(None) };
-    let place = path.display().to_string();
-    let refused = |e: &dyn std::fmt::Display| {
-        Failure::config(format_args!("the history {place} cannot be written: {e}; nothing was acquired"))
-    };
-    let history = History::open(path).map_err(|e| refused(&e))?;
-    let by = args.owner.clone().unwrap_or_else(who);
-    Recorder::new(history.clone(), by).install().map_err(|e| refused(&e))?;
-    Ok(Some(history))
-}
-
-/// The command was stopped before the lease would end as `end` says, and the lease is about to be given back: tells
-/// figures and history of the loss, or they would know of none.
-pub(crate) fn stopped(args: &RunArgs, lease: &Lease, end: &LeaseState) {
-    leasehold::metrics::stopped(lease, end);
-    if let Some(history) = file_of(args).and_then(|path| History::open(path).ok()) {
-        history.stopped(lease, end);
-    }
-}
-
-/// Records that a resource refused a write, where there is a history. The token is that of the job around this process,
-/// or else of the lease `guarded`.
-pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
-    let Some(history) = of_environment().and_then(|path| History::open(path).ok()) else { return };
-    let is_of_job = std::env::var("LEASEHOLD_TOKEN").is_ok_and(|token| token == stale.presented.to_string());
-    let job = std::env::var("LEASEHOLD_NAME").ok().filter(|_| is_of_job);
-    let job: Option<LeaseName> = job.and_then(|name| name.parse().ok());
-    history.refused(job.as_ref().unwrap_or(guarded), stale, site);
-}
-
 /// `leasehold history`.
-pub(crate) fn list(args: &HistoryArgs) -> Ending {
-    told(args.files.records().and_then(|mut records| {
+pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs) -> Ending {
+    told(args.files.records(store, op_timeout, args.name.as_str()).and_then(|mut records| {
         records.retain(|record| record.lease == args.name);
         if args.json { print(to_json_text(&object(&args.name, &records))) } else { print(table(&records)) }
     }))
 }
 
 /// `leasehold timeline`.
-pub(crate) fn timeline(args: &TimelineArgs) -> Ending {
-    told(args.files.records().and_then(|mut records| {
-        records.retain(|record| record.lease.as_str().starts_with(&args.prefix));
+pub(crate) fn timeline(store: Option<&str>, op_timeout: Duration, args: &TimelineArgs) -> Ending {
+    told(args.files.records(store, op_timeout, &args.prefix).and_then(|records| {
         let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         let last = args.last.map(|last| (now.saturating_sub(millis(last)), now));
         print(draw::svg(&records, last.or_else(|| up_to(now, &records))))
