@@ -32,6 +32,7 @@
 
 use std::time::Duration;
 
+use tracing::field::display;
 use tracing::{Level, Span, debug, event_enabled, info, span, trace, warn};
 
 use crate::cell::LeaseCell;
@@ -65,17 +66,20 @@ pub(crate) fn votes_again(backend: &'static str, node: usize) {
     info!(target: QUORUM, backend, node, "node votes again");
 }
 
-/// Around a whole acquire.
+/// Around a whole acquire. Inlined like the events of each grant and release: without a subscriber the calls would
+/// cost more than their checks (`cargo xtask overhead`).
+#[inline(always)]
 pub(crate) fn acquire_span(backend: &'static str, name: &LeaseName) -> Span {
     span!(target: CLIENT, Level::DEBUG, "leasehold.acquire", lease = name.as_str(), backend)
 }
 
+#[inline(always)]
 pub(crate) fn granted(cell: &LeaseCell, valid: Duration) {
     info!(
         target: CLIENT,
         lease = cell.name.as_str(),
         token = cell.token.get(),
-        owner = cell.owner.fingerprint(),
+        owner = display(cell.owner.lazy_fingerprint()),
         backend = cell.backend,
         valid_ms = ms(valid),
         "granted"
@@ -115,9 +119,10 @@ pub(crate) fn regression(backend: &'static str, name: &LeaseName, granted: Token
     );
 }
 
+#[inline(always)]
 pub(crate) fn released(cell: &LeaseCell, result: &Result<Released, BackendError>) {
     let (lease, token, backend) = (cell.name.as_str(), cell.token.get(), cell.backend);
-    let owner = || cell.owner.fingerprint();
+    let owner = || display(cell.owner.lazy_fingerprint());
     match result {
         Ok(outcome) => {
             info!(target: CLIENT, lease, token, owner = owner(), backend, outcome = word(outcome), "released");
@@ -150,7 +155,7 @@ impl RenewalOutcome {
 
     pub(crate) fn tell(self, cell: &LeaseCell, remaining: Duration) {
         let (lease, token, backend) = (cell.name.as_str(), cell.token.get(), cell.backend);
-        let owner = || cell.owner.fingerprint();
+        let owner = || display(cell.owner.lazy_fingerprint());
         match self {
             RenewalOutcome::Done => {
                 trace!(target: WATCHDOG, lease, token, owner = owner(), backend, "renewed")
@@ -163,7 +168,7 @@ impl RenewalOutcome {
                     token,
                     owner = owner(),
                     backend,
-                    error = error.as_ref().map(tracing::field::display),
+                    error = error.as_ref().map(display),
                     remaining_ms,
                     "renewal failed"
                 );
@@ -181,7 +186,7 @@ pub(crate) fn state(cell: &LeaseCell, state: &LeaseState) {
         meters.held(cell.held_for());
     }
     let (lease, token, backend) = (cell.name.as_str(), cell.token.get(), cell.backend);
-    let owner = || cell.owner.fingerprint();
+    let owner = || display(cell.owner.lazy_fingerprint());
     match state {
         LeaseState::Lost(cause) => {
             tracing::error!(
@@ -216,7 +221,7 @@ pub(crate) fn slow(cell: &LeaseCell, plan: &crate::Plan) {
         target: WATCHDOG,
         lease = cell.name.as_str(),
         token = cell.token.get(),
-        owner = cell.owner.fingerprint(),
+        owner = display(cell.owner.lazy_fingerprint()),
         backend = cell.backend,
         round_trip_ms = ms(plan.round_trip),
         ttl_ms = ms(cell.believed()),
@@ -230,7 +235,7 @@ pub(crate) fn work_goes_on(cell: &LeaseCell) {
         target: WATCHDOG,
         lease = cell.name.as_str(),
         token = cell.token.get(),
-        owner = cell.owner.fingerprint(),
+        owner = display(cell.owner.lazy_fingerprint()),
         backend = cell.backend,
         "work goes on"
     );
@@ -241,7 +246,7 @@ pub(crate) fn cleaned_up(backend: &'static str, name: &LeaseName, owner: OwnerId
     debug!(
         target: WATCHDOG,
         lease = name.as_str(),
-        owner = owner.fingerprint(),
+        owner = display(owner.lazy_fingerprint()),
         backend,
         outcome,
         "cleaned up"

@@ -298,6 +298,7 @@ mod live {
         }
 
         /// A call to the store has ended after so long.
+        #[inline(always)] // the search for a constant label is folded away
         pub(crate) fn requested(&self, op: &'static str, outcome: &'static str, took: Duration) {
             let Some((totals, duration)) = at(&self.requested, OPS, op) else { return };
             if let Some(total) = at(totals, ANSWERED, outcome) {
@@ -343,6 +344,7 @@ mod live {
     }
 
     /// The handle of a label's value. There are a few, and most are among the first.
+    #[inline(always)]
     fn at<'a, T>(handles: &'a [T], words: &[&str], word: &str) -> Option<&'a T> {
         handles.get(words.iter().position(|known| *known == word)?)
     }

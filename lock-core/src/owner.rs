@@ -86,11 +86,20 @@ impl OwnerId {
     /// Eight hexadecimal digits that tell two owners apart in a log without giving the id away:
     /// an FNV-1a hash of it, folded to 32 bits, from which the 128 bits cannot be recovered.
     pub fn fingerprint(&self) -> String {
+        self.lazy_fingerprint().to_string()
+    }
+
+    /// The fingerprint, computed only if it is formatted.
+    pub(crate) fn lazy_fingerprint(&self) -> impl std::fmt::Display {
+        std::fmt::from_fn(move |f| write!(f, "{:08x}", self.folded_hash()))
+    }
+
+    fn folded_hash(&self) -> u32 {
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         for &b in &self.0 {
             hash = (hash ^ u64::from(b)).wrapping_mul(0x0000_0100_0000_01b3);
         }
-        format!("{:08x}", (hash >> 32) as u32 ^ hash as u32)
+        (hash >> 32) as u32 ^ hash as u32
     }
 }
 

@@ -127,17 +127,17 @@ impl<'a> Pursuit<'a> {
             pursuit: self,
         };
         let answer = attempting.answer().await;
+        let answered_at = client.now();
         if let Some(meters) = client.0.lanes.meters {
             let outcome = match &answer {
                 Some(Ok(_)) => "ok",
                 Some(Err(_)) => "error",
                 None => "timeout",
             };
-            meters.requested("acquire", outcome, client.now().since(sent_at));
+            meters.requested("acquire", outcome, answered_at.since(sent_at));
         }
         match answer {
             Some(Ok(answer)) => {
-                let answered_at = client.now();
                 client.0.lanes.trips.add_acquire(answered_at.since(sent_at));
                 // A grant is unclear until somebody holds it; a refusal tells that nothing is held.
                 attempting.pursuit.unclear = matches!(answer, Attempt::Granted(_));

@@ -7,6 +7,7 @@
 //! | `sim` | simulated runs of client and watchdog, as many as wanted |
 //! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
 //! | `bench` | the measurements, beside the raw client |
+//! | `overhead` | what metrics and tracing cost |
 //!
 //! `test` installs the few system packages it needs where they are missing and it may, names what it
 //! cannot install, runs every part under a time limit, and looks after each part for processes that
@@ -18,6 +19,7 @@ mod docs;
 mod features;
 mod leftovers;
 mod needs;
+mod overhead;
 mod pages;
 mod promises;
 mod readme;
@@ -43,6 +45,7 @@ Usage: cargo xtask COMMAND
   docs [--check]      write the generated parts of the pages anew, or compare them
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
   bench --baseline    measure what the part `speed` of the test run compares with, and write it down
+  overhead            count what metrics and tracing add to a lease in memory (needs valgrind)
 ";
 
 /// What a command gives: the message of the failure, if it failed.
@@ -57,6 +60,7 @@ fn main() -> ExitCode {
         Some("docs") => docs::command(&rest),
         Some("bench") if rest == ["--baseline"] => baseline(),
         Some("bench") => optimised("leasehold-bench", &rest),
+        Some("overhead") => overhead::command(),
         Some("sim") => optimised("leasehold-sim", &rest),
         Some("help" | "--help" | "-h") => {
             print!("{USAGE}");
