@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::beside::Effort;
 use crate::machine::Time;
 use crate::memory::Failure;
-use crate::report::{EACH, Line, RATIO, Report, Target};
+use crate::report::{EACH, Figure, RATIO, Report, Target};
 use crate::stats::median;
 use crate::{etcd, memory, postgres, redis, sqlite, zk};
 
@@ -50,8 +50,8 @@ pub struct Worse {
 }
 
 /// The lines that are compared: counts, and ratios with a target, which says whether more is better.
-fn compared(report: &Report) -> impl Iterator<Item = &Line> {
-    let is_ratio = |line: &Line| line.unit == RATIO && line.target != Target::None;
+fn compared(report: &Report) -> impl Iterator<Item = &Figure> {
+    let is_ratio = |line: &Figure| line.unit == RATIO && line.target != Target::None;
     report.lines().iter().filter(move |line| line.unit == EACH || is_ratio(line))
 }
 

@@ -20,7 +20,7 @@ pub enum Target {
 
 /// One number.
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct Figure {
     /// What it is.
     pub what: String,
     /// How much.
@@ -33,9 +33,9 @@ pub struct Line {
 
 /// All numbers of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Report(Vec<Line>);
+pub struct Report(Vec<Figure>);
 
-impl Line {
+impl Figure {
     /// Whether the target is met.
     pub fn is_met(&self) -> bool {
         match self.target {
@@ -62,7 +62,7 @@ impl Report {
 
     /// Adds a number with a target.
     pub fn check(&mut self, what: impl Into<String>, value: f64, unit: &'static str, target: Target) {
-        self.0.push(Line { what: what.into(), value, unit, target });
+        self.0.push(Figure { what: what.into(), value, unit, target });
     }
 
     /// Adds another's numbers.
@@ -71,12 +71,12 @@ impl Report {
     }
 
     /// The numbers.
-    pub fn lines(&self) -> &[Line] {
+    pub fn lines(&self) -> &[Figure] {
         &self.0
     }
 
     /// The targets that were missed.
-    pub fn missed(&self) -> Vec<&Line> {
+    pub fn missed(&self) -> Vec<&Figure> {
         self.0.iter().filter(|line| !line.is_met()).collect()
     }
 
@@ -107,7 +107,7 @@ impl Report {
 
     /// The same for programs.
     pub fn json(&self) -> String {
-        let line = |line: &Line| {
+        let line = |line: &Figure| {
             let (least, most) = match line.target {
                 Target::None => (Value::Null, Value::Null),
                 Target::AtMost(most) => (Value::Null, json!(most)),

@@ -30,7 +30,7 @@ pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &TopArgs) -> 
 /// Draws until nobody looks any more; once, where that is no terminal.
 async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) -> Result<Ending, Failure> {
     let is_terminal = std::io::stdout().is_terminal();
-    let mut seen = Seen::default();
+    let mut seen = Sights::default();
     let mut last = None;
     loop {
         let text = match client.taken(&args.prefix).await {
@@ -59,7 +59,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
 }
 
 /// What the looks so far have shown of each holder.
-type Seen = HashMap<LeaseName, Sight>;
+type Sights = HashMap<LeaseName, Sight>;
 
 struct Sight {
     token: Token,
@@ -111,10 +111,10 @@ impl Health {
 }
 
 /// A line that tells how many there are of each, and the table.
-fn page(seen: &mut Seen, taken: &[Inspection], store: &str) -> String {
+fn page(seen: &mut Sights, taken: &[Inspection], store: &str) -> String {
     let mut rows: Vec<(Health, &Inspection, Option<&HolderView>)> = Vec::new();
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut now = Seen::new();
+    let mut now = Sights::new();
     for name in taken {
         if name.holders.is_empty() {
             rows.push((Health::Kept, name, None));
@@ -199,7 +199,7 @@ mod tests {
 
     #[test]
     fn those_in_trouble_stand_first() {
-        let mut seen = Seen::default();
+        let mut seen = Sights::default();
         let first = page(&mut seen, &[taken("a", 1, 20), taken("b", 1, 30), taken("c", 1, 30)], "test");
         assert!(first.contains("test: 3 held, 0 kept\n"), "one look cannot tell who is late: {first}");
         let mut kept = Inspection::free("k".parse().expect("legal"));

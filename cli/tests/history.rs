@@ -8,7 +8,7 @@ use std::path::Path;
 
 use common::{Bench, SOON, finish, finish_started, guardian_of};
 use leasehold::Token;
-use leasehold::history::{Event, Hold, Record, holds, read};
+use leasehold::history::{AuditRecord, Event, Hold, holds, read};
 use leasehold_testkit::{Proc, Process};
 
 const LEASEHOLD: &str = env!("CARGO_BIN_EXE_leasehold");
@@ -26,7 +26,7 @@ fn story(file: &Path) -> Vec<(String, &'static str, bool)> {
     assert_eq!(unreadable, 0);
     let is_late = |token: Token| {
         let is_its =
-            |record: &Record| matches!(&record.event, Event::Refused { token: of, .. } if *of == token);
+            |record: &AuditRecord| matches!(&record.event, Event::Refused { token: of, .. } if *of == token);
         records.iter().any(is_its)
     };
     let told = |hold: Hold| {

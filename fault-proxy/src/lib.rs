@@ -87,7 +87,7 @@ use connection::{Teardown, Wanted};
 pub use framing::Framing;
 use link::Link;
 pub use link::{Counts, Direction, Peer, WayCounts};
-use listener::{Door, Turn, accept_all, listen};
+use listener::{Door, DoorChange, accept_all, listen};
 use port::Port;
 use rule::Rules;
 pub use rule::{Action, Ending, Rule, When};
@@ -110,7 +110,7 @@ pub struct Proxy {
     port: Port,
     shared: Arc<Shared>,
     /// None only while it is dropped.
-    turns: Option<UnboundedSender<Turn>>,
+    turns: Option<UnboundedSender<DoorChange>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -299,7 +299,7 @@ impl Proxy {
     #[track_caller]
     fn turn(&self, door: Door) {
         let (done, answer) = channel();
-        let sent = self.turns.as_ref().is_some_and(|turns| turns.send(Turn { door, done }).is_ok());
+        let sent = self.turns.as_ref().is_some_and(|turns| turns.send(DoorChange { door, done }).is_ok());
         assert!(sent, "the proxy's thread is gone");
         match answer.recv_timeout(DONE_WITHIN) {
             Ok(Ok(())) => {}

@@ -26,7 +26,7 @@ pub(super) enum Door {
 }
 
 /// A control call to the listener, answered when it is done.
-pub(super) struct Turn {
+pub(super) struct DoorChange {
     pub(super) door: Door,
     pub(super) done: Done<io::Result<()>>,
 }
@@ -40,7 +40,7 @@ pub(super) fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
 pub(super) async fn accept_all(
     shared: Arc<Shared>,
     first: std::net::TcpListener,
-    mut turns: UnboundedReceiver<Turn>,
+    mut turns: UnboundedReceiver<DoorChange>,
 ) {
     let Ok(addr) = first.local_addr() else { return };
     let mut listener = TcpListener::from_std(first).ok();

@@ -196,7 +196,7 @@ impl Resource {
     }
 
     /// Raises the mark, stops older requests, and waits until they are gone.
-    async fn enter(self: &Arc<Self>, token: Token) -> Result<Turn, Refusal> {
+    async fn enter(self: &Arc<Self>, token: Token) -> Result<InFlight, Refusal> {
         let marks: &dyn FencedStore =
             self.marks.facets().fenced.ok_or_else(|| Refusal::NoAnswer(unsupported(&*self.marks)))?;
         match marks.advance(&self.name, token).await {
@@ -220,7 +220,7 @@ impl Resource {
                 false
             });
             match entered {
-                Ok(true) => return Ok(Turn { resource: Arc::clone(self), token }),
+                Ok(true) => return Ok(InFlight { resource: Arc::clone(self), token }),
                 // The sender lives in `self`.
                 Ok(false) => drop(changes.changed().await),
                 Err(stale) => return Err(Refusal::Stale(stale)),
@@ -242,12 +242,12 @@ impl Resource {
 }
 
 /// A request that is under way, until it is dropped.
-struct Turn {
+struct InFlight {
     resource: Arc<Resource>,
     token: Token,
 }
 
-impl Drop for Turn {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.resource.traffic.send_modify(|traffic| {
             if let Some(running) = traffic.running.get_mut(&self.token) {

@@ -186,9 +186,9 @@ impl Bell {
 }
 
 /// The right to read the bell, which goes on to the next one when it is dropped.
-struct Turn<'a>(&'a Bell);
+struct BellReader<'a>(&'a Bell);
 
-impl Drop for Turn<'_> {
+impl Drop for BellReader<'_> {
     fn drop(&mut self) {
         lock(&self.0.last).taken_until = BootTime::ZERO;
         self.0.changed.notify_waiters();
@@ -296,7 +296,7 @@ impl LeaseClient {
                 let _ = select(changed, self.0.watchdog.sleep_until(taken_until)).await;
                 continue;
             }
-            let turn = Turn(shared);
+            let turn = BellReader(shared);
             let rung = self.read(&bell(), BELL_KEY).await.map(|found| found.map(|(_, value)| value));
             let reading = Reading { at: now, rung };
             shared.keep(reading.clone());

@@ -30,7 +30,7 @@ pub(crate) enum Kind {
 
 /// The plan of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct Scenario {
     pub(crate) store: Kind,
     pub(crate) processes: usize,
     pub(crate) tasks: usize,
@@ -55,7 +55,7 @@ pub(crate) struct Plan {
 /// Two clocks together stay below the one part in a hundred that a deadline gives away.
 const DRIFT_PPM_MAX: i64 = 4_000;
 
-impl Plan {
+impl Scenario {
     /// One run in sixteen has no fault at all: there, everything has to happen on time.
     pub(crate) fn draw(rng: &mut fastrand::Rng) -> Self {
         let plan = Self::draw_faults(rng);
@@ -65,7 +65,7 @@ impl Plan {
         let weather = Weather::default();
         let (cuts, pauses, crashes) = (None, None, None);
         let (store_freezes, store_restarts, wall_steps) = (None, None, None);
-        Plan { weather, cuts, pauses, crashes, store_freezes, store_restarts, wall_steps, lag: 0, ..plan }
+        Scenario { weather, cuts, pauses, crashes, store_freezes, store_restarts, wall_steps, lag: 0, ..plan }
     }
 
     /// Whether nothing goes wrong.
@@ -89,7 +89,7 @@ impl Plan {
         };
         // About as often as a lease lives: most faults meet a holder.
         let fault = |rng: &mut fastrand::Rng| rng.bool().then(|| rng.u64(ttl..ttl * 8));
-        Plan {
+        Scenario {
             store: if rng.u32(..3) == 0 { Kind::Session } else { Kind::Value },
             processes: rng.usize(2..=4),
             tasks: rng.usize(1..=3),

@@ -12,10 +12,10 @@ use crate::counts::Counts;
 use crate::faults::{Fault, Schedule};
 use crate::judge;
 use crate::net::Net;
-use crate::plan::{Kind, Plan, SECOND};
+use crate::plan::{Kind, SECOND, Scenario};
 use crate::process::{Process, World};
 use crate::store::Store;
-use crate::work::{Contender, Record};
+use crate::work::{Contender, Journal};
 
 /// What a run came to.
 #[derive(Clone, Debug)]
@@ -42,11 +42,11 @@ struct Machine {
 }
 
 struct Run {
-    plan: Plan,
+    plan: Scenario,
     time: TrueTime,
     rng: fastrand::Rng,
     world: World,
-    record: Record,
+    record: Journal,
     machines: Vec<Machine>,
     store_clock: Arc<MachineClock>,
 }
@@ -120,7 +120,7 @@ fn digest(history: &History) -> u64 {
 impl Run {
     fn new(seed: u64) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let plan = Plan::draw(&mut rng);
+        let plan = Scenario::draw(&mut rng);
         let time = TrueTime::default();
         let clock = |rng: &mut fastrand::Rng| {
             let ppm = rng.i64(-plan.drift_ppm..=plan.drift_ppm);
@@ -147,7 +147,7 @@ impl Run {
             tokio::runtime::Builder::new_current_thread().build().expect("nothing is asked of the system");
         let (observer, _) = Watchdog::driven(MachineClock::exact(&time), runtime.handle().clone());
         let names = (0..plan.names).map(|n| LeaseName::new(format!("n{n}")).expect("a legal name")).collect();
-        let record = Record {
+        let record = Journal {
             recorder: Recorder::new(),
             observer: observer.context(),
             names,

@@ -17,7 +17,7 @@ use crate::process::{Process, Watched};
 
 /// What all contenders of a run share.
 #[derive(Clone)]
-pub(crate) struct Record {
+pub(crate) struct Journal {
     pub(crate) recorder: Recorder,
     /// Shows the true time: a history has one clock.
     pub(crate) observer: BackendContext,
@@ -29,7 +29,7 @@ pub(crate) struct Record {
     pub(crate) broken: Arc<Mutex<Option<String>>>,
 }
 
-impl Record {
+impl Journal {
     /// A holder saw what must not be.
     fn broken(&self, what: String) {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(what);
@@ -47,7 +47,7 @@ struct Terms {
 
 /// One task of one process.
 pub(crate) struct Contender {
-    record: Record,
+    record: Journal,
     client: LeaseClient,
     link: Link,
     clock: Arc<MachineClock>,
@@ -60,7 +60,7 @@ pub(crate) struct Contender {
 }
 
 impl Contender {
-    pub(crate) fn of(process: &Process, record: &Record, ttl: Duration, line: &str, task: usize) -> Self {
+    pub(crate) fn of(process: &Process, record: &Journal, ttl: Duration, line: &str, task: usize) -> Self {
         Contender {
             record: record.clone(),
             client: process.client.clone(),

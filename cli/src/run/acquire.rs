@@ -8,7 +8,7 @@ use leasehold::{
 use serde_json::json;
 use std::time::Duration;
 
-use super::Session;
+use super::Wrapper;
 use super::behind::FrontSays;
 use super::report::{Weight, held_by};
 use super::{signals, tree};
@@ -46,7 +46,7 @@ pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
     Ok(settings)
 }
 
-impl Session<'_> {
+impl Wrapper<'_> {
     pub(super) async fn connect(&self, store: &Store, watchdog: &Watchdog) -> Result<LeaseClient, Failure> {
         let patience = if self.wait().is_zero() { Patience::None } else { Patience::Retry };
         let connecting = async {
@@ -84,7 +84,7 @@ impl Session<'_> {
             )));
         }
         if store.url.scheme() == "memory" {
-            self.talk.say(
+            self.reporter.say(
                 Weight::Warning,
                 "warning",
                 json!({ "lease": self.args.name.as_str(), "message": "memory excludes no other program" }),
@@ -116,7 +116,7 @@ impl Session<'_> {
         let context = watchdog.context();
         let asked_at = context.now();
         let lease = self.unless_interrupted(self.acquire(client, settings)).await??;
-        self.talk.say(
+        self.reporter.say(
             Weight::Detail,
             "granted",
             json!({
@@ -135,7 +135,7 @@ impl Session<'_> {
         );
         let plan = lease.plan();
         if !plan.has_room() {
-            self.talk.say(
+            self.reporter.say(
                 Weight::Warning,
                 "slow_store",
                 json!({ "lease": lease.name().as_str(), "round_trip_ms": crate::show::millis(plan.round_trip) }),
@@ -174,7 +174,7 @@ impl Session<'_> {
             FrontSays::Signal { signal, .. } if signals::ends_a_wait(signal) => Err(interrupted(signal)),
             FrontSays::Signal { signal, .. } => {
                 if let (signal_hook::consts::SIGTSTP, Some(front)) = (signal, self.senses.front) {
-                    self.talk.say(
+                    self.reporter.say(
                         Weight::Progress,
                         "stopped",
                         json!({ "lease": self.args.name.as_str(), "signal": "SIGTSTP" }),
@@ -246,7 +246,7 @@ impl Session<'_> {
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {
                     told = Some(holder);
-                    self.talk.waiting(name, seen);
+                    self.reporter.waiting(name, seen);
                 }
             };
             match client.acquire_observed(name, settings, wait, observe).await {

@@ -48,8 +48,10 @@ use super::caller::{Caller, is_ignored};
 use super::kin::Claim;
 use super::leftovers::Listing;
 use super::proc::{NoProc, PipeEnd, piped};
-use super::protocol::{Instruction, Received, Report, Step, Times, receive_instruction, send_report, unpack};
-use super::report::Talk;
+use super::protocol::{
+    Instruction, LeftoverAction, Received, Report, Times, receive_instruction, send_report, unpack,
+};
+use super::report::Reporter;
 use super::signals;
 use super::spawn::{self, Files, Group};
 use super::tree::{Children, FUTILE_MAX, Id, Tree};
@@ -86,7 +88,7 @@ pub(crate) fn main() -> ExitCode {
         // After the kill: stderr may block.
         if guardian.orphaned.count > 0 {
             Behind::stay_in_the_background();
-            words::wrapper_lost(Talk::new(false, false, has(IN_JSON)), &guardian.orphaned, left);
+            words::wrapper_lost(Reporter::new(false, false, has(IN_JSON)), &guardian.orphaned, left);
         }
         Ok(())
     });
@@ -279,7 +281,7 @@ impl Guardian {
             self.phase = Phase::Killing;
             self.tree.hurry(!self.on_terminal);
             if self.started && self.job.is_none() {
-                self.tell_left(Step::Kill, &self.glance());
+                self.tell_left(LeftoverAction::Kill, &self.glance());
             }
         }
     }
@@ -396,17 +398,17 @@ impl Guardian {
             return self.stop(kill_at.max(now));
         }
         if !left.readers.is_empty() && !std::mem::replace(&mut self.said_reading, true) {
-            self.tell_left(Step::Read, &left.readers);
+            self.tell_left(LeftoverAction::Read, &left.readers);
         }
         let fresh = self.tree.tell_these(&left.others, self.first, &mut self.told);
-        self.tell_left(Step::Stop, &fresh);
+        self.tell_left(LeftoverAction::Stop, &fresh);
         if now >= kill_at {
             let fresh = self.tree.tell_these(&left.others, Signal::KILL, &mut self.killed);
-            self.tell_left(Step::Kill, &fresh);
+            self.tell_left(LeftoverAction::Kill, &fresh);
         }
     }
 
-    fn tell_left(&mut self, step: Step, ids: &[Id]) {
+    fn tell_left(&mut self, step: LeftoverAction, ids: &[Id]) {
         if !ids.is_empty() {
             let Listing { count, who } = self.tree.listing(ids);
             self.tell(&Report::Left { step, count, who });
@@ -430,7 +432,7 @@ impl Guardian {
         self.tree.hurry(!self.on_terminal);
         let fresh = self.tree.tell(self.first, &mut self.told, kill_at.min(self.times.kill_at));
         if self.job.is_none() {
-            self.tell_left(Step::Stop, &fresh);
+            self.tell_left(LeftoverAction::Stop, &fresh);
         }
     }
 

@@ -40,5 +40,8 @@ fn who_is_killed_in_a_storm_is_told_of() {
     child.kill().expect("killed");
     child.wait().expect("reaped");
     assert_eq!(guardian.phase, Phase::Killing);
-    assert!(matches!(told, Received::Message(Report::Left { step: Step::Kill, .. }, _)), "{told:?}");
+    assert!(
+        matches!(told, Received::Message(Report::Left { step: LeftoverAction::Kill, .. }, _)),
+        "{told:?}"
+    );
 }

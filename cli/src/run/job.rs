@@ -6,14 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use leasehold::{BackendContext, Lease, Watchdog};
 use rustix::io::Errno;
 
-use super::Session;
+use super::Wrapper;
 use super::guardian::NEVER;
 use super::handle::GuardianHandle;
 use super::outcome::{JobEnd, Outcome};
 use super::protocol::{Instruction, Report};
 use super::report::in_words;
 use super::supervise::Supervisor;
-use super::words::Told;
+use super::words::JobReporter;
 use crate::args::RunArgs;
 use crate::config::{CONFIG_VAR, STORE_VAR, Store, project_file_for_job};
 use crate::duration::show;
@@ -37,7 +37,7 @@ pub(super) fn argv(args: &RunArgs) -> Vec<OsString> {
     }
 }
 
-impl Session<'_> {
+impl Wrapper<'_> {
     /// Runs the command to its end.
     pub(super) async fn supervised(
         &self,
@@ -72,7 +72,7 @@ impl Session<'_> {
         self.refuse_if_interrupted()?;
         self.progress.begin();
         lease.report_progress();
-        let told = Told { talk: self.talk, lease, idle_max: self.args.progress_every };
+        let told = JobReporter { reporter: self.reporter, lease, idle_max: self.args.progress_every };
         let supervisor =
             Supervisor::new(lease, &context, self.plan, told, self.senses, guardian, self.args.on_revoke);
         supervisor.run(&argv(self.args), self.caller, self.progress.descriptor()).await.map_err(|e| {

@@ -68,7 +68,7 @@ use outcome::{JobEnd, Outcome};
 use parent::Parent;
 use plan::StopPlan;
 use progress::Progress;
-use report::{Talk, Weight};
+use report::{Reporter, Weight};
 use signals::{Bell, Signals};
 
 /// How long the end waits for clean-ups under way.
@@ -81,14 +81,14 @@ pub(crate) fn run(
     args: RunArgs,
     behind: Option<Behind>,
 ) -> Ending {
-    let talk = Talk::new(args.quiet, args.verbose > 0, args.json);
+    let reporter = Reporter::new(args.quiet, args.verbose > 0, args.json);
     if behind.is_none() && front::is_on_terminal() {
         // The wrapper behind it says all there is to say.
-        return front::run(&job::argv(&args)).unwrap_or_else(|failure| told(failure, talk));
+        return front::run(&job::argv(&args)).unwrap_or_else(|failure| told(failure, reporter));
     }
-    let ending = run_or_fail(store, op_timeout, args, talk, behind);
-    let ending = ending.unwrap_or_else(|failure| told(failure, talk));
-    talk.say(
+    let ending = run_or_fail(store, op_timeout, args, reporter, behind);
+    let ending = ending.unwrap_or_else(|failure| told(failure, reporter));
+    reporter.say(
         Weight::Detail,
         "exit",
         json!({ "code": ending.code(), "name": ending.name() }),
@@ -97,14 +97,14 @@ pub(crate) fn run(
     ending
 }
 
-fn told(failure: Failure, talk: Talk) -> Ending {
+fn told(failure: Failure, reporter: Reporter) -> Ending {
     let (code, name) = (failure.ending.code(), failure.ending.name());
     // Busy is an answer and an interruption was asked for: -q is not told.
     let weight = match failure.ending {
         Ending::Busy(_) | Ending::Interrupted(_) => Weight::Warning,
         _ => Weight::Error,
     };
-    talk.say(
+    reporter.say(
         weight,
         "error",
         json!({ "code": code, "name": name, "message": failure.message }),
@@ -117,7 +117,7 @@ fn run_or_fail(
     store: Option<&str>,
     op_timeout: Duration,
     args: RunArgs,
-    talk: Talk,
+    reporter: Reporter,
     behind: Option<Behind>,
 ) -> Result<Ending, Failure> {
     let internal = |what: &str, e: std::io::Error| Failure::new(Exit::Internal, format_args!("{what}: {e}"));
@@ -148,8 +148,9 @@ fn run_or_fail(
         let progress = Progress::new(&args)
             .map_err(|e| internal("--progress-fd: no pipe could be made (ulimit -n)", e))?;
         let observers = Observers::new(&args)?;
-        let session = Session { args: &args, talk, senses, caller, plan, progress, observers, op_timeout };
-        let ending = session.run(&store, settings).await;
+        let wrapper =
+            Wrapper { args: &args, reporter, senses, caller, plan, progress, observers, op_timeout };
+        let ending = wrapper.run(&store, settings).await;
         // The shell waits for the front, and takes a job for stopped whose front is.
         if let Some(front) = &front {
             front.go_on();
@@ -186,9 +187,9 @@ impl Senses<'_> {
 }
 
 /// One run, from the connection to the release.
-struct Session<'a> {
+struct Wrapper<'a> {
     args: &'a RunArgs,
-    talk: Talk,
+    reporter: Reporter,
     senses: Senses<'a>,
     caller: Caller,
     plan: StopPlan,
@@ -197,7 +198,7 @@ struct Session<'a> {
     op_timeout: Duration,
 }
 
-impl Session<'_> {
+impl Wrapper<'_> {
     async fn run(&self, store: &Store, settings: Settings) -> Result<Ending, Failure> {
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
         #[cfg(feature = "otel")]
@@ -207,7 +208,7 @@ impl Session<'_> {
         let figures = Figures::start(self.args, &watchdog).await?;
         let ending = self.run_watched(&watchdog, store, settings).await;
         if let Some(Err(e)) = figures.map(|figures| figures.write()) {
-            self.talk.say(
+            self.reporter.say(
                 Weight::Warning,
                 "metrics",
                 json!({ "error": e.to_string() }),
@@ -219,10 +220,10 @@ impl Session<'_> {
             && let Err(e) = otel.finish(&watchdog).await
         {
             let message = format_args!("warning: the last export to OpenTelemetry failed: {e}");
-            self.talk.say(Weight::Warning, "otel", json!({ "error": e.to_string() }), message);
+            self.reporter.say(Weight::Warning, "otel", json!({ "error": e.to_string() }), message);
         }
         if let missed @ 1.. = self.observers.missed() {
-            self.talk.say(
+            self.reporter.say(
                 Weight::Warning,
                 "history",
                 json!({ "missed": missed }),

@@ -24,7 +24,7 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use serde_json::json;
 use tokio::net::unix::pipe;
 
-use super::Session;
+use super::Wrapper;
 use super::report::Weight;
 use crate::args::{OnLost, RunArgs};
 
@@ -136,7 +136,7 @@ async fn written(reader: &pipe::Receiver) -> bool {
     }
 }
 
-impl Session<'_> {
+impl Wrapper<'_> {
     /// Drives the command's run, and tells the lease of its progress meanwhile. Where a command runs on without its lease
     /// (`--on-lost warn`), that of `--on-overrun` runs beside it. Returns whether it did.
     pub(super) async fn accompanied<F: Future>(
@@ -200,7 +200,7 @@ impl Session<'_> {
                 "has not ended after a minute, and runs on".to_owned()
             }
         };
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "overrun",
             json!({ "lease": name, "cause": reason, "message": how }),

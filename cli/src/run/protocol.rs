@@ -55,7 +55,7 @@ pub(crate) enum Instruction {
 
 /// What happens to processes that the command left behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum LeftoverAction {
     /// They have time to read their input to its end.
     Read,
     /// They got the first signal.
@@ -84,7 +84,7 @@ pub(crate) enum Report {
     /// The later times were taken; this is the last moment now.
     Heard { kill_at: BootTime },
     /// The command left `count` processes behind, the first of which `who` names.
-    Left { step: Step, count: i32, who: String },
+    Left { step: LeftoverAction, count: i32, who: String },
     /// The command was stopped by this signal (told on a terminal only).
     Stopped { signal: i32 },
     /// The guardian itself got this signal (told on a terminal only).
@@ -173,9 +173,9 @@ impl Report {
             Report::Heard { kill_at } => encode(8, &[kill_at.as_nanos()]),
             Report::Left { step, count, who } => {
                 let step = match step {
-                    Step::Read => 0,
-                    Step::Stop => 1,
-                    Step::Kill => 2,
+                    LeftoverAction::Read => 0,
+                    LeftoverAction::Stop => 1,
+                    LeftoverAction::Kill => 2,
                 };
                 let mut bytes = encode(9, &[step, word(*count)]);
                 bytes.extend_from_slice(&who.as_bytes()[..who.len().min(TEXT_MAX)]);
@@ -200,9 +200,9 @@ impl Report {
             8 => Report::Heard { kill_at: BootTime::from_nanos(number(0)) },
             9 => Report::Left {
                 step: match number(0) {
-                    0 => Step::Read,
-                    1 => Step::Stop,
-                    _ => Step::Kill,
+                    0 => LeftoverAction::Read,
+                    1 => LeftoverAction::Stop,
+                    _ => LeftoverAction::Kill,
                 },
                 count: small(number(1)),
                 who: String::from_utf8_lossy(bytes.get(17..).unwrap_or_default()).into_owned(),
@@ -364,9 +364,9 @@ mod tests {
             Report::Heard { kill_at: BootTime::from_nanos(u64::MAX - 1) },
             Report::Stopped { signal: 20 },
             Report::Signalled { signal: 15 },
-            Report::Left { step: Step::Read, count: 1, who: String::new() },
-            Report::Left { step: Step::Stop, count: 2, who: "täe (7)".to_owned() },
-            Report::Left { step: Step::Kill, count: i32::MAX, who: "x".repeat(TEXT_MAX) },
+            Report::Left { step: LeftoverAction::Read, count: 1, who: String::new() },
+            Report::Left { step: LeftoverAction::Stop, count: 2, who: "täe (7)".to_owned() },
+            Report::Left { step: LeftoverAction::Kill, count: i32::MAX, who: "x".repeat(TEXT_MAX) },
         ];
         for report in reports {
             send_report(&b, &report).expect("sent");

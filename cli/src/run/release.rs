@@ -3,15 +3,15 @@
 use leasehold::{Effect, Lease, LeaseState, LostCause, Released};
 use serde_json::json;
 
-use super::Session;
+use super::Wrapper;
 use super::report::Weight;
 use crate::duration::show;
 
-impl Session<'_> {
+impl Wrapper<'_> {
     /// Lets the lease run out by itself: processes that could not be ended run under it.
     pub(super) fn leave(&self, lease: Lease) {
         let (name, ttl) = (lease.name().clone(), lease.ttl());
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "released",
             json!({ "lease": name.as_str(), "release": "not_released" }),
@@ -73,11 +73,11 @@ impl Session<'_> {
             ),
         };
         let fields = json!({ "lease": name.as_str(), "release": word, "error": error });
-        self.talk.say(weight, "released", fields, format_args!("{line}"));
+        self.reporter.say(weight, "released", fields, format_args!("{line}"));
         let state = LeaseState::Lost(cause?);
         if !lost {
             let fields = json!({ "lease": name.as_str(), "token": token.to_string(), "cause": state.word() });
-            self.talk.say(Weight::Detail, "lost", fields, format_args!("{name:?} is {state}"));
+            self.reporter.say(Weight::Detail, "lost", fields, format_args!("{name:?} is {state}"));
         }
         Some(state)
     }

@@ -18,7 +18,7 @@ const PATIENCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 /// How much is said.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Talk {
+pub(crate) struct Reporter {
     quiet: bool,
     verbose: bool,
     json: bool,
@@ -38,9 +38,9 @@ pub(crate) enum Weight {
     Detail,
 }
 
-impl Talk {
+impl Reporter {
     pub(crate) fn new(quiet: bool, verbose: bool, json: bool) -> Self {
-        Talk { quiet, verbose, json, terminal: std::io::stderr().is_terminal() }
+        Reporter { quiet, verbose, json, terminal: std::io::stderr().is_terminal() }
     }
 
     /// Says one thing: `event` and `fields` to machines, `line` to people.

@@ -16,7 +16,7 @@ use leasehold::{BootTime, LeaseState};
 use super::guardian::{LEFTOVER_GRACE, READ_LIMIT, SETTLE};
 use super::outcome::JobEnd;
 use super::plan::StopPlan;
-use super::protocol::{Instruction, Step};
+use super::protocol::{Instruction, LeftoverAction};
 use super::signals;
 use crate::args::OnLost;
 
@@ -227,8 +227,8 @@ impl Watch {
     }
 
     /// The guardian sees to what the command left behind: processes that read have time for that.
-    pub(crate) fn reading(&mut self, step: Step, now: BootTime) {
-        if let (Stage::Ended { until, .. }, Step::Read) = (&mut self.stage, step) {
+    pub(crate) fn reading(&mut self, step: LeftoverAction, now: BootTime) {
+        if let (Stage::Ended { until, .. }, LeftoverAction::Read) = (&mut self.stage, step) {
             *until = (now + READ_LIMIT + LEFTOVER_GRACE + TIDY_LIMIT).max(*until);
         }
     }
@@ -336,8 +336,8 @@ mod tests {
 
     #[test]
     fn the_moment_to_act_follows_from_the_stage() {
-        type Step = fn(&mut Watch);
-        let cases: [(&str, OnLost, &[Step], BootTime, Overdue); 12] = [
+        type Change = fn(&mut Watch);
+        let cases: [(&str, OnLost, &[Change], BootTime, Overdue); 12] = [
             ("held", OnLost::Terminate, &[], at(2_850), Overdue::TimeOver),
             ("warn", OnLost::Warn, &[], BootTime::MAX, Overdue::TimeOver),
             (
@@ -417,7 +417,7 @@ mod tests {
     fn readers_get_time_within_what_the_guardian_has_acknowledged() {
         let mut watch = running(OnLost::Terminate);
         watch.ended(JobEnd::Exited(0), at(100));
-        watch.reading(Step::Read, at(150));
+        watch.reading(LeftoverAction::Read, at(150));
         assert_eq!(watch.due(), at(2_850), "the lease ends first");
         // It is renewed while they read.
         for until in [6_000, 9_000, 12_000, 15_000] {

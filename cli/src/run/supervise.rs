@@ -30,10 +30,12 @@ use super::handle::{GuardianHandle, TakenOver};
 use super::outcome::{JobEnd, Outcome};
 use super::pairs::{Heard, Pairs, Side};
 use super::plan::StopPlan;
-use super::protocol::{Instruction, Received, Report, Step, pack, receive_report, send_instruction};
+use super::protocol::{
+    Instruction, LeftoverAction, Received, Report, pack, receive_report, send_instruction,
+};
 use super::signals;
 use super::stage::{Meaning, Overdue, Watch};
-use super::words::Told;
+use super::words::JobReporter;
 use crate::args::{OnLost, OnRevoke};
 
 /// How often the deadline is compared with what the guardian was told, at least and at most.
@@ -45,7 +47,7 @@ pub(crate) struct Supervisor<'a> {
     lease: &'a Lease,
     context: &'a BackendContext,
     plan: StopPlan,
-    told: Told<'a>,
+    told: JobReporter<'a>,
     senses: Senses<'a>,
     guardian: GuardianHandle,
     watch: Watch,
@@ -69,7 +71,7 @@ impl<'a> Supervisor<'a> {
         lease: &'a Lease,
         context: &'a BackendContext,
         plan: StopPlan,
-        told: Told<'a>,
+        told: JobReporter<'a>,
         senses: Senses<'a>,
         guardian: GuardianHandle,
         on_revoke: Option<OnRevoke>,
@@ -510,7 +512,7 @@ impl<'a> Supervisor<'a> {
         let TakenOver { killed, left, unknown, .. } = taken_over;
         let job = self.watch.job().unwrap_or(JobEnd::Unseen);
         if killed.count > 0 && matches!(job, JobEnd::Exited(_) | JobEnd::Killed(_)) {
-            self.told.left_behind(Step::Kill, killed.count, &killed.who, self.plan);
+            self.told.left_behind(LeftoverAction::Kill, killed.count, &killed.who, self.plan);
         }
         self.told.run_on(left, unknown);
         Outcome { job, loss: self.watch.loss().cloned(), left, unknown }

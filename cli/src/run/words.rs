@@ -8,24 +8,24 @@ use serde_json::json;
 
 use super::leftovers::Listing;
 use super::plan::StopPlan;
-use super::protocol::Step;
-use super::report::{Talk, Weight, in_words};
+use super::protocol::LeftoverAction;
+use super::report::{Reporter, Weight, in_words};
 use super::stage::Meaning;
 use crate::args::{OnLost, signal_name};
 use crate::duration::show;
 
 /// Tells about the command that runs under one lease.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Told<'a> {
-    pub(crate) talk: Talk,
+pub(crate) struct JobReporter<'a> {
+    pub(crate) reporter: Reporter,
     pub(crate) lease: &'a Lease,
     /// How long the command may make no progress.
     pub(crate) idle_max: Option<Duration>,
 }
 
-impl Told<'_> {
+impl JobReporter<'_> {
     pub(crate) fn started(self, pid: i32) {
-        self.talk.say(
+        self.reporter.say(
             Weight::Detail,
             "started",
             json!({ "pid": pid }),
@@ -39,7 +39,7 @@ impl Told<'_> {
             .lease
             .renewal_error()
             .map_or_else(|| "the store did not answer".to_owned(), |e| e.to_string());
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "at_risk",
             json!({ "lease": name.as_str(), "remaining_ms": crate::show::millis(remaining), "error": error }),
@@ -52,7 +52,7 @@ impl Told<'_> {
 
     pub(crate) fn near_limit(self, state: &LeaseState, remaining: Duration) {
         let name = self.lease.name();
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "near_limit",
             json!({ "lease": name.as_str(), "remaining_ms": crate::show::millis(remaining) }),
@@ -68,7 +68,7 @@ impl Told<'_> {
             Some(Duration::ZERO) => "the command is stopped".to_owned(),
             Some(time) => format!("the command is stopped in {} unless it has ended", show(time)),
         };
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "revoke_requested",
             json!({
@@ -85,7 +85,7 @@ impl Told<'_> {
     /// The command is stopped for somebody who asked.
     pub(crate) fn given_back(self, plan: StopPlan) {
         let name = self.lease.name();
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "given_back",
             json!({ "lease": name.as_str(), "kill_after_ms": crate::show::millis(plan.kill_after) }),
@@ -95,7 +95,7 @@ impl Told<'_> {
 
     pub(crate) fn held_after_all(self) {
         let name = self.lease.name();
-        self.talk.say(
+        self.reporter.say(
             Weight::Detail,
             "held",
             json!({ "lease": name.as_str() }),
@@ -122,7 +122,7 @@ impl Told<'_> {
 
     fn over(self, state: &LeaseState, consequence: &str) {
         let name = self.lease.name();
-        self.talk.say(
+        self.reporter.say(
             Weight::Error,
             "lost",
             json!({
@@ -151,7 +151,7 @@ impl Told<'_> {
             ),
             _ => (Weight::Detail, "handed on to the command".to_owned()),
         };
-        self.talk.say(
+        self.reporter.say(
             weight,
             "signal",
             json!({ "signal": name, "number": signal, "killed": killed }),
@@ -168,7 +168,7 @@ impl Told<'_> {
             Some(left) => format!("for {} at most", show(left)),
             None => "without a limit (--max-hold sets one)".to_owned(),
         };
-        self.talk.say(
+        self.reporter.say(
             Weight::Progress,
             "stopped",
             json!({ "lease": name.as_str(), "signal": signal, "pid": job.map(Pid::as_raw_pid) }),
@@ -180,7 +180,7 @@ impl Told<'_> {
 
     /// On a terminal: the process that the shell knows was killed.
     pub(crate) fn front_gone(self) {
-        self.talk.say(
+        self.reporter.say(
             Weight::Error,
             "front_gone",
             json!({}),
@@ -189,7 +189,7 @@ impl Told<'_> {
     }
 
     pub(crate) fn parent_gone(self, plan: StopPlan) {
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "parent_gone",
             json!({ "kill_after_ms": crate::show::millis(plan.kill_after) }),
@@ -201,15 +201,17 @@ impl Told<'_> {
     }
 
     /// The command has ended, and processes of it are left.
-    pub(crate) fn left_behind(self, step: Step, count: i32, who: &str, plan: StopPlan) {
+    pub(crate) fn left_behind(self, step: LeftoverAction, count: i32, who: &str, plan: StopPlan) {
         let first = signal_name(plan.signal.as_raw());
         let many = processes(count);
         let (weight, word, what) = match step {
-            Step::Read => (Weight::Detail, "read", "read a pipe, and may read to its end".to_owned()),
-            Step::Stop => (Weight::Warning, "stop", format!("got {first}")),
-            Step::Kill => (Weight::Warning, "kill", "did not end and got SIGKILL".to_owned()),
+            LeftoverAction::Read => {
+                (Weight::Detail, "read", "read a pipe, and may read to its end".to_owned())
+            }
+            LeftoverAction::Stop => (Weight::Warning, "stop", format!("got {first}")),
+            LeftoverAction::Kill => (Weight::Warning, "kill", "did not end and got SIGKILL".to_owned()),
         };
-        self.talk.say(
+        self.reporter.say(
             weight,
             "leftovers",
             json!({ "step": word, "processes": count, "who": who }),
@@ -235,7 +237,7 @@ impl Told<'_> {
         } else {
             what
         };
-        self.talk.say(
+        self.reporter.say(
             Weight::Error,
             "guardian_lost",
             json!({ "how": how, "why": why, "command_had_ended": job_has_ended }),
@@ -245,7 +247,7 @@ impl Told<'_> {
 
     /// The guardian did not do in time what it was to do, and was ended.
     pub(crate) fn guardian_late(self, what: &str) {
-        self.talk.say(
+        self.reporter.say(
             Weight::Warning,
             "guardian_late",
             json!({ "message": what }),
@@ -256,7 +258,7 @@ impl Told<'_> {
     /// Processes of the command live on.
     pub(crate) fn run_on(self, left: usize, unknown: usize) {
         if left > 0 {
-            self.talk.say(
+            self.reporter.say(
                 Weight::Error,
                 "left_behind",
                 json!({ "processes": left }),
@@ -264,7 +266,7 @@ impl Told<'_> {
             );
         }
         if unknown > 0 {
-            self.talk.say(
+            self.reporter.say(
                 Weight::Error,
                 "left_alone",
                 json!({ "processes": unknown }),
@@ -275,10 +277,10 @@ impl Told<'_> {
 }
 
 /// Printed by the guardian: its wrapper died, so it killed the tree. `left` processes could not be killed.
-pub(crate) fn wrapper_lost(talk: Talk, killed: &Listing, left: i32) {
+pub(crate) fn wrapper_lost(reporter: Reporter, killed: &Listing, left: i32) {
     let name = std::env::var("LEASEHOLD_NAME").unwrap_or_default();
     let survivors = if left > 0 { format!("; {left} could not be killed") } else { String::new() };
-    talk.say(
+    reporter.say(
         Weight::Error,
         "wrapper_lost",
         json!({ "lease": name, "processes": killed.count, "who": killed.who, "left": left }),

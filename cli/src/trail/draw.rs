@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold::LeaseName;
-use leasehold::history::{Event, Hold, Record, holds};
+use leasehold::history::{AuditRecord, Event, Hold, holds};
 
 use crate::duration::show;
 use crate::show::rfc3339;
@@ -147,7 +147,7 @@ impl Span {
 }
 
 /// The picture of what `records` tell, from their first to their last one unless a `window` is given.
-pub(super) fn svg(records: &[Record], window: Option<(u64, u64)>) -> String {
+pub(super) fn svg(records: &[AuditRecord], window: Option<(u64, u64)>) -> String {
     let times = || records.iter().map(|record| record.unix_ms.min(YEAR_9999_MS));
     let whole = (times().min().unwrap_or_default(), times().max().unwrap_or_default());
     let (from, to) = window.unwrap_or(whole);
@@ -157,7 +157,7 @@ pub(super) fn svg(records: &[Record], window: Option<(u64, u64)>) -> String {
     let (labels, rows, bottom) = rows(&shown);
     let row_of = |hold: &Hold| rows.get(&(&hold.lease, hold.by.as_str())).copied().unwrap_or(TOP);
     let bars: String = shown.iter().map(|hold| span.bar(hold, row_of(hold))).collect();
-    let refused = |record: &Record| {
+    let refused = |record: &AuditRecord| {
         let Event::Refused { token, highest, site } = &record.event else { return None };
         let is_its = |hold: &&&Hold| hold.lease == record.lease && hold.token == *token;
         let hold = shown.iter().find(is_its).filter(|_| (from..=to).contains(&record.unix_ms))?;
@@ -276,7 +276,7 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn records(lines: &[&str]) -> Vec<Record> {
+    fn records(lines: &[&str]) -> Vec<AuditRecord> {
         lines.iter().map(|line| serde_json::from_str(line).expect("a record")).collect()
     }
 

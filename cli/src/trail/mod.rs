@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use leasehold::history::{Event, Hold, Record, holds, read, read_store};
+use leasehold::history::{AuditRecord, Event, Hold, holds, read, read_store};
 use leasehold::{LeaseClient, LeaseName};
 use serde_json::{Value, json};
 
@@ -61,7 +61,7 @@ impl Files {
         store: Option<&str>,
         op_timeout: Duration,
         prefix: &str,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<AuditRecord>, Failure> {
         let mut places: Vec<Place> = self.files.iter().filter_map(|file| Place::chosen(Some(file))).collect();
         if places.is_empty() {
             places.push(Place::chosen(None).unwrap_or(Place::Auto));
@@ -80,14 +80,14 @@ impl Files {
     }
 }
 
-fn of_file(file: &Path) -> Result<Vec<Record>, Failure> {
+fn of_file(file: &Path) -> Result<Vec<AuditRecord>, Failure> {
     let place = file.display();
     let found =
         read(file).map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
     Ok(readable(place, found))
 }
 
-async fn of_store(client: &LeaseClient, prefix: &str) -> Result<Vec<Record>, Failure> {
+async fn of_store(client: &LeaseClient, prefix: &str) -> Result<Vec<AuditRecord>, Failure> {
     let found = read_store(client, prefix).await.map_err(|e| Failure::new(of_kind(e.kind()), e))?;
     let records = match found {
         Some(found) => readable("the store's history", found),
@@ -101,7 +101,10 @@ async fn of_store(client: &LeaseClient, prefix: &str) -> Result<Vec<Record>, Fai
     Ok(records)
 }
 
-fn readable(place: impl std::fmt::Display, (records, unreadable): (Vec<Record>, usize)) -> Vec<Record> {
+fn readable(
+    place: impl std::fmt::Display,
+    (records, unreadable): (Vec<AuditRecord>, usize),
+) -> Vec<AuditRecord> {
     if unreadable > 0 {
         write_line(&format!("leasehold: {place}: {unreadable} line(s) cannot be read, and are left out"));
     }
@@ -110,9 +113,9 @@ fn readable(place: impl std::fmt::Display, (records, unreadable): (Vec<Record>, 
 
 /// The records, oldest first, and each once: a file may be named twice, or beside the one that was put aside from it,
 /// which is read with it.
-fn once(mut records: Vec<Record>) -> Vec<Record> {
+fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
     records.sort_by_key(|record| record.unix_ms);
-    let mut told: Vec<Record> = Vec::with_capacity(records.len());
+    let mut told: Vec<AuditRecord> = Vec::with_capacity(records.len());
     for record in records {
         let mut at_once = told.iter().rev().take_while(|other| other.unix_ms == record.unix_ms);
         if !at_once.any(|other| *other == record) {
@@ -141,7 +144,7 @@ pub(crate) fn timeline(store: Option<&str>, op_timeout: Duration, args: &Timelin
 
 /// All that is recorded, and what is still held up to now; none where nothing is, or where that would be most of the
 /// picture: then the records are those of an old accident.
-fn up_to(now: u64, records: &[Record]) -> Option<(u64, u64)> {
+fn up_to(now: u64, records: &[AuditRecord]) -> Option<(u64, u64)> {
     const HOUR_MS: u64 = 3_600_000;
     let (first, last) = (records.first()?.unix_ms, records.last()?.unix_ms);
     let since = now.checked_sub(last)?;
@@ -166,7 +169,7 @@ fn end(hold: &Hold) -> &str {
 }
 
 /// One row a hold, and one a write that was refused.
-fn table(records: &[Record]) -> String {
+fn table(records: &[AuditRecord]) -> String {
     let dash = || "-".to_owned();
     let mut rows: Vec<(u64, Vec<String>)> = Vec::new();
     for hold in holds(records) {
@@ -193,7 +196,7 @@ fn table(records: &[Record]) -> String {
     aligned(&std::iter::once(head).chain(rows.into_iter().map(|(_, cells)| cells)).collect::<Vec<_>>())
 }
 
-fn object(name: &LeaseName, records: &[Record]) -> Value {
+fn object(name: &LeaseName, records: &[AuditRecord]) -> Value {
     let hold = |hold: Hold| {
         json!({
             "fingerprint": hold.owner,
@@ -204,7 +207,7 @@ fn object(name: &LeaseName, records: &[Record]) -> Value {
             "end": hold.how(),
         })
     };
-    let refused = |record: &Record| match &record.event {
+    let refused = |record: &AuditRecord| match &record.event {
         Event::Refused { token, highest, site } => Some(json!({
             "at": rfc3339(record.unix_ms),
             "token": token.to_string(),

@@ -47,7 +47,7 @@ pub(crate) struct Grant {
     pub(crate) last: Duration,
 }
 
-struct Line<'a> {
+struct LogLine<'a> {
     name: &'a str,
     token: u64,
     id: usize,
@@ -55,13 +55,13 @@ struct Line<'a> {
     at: Duration,
 }
 
-fn lines(log: &str) -> impl Iterator<Item = Line<'_>> {
+fn lines(log: &str) -> impl Iterator<Item = LogLine<'_>> {
     log.lines().map(|line| {
         let mut words = line.split(' ');
         let mut word = || words.next().unwrap_or_else(|| panic!("a whole line: {line:?}"));
         let (name, token, id, what, at) = (word(), word(), word(), word(), word());
         let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("a number: {line:?}"));
-        Line {
+        LogLine {
             name,
             token: number(token),
             id: number(id) as usize,
@@ -78,7 +78,7 @@ pub(crate) fn contradictions(log: &str, store_faults: &[StoreFault]) -> Vec<Stri
     let mut highest: HashMap<&str, (u64, usize, Duration)> = HashMap::new();
     let mut begun: HashMap<usize, Duration> = HashMap::new();
     let mut found = Vec::new();
-    for Line { name, token, id, what, at } in lines(log) {
+    for LogLine { name, token, id, what, at } in lines(log) {
         let since_begun = *begun.entry(id).or_insert(at);
         let Some(&(newest, by, since)) = highest.get(name) else {
             highest.insert(name, (token, id, at));

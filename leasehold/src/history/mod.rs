@@ -70,7 +70,7 @@ const BEGIN: &str = r#"{"unix_ms":"#;
 /// A line of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Record {
+pub struct AuditRecord {
     /// When, in milliseconds since 1970, by the clock of the machine that wrote it.
     pub unix_ms: u64,
     /// The name of the lease.
@@ -230,7 +230,7 @@ impl History {
     fn append(&self, name: &LeaseName, event: Event) -> io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let record = serde_json::to_string(&Record { unix_ms, lease: name.clone(), event })?;
+        let record = serde_json::to_string(&AuditRecord { unix_ms, lease: name.clone(), event })?;
         match &self.sink {
             Sink::File(log) => log.append(record)?,
             Sink::Table(table) => table.enqueue(name, record, &self.missed),
@@ -291,7 +291,7 @@ fn aside(path: &Path) -> PathBuf {
 ///
 /// # Errors
 /// There is no such file, or it cannot be read.
-pub fn read(path: &Path) -> io::Result<(Vec<Record>, usize)> {
+pub fn read(path: &Path) -> io::Result<(Vec<AuditRecord>, usize)> {
     let (mut files, mut missing) = (Vec::new(), None);
     for path in [path.to_owned(), aside(path)] {
         match File::open(path) {
@@ -325,7 +325,7 @@ pub fn read(path: &Path) -> io::Result<(Vec<Record>, usize)> {
 pub async fn read_store(
     client: &LeaseClient,
     prefix: &str,
-) -> Result<Option<(Vec<Record>, usize)>, BackendError> {
+) -> Result<Option<(Vec<AuditRecord>, usize)>, BackendError> {
     let Some(log) = client.backend().facets().audit else { return Ok(None) };
     let lines = log.records(prefix).await?;
     // A write whose reply was lost has been repeated.
@@ -333,7 +333,7 @@ pub async fn read_store(
     Ok(Some(parse_all(lines.iter().filter(|line| seen.insert(*line)))))
 }
 
-fn parse_all(lines: impl Iterator<Item: AsRef<str>>) -> (Vec<Record>, usize) {
+fn parse_all(lines: impl Iterator<Item: AsRef<str>>) -> (Vec<AuditRecord>, usize) {
     let (mut records, mut unreadable) = (Vec::new(), 0);
     for line in lines {
         match parse(line.as_ref()) {
@@ -346,7 +346,7 @@ fn parse_all(lines: impl Iterator<Item: AsRef<str>>) -> (Vec<Record>, usize) {
 }
 
 /// The record at the end of a line, behind what is left of a torn one.
-fn parse(line: &str) -> Option<Record> {
+fn parse(line: &str) -> Option<AuditRecord> {
     serde_json::from_str(&line[line.rfind(BEGIN)?..]).ok()
 }
 
@@ -384,10 +384,10 @@ impl Hold {
 }
 
 /// The holds that `records` tell of, oldest first.
-pub fn holds(records: &[Record]) -> Vec<Hold> {
+pub fn holds(records: &[AuditRecord]) -> Vec<Hold> {
     let mut holds: Vec<Hold> = Vec::new();
     let mut newest: BTreeMap<&LeaseName, usize> = BTreeMap::new();
-    for Record { unix_ms, lease, event } in records {
+    for AuditRecord { unix_ms, lease, event } in records {
         match event {
             Event::Granted { token, owner, by, .. } => {
                 if let Some(&before) = newest.get(lease)
@@ -517,7 +517,7 @@ mod tests {
     /// The words of all ends, in order.
     fn words(path: &Path) -> Vec<String> {
         let (records, _) = read(path).expect("readable");
-        let word = |record: Record| match record.event {
+        let word = |record: AuditRecord| match record.event {
             Event::Ended { how, .. } => how,
             other => panic!("{other:?}"),
         };
@@ -532,7 +532,7 @@ mod tests {
             site: "{\"unix_ms\":1}\n".to_owned(),
         };
         for event in [granted(7, "a \"b\""), ended("released"), stale] {
-            let record = Record { unix_ms: 12, lease: name("n\"{\"unix_ms\":"), event };
+            let record = AuditRecord { unix_ms: 12, lease: name("n\"{\"unix_ms\":"), event };
             let line = serde_json::to_string(&record).expect("JSON");
             assert!(line.starts_with(BEGIN) && line.rfind(BEGIN) == Some(0), "{line}");
             assert!(!line.contains('\n') && !line.contains(":7,"), "tokens are texts: {line}");
@@ -606,7 +606,7 @@ mod tests {
 
     #[test]
     fn a_hold_is_over_when_the_next_one_begins() {
-        let record = |unix_ms, event| Record { unix_ms, lease: name("n"), event };
+        let record = |unix_ms, event| AuditRecord { unix_ms, lease: name("n"), event };
         let end = |token: u64, how: &str| Event::Ended { owner: format!("{token:08}"), how: how.to_owned() };
         let records = [
             record(10, granted(1, "frozen")),
@@ -615,7 +615,7 @@ mod tests {
             record(35, end(1, "paused")),
             record(36, end(1, "already_released")),
             record(40, end(3, "released")),
-            Record { unix_ms: 41, lease: name("m"), event: granted(4, "at it") },
+            AuditRecord { unix_ms: 41, lease: name("m"), event: granted(4, "at it") },
         ];
         let holds = holds(&records);
         let told: Vec<_> = holds.iter().map(|hold| (&*hold.by, hold.until_ms(), hold.how())).collect();

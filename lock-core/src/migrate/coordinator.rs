@@ -16,7 +16,7 @@ use super::decide::{self, Goal, Move, Phase, Side, Situation, Stage};
 use super::movable::{Movable, seal};
 use super::plan::{Loss, Property};
 use super::presence::{place, presence_prefix, unsupported};
-use super::record::{Change, Part, Place, RESERVED, Record};
+use super::record::{Change, MigrationRecord, Part, Place, RESERVED};
 use super::values;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Effect, ErrorKind, FencedStore,
@@ -341,7 +341,7 @@ impl Migration {
                 return Ok(Moved::Done);
             }
         };
-        self.place(Side::Source)?.commit(change, &Record::new(to, epoch, &now.id)).await?;
+        self.place(Side::Source)?.commit(change, &MigrationRecord::new(to, epoch, &now.id)).await?;
         if matches!(to, Stage::Sealed | Stage::Target) {
             // After the switch once more: see what can go wrong.
             seal(source).await?;
@@ -379,29 +379,29 @@ impl Migration {
         let admin = self.admin(Side::Target)?;
         let epoch = decide::epoch_without_source(admin.raise_epoch().await?);
         admin.raise_floor(None, floor(epoch)?).await?;
-        Ok(place.commit(change, &Record::new(Stage::Target, epoch, &record.id)).await?)
+        Ok(place.commit(change, &MigrationRecord::new(Stage::Target, epoch, &record.id)).await?)
     }
 
     /// Shuts out whoever began earlier, and reads the record. A source that goes forward gets its id first.
-    async fn begin(&self, forward: bool) -> Result<(Change, Record), MigrationError> {
+    async fn begin(&self, forward: bool) -> Result<(Change, MigrationRecord), MigrationError> {
         let place = self.place(Side::Source)?;
         loop {
             let change = place.begin().await?;
             match change.record.clone() {
                 Some(record) if !forward || !record.id.is_empty() => return Ok((change, record)),
-                None if !forward => return Ok((change, Record::new(Stage::Source, 0, ""))),
+                None if !forward => return Ok((change, MigrationRecord::new(Stage::Source, 0, ""))),
                 found => {
                     let (stage, epoch) =
                         found.map_or((Stage::Source, 0), |record| (record.stage, record.epoch));
                     let id = OwnerId::random().to_hex();
-                    place.commit(change, &Record::new(stage, epoch, &id)).await?;
+                    place.commit(change, &MigrationRecord::new(stage, epoch, &id)).await?;
                 }
             }
         }
     }
 
     /// Refuses a target that is not this migration's. To take it back, the source is enough.
-    async fn refuse_other_move(&self, now: &Record, forward: bool) -> Result<(), MigrationError> {
+    async fn refuse_other_move(&self, now: &MigrationRecord, forward: bool) -> Result<(), MigrationError> {
         if now.stage == Stage::Source || self.target.is_none() {
             return Ok(());
         }
@@ -415,12 +415,12 @@ impl Migration {
 
     /// Tells the target that it is not one any more. It may not answer: then it goes on to refuse other migrations until
     /// it is told.
-    async fn withdraw(&self, now: &Record) {
+    async fn withdraw(&self, now: &MigrationRecord) {
         let withdrawing = async {
             let place = self.place(Side::Target)?;
             if place.read().await?.is_some_and(|there| there.id == now.id && there.stage == Stage::Both) {
                 let change = place.begin().await?;
-                place.commit(change, &Record::new(Stage::Source, now.epoch, &now.id)).await?;
+                place.commit(change, &MigrationRecord::new(Stage::Source, now.epoch, &now.id)).await?;
             }
             Ok::<_, MigrationError>(())
         };
@@ -428,7 +428,7 @@ impl Migration {
     }
 
     /// Tells the target that it is final, and clears what an earlier migration the other way has left.
-    async fn finalise(&self, now: &Record) -> Result<Moved, MigrationError> {
+    async fn finalise(&self, now: &MigrationRecord) -> Result<Moved, MigrationError> {
         let (source, target) = (self.place(Side::Source)?, self.place(Side::Target)?);
         if target.read().await?.is_some_and(|record| record.stage == Stage::Target) {
             return Ok(Moved::Done);
@@ -439,16 +439,18 @@ impl Migration {
         // In this order: a client of the earlier one would otherwise take the store that was left for final again.
         for earlier in [Place { part: Part::Out, ..target }, Place { part: Part::In, ..source }] {
             let change = earlier.begin().await?;
-            if let Some(Record { stage: Stage::Target, epoch, id, .. }) = change.record.clone() {
-                earlier.commit(change, &Record::new(Stage::Source, epoch, &id)).await?;
+            if let Some(MigrationRecord { stage: Stage::Target, epoch, id, .. }) = change.record.clone() {
+                earlier.commit(change, &MigrationRecord::new(Stage::Source, epoch, &id)).await?;
             }
         }
-        target.commit(target.begin().await?, &Record::new(Stage::Target, now.epoch, &now.id)).await?;
+        target
+            .commit(target.begin().await?, &MigrationRecord::new(Stage::Target, now.epoch, &now.id))
+            .await?;
         Ok(Moved::To(Stage::Target))
     }
 
     /// Before the first client locks the target.
-    async fn make_ready(&self, change: &Change, now: &Record) -> Result<(), MigrationError> {
+    async fn make_ready(&self, change: &Change, now: &MigrationRecord) -> Result<(), MigrationError> {
         let place = self.place(Side::Target)?;
         match place.read().await? {
             Some(there) if there.stage == Stage::Target && there.id == now.id => {
@@ -476,7 +478,7 @@ impl Migration {
         let epoch = self.one_epoch(change).await?;
         // Before the source says so: a client compares the two.
         let change = place.begin().await?;
-        Ok(place.commit(change, &Record::new(Stage::Both, epoch, &now.id)).await?)
+        Ok(place.commit(change, &MigrationRecord::new(Stage::Both, epoch, &now.id)).await?)
     }
 
     /// Lifts both stores to one epoch that neither has granted in. Tokens are the source's while clients lock both, and it

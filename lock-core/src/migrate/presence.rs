@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::decide::{Found, Phase, Side, Stage, Verdict, verdict};
-use super::record::{Part, Place, RESERVED, Record};
+use super::record::{MigrationRecord, Part, Place, RESERVED};
 use crate::deadline::valid_until;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo,
@@ -313,7 +313,7 @@ impl Desk {
     /// have been the target of another one.
     pub(super) async fn read(&self, ask_target: bool) -> Result<Told, BackendError> {
         let (source, error) = self.stores.place(Side::Source)?.look().await?;
-        let stage = Record::stage_of(&source);
+        let stage = MigrationRecord::stage_of(&source);
         let (id, is_joined) = {
             let mut state = self.state();
             if let Found::Is(record) = &source
@@ -331,7 +331,7 @@ impl Desk {
             _ => {}
         }
         let (target, trouble) = self.stores.place(Side::Target)?.look().await?;
-        let is_ours = |record: &Record| !id.is_empty() && record.id == id;
+        let is_ours = |record: &MigrationRecord| !id.is_empty() && record.id == id;
         let is_elsewhere = match (&source, &target) {
             (Found::Is(_), Found::Is(there)) => !is_ours(there),
             (Found::Is(_), Found::Missing) => true,

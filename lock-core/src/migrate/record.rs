@@ -36,7 +36,7 @@ impl Part {
 
 /// The record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct MigrationRecord {
     /// Of this layout. A larger one is a newer version's and is refused.
     pub(super) format: u32,
     /// How far the move is; in the target, [`Stage::Target`] says that it is final.
@@ -50,11 +50,11 @@ pub(super) struct Record {
     pub(super) id: String,
 }
 
-impl Record {
+impl MigrationRecord {
     const FORMAT: u32 = 1;
 
     pub(super) fn new(stage: Stage, epoch: u64, id: &str) -> Self {
-        Record { format: Self::FORMAT, stage, epoch, id: id.to_owned() }
+        MigrationRecord { format: Self::FORMAT, stage, epoch, id: id.to_owned() }
     }
 
     /// The floor of all grants after the switch; none before it.
@@ -63,7 +63,7 @@ impl Record {
     }
 
     /// The stage of what was found.
-    pub(super) fn stage_of(found: &Found<Record>) -> Found<Stage> {
+    pub(super) fn stage_of(found: &Found<MigrationRecord>) -> Found<Stage> {
         match found {
             Found::Nothing => Found::Nothing,
             Found::Missing => Found::Missing,
@@ -77,7 +77,7 @@ impl Record {
             format: u32,
         }
         let message = match serde_json::from_slice::<Format>(bytes) {
-            Ok(Format { format: Self::FORMAT }) => match serde_json::from_slice::<Record>(bytes) {
+            Ok(Format { format: Self::FORMAT }) => match serde_json::from_slice::<MigrationRecord>(bytes) {
                 Ok(record) => return Ok(record),
                 Err(_) => "the record of the migration is damaged; nothing was changed. `leasehold migrate abort` does not mend it: ask who wrote to the store".to_owned(),
             },
@@ -104,7 +104,7 @@ pub(super) struct Place<'a> {
 #[derive(Debug)]
 pub(super) struct Change {
     version: Token,
-    pub(super) record: Option<Record>,
+    pub(super) record: Option<MigrationRecord>,
 }
 
 /// The low bits of a version are drawn, so that two coordinators do not choose the same one.
@@ -118,13 +118,13 @@ impl Place<'_> {
     }
 
     /// The record as it is now.
-    pub(super) async fn read(&self) -> Result<Option<Record>, BackendError> {
+    pub(super) async fn read(&self) -> Result<Option<MigrationRecord>, BackendError> {
         let value = self.store.get(&Self::name(), self.part.key()).await?;
-        value.map(|value| Record::parse(self.backend, &value.value)).transpose()
+        value.map(|value| MigrationRecord::parse(self.backend, &value.value)).transpose()
     }
 
     /// As [`Place::read`]; that a store does not answer is a finding too, with its error.
-    pub(super) async fn look(&self) -> Result<(Found<Record>, Option<BackendError>), BackendError> {
+    pub(super) async fn look(&self) -> Result<(Found<MigrationRecord>, Option<BackendError>), BackendError> {
         match self.read().await {
             Ok(None) => Ok((Found::Missing, None)),
             Ok(Some(record)) => Ok((Found::Is(record), None)),
@@ -170,7 +170,7 @@ impl Place<'_> {
     }
 
     /// Writes the record, unless somebody else has begun meanwhile. One change writes once.
-    pub(super) async fn commit(&self, change: Change, record: &Record) -> Result<(), BackendError> {
+    pub(super) async fn commit(&self, change: Change, record: &MigrationRecord) -> Result<(), BackendError> {
         let text = serde_json::to_vec(record).unwrap_or_default();
         match self.store.put(&Self::name(), self.part.key(), &text, change.version).await? {
             Fenced::Accepted => Ok(()),
@@ -209,9 +209,9 @@ mod tests {
             (r#"{"format":1,"stage":"opening","epoch":9,"id":"a1"}"#, Stage::Opening, 9),
             (r#"{"format":1,"stage":"target","epoch":8,"id":"a1"}"#, Stage::Target, 8),
         ] {
-            let record = Record::new(stage, epoch, "a1");
+            let record = MigrationRecord::new(stage, epoch, "a1");
             assert_eq!(serde_json::to_string(&record).expect("JSON"), text);
-            assert_eq!(Record::parse("memory", text.as_bytes()).expect("legal"), record);
+            assert_eq!(MigrationRecord::parse("memory", text.as_bytes()).expect("legal"), record);
         }
     }
 
@@ -225,7 +225,7 @@ mod tests {
             ("", "no record"),
             ("garbage", "no record"),
         ] {
-            let refused = Record::parse("memory", text.as_bytes()).expect_err(text);
+            let refused = MigrationRecord::parse("memory", text.as_bytes()).expect_err(text);
             assert_eq!((refused.kind(), refused.effect()), (ErrorKind::Corrupt, Effect::None));
             assert!(refused.message().contains(told), "{text}: {refused}");
         }
@@ -239,7 +239,7 @@ mod tests {
         let first = place.begin().await.expect("answered");
         let second = place.begin().await.expect("answered");
         assert_eq!((&first.record, &second.record), (&None, &None));
-        let [source, both] = [Stage::Source, Stage::Both].map(|stage| Record::new(stage, 0, "a1"));
+        let [source, both] = [Stage::Source, Stage::Both].map(|stage| MigrationRecord::new(stage, 0, "a1"));
         place.commit(second, &both).await.expect("the mark is its own");
         let refused = place.commit(first, &source).await.expect_err("somebody else began");
         assert_eq!(refused.effect(), Effect::None);

@@ -98,7 +98,7 @@ impl Verdict {
 
 /// What is to be done about a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum Sanction {
     Nothing,
     /// Ask it to let go within this time.
     Ask(Duration),
@@ -107,14 +107,19 @@ pub(super) enum Order {
 }
 
 /// What follows for a holder that has time until `asked_until`, if it was asked.
-pub(super) fn order(rule: &Rule, verdict: &Verdict, asked_until: Option<BootTime>, now: BootTime) -> Order {
+pub(super) fn order(
+    rule: &Rule,
+    verdict: &Verdict,
+    asked_until: Option<BootTime>,
+    now: BootTime,
+) -> Sanction {
     if verdict.against_the_holder().is_none() {
-        return Order::Nothing;
+        return Sanction::Nothing;
     }
     match (rule.ask, asked_until, rule.force) {
-        (Some(within), None, _) => Order::Ask(within),
-        (_, Some(until), Some(keep_for)) if now >= until => Order::Force(keep_for),
-        _ => Order::Nothing,
+        (Some(within), None, _) => Sanction::Ask(within),
+        (_, Some(until), Some(keep_for)) if now >= until => Sanction::Force(keep_for),
+        _ => Sanction::Nothing,
     }
 }
 
@@ -424,7 +429,7 @@ mod tests {
             assert!(world.token < 20, "{verdict:?}");
         };
         assert_eq!(ill.complaint, Some(Complaint::Flaps(6)));
-        assert_eq!(order(&world.rule, &ill, None, world.now), Order::Nothing);
+        assert_eq!(order(&world.rule, &ill, None, world.now), Sanction::Nothing);
         world.until(Health::Healthy);
         assert!(!world.chart.left(&world.rule, world.now), "remembered for nothing");
     }
@@ -437,18 +442,18 @@ mod tests {
         let (asks, forces) = (rule().ask(S * 30), rule().ask(S * 30).force(S * 7));
         let (before, after) = (Some(START + S), Some(START));
         for (rule, health, asked_until, expected) in [
-            (&rule(), Health::Ill, None, Order::Nothing),
-            (&asks, Health::Suspect, None, Order::Nothing),
-            (&asks, Health::Ill, None, Order::Ask(S * 30)),
-            (&asks, Health::Ill, after, Order::Nothing),
-            (&forces, Health::Ill, before, Order::Nothing),
-            (&forces, Health::Ill, after, Order::Force(S * 7)),
-            (&forces, Health::Healthy, after, Order::Nothing),
+            (&rule(), Health::Ill, None, Sanction::Nothing),
+            (&asks, Health::Suspect, None, Sanction::Nothing),
+            (&asks, Health::Ill, None, Sanction::Ask(S * 30)),
+            (&asks, Health::Ill, after, Sanction::Nothing),
+            (&forces, Health::Ill, before, Sanction::Nothing),
+            (&forces, Health::Ill, after, Sanction::Force(S * 7)),
+            (&forces, Health::Healthy, after, Sanction::Nothing),
         ] {
             assert_eq!(order(rule, &verdict(health), asked_until, START), expected, "{health:?}");
         }
         // Ill, and just now no limit is broken: it may be on its way back.
         let recovering = Verdict { complaint: None, ..verdict(Health::Ill) };
-        assert_eq!(order(&forces, &recovering, after, START), Order::Nothing);
+        assert_eq!(order(&forces, &recovering, after, START), Sanction::Nothing);
     }
 }

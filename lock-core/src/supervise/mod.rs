@@ -34,7 +34,7 @@ use crate::{
 pub use decide::{Complaint, Health};
 pub use rule::{Rule, RuleError};
 
-use decide::{Chart, Order, Sight, Verdict, order};
+use decide::{Chart, Sanction, Sight, Verdict, order};
 use rule::rule_of;
 
 /// Where a holder says how far its work is.
@@ -338,14 +338,14 @@ impl Supervisor {
         };
         let asked_until = watched.asked.as_ref().map(PendingRevoke::until);
         let order = order(rule, verdict, asked_until, self.client.now());
-        if order == Order::Nothing {
+        if order == Sanction::Nothing {
             return Self::refusal(watched).await;
         }
         if !self.is_agreed(watched, rule, holder).await? {
             return Ok(None);
         }
         match (order, &watched.asked) {
-            (Order::Ask(within), _) => {
+            (Sanction::Ask(within), _) => {
                 let why = complaint.to_string();
                 let request = RevokeRequest::new(name.clone(), holder.token, within, &*self.by, why);
                 let asked = match self.client.request_revoke(&request).await {
@@ -359,7 +359,7 @@ impl Supervisor {
                 watched.asked = Some(asked);
                 Ok(Some(Happening::Asked { until, complaint }))
             }
-            (Order::Force(keep_for), Some(asked)) => {
+            (Sanction::Force(keep_for), Some(asked)) => {
                 let released = asked.force(keep_for).await?;
                 Ok(matches!(released, Released::Released).then_some(Happening::Forced { complaint }))
             }
