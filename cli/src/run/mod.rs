@@ -11,6 +11,8 @@
 //! 5. Command reaped, its leftovers ended, lease released, store closed: in this order, so that
 //!    nobody is granted the name while anything of the tree runs ([`release`]).
 //!
+//! This file sets the process up and reports how it ends. [`wrapper`] takes steps 2 to 5 in order.
+//!
 //! What can go wrong, and where it is handled:
 //! * Watchdog or guardian cannot start: the lease is released, the command never started (70).
 //! * The store does not answer: 69 within the operation timeout, however long the wait may be.
@@ -50,29 +52,24 @@ mod stage;
 mod supervise;
 mod tree;
 mod words;
+mod wrapper;
 
 use std::time::Duration;
 
-use leasehold::{Lease, LeaseClient, Settings, Watchdog};
 use rustix::process::Pid;
 use serde_json::json;
 
 use crate::args::RunArgs;
-use crate::config::Store;
 use crate::exit::{Ending, Exit, Failure};
-use behind::{Behind, FrontHandle, FrontSays};
+use behind::Behind;
 use caller::Caller;
-use figures::Figures;
 use observers::Observers;
-use outcome::{JobEnd, Outcome};
 use parent::Parent;
 use plan::StopPlan;
 use progress::Progress;
 use report::{Reporter, Weight};
-use signals::{Bell, Signals};
-
-/// How long the end waits for clean-ups under way.
-const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
+use signals::Signals;
+use wrapper::{Senses, Wrapper};
 
 /// Runs the command and tells how the program is to end.
 pub(crate) fn run(
@@ -164,180 +161,4 @@ fn run_or_fail(
 
 fn watched((parent, of): (Option<Pid>, Pid), args: &RunArgs) -> std::io::Result<Parent> {
     if args.die_with_parent { Parent::watch(parent, of) } else { Ok(Parent::Ignored) }
-}
-
-/// What a run listens to beside its store.
-#[derive(Clone, Copy, Debug)]
-struct Senses<'a> {
-    signals: &'a Signals,
-    bell: &'a Bell,
-    parent: &'a Parent,
-    /// On a terminal: the process that the shell knows.
-    front: Option<&'a FrontHandle>,
-}
-
-impl Senses<'_> {
-    /// The front's next word; never, without a front. Cancel-safe.
-    async fn front(&self) -> FrontSays {
-        match self.front {
-            Some(front) => front.hear().await,
-            None => std::future::pending().await,
-        }
-    }
-}
-
-/// One run, from the connection to the release.
-struct Wrapper<'a> {
-    args: &'a RunArgs,
-    reporter: Reporter,
-    senses: Senses<'a>,
-    caller: Caller,
-    plan: StopPlan,
-    progress: Progress,
-    observers: Observers,
-    op_timeout: Duration,
-}
-
-impl Wrapper<'_> {
-    async fn run(&self, store: &Store, settings: Settings) -> Result<Ending, Failure> {
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        #[cfg(feature = "otel")]
-        if let Some(otel) = &self.observers.otel {
-            otel.watch(watchdog.clone());
-        }
-        let figures = Figures::start(self.args, &watchdog).await?;
-        let ending = self.run_watched(&watchdog, store, settings).await;
-        if let Some(Err(e)) = figures.map(|figures| figures.write()) {
-            self.reporter.say(
-                Weight::Warning,
-                "metrics",
-                json!({ "error": e.to_string() }),
-                format_args!("warning: the last figures could not be written: {e}"),
-            );
-        }
-        #[cfg(feature = "otel")]
-        if let Some(otel) = &self.observers.otel
-            && let Err(e) = otel.finish(&watchdog).await
-        {
-            let message = format_args!("warning: the last export to OpenTelemetry failed: {e}");
-            self.reporter.say(Weight::Warning, "otel", json!({ "error": e.to_string() }), message);
-        }
-        if let missed @ 1.. = self.observers.missed() {
-            self.reporter.say(
-                Weight::Warning,
-                "history",
-                json!({ "missed": missed }),
-                format_args!("warning: {missed} record(s) could not be written into the history"),
-            );
-        }
-        ending
-    }
-
-    async fn run_watched(
-        &self,
-        watchdog: &Watchdog,
-        store: &Store,
-        settings: Settings,
-    ) -> Result<Ending, Failure> {
-        let client = self.connect(store, watchdog).await?;
-        self.refuse_what_the_store_cannot_do(&client, store)?;
-        self.observers.subscribe(self.args, &client).await?;
-        let lease = match self.acquired(&client, watchdog, &settings).await {
-            Ok(lease) => lease,
-            Err(failure) => return Err(self.closed(&client, watchdog, failure).await),
-        };
-        // The grant is on record before the command starts, in case this process is killed.
-        self.observers.flush().await;
-        let result = self.hold(&client, lease, watchdog, store).await;
-        self.observers.flush().await;
-        match result {
-            Ok(outcome) => {
-                crate::connect::finish(&client, watchdog, SHUTDOWN_LIMIT).await;
-                self.ending(&outcome)
-            }
-            Err(failure) => Err(self.closed(&client, watchdog, failure).await),
-        }
-    }
-
-    /// Runs the command, and gives the lease back unless processes of the command run on under it.
-    async fn hold(
-        &self,
-        client: &LeaseClient,
-        lease: Lease,
-        watchdog: &Watchdog,
-        store: &Store,
-    ) -> Result<Outcome, Failure> {
-        let (context, token) = (watchdog.context(), lease.token());
-        let run = self.supervised(&lease, watchdog, store);
-        let (run, is_told) = self.accompanied(&lease, &context, run).await;
-        let mut finished = Ok(());
-        let outcome = match run {
-            Ok(outcome) if outcome.runs_on() => {
-                self.leave(lease);
-                outcome
-            }
-            Ok(mut outcome) => {
-                if let Some(job) = &self.args.steps
-                    && outcome.ending() == Ending::Command(0)
-                {
-                    finished = crate::step::finish(client, &lease, job).await;
-                }
-                if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
-                    self.observers.stopped(&lease, end);
-                }
-                let found = self.release(lease, outcome.loss.is_some()).await;
-                // The release is the last look: what it finds lost was lost while the command ran.
-                outcome.loss = outcome.loss.or(found);
-                outcome
-            }
-            Err(failure) => {
-                self.release(lease, false).await;
-                return Err(failure);
-            }
-        };
-        if !is_told {
-            tokio::select! {
-                () = self.tell_overrun(outcome.loss.as_ref(), token, &context) => {}
-                () = self.interrupted() => {}
-            }
-        }
-        finished.map(|()| outcome)
-    }
-
-    /// Completes at a signal that ends a wait.
-    async fn interrupted(&self) {
-        while self.refuse_if_interrupted().is_ok() {
-            tokio::select! {
-                () = self.senses.bell.rung() => {}
-                said = self.senses.front() => match said {
-                    FrontSays::Signal { signal, .. }
-                        if !self.senses.signals.catches(signal) || !signals::ends_a_wait(signal) => {}
-                    FrontSays::Signal { .. } | FrontSays::Gone => return,
-                },
-            }
-        }
-    }
-
-    /// Closes the store after a failure, and completes what is said about it by what is known then.
-    async fn closed(&self, client: &LeaseClient, watchdog: &Watchdog, failure: Failure) -> Failure {
-        let is_clean = crate::connect::finish(client, watchdog, SHUTDOWN_LIMIT).await;
-        self.with_what_is_held(failure, is_clean)
-    }
-
-    fn ending(&self, outcome: &Outcome) -> Result<Ending, Failure> {
-        match outcome.job {
-            JobEnd::Unguarded(errno) => Err(Failure::new(
-                Exit::Internal,
-                format_args!(
-                    "the guardian process cannot do its work ({}): the command was not started, or was killed. Is /proc mounted?",
-                    std::io::Error::from(errno)
-                ),
-            )),
-            JobEnd::NotStarted(errno) => Err(Failure::new(
-                outcome.ending(),
-                format_args!("cannot execute {:?}: {}", job::argv(self.args)[0], std::io::Error::from(errno)),
-            )),
-            _ => Ok(outcome.ending()),
-        }
-    }
 }
