@@ -11,6 +11,8 @@ use crate::{Outcome, table};
 const PACKAGE: &str = "leasehold-overhead";
 /// Counted as the difference between a run of twice as many and a run of so many, which leaves the start out.
 const PAIRS: u32 = 10 * 1024;
+/// Instructions of `Lease::check` beside reading the clock: a load, two compares, and the calls around them.
+const CHECK_MAX: f64 = 80.0;
 /// Who listens, the arguments for that, and the target in per cent.
 const CASES: &[(&str, &[&str], f64)] = &[
     ("nobody", &[], 1.0),
@@ -48,6 +50,11 @@ pub(crate) fn command() -> Outcome {
         }
     }
     println!("{}", table::format(&rows));
+    let (check, clock) = (measure(&program, &["check"])?.0, measure(&program, &["clock"])?.0);
+    println!("Lease::check: {check:.0} instructions, {clock:.0} of them for reading the clock");
+    if check - clock > CHECK_MAX {
+        missed.push("Lease::check");
+    }
     if missed.is_empty() { Ok(()) } else { Err(format!("targets missed: {}", missed.join("; "))) }
 }
 

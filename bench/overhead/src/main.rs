@@ -1,12 +1,15 @@
 //! `leasehold-overhead PAIRS [LISTENER...]` acquires and releases leases in memory, and prints the processor time of
-//! one pair in nanoseconds.
+//! one pair in nanoseconds. With `check` or `clock` in place of the listeners, it checks a lease or reads the clock so often.
 //!
 //! A package of its own, so that it can be built with metrics and tracing compiled out.
 
 use std::error::Error;
+use std::hint::black_box;
 use std::time::Duration;
 
-use leasehold_core::{LeaseClient, LeaseName, MemoryBackend, Settings, TryAcquire, Watchdog};
+use leasehold_core::{
+    Clock, LeaseClient, LeaseName, MemoryBackend, Settings, SystemClock, TryAcquire, Wait, Watchdog,
+};
 use rustix::time::{ClockId, clock_gettime};
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::SubscriberExt;
@@ -30,6 +33,18 @@ fn thread_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().expect("not negative")
 }
 
+fn repeat(what: &str, times: u32) -> Result<(), Box<dyn Error>> {
+    let watchdog = Watchdog::start()?;
+    let client = LeaseClient::new(MemoryBackend::new(watchdog.context()), &watchdog);
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    let lease = runtime.block_on(client.acquire(&"n".parse()?, &Settings::new(), Wait::Forever))?;
+    match what {
+        "check" => (0..times).try_for_each(|_| lease.check())?,
+        _ => (0..times).for_each(|_| _ = black_box(SystemClock.now())),
+    }
+    Ok(())
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
     let pairs: u32 = args.next().ok_or("usage: leasehold-overhead PAIRS [metrics] [LEVEL]")?.parse()?;
@@ -37,6 +52,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         match listener.as_str() {
             #[cfg(feature = "metrics")]
             "metrics" => record_metrics()?,
+            "check" | "clock" => return repeat(&listener, pairs),
             level => subscribe(level.parse()?)?,
         }
     }
