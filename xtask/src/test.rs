@@ -66,8 +66,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "workspace",
         what: "unit, integration and documentation tests, and the conformance suite on every backend",
-        budget_secs: 840,
-        limit_secs: 1260,
+        budget_secs: 1100,
+        limit_secs: 1560,
         when: When::Always,
         run: workspace,
     },
@@ -98,8 +98,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "mutants",
         what: "planted defects, each of which its case must find",
-        budget_secs: 660,
-        limit_secs: 860,
+        budget_secs: 300,
+        limit_secs: 540,
         when: When::Whole,
         run: mutants,
     },
@@ -122,8 +122,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "features",
         what: "each feature alone compiles, and none brings OpenSSL",
-        budget_secs: 170,
-        limit_secs: 260,
+        budget_secs: 200,
+        limit_secs: 340,
         when: When::Whole,
         run: |t| features::run(t.mark, t.until).map(|()| Done::Note("compiled".to_owned())),
     },
@@ -138,8 +138,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "pages",
         what: "transcripts come out as printed, and generated parts are up to date",
-        budget_secs: 80,
-        limit_secs: 150,
+        budget_secs: 50,
+        limit_secs: 110,
         when: When::Always,
         run: pages,
     },
