@@ -35,6 +35,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Adopted, BackendError> {
         let asked = self.link.now();
+        let was_held = self.table.held(&claim.owner, &claim.name).is_some();
         for _ in 0..TRIES_MAX {
             let Some(mine) = self.own(op, claim, give_up).await? else {
                 let other = self.read(op, &claim.name, give_up).await?.and_then(|found| found.view());
@@ -55,6 +56,14 @@ impl Store {
             let moving = Moving::begin(&self.table, claim.owner, seat, self.link.now());
             match self.link.txn(op, Does::Guarded, give_up, txn).await {
                 Ok(answered) if answered.value.succeeded() => {
+                    // The old expiry may have passed meanwhile. The sweeper then deletes the key on the new lease too.
+                    let is_alive = match self.table.held(&claim.owner, &claim.name) {
+                        Some(held) => self.table.renewed(&claim.owner, held.modified, anchor + ttl),
+                        None => !was_held,
+                    };
+                    if !is_alive {
+                        continue;
+                    }
                     let modified = answered.value.header().map_or(0, |header| header.revision());
                     let Some(seat) = moving.arrived() else { return Err(busy(op)) };
                     let name = claim.name.clone();

@@ -119,6 +119,7 @@ struct Due {
     name: LeaseName,
     key: String,
     value: Arc<[u8]>,
+    created: i64,
     modified: i64,
     chunk: Arc<Chunk>,
     expires: BootTime,
@@ -240,6 +241,7 @@ impl Table {
                 name: entry.name.clone(),
                 key: entry.key.clone(),
                 value: Arc::clone(&entry.value),
+                created: entry.created,
                 modified: entry.modified,
                 chunk: Arc::clone(&entry.seat.chunk),
                 expires: entry.expires,
@@ -380,9 +382,12 @@ impl Store {
                 }
             };
             match ended {
-                // Where a move of our own had no answer, the key may be on another lease of ours.
+                // Where a move of our own had no answer, the key may be on another lease of ours. A key that was
+                // created anew is a later grant to the same owner.
                 Ok(Ended::Instead(Some(found)))
-                    if found.record.owner == Some(due.owner) && self.pool.has(found.lease) =>
+                    if found.record.owner == Some(due.owner)
+                        && found.created == due.created
+                        && self.pool.has(found.lease) =>
                 {
                     compares = found.is_same(&due.key);
                 }

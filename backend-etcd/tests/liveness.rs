@@ -184,6 +184,25 @@ async fn a_grant_whose_move_had_no_answer_ends_in_time() {
     assert!(took < MIDDLE * 2 + Duration::from_secs(2), "{took:?}");
 }
 
+/// The old expiry passes before the answer to a move is read. The key is deleted, so the move must not count.
+#[tokio::test]
+async fn a_move_that_the_old_expiry_overtakes_renews_nothing() {
+    let fixture = Fixture::with(EtcdOptions::new(), |config| config.op_timeout = TTL).await;
+    let end = end_of(&fixture.server, key("n")).await;
+    let held = grant(&fixture.backend, "n", Duration::from_secs(4)).await;
+    let reply =
+        fixture.proxy.once(When::reply_to_request().containing(key("n")).containing(RECORD), Action::Hold);
+    let renewals = [Renewal::new(held.claim(), TTL, now())];
+    let mut moving = fixture.backend.renew(&renewals);
+    tokio::select! {
+        () = reply.hit() => reply.release(),
+        early = &mut moving => panic!("the danger is a move under way: {early:?}"),
+    }
+    tokio::time::timeout(TTL, end).await.expect("deleted at the old expiry");
+    let answer = moving.await.remove(0);
+    assert!(matches!(answer, Ok(RenewAnswer::Lost(_))), "two holders are possible: {answer:?}");
+}
+
 /// A release of an owner with an attempt of unknown outcome, while the database is full: the key goes, though no
 /// tombstone can be written.
 #[tokio::test]
