@@ -62,6 +62,7 @@ pub mod net;
 mod params;
 mod pauses;
 mod secret;
+mod stamp;
 mod suggest;
 pub mod timeout;
 mod tls;
@@ -73,6 +74,7 @@ pub use flag::{Flag, Raised};
 pub use params::{Param, Params};
 pub use pauses::Pauses;
 pub use secret::{Secret, WithoutSecret};
+pub use stamp::Stamp;
 pub use suggest::did_you_mean;
 pub use tls::{TlsConfig, TlsPem};
 #[cfg(feature = "net")]

@@ -180,9 +180,9 @@ impl<V: AsRef<str>> Param<V> {
     /// # Errors
     /// [`ConfigError::BadFile`], or [`ConfigError::BadValue`] where the line is empty or no UTF-8.
     pub fn password_file(&self) -> Result<Secret, ConfigError> {
-        let bytes = self.params.read_file(self.name, Path::new(self.value()))?;
-        let line = String::from_utf8(bytes).ok().and_then(|text| text.lines().next().map(Secret::new));
-        line.filter(|line| !line.expose().is_empty())
+        let path = Path::new(self.value());
+        Secret::first_line(self.params.read_file(self.name, path)?)
+            .map(|secret| secret.following(path))
             .ok_or_else(|| self.bad("a file whose first line is the password"))
     }
 }

@@ -1,7 +1,8 @@
 //! A text that is never shown.
 
 use std::fmt;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_core::BackendError;
 use secrecy::{ExposeSecret, SecretString};
@@ -10,17 +11,67 @@ use secrecy::{ExposeSecret, SecretString};
 ///
 /// Clones share the text. Its memory is overwritten when the last clone is dropped.
 #[derive(Clone)]
-pub struct Secret(Arc<SecretString>);
+pub struct Secret {
+    text: Arc<SecretString>,
+    file: Option<Arc<Source>>,
+}
+
+/// The file that a secret came from.
+struct Source {
+    path: PathBuf,
+    /// What it has held since, the latest first.
+    rotated: Mutex<Vec<Secret>>,
+}
+
+/// Rotated passwords that are kept out of errors. An open connection may have logged in with an earlier one.
+const ROTATED_MAX: usize = 16;
+
+impl Source {
+    fn rotated(&self) -> MutexGuard<'_, Vec<Secret>> {
+        self.rotated.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Secret {
     /// Keeps `text`.
     pub fn new(text: impl Into<String>) -> Self {
-        Secret(Arc::new(SecretString::from(text.into())))
+        Secret { text: Arc::new(SecretString::from(text.into())), file: None }
+    }
+
+    /// The first line of a file's contents, unless it is empty.
+    pub(crate) fn first_line(contents: Vec<u8>) -> Option<Self> {
+        let text = SecretString::from(String::from_utf8(contents).ok()?);
+        text.expose_secret().lines().next().filter(|line| !line.is_empty()).map(Secret::new)
+    }
+
+    /// Makes [`Secret::current`] read `path`.
+    pub(crate) fn following(self, path: &Path) -> Self {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        Secret { file: Some(Arc::new(Source { path, rotated: Mutex::default() })), ..self }
+    }
+
+    pub(crate) fn path(&self) -> Option<&Path> {
+        self.file.as_ref().map(|file| &*file.path)
+    }
+
+    /// The secret to log in with now. One from `password_file` is read again; while that file is missing or empty, or if
+    /// it is a pipe, the last password read stays in use.
+    #[must_use]
+    pub fn current(&self) -> Self {
+        let Some(file) = &self.file else { return self.clone() };
+        let contents = if file.path.is_file() { std::fs::read(&file.path).ok() } else { None };
+        let mut rotated = file.rotated();
+        if let Some(read) = contents.and_then(Secret::first_line) {
+            rotated.retain(|known| known.expose() != read.expose());
+            rotated.insert(0, read);
+            rotated.truncate(ROTATED_MAX);
+        }
+        rotated.first().unwrap_or(self).clone()
     }
 
     /// The text, for the login alone. It belongs in no error, log or `Debug` output.
     pub fn expose(&self) -> &str {
-        self.0.expose_secret()
+        self.text.expose_secret()
     }
 }
 
@@ -38,23 +89,28 @@ pub trait WithoutSecret {
 
 impl WithoutSecret for BackendError {
     fn without_secret(self, secret: Option<&Secret>) -> Self {
-        let text = secret.map(Secret::expose).unwrap_or_default();
-        if text.is_empty() {
-            return self;
-        }
-        let in_sources = is_in_sources(&self, text);
-        // The message may repeat a part of what a source has whole.
-        let part: String = if in_sources { text.chars().take(PART).collect() } else { text.to_owned() };
-        let message = match shows(self.message(), &part) {
-            true => "the server's answer repeats the password, so it is not shown",
-            false if in_sources => self.message(),
-            false => return self,
-        };
-        let clean = BackendError::new(self.kind(), self.effect(), self.backend(), self.op(), message);
-        match self.name() {
-            Some(name) => clean.with_name(name),
-            None => clean,
-        }
+        let Some(secret) = secret else { return self };
+        let rotated = secret.file.as_ref().map(|file| file.rotated().clone()).unwrap_or_default();
+        rotated.iter().chain([secret]).map(Secret::expose).fold(self, without)
+    }
+}
+
+fn without(error: BackendError, text: &str) -> BackendError {
+    if text.is_empty() {
+        return error;
+    }
+    let in_sources = is_in_sources(&error, text);
+    // The message may repeat a part of what a source has whole.
+    let part: String = if in_sources { text.chars().take(PART).collect() } else { text.to_owned() };
+    let message = match shows(error.message(), &part) {
+        true => "the server's answer repeats the password, so it is not shown",
+        false if in_sources => error.message(),
+        false => return error,
+    };
+    let clean = BackendError::new(error.kind(), error.effect(), error.backend(), error.op(), message);
+    match error.name() {
+        Some(name) => clean.with_name(name),
+        None => clean,
     }
 }
 
@@ -95,6 +151,21 @@ mod tests {
         let secret = Secret::new("hunter2");
         assert_eq!(secret.clone().expose(), "hunter2");
         assert_eq!(format!("{secret:?} {:#?}", Some(secret.clone())), "*** Some(\n    ***,\n)");
+    }
+
+    #[test]
+    fn a_rotated_password_is_used_and_hidden() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let secret = Secret::new("first").following(file.path());
+        for (written, used) in [("", "first"), ("second\n", "second"), ("third", "third"), ("", "third")] {
+            std::fs::write(&file, written).expect("own file");
+            assert_eq!(secret.current().expose(), used);
+        }
+        drop(file);
+        assert_eq!(secret.current().expose(), "third");
+        for password in ["first", "second", "third"] {
+            assert!(!error(password).without_secret(Some(&secret)).to_string().contains(password));
+        }
     }
 
     fn error(message: &str) -> BackendError {

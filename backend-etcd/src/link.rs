@@ -7,6 +7,7 @@
 //!    ([`Does::Guarded`]); the first answer counts. Any other write is left to its caller, as an unknown outcome.
 //! 3. Every answer is looked at for the cluster that it comes from.
 //! 4. A login that ran out, or that a change of users or roles made stale, is made anew, and the call asked once more.
+//! 5. A connection on which a call fails after password or certificates were rotated is replaced, as in 2.
 //!
 //! What can go wrong, and where it is handled:
 //! * A server that is frozen, or a connection that swallows everything: the client would wait for ever, and HTTP/2
@@ -323,11 +324,10 @@ impl Link {
                         return Err(failure);
                     };
                     unknown |= told.effect() == Effect::Unknown;
-                    let is_repeated = is_away
-                        && self.members.are_several()
-                        && count < COPIES_MAX
-                        && (does.may_repeat() || told.effect() == Effect::None);
-                    if is_away && self.members.are_several() {
+                    let leaves = (is_away && self.members.are_several()) || self.members.is_outdated(&from);
+                    let is_repeated =
+                        leaves && count < COPIES_MAX && (does.may_repeat() || told.effect() == Effect::None);
+                    if leaves {
                         self.members.leave(&from);
                     } else {
                         from.answered(self.now());

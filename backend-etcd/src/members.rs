@@ -27,7 +27,7 @@ use etcd_client::{
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
-use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::{Stamp, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use tokio::sync::watch;
 
@@ -58,6 +58,8 @@ pub(crate) struct Conn {
     runtimes: Runtimes,
     /// Which endpoint it leads to.
     at: usize,
+    /// The files of its password and certificates, as they were when it was made.
+    credentials: Stamp,
     /// When its last answer came, in nanoseconds of the boot clock.
     answered: AtomicU64,
     /// When the first call was sent behind that answer; zero when there was none.
@@ -225,6 +227,15 @@ impl Members {
         self.len() > 1
     }
 
+    fn credentials(&self) -> Stamp {
+        Stamp::of(&self.config.tls, self.config.password.as_ref())
+    }
+
+    /// Whether password or certificates were rotated since `conn` was made. Its client would retry with the old ones for ever.
+    pub(crate) fn is_outdated(&self, conn: &Conn) -> bool {
+        conn.credentials != self.credentials()
+    }
+
     /// Connections that were made so far.
     pub(crate) fn made(&self) -> u64 {
         self.made.load(Ordering::Relaxed)
@@ -319,6 +330,7 @@ impl Members {
 
     /// Connects to one endpoint, and asks for its status.
     async fn open(&self, at: usize, give_up: BootTime) -> Result<Arc<Conn>, Opening> {
+        let credentials = self.credentials();
         let (url, options) = target(&self.config, at)?;
         let opening = self.context.io().spawn(dial(url, options));
         // A member that is frozen would keep it for ever.
@@ -353,7 +365,7 @@ impl Members {
         let id = self.made.fetch_add(1, Ordering::Relaxed) + 1;
         let answered = AtomicU64::new(self.context.now().as_nanos());
         let runtimes = Runtimes::default();
-        Ok(Arc::new(Conn { id, client, runtimes, at, answered, waiting: AtomicU64::new(0) }))
+        Ok(Arc::new(Conn { id, client, runtimes, at, credentials, answered, waiting: AtomicU64::new(0) }))
     }
 }
 
@@ -422,7 +434,7 @@ fn options(config: &EtcdConfig) -> Result<ConnectOptions, BackendError> {
         // A member without a leader refuses, instead of keeping streams that nothing comes through.
         .with_require_leader(true);
     if let (Some(user), Some(password)) = (&config.user, &config.password) {
-        options = options.with_user(user, password.expose()).with_auto_token_refresh(true);
+        options = options.with_user(user, password.current().expose()).with_auto_token_refresh(true);
     }
     if config.encrypted {
         options = options.with_tls(tls(config)?);

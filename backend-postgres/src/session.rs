@@ -218,7 +218,7 @@ pub(crate) fn options(store: &Store, host: &Host, purpose: Purpose, mark: &str) 
         Host::Unix { dir, port } => options.socket(dir).port(*port),
     };
     if let Some(password) = &config.password {
-        options = options.password(password.expose());
+        options = options.password(password.current().expose());
     }
     if let Some(ca) = &config.tls.ca {
         options = options.ssl_root_cert(ca);

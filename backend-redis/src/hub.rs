@@ -347,7 +347,7 @@ fn login(config: &RedisConfig) -> RedisConnectionInfo {
         login = login.set_username(user);
     }
     match &config.password {
-        Some(password) => login.set_password(password.expose()),
+        Some(password) => login.set_password(password.current().expose()),
         None => login,
     }
 }

@@ -22,7 +22,7 @@ use crate::{Address, RedisConfig};
 pub(crate) struct Sentinels {
     ways: Vec<Transport>,
     primary: String,
-    /// Whom they told last. Certificates are read once for each primary.
+    /// Whom they told last. Its TLS configuration is reused.
     last: Mutex<Option<((String, u16), Transport)>>,
 }
 

@@ -294,8 +294,8 @@ impl Drop for Counted<'_> {
 
 /// What a login takes, if anything.
 fn login(config: &RedisConfig, protocol: Protocol) -> Option<Cmd> {
-    let password = config.password.as_ref().map(Secret::expose);
-    match (protocol, password) {
+    let password = config.password.as_ref().map(Secret::current);
+    match (protocol, password.as_ref().map(Secret::expose)) {
         (Protocol::Resp2, None) => None,
         (Protocol::Resp2, Some(password)) => {
             let mut command = redis::cmd("AUTH");

@@ -57,20 +57,29 @@ impl Pki {
     /// # Errors
     /// When there is no randomness, or the files cannot be written.
     pub fn new() -> io::Result<Self> {
-        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let pki = Pki(Arc::new(Scratch::new()));
-        let ours = pki.authority("ca", "leasehold test authority")?;
-        let foreign = pki.authority("foreign-ca", "foreign test authority")?;
+        pki.rotate()?;
+        Ok(pki)
+    }
+
+    /// Replaces all files: new authorities sign new certificates. A server uses them after its next restart.
+    ///
+    /// # Errors
+    /// As [`Pki::new`].
+    pub fn rotate(&self) -> io::Result<()> {
+        use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+        let ours = self.authority("ca", "leasehold test authority")?;
+        let foreign = self.authority("foreign-ca", "foreign test authority")?;
         // A server is a client towards its peers, as a replica or a member of a cluster.
         let (server, client) = (&[ServerAuth, ClientAuth][..], &[ClientAuth][..]);
-        pki.issue(&ours, "server", "server", HERE, server, Validity::Now)?;
-        pki.issue(&ours, "client", "client", &[], client, Validity::Now)?;
-        pki.issue(&ours, "expired-server", "server", HERE, server, Validity::Past)?;
-        pki.issue(&ours, "expired-client", "client", &[], client, Validity::Past)?;
-        pki.issue(&ours, "wrong-host-server", "elsewhere", ELSEWHERE, server, Validity::Now)?;
-        pki.issue(&foreign, "foreign-server", "server", HERE, server, Validity::Now)?;
-        pki.issue(&foreign, "foreign-client", "client", &[], client, Validity::Now)?;
-        Ok(pki)
+        self.issue(&ours, "server", "server", HERE, server, Validity::Now)?;
+        self.issue(&ours, "client", "client", &[], client, Validity::Now)?;
+        self.issue(&ours, "expired-server", "server", HERE, server, Validity::Past)?;
+        self.issue(&ours, "expired-client", "client", &[], client, Validity::Past)?;
+        self.issue(&ours, "wrong-host-server", "elsewhere", ELSEWHERE, server, Validity::Now)?;
+        self.issue(&foreign, "foreign-server", "server", HERE, server, Validity::Now)?;
+        self.issue(&foreign, "foreign-client", "client", &[], client, Validity::Now)?;
+        Ok(())
     }
 
     /// The authority that signed all but the foreign ones.

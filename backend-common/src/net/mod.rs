@@ -10,10 +10,10 @@ mod trouble;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use leasehold_core::BackendError;
 use tokio::net::{TcpStream, UnixStream, lookup_host};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 pub use stream::Stream;
@@ -24,13 +24,13 @@ use crate::{ConfigError, Params, TlsConfig};
 /// What a look-up that finds no address ends with: the system's own error has no kind.
 const UNKNOWN_HOST: io::ErrorKind = io::ErrorKind::AddrNotAvailable;
 
-/// How to make streams to one server: its address and the TLS settings, read once. Cheap to clone.
+/// How to make streams to one server: its address and the TLS settings. Cheap to clone.
 #[derive(Clone)]
 pub struct Transport {
     store: &'static str,
     schemes: Schemes,
     target: Target,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    tls: Option<(Arc<tls::Reloading>, ServerName<'static>)>,
 }
 
 /// The beginnings of a store's URLs, for advice: `redis://` and `rediss://`.
@@ -55,7 +55,7 @@ impl Transport {
         Transport { store: params.store(), schemes, target, tls: None }
     }
 
-    /// A TCP port with TLS. Reads certificates and keys.
+    /// A TCP port with TLS. Reads certificates and keys now, and again for a new stream when their files have changed.
     ///
     /// # Errors
     /// [`ConfigError`]: a file that cannot be read or holds something else, a key of another certificate, a host that
@@ -67,7 +67,7 @@ impl Transport {
         port: u16,
         tls: &TlsConfig,
     ) -> Result<Self, ConfigError> {
-        let config = tls.client_config(params)?;
+        let config = tls::Reloading::new(params, tls)?;
         let name = tls.server_name.as_deref().unwrap_or(bare(host)).to_owned();
         let name = ServerName::try_from(name).map_err(|_| {
             params.contradiction(
@@ -75,7 +75,7 @@ impl Transport {
             )
         })?;
         let transport = Transport::tcp(params, schemes, host, port);
-        Ok(Transport { tls: Some((TlsConnector::from(config), name)), ..transport })
+        Ok(Transport { tls: Some((Arc::new(config), name)), ..transport })
     }
 
     /// A socket in the file system.
@@ -112,8 +112,8 @@ impl Transport {
         stream.set_nodelay(true)?;
         match &self.tls {
             None => Ok(Stream::Tcp(stream)),
-            Some((connector, name)) => {
-                let stream = connector.connect(name.clone(), stream).await?;
+            Some((tls, name)) => {
+                let stream = tls.connector().connect(name.clone(), stream).await?;
                 Ok(Stream::Tls(Box::new(stream)))
             }
         }

@@ -1,15 +1,53 @@
 //! A rustls client configuration from [`TlsConfig`].
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
+use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::{ConfigError, Params, TlsConfig};
+use crate::{ConfigError, Params, Stamp, TlsConfig};
+
+/// A client configuration that follows its files.
+pub(super) struct Reloading {
+    params: Params,
+    files: TlsConfig,
+    loaded: Mutex<(Stamp, Arc<ClientConfig>)>,
+}
+
+impl Reloading {
+    pub(super) fn new(params: &Params, files: &TlsConfig) -> Result<Self, ConfigError> {
+        let mut files = files.clone();
+        // A change of the working directory must not change who is trusted.
+        for path in [&mut files.ca, &mut files.cert, &mut files.key].into_iter().flatten() {
+            if let Ok(absolute) = std::path::absolute(&path) {
+                *path = absolute;
+            }
+        }
+        let loaded = Mutex::new((Stamp::of(&files, None), files.client_config(params)?));
+        Ok(Reloading { params: *params, files, loaded })
+    }
+
+    /// In the middle of a rotation a file may be missing, or the key may not match the certificate. The last usable
+    /// configuration stays in use then.
+    pub(super) fn connector(&self) -> TlsConnector {
+        let TlsConfig { ca, cert, key, .. } = &self.files;
+        let stamp = Stamp::of(&self.files, None);
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.0 != stamp
+            // Opening a pipe again would block.
+            && [ca, cert, key].into_iter().flatten().all(|path| path.is_file())
+            && let Ok(config) = self.files.client_config(&self.params)
+        {
+            *loaded = (stamp, config);
+        }
+        TlsConnector::from(Arc::clone(&loaded.1))
+    }
+}
 
 impl TlsConfig {
     /// The client configuration of rustls, with ring. Reads the files. Shared by all connections, so that sessions are

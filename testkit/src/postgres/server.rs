@@ -102,7 +102,11 @@ impl PostgresServer {
             fs::write(&signal, "")?;
             self.user.own(&signal)?;
         }
-        #[cfg(feature = "tls")]
+        Ok(())
+    }
+
+    #[cfg(feature = "tls")]
+    fn copy_certificates(&self) -> io::Result<()> {
         if let Some((pki, identity)) = &self.options.tls {
             for (from, to) in
                 [(&identity.cert, "server.crt"), (&identity.key, "server.key"), (&pki.ca(), "ca.crt")]
@@ -120,6 +124,8 @@ impl PostgresServer {
     fn launch(&self) -> Result<Proc, StartError> {
         let program = program("postgres");
         let failed = |source| StartError::Program { program: program.clone(), source };
+        #[cfg(feature = "tls")]
+        self.copy_certificates().map_err(failed)?;
         let _ = fs::remove_file(self.data().join("postmaster.pid"));
         let log = self.dir.join("postgres.log");
         let log = File::options().create(true).append(true).open(log).map_err(failed)?;
