@@ -31,6 +31,7 @@ mod rights;
 mod runtimes;
 mod table;
 mod tokens;
+mod version;
 mod waiter;
 
 pub use backend::EtcdBackend;

@@ -354,6 +354,7 @@ impl Members {
                 return Err(timed_out(OP, Does::Read, now.since(started)).into());
             }
         };
+        crate::version::check(OP, status.version())?;
         if let Some(header) = status.header() {
             let known = *self.cluster.get_or_init(|| header.cluster_id());
             if known != header.cluster_id() {

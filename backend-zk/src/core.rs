@@ -121,6 +121,7 @@ impl Store {
             true => Slack::of_ensemble(link.config.tick, link.config.op_timeout),
             false => Slack::NONE,
         };
+        refuse_old(&link, &first, link.now() + link.config.connect_timeout).await?;
         let profile = bounded(profile, shortest, longest, slack)?;
         let store = Arc::new(Store {
             keys: Keys::new(&link.config.root),
@@ -369,6 +370,20 @@ async fn session_given(link: &Link, asked: Duration, give_up: BootTime) -> Resul
     let give_up = give_up.min(link.now() + asked * 2);
     let wanted = Wanted { timeout: asked, silence: None, is_detached: false };
     Ok(link.connect(CONNECT, wanted, give_up).await?.session_timeout())
+}
+
+/// Refuses a server older than 3.6. Clients are not told the version, so this tries a multi-read, which every acquire needs.
+async fn refuse_old(link: &Link, client: &Client, give_up: BootTime) -> Result<(), BackendError> {
+    let reading = async {
+        let mut reader = client.new_multi_reader();
+        reader.add_get_data("/")?;
+        reader.commit().await
+    };
+    match link.call(CONNECT, Does::Read, give_up, reading).await {
+        Err(Failure::Error(error)) if error.kind() == ErrorKind::ConfigInvalid => Err(error),
+        // Other failures say nothing about the version. The calls that follow report them.
+        _ => Ok(()),
+    }
 }
 
 /// Whether there is more than one server, so that a session's time is counted elsewhere than we connect to.

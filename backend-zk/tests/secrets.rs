@@ -63,7 +63,7 @@ async fn the_client_itself_repeats_what_it_was_sent() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_error_of_a_connect_repeats_the_password() {
     /// More than there are.
-    const ANSWERS: usize = 14;
+    const ANSWERS: usize = 15;
     let watchdog = Watchdog::start().expect("a watchdog");
     // Made once, so that all connects ask the same.
     let root = || "/connecting".to_owned();
