@@ -1,4 +1,4 @@
-//! The suite on three members.
+//! The suite on three members with TLS, client certificates and the shipped role.
 
 mod harness;
 

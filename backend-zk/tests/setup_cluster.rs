@@ -1,4 +1,4 @@
-//! The suite on an ensemble of three servers.
+//! The suite on an ensemble of three servers with TLS, client certificates, a login and the shipped ACL.
 
 mod harness;
 

@@ -1,5 +1,5 @@
 //! etcd servers as stores to be judged: a stock one behind a proxy that loses replies; one with TLS, client certificates,
-//! and a user who may do the least that is needed; and three members that vote.
+//! and a user who may do the least that is needed; and three members that vote, secured in the same way.
 #![allow(dead_code, unreachable_pub)] // each test binary uses a part of it
 
 use std::net::SocketAddr;
@@ -37,12 +37,21 @@ static TLS: LazyLock<Result<Place, String>> = LazyLock::new(|| {
     // Each case logs in several times, and several run at once: the cheapest hash of passwords there is.
     let options = EtcdOptions::new().tls(&pki, &pki.server(), true).arg("--bcrypt-cost=4");
     let server = options.start().map_err(|e| e.to_string())?;
-    // As docs.md has it.
-    server.add_user(USER, PASSWORD, &format!("{PREFIX}/"));
-    server.enable_auth();
+    restrict(&server);
     let proxy = Proxy::start(server.addr(), Framing::Reads).map_err(|e| e.to_string())?;
     Ok(Place { server, proxy, pki: Some(pki) })
 });
+
+/// Enables authentication, with the shipped role for the user.
+fn restrict(server: &EtcdServer) {
+    let script = include_str!("../../../setups/etcd/role.sh");
+    assert!(include_str!("../../docs.md").contains(script), "docs.md shows other rights");
+    server.must(["user", "add", USER, "--new-user-password", PASSWORD]);
+    for line in script.replace("PREFIX", PREFIX).replace("USER", USER).lines() {
+        server.must(line.split(' ').skip(1));
+    }
+    server.enable_auth();
+}
 
 /// A stock server.
 pub struct Etcd {
@@ -108,19 +117,7 @@ impl OverTcp for Etcd {
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let place = self.place().expect("looked at before");
-        let (host, port) = ("127.0.0.1".to_owned(), addr.port());
-        let mut config = EtcdConfig::new([Endpoint { host, port }]);
-        config.prefix = PREFIX.to_owned();
-        // The suite connects eight at a time, on a machine that may be busy.
-        config.connect_timeout = Duration::from_secs(20);
-        if let Some(pki) = &place.pki {
-            let client = pki.client();
-            config.encrypted = true;
-            (config.tls.ca, config.tls.cert, config.tls.key) =
-                (Some(pki.ca()), Some(client.cert), Some(client.key));
-            (config.user, config.password) = (Some(USER.to_owned()), Some(Secret::new(PASSWORD)));
-        }
-        Ok(Arc::new(EtcdBackend::connect(config, context).await?))
+        connect_to(context, &[addr], place.pki.as_ref()).await
     }
 }
 
@@ -151,8 +148,14 @@ impl FaultInjector for Etcd {
     }
 }
 
-static THREE: LazyLock<Result<EtcdCluster, String>> =
-    LazyLock::new(|| EtcdCluster::start(&EtcdOptions::new()).map_err(|e| e.to_string()));
+static PKI: LazyLock<Pki> = LazyLock::new(|| Pki::new().expect("certificates"));
+
+static THREE: LazyLock<Result<EtcdCluster, String>> = LazyLock::new(|| {
+    let options = EtcdOptions::new().tls(&PKI, &PKI.server(), true);
+    let cluster = EtcdCluster::start(&options).map_err(|e| e.to_string())?;
+    restrict(&cluster.members()[0]);
+    Ok(cluster)
+});
 
 /// Three members, of which a client knows all.
 pub struct Cluster;
@@ -172,10 +175,20 @@ impl Cluster {
 async fn connect_to(
     context: BackendContext,
     addrs: &[SocketAddr],
+    pki: Option<&Pki>,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
     let endpoint = |addr: &SocketAddr| Endpoint { host: addr.ip().to_string(), port: addr.port() };
     let mut config = EtcdConfig::new(addrs.iter().map(endpoint));
     config.prefix = PREFIX.to_owned();
+    // The suite connects eight at a time, on a machine that may be busy.
+    config.connect_timeout = Duration::from_secs(20);
+    if let Some(pki) = pki {
+        let client = pki.client();
+        config.encrypted = true;
+        (config.tls.ca, config.tls.cert, config.tls.key) =
+            (Some(pki.ca()), Some(client.cert), Some(client.key));
+        (config.user, config.password) = (Some(USER.to_owned()), Some(Secret::new(PASSWORD)));
+    }
     Ok(Arc::new(EtcdBackend::connect(config, context).await?))
 }
 
@@ -191,7 +204,7 @@ impl Harness for Cluster {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_to(context, &self.members().expect("looked at before").addrs()).await
+        connect_to(context, &self.members().expect("looked at before").addrs(), Some(&PKI)).await
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
@@ -219,7 +232,7 @@ impl OverTcp for Cluster {
         context: BackendContext,
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_to(context, &[addr]).await
+        connect_to(context, &[addr], Some(&PKI)).await
     }
 }
 

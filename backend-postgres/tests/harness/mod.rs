@@ -51,7 +51,10 @@ fn prepared(connections: u32) -> Result<PostgresServer, String> {
     let options = PostgresOptions::new().set("max_connections", connections.to_string());
     let server = options.start().map_err(|e| e.to_string())?;
     let namespace = Namespace::default();
-    let printed = format!("{}{}", schema_sql(&namespace), rights_sql(&namespace, ROLE));
+    let grants = include_str!("../../../setups/postgres/grants.sql");
+    let rights = rights_sql(&namespace, ROLE).replace('"', "");
+    assert!(rights.lines().filter(|line| line.starts_with("GRANT")).eq(grants.lines()), "{rights}");
+    let printed = format!("{}{grants}", schema_sql(&namespace));
     server.try_sql(&format!("CREATE ROLE {ROLE} LOGIN; {printed}")).map_err(|e| e.to_string())?;
     Ok(server)
 }

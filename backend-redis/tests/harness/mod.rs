@@ -1,5 +1,6 @@
 //! Redis servers as stores to be judged: a plain one behind a proxy that loses replies; one with TLS, client
 //! certificates and a user who may do the least that is needed; a primary that Sentinels watch; and a cluster.
+//! The last two are secured in the same way.
 #![allow(dead_code, unreachable_pub)] // each test binary uses a part of it
 
 use std::net::SocketAddr;
@@ -21,13 +22,23 @@ pub const NAMESPACE: &str = "conformance";
 pub const USER: &str = "leasehold";
 const PASSWORD: &str = "p@ss:w/rd%";
 
-/// The rights that docs.md says are the least.
+/// The least rights, as they are shipped.
 pub fn least_rights() -> String {
-    let docs = include_str!("../../docs.md");
-    let line =
-        docs.lines().find(|line| line.starts_with("user leasehold on")).expect("docs.md has the rights");
+    let line = include_str!("../../../setups/redis/users.acl");
+    assert!(include_str!("../../docs.md").contains(line), "docs.md shows other rights");
+    rights_in(line)
+}
+
+fn rights_in(line: &str) -> String {
     let rights = line.split_once("resetkeys").expect("keys come first").1;
     rights.trim().replace("NAMESPACE", NAMESPACE)
+}
+
+/// Client certificate and login.
+fn log_in(config: &mut RedisConfig, pki: &Pki) {
+    let client = pki.client();
+    (config.tls.ca, config.tls.cert, config.tls.key) = (Some(pki.ca()), Some(client.cert), Some(client.key));
+    (config.user, config.password) = (Some(USER.to_owned()), Some(Secret::new(PASSWORD)));
 }
 
 /// A shared server, and how to reach it.
@@ -90,10 +101,7 @@ impl Redis {
         // The suite connects eight at a time, on a machine that may be busy.
         config.connect_timeout = Duration::from_secs(20);
         if let Some(pki) = &place.pki {
-            let client = pki.client();
-            (config.tls.ca, config.tls.cert, config.tls.key) =
-                (Some(pki.ca()), Some(client.cert), Some(client.key));
-            (config.user, config.password) = (Some(USER.to_owned()), Some(Secret::new(PASSWORD)));
+            log_in(&mut config, pki);
         }
         config.namespace = NAMESPACE.parse().expect("legal");
         config
@@ -182,9 +190,26 @@ fn spoil(server: &RedisServer, fault: Fault, name: &LeaseName) -> Result<(), Str
 /// Longer than a busy machine is silent: what a failover does has tests of its own.
 const NEVER_DOWN: Duration = Duration::from_secs(30);
 
+static PKI: LazyLock<Pki> = LazyLock::new(|| Pki::new().expect("certificates"));
+/// Of the default user, as whom servers and Sentinels log in to each other.
+const PEERS: &str = "between-peers";
+
+fn secured(rights: String) -> RedisOptions {
+    RedisOptions::new()
+        .tls(&PKI, &PKI.server(), ClientAuth::Required)
+        .password(PEERS)
+        .user(USER, PASSWORD, rights)
+}
+
+/// A primary or replica whose user has the least rights, and those that docs.md adds for the set-up.
+fn replicated(more_rights: &str) -> RedisOptions {
+    let options = secured(format!("{} +wait +config|get {more_rights}", least_rights()));
+    options.config("masterauth", PEERS).persistence(Persistence::AppendAlways)
+}
+
 static WATCHED: LazyLock<Result<RedisSentinels, String>> = LazyLock::new(|| {
-    let options = RedisOptions::new().persistence(Persistence::AppendAlways);
-    RedisSentinels::start(&options, 1, NEVER_DOWN).map_err(|e| e.to_string())
+    let sentinel = secured(rights_in(include_str!("../../../setups/redis/sentinel.acl")));
+    RedisSentinels::start_with(&replicated(""), &sentinel, 1, NEVER_DOWN).map_err(|e| e.to_string())
 });
 
 /// The primary that Sentinels tell, whose replica has each grant before it is told.
@@ -215,6 +240,7 @@ async fn connect_waiting(
     config.connect_timeout = Duration::from_secs(20);
     config.namespace = NAMESPACE.parse().expect("legal");
     config.wait_replicas = 1;
+    log_in(&mut config, &PKI);
     Ok(Arc::new(RedisBackend::connect(config, context).await?))
 }
 
@@ -233,7 +259,7 @@ impl Harness for Watched {
         let addrs = self.servers().expect("looked at before").addrs();
         let sentinels = addrs.iter().map(|addr| (addr.ip().to_string(), addr.port())).collect();
         let primary = RedisSentinels::NAME.to_owned();
-        connect_waiting(context, Address::Sentinel { sentinels, primary, encrypted: false }).await
+        connect_waiting(context, Address::Sentinel { sentinels, primary, encrypted: true }).await
     }
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
@@ -261,7 +287,7 @@ impl OverTcp for Watched {
         context: BackendContext,
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_waiting(context, Address::Tcp { host: addr.ip().to_string(), port: addr.port() }).await
+        connect_waiting(context, Address::Tls { host: addr.ip().to_string(), port: addr.port() }).await
     }
 }
 
@@ -281,8 +307,7 @@ impl FaultInjector for Watched {
 }
 
 static CLUSTER: LazyLock<Result<RedisCluster, String>> = LazyLock::new(|| {
-    let options = RedisOptions::new().persistence(Persistence::AppendAlways);
-    RedisCluster::start(&options, 3, NEVER_DOWN).map_err(|e| e.to_string())
+    RedisCluster::start(&replicated("+cluster|nodes"), 3, NEVER_DOWN).map_err(|e| e.to_string())
 });
 
 /// Three primaries, whose replicas have each grant before it is told.
@@ -314,7 +339,13 @@ impl Harness for Clustered {
         // One of them is enough to find the others.
         let addr = self.cluster().expect("looked at before").addrs()[0];
         let nodes = vec![(addr.ip().to_string(), addr.port())];
-        connect_waiting(context, Address::Cluster { nodes, encrypted: false }).await
+        let backend = connect_waiting(context, Address::Cluster { nodes, encrypted: true }).await?;
+        // One name on each primary. The first call to a node includes a handshake, for which a call with the shortest ttl
+        // has no time while eight cases start at once.
+        for name in ["a", "b", "c"] {
+            backend.inspect(&name.parse().expect("legal")).await?;
+        }
+        Ok(backend)
     }
 
     fn fault(&self) -> Option<&dyn FaultInjector> {

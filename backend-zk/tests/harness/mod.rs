@@ -14,6 +14,7 @@ use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::{Endpoint, Secret, ZkBackend, ZkConfig};
+use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
 #[path = "../support/operator.rs"]
 mod operator;
@@ -25,6 +26,8 @@ use warm::warm_up;
 
 const USER: &str = "app";
 const PASSWORD: &str = "p@ss:w/rd%";
+/// Base64 of the SHA-1 of `USER:PASSWORD`.
+const DIGEST: &str = "VievAzx3rToI268m+i61YwmNT8Q=";
 
 /// What is running, and how to reach it.
 pub struct Server {
@@ -52,11 +55,13 @@ static CLUSTER: LazyLock<Result<Server, String>> = LazyLock::new(|| {
     // A session is longer than its ttl by a tick, and by two fifths that its client may be silent.
     let shortest = SHORTEST_ON_THREE / 5 * 7 + ZkOptions::TICK;
     let options = ZkOptions::new().sessions(shortest, Duration::from_secs(600));
+    let pki = Pki::new().map_err(|e| e.to_string())?;
+    let options = options.tls(&pki, &pki.server(), true);
     // A member that lags for a moment is not given up: that would cut off everybody who is connected to it.
     let servers = options.sync_limit(100).start_ensemble().map_err(|e| e.to_string())?;
     // Clients and operators come in at different ones, none of which needs to lead: what one has seen the other may not.
-    let (clients, operators) = (servers.servers()[0].addr(), servers.servers()[1].addr());
-    Server::new(Box::new(servers), clients, operators)
+    let (clients, operators) = (servers.servers()[0].secure_addr(), servers.servers()[1].addr());
+    Server::new(Box::new(servers), clients, operators)?.secured(pki)
 });
 
 static TLS: LazyLock<Result<Server, String>> = LazyLock::new(|| {
@@ -65,19 +70,43 @@ static TLS: LazyLock<Result<Server, String>> = LazyLock::new(|| {
     let options = ZkOptions::new().sessions(Duration::from_secs(1), Duration::from_secs(600));
     let server = options.tls(&pki, &pki.server(), true).start().map_err(|e| e.to_string())?;
     let (straight, secure) = (server.addr(), server.secure_addr());
-    let running = Server::new(Box::new(server), secure, straight)?;
-    let server = Server { pki: Some(pki), login: Some(format!("{USER}:{PASSWORD}")), ..running };
-    let config = server.config(secure, "/warm");
-    // Whoever asks first may be on a runtime already.
-    let warming = std::thread::spawn(|| {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(warm_up(config)).map_err(|e| e.to_string())
-    });
-    warming.join().map_err(|_| "the first handshake panicked".to_owned())??;
-    Ok(server)
+    Server::new(Box::new(server), secure, straight)?.secured(pki)
 });
 
 impl Server {
+    /// Clients come with a certificate and a login.
+    fn secured(self, pki: Pki) -> Result<Self, String> {
+        let server = Server { pki: Some(pki), login: Some(format!("{USER}:{PASSWORD}")), ..self };
+        let config = server.config(server.proxy.target(), "/warm");
+        // Whoever asks first may be on a runtime already.
+        let warming = std::thread::spawn(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            runtime.expect("a runtime").block_on(warm_up(config)).map_err(|e| e.to_string())
+        });
+        warming.join().map_err(|_| "the first handshake panicked".to_owned())??;
+        Ok(server)
+    }
+
+    /// Creates a root with the shipped ACL, as an operator would.
+    async fn create_root(&self, root: &str) {
+        let command = include_str!("../../../setups/zookeeper/root.sh");
+        assert!(include_str!("../../docs.md").contains(command), "docs.md shows other rights");
+        let letters = command.trim_end().rsplit(':').next().expect("an ACL");
+        let rights = letters.chars().fold(Permission::NONE, |rights, letter| {
+            rights
+                | match letter {
+                    'c' => Permission::CREATE,
+                    'd' => Permission::DELETE,
+                    'r' => Permission::READ,
+                    'w' => Permission::WRITE,
+                    other => panic!("the right {other} is not needed"),
+                }
+        });
+        let acl = [Acl::new(rights, AuthId::new("digest", &format!("{USER}:{DIGEST}")))];
+        let options = CreateMode::Persistent.with_acls(Acls::new(&acl));
+        Operator::at(self.straight).await.0.create(root, &[], &options).await.expect("a new root");
+    }
+
     fn new(running: Running, clients: SocketAddr, straight: SocketAddr) -> Result<Self, String> {
         let proxy = Proxy::start(clients, Framing::Reads).map_err(|e| e.to_string())?;
         Ok(Server { _running: running, straight, login: None, proxy, pki: None })
@@ -106,22 +135,36 @@ pub struct Zk {
     name: &'static str,
     server: &'static LazyLock<Result<Server, String>>,
     root: String,
+    /// Where the operator creates the root, and not the first client.
+    created: Option<tokio::sync::OnceCell<()>>,
     ignored: &'static str,
 }
 
 /// On one server.
 pub fn plain() -> Zk {
-    Zk { name: "zk", server: &PLAIN, root: root(), ignored: include_str!("../ignored.txt") }
+    Zk { name: "zk", server: &PLAIN, root: root(), created: None, ignored: include_str!("../ignored.txt") }
 }
 
 /// On one server with TLS, client certificates, and a login that all nodes belong to.
 pub fn tls() -> Zk {
-    Zk { name: "zk-tls", server: &TLS, root: root(), ignored: include_str!("../ignored_tls.txt") }
+    Zk {
+        name: "zk-tls",
+        server: &TLS,
+        root: root(),
+        created: None,
+        ignored: include_str!("../ignored_tls.txt"),
+    }
 }
 
-/// On three servers.
+/// On three servers secured like [`tls`], under a root with the shipped ACL.
 pub fn cluster() -> Zk {
-    Zk { name: "zk-cluster", server: &CLUSTER, root: root(), ignored: include_str!("../ignored.txt") }
+    Zk {
+        name: "zk-cluster",
+        server: &CLUSTER,
+        root: root(),
+        created: Some(tokio::sync::OnceCell::new()),
+        ignored: include_str!("../ignored_tls.txt"),
+    }
 }
 
 fn root() -> String {
@@ -181,6 +224,9 @@ impl OverTcp for Zk {
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let server = Zk::server(self).expect("looked at before");
+        if let Some(created) = &self.created {
+            created.get_or_init(|| server.create_root(&self.root)).await;
+        }
         Ok(Arc::new(ZkBackend::connect(server.config(addr, &self.root), context).await?))
     }
 }

@@ -234,6 +234,8 @@ impl RedisOptions {
             line("tls-key-file", &path(&identity.key));
             line("tls-ca-cert-file", &path(&pki.ca()));
             line("tls-auth-clients", clients.word());
+            line("tls-replication", "yes");
+            line("tls-cluster", "yes");
         }
         match self.persistence {
             Persistence::Off => line("appendonly", "no"),
@@ -265,6 +267,9 @@ impl RedisOptions {
             let _ = writeln!(text, "sentinel monitor {name} {} {} 2", primary.ip(), primary.port());
             let _ = writeln!(text, "sentinel down-after-milliseconds {name} {silence}");
             let _ = writeln!(text, "sentinel failover-timeout {name} {}", silence * 4);
+            if let Some(password) = &self.password {
+                let _ = writeln!(text, "sentinel auth-pass {name} {}", quoted(password));
+            }
         }
         std::fs::write(file, text)
     }

@@ -39,6 +39,23 @@ impl RedisSentinels {
     /// # Panics
     /// When they have not found each other after 20 s.
     pub fn start(options: &RedisOptions, replicas: usize, down_after: Duration) -> Result<Self, StartError> {
+        Self::start_with(options, &RedisOptions::new().program(&options.program), replicas, down_after)
+    }
+
+    /// As [`RedisSentinels::start`], with options for the Sentinels. They log in to the servers with their own
+    /// [password](RedisOptions::password).
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    ///
+    /// # Panics
+    /// As [`RedisSentinels::start`].
+    pub fn start_with(
+        options: &RedisOptions,
+        sentinel: &RedisOptions,
+        replicas: usize,
+        down_after: Duration,
+    ) -> Result<Self, StartError> {
         let primary = options.clone().start()?;
         let followers = (0..replicas).map(|_| options.clone().replica_of(primary.addr()).start());
         let mut servers = followers.collect::<Result<Vec<_>, _>>()?;
@@ -48,10 +65,7 @@ impl RedisSentinels {
             (known.values().filter(|line| line.contains("state=online")).count() == replicas).then_some(())
         });
         servers.insert(0, primary);
-        let sentinel = || {
-            let sentinel = RedisOptions::new().program(&options.program);
-            sentinel.sentinel_of(servers[0].addr(), down_after).start()
-        };
+        let sentinel = || sentinel.clone().sentinel_of(servers[0].addr(), down_after).start();
         let sentinels = (0..SENTINELS).map(|_| sentinel()).collect::<Result<Vec<_>, _>>()?;
         for sentinel in &sentinels {
             // They look every 10 s, and tell each other every 2 s. A version that cannot hurry refuses.

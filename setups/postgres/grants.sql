@@ -1,0 +1,6 @@
+GRANT USAGE ON SCHEMA leasehold TO app;
+GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold.leases TO app;
+GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold.locks TO app;
+GRANT SELECT, UPDATE ON leasehold.meta TO app;
+GRANT SELECT, INSERT, UPDATE ON leasehold.fence TO app;
+GRANT SELECT, INSERT, UPDATE, DELETE ON leasehold.fence_values TO app;
