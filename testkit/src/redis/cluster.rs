@@ -138,9 +138,15 @@ impl RedisCluster {
         let slot = from.must(["CLUSTER", "KEYSLOT", key]).integer().expect("a slot").to_string();
         to.must(["CLUSTER", "SETSLOT", &slot, "IMPORTING", &old]);
         from.must(["CLUSTER", "SETSLOT", &slot, "MIGRATING", &new]);
-        let keys = from.must(["CLUSTER", "GETKEYSINSLOT", &slot, "1000"]);
-        for key in keys.items().iter().filter_map(Reply::text) {
-            from.must(["MIGRATE", "127.0.0.1", &port, &key, "0", "5000"]);
+        // Until none is left: clients may be writing.
+        loop {
+            let keys = from.must(["CLUSTER", "GETKEYSINSLOT", &slot, "1000"]);
+            if keys.items().is_empty() {
+                break;
+            }
+            for key in keys.items().iter().filter_map(Reply::text) {
+                from.must(["MIGRATE", "127.0.0.1", &port, &key, "0", "5000"]);
+            }
         }
         for node in [to, from] {
             node.must(["CLUSTER", "SETSLOT", &slot, "NODE", &new]);
