@@ -26,6 +26,7 @@ mod readme;
 mod side_by_side;
 mod table;
 mod test;
+mod versions;
 
 use std::process::ExitCode;
 
@@ -35,7 +36,7 @@ Usage: cargo xtask COMMAND
   test [--quick] [--all-setups] [PART...]
                       run all parts of the test run, or those named (--list shows them)
       --quick         leave out the slow parts, and shorten the campaigns in the others
-      --all-setups    also run what needs clusters, replicas and secured servers (tests/setup_*.rs)
+      --all-setups    also run clusters, secured servers and other server versions (setups/README.md)
       --list          list the parts and their budgets
   campaigns [--rounds N] [--times K] [--at-once J] [--seed S] [STORE...]
                       on every store, or those named, K campaigns of N grants (1 of 500), J at a time (3):

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crate::cargo::{Cargo, Counts, Program, root};
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Failure, Job, Shown};
-use crate::{Outcome, campaigns, docs, features, needs, promises, readme, table};
+use crate::{Outcome, campaigns, docs, features, needs, promises, readme, table, versions};
 
 /// How one test run goes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,6 +94,22 @@ const PARTS: &[Part] = &[
         limit_secs: 1300,
         when: When::AllSetups,
         run: setups,
+    },
+    Part {
+        name: "versions",
+        what: "the suite on the oldest and the newest servers; needs micromamba, go and mvn to install them",
+        budget_secs: 1500,
+        limit_secs: 2400,
+        when: When::AllSetups,
+        run: |t| versions::run(t.mark, t.until).map(Done::Tests),
+    },
+    Part {
+        name: "failovers",
+        what: "on each clustered set-up, 500 runs of the program while servers fail over",
+        budget_secs: 1200,
+        limit_secs: 2400,
+        when: When::AllSetups,
+        run: failovers,
     },
     Part {
         name: "mutants",
@@ -381,6 +397,15 @@ fn setups(turn: &Turn<'_>) -> Result<Done, String> {
         println!("\n{table}");
     }
     ran.map(Done::Tests)
+}
+
+/// Whole campaigns, two clusters at a time.
+fn failovers(turn: &Turn<'_>) -> Result<Done, String> {
+    let tests = ["failovers", "rounds_etcd_cluster", "rounds_postgres", "rounds_zk"];
+    let tests = tests.into_iter().flat_map(|test| ["--test", test]);
+    let mut jobs = ignored(Cargo::new("test").args(ON_REQUEST).args(tests), turn)?;
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=1"));
+    side_by_side::run(Shown::Whole, jobs, 2, turn.mark, turn.until).map(Done::Tests)
 }
 
 /// The programs that `tests` selects, each to run what plain `cargo test` shows as ignored.

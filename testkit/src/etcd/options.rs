@@ -27,16 +27,23 @@ pub(super) struct Tls {
 }
 
 impl EtcdOptions {
-    /// A stock server.
+    /// A stock server. `LEASEHOLD_TEST_ETCD` names the executable of another version.
     pub fn new() -> Self {
         EtcdOptions {
-            program: PathBuf::from("etcd"),
+            program: std::env::var_os("LEASEHOLD_TEST_ETCD").unwrap_or_else(|| "etcd".into()).into(),
             heartbeat: Duration::from_millis(100),
             election: Duration::from_secs(1),
             args: Vec::new(),
             #[cfg(feature = "tls")]
             tls: None,
         }
+    }
+
+    /// That version lacks some flags, and has to start in order to be refused. The system's own is newer.
+    pub(super) fn is_3_3(&self) -> bool {
+        let version = || std::process::Command::new(&self.program).arg("--version").output();
+        self.program.is_absolute()
+            && version().is_ok_and(|said| said.stdout.starts_with(b"etcd Version: 3.3."))
     }
 
     /// Other times: the shortest lease is one and a half election timeouts, in whole seconds.

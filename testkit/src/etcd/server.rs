@@ -145,16 +145,7 @@ impl EtcdServer {
         let clients = format!("{scheme}://{}", self.clients.addr());
         let peers = format!("http://{}", self.peers.addr());
         command
-            .args([
-                "--name",
-                &self.name,
-                "--logger",
-                "zap",
-                "--log-level",
-                "warn",
-                "--initial-cluster-state",
-                "new",
-            ])
+            .args(["--name", &self.name, "--initial-cluster-state", "new"])
             .arg("--data-dir")
             .arg(self.dir.join("data"))
             .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
@@ -162,10 +153,12 @@ impl EtcdServer {
             .args(["--initial-cluster", self.cluster()])
             .args(["--listen-metrics-urls", &format!("http://{}", self.health.addr())])
             .args(["--heartbeat-interval", &options.heartbeat.as_millis().to_string()])
-            .args(["--election-timeout", &options.election.as_millis().to_string()])
+            .args(["--election-timeout", &options.election.as_millis().to_string()]);
+        if !options.is_3_3() {
             // A login costs a tenth of a second of a processor at the server's own default.
-            .args(["--bcrypt-cost", "4"])
-            .args(&options.args);
+            command.args(["--logger", "zap", "--log-level", "warn", "--bcrypt-cost", "4"]);
+        }
+        command.args(&options.args);
         #[cfg(feature = "tls")]
         if let Some(tls) = &options.tls {
             command.arg("--cert-file").arg(&tls.server.cert).arg("--key-file").arg(&tls.server.key);

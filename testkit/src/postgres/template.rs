@@ -55,8 +55,11 @@ impl User {
     }
 }
 
-/// The path of one of PostgreSQL's programs: the newest version's that is installed.
+/// The path of one of PostgreSQL's programs: in the folder that `LEASEHOLD_TEST_POSTGRES` names, else the newest installed.
 pub(super) fn program(name: &str) -> PathBuf {
+    if let Some(folder) = std::env::var_os("LEASEHOLD_TEST_POSTGRES") {
+        return Path::new(&folder).join(name);
+    }
     let versions = fs::read_dir(VERSIONS).into_iter().flatten().flatten();
     let newest = versions
         .filter_map(|entry| {

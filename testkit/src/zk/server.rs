@@ -26,6 +26,8 @@ const LOG_LINES_SHOWN: usize = 12;
 /// encrypted connection is taken.
 const ARCHIVES: &str =
     "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar:/usr/share/java/netty-codec.jar";
+/// Names the class path of another version.
+const CLASS_PATH: &str = "LEASEHOLD_TEST_ZOOKEEPER";
 
 /// A server that was started for a test. Dropped, it is killed and its directory removed.
 #[derive(Debug)]
@@ -105,7 +107,9 @@ impl ZkServer {
                 // In kB: 64 MB of log are made in advance otherwise.
                 .arg("-Dzookeeper.preAllocSize=1024")
                 .arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
-                .args(["-cp", ARCHIVES, "org.apache.zookeeper.server.quorum.QuorumPeerMain"])
+                .arg("-cp")
+                .arg(std::env::var_os(CLASS_PATH).unwrap_or_else(|| ARCHIVES.into()))
+                .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
                 .arg(self.dir.join("zoo.cfg"))
                 .stdin(Stdio::null())
                 .stdout(log)
