@@ -191,6 +191,10 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
             Unavailable,
             "the tables of leasehold were altered meanwhile; nothing was changed. The connection is made anew",
         ),
+        // Connection exceptions. PgBouncer reports all its own errors as 08P01: a server that is down, a full queue.
+        _ if code.starts_with("08") => {
+            (Unavailable, format!("the connection to the server failed ({code}: {detail}); retry"))
+        }
         _ => (Other, format!("the server answers {code}: {detail}")),
     }
 }

@@ -157,3 +157,19 @@ async fn transactions_behind_a_pooler_find_their_statements() {
         users.rotate_left(1);
     }
 }
+
+/// The pooler answers for a server that is down. That must not end a wait as an internal error.
+#[tokio::test]
+async fn a_server_that_is_down_behind_its_pooler_is_retryable() {
+    let server = server();
+    let pooler = PgBouncer::start(&server, 2, "query_wait_timeout = 1").expect("apt-get install pgbouncer");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let backend = PostgresBackend::connect(pooled(&pooler), watchdog.context()).await.expect("connect");
+    server.stop();
+    until("an error of the pooler's own", Duration::from_secs(30), async || {
+        let error = try_attempt(&backend, &request("n", TTL)).await.expect_err("no server");
+        assert!(error.is_retryable(), "{error}");
+        error.message().contains("08P01").then_some(())
+    })
+    .await;
+}
