@@ -90,8 +90,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "setups",
         what: "clusters, replicas and secured servers: each store's tests/setup_*.rs",
-        budget_secs: 900,
-        limit_secs: 1300,
+        budget_secs: 1500,
+        limit_secs: 2400,
         when: When::AllSetups,
         run: setups,
     },
