@@ -665,3 +665,18 @@ async fn an_overtaken_coordinator_never_lifts_the_source_into_the_targets_epoch(
     }
     assert!(granted > 100, "the source granted only {granted} times");
 }
+
+/// The names in the target are the fleet's own then, and no stranger's.
+#[tokio::test]
+async fn a_start_right_after_an_abort_waits_for_the_fleet() {
+    // A clock that stands still: the client does not follow.
+    let watchdog = Watchdog::with_clock(Arc::new(ManualClock::new())).expect("threads");
+    let stores = Stores::new(&watchdog);
+    let (migration, client) = (stores.migration(), stores.client());
+    go_until(&migration, FINISH, Some(Stage::Both)).await.expect("started");
+    let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
+    assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))));
+    go(&migration, Goal::Abort).await.expect("aborted");
+    let moved = migration.step(FINISH).await;
+    assert!(matches!(moved, Ok(Moved::Waiting(Waiting::Clients { count: 1 }))), "{moved:?}");
+}

@@ -301,7 +301,14 @@ impl Migration {
         let seen = Situation { stage, present: &present, strangers: strangers.count, is_sealed };
         let (to, epoch) = match decide::next_move(goal, &seen) {
             Move::ToBoth => {
-                self.make_ready(&change, &now).await?;
+                // After an abort, clients keep their names in the target until they have followed.
+                let count = present.iter().filter(|phase| **phase == Phase::Both).count();
+                match self.make_ready(&change, &now).await {
+                    Err(MigrationError::TargetInUse { .. }) if count > 0 => {
+                        return Ok(Moved::Waiting(Waiting::Clients { count }));
+                    }
+                    ready => ready?,
+                }
                 (Stage::Both, epoch)
             }
             Move::BackToSource => {
