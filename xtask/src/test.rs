@@ -298,7 +298,7 @@ pub(crate) const ON_REQUEST: [&str; 3] =
 
 fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
     let tests = turn.options.put_on(Cargo::new("test").args(ON_REQUEST));
-    let programs = tests.test_programs(turn.mark, turn.until)?;
+    let programs = interleaved(tests.test_programs(turn.mark, turn.until)?);
     let jobs = programs.iter().map(|program| turn.options.job(program, &[])).collect();
     let ran = side_by_side::run_all(Shown::Whole, jobs, at_once(), turn.mark, turn.until);
     let ran = ran.and_then(|(counts, failures)| alone(turn, &programs, counts, failures));
@@ -312,6 +312,20 @@ fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
             Err([ran.err(), documented.err()].into_iter().flatten().collect::<Vec<_>>().join("\n  "))
         }
     }
+}
+
+/// Spreads each package's programs evenly over the run. In cargo's order, three that each start ZooKeeper servers run
+/// together and starve each other, and then three that sleep.
+fn interleaved(mut programs: Vec<Program>) -> Vec<Program> {
+    programs.sort_by_key(|program| (program.folder.clone(), program.name()));
+    let mut placed = Vec::new();
+    for package in programs.chunk_by(|a, b| a.folder == b.folder) {
+        // Neighbours by name are alike (`conformance`, `conformance_tls`): every third one in turn.
+        let apart = (0..3).flat_map(|first| package.iter().skip(first).step_by(3));
+        placed.extend(apart.enumerate().map(|(i, program)| (i * 1_000 / package.len(), program.clone())));
+    }
+    placed.sort_by_key(|(place, _)| *place);
+    placed.into_iter().map(|(_, program)| program).collect()
 }
 
 /// Most programs whose tests may fail beside others and pass alone.
