@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use leasehold_core::{AcquireError, EndReason, LeaseClient, LeaseState};
+use leasehold_core::{AcquireError, EndReason, LeaseClient, LeaseState, RenewAnswer};
 
 use super::{SOON, anchored, becomes_free, stays_taken};
 use crate::case::{check, take};
@@ -113,7 +113,7 @@ pub(crate) async fn renewal_starts_the_countdown_anew(bench: Bench) -> Result<()
     let grant = a.grant(&name, a.ttl()).await?;
     bench.pass(a.ttl() / 2).await;
     let sent_at = bench.now();
-    a.renew(&grant.claim(), a.ttl()).await?;
+    take!(a.renew(&grant.claim(), a.ttl()).await?, RenewAnswer::Renewed { .. } => (), "renewed at half time");
     stays_taken(&bench, &b, &name, sent_at + a.ttl()).await?;
     becomes_free(&bench, &b, &name, a.ttl()).await?;
     Ok(())
