@@ -197,7 +197,15 @@ pub(crate) async fn stale_writer_changes_nothing(bench: Bench) -> Result<(), Fai
     let newest = Token::new(7_002)?;
     let older = a.fenced()?.put(&name, "race", &[b'o'; 256], high);
     let newer = b.fenced()?.put(&name, "race", b"new", newest);
-    let (_, answer) = tokio::try_join!(older, newer)?;
+    let mut both = std::pin::pin!(async { tokio::try_join!(older, newer) });
+    // Virtual time has to pass meanwhile: one writer may poll until the other is done.
+    let (_, answer) = loop {
+        tokio::select! {
+            biased;
+            answers = &mut both => break answers?,
+            () = bench.pass(Duration::from_millis(5)) => {}
+        }
+    };
     check!(accepted(answer), "the newer writer was refused");
     let value = take!(a.fenced()?.get(&name, "race").await?, Some(v) => v, "no value");
     check!(value.value == b"new" && value.token == newest, "token {} overwrote token {newest}", value.token);
