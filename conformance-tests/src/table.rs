@@ -364,9 +364,10 @@ mod tests {
     fn cases_that_the_core_cites_exist() {
         let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/../lock-core/src");
         let mut cited = 0;
-        for entry in std::fs::read_dir(sources).expect("the core lies beside the suite") {
-            let path = entry.expect("readable").path();
-            if path.is_dir() {
+        let mut open = vec![std::path::PathBuf::from(sources)];
+        while let Some(path) = open.pop() {
+            if let Ok(entries) = path.read_dir() {
+                open.extend(entries.map(|entry| entry.expect("readable").path()));
                 continue;
             }
             let text = std::fs::read_to_string(&path).expect("source text");
