@@ -299,9 +299,16 @@ pub(crate) const ON_REQUEST: [&str; 3] =
 fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
     let tests = turn.options.put_on(Cargo::new("test").args(ON_REQUEST));
     let programs = interleaved(tests.test_programs(turn.mark, turn.until)?);
-    let jobs = programs.iter().map(|program| turn.options.job(program, &[])).collect();
-    let ran = side_by_side::run_all(Shown::Whole, jobs, at_once(), turn.mark, turn.until);
-    let ran = ran.and_then(|(counts, failures)| alone(turn, &programs, counts, failures));
+    // The suite on a Java server needs both processors to keep leases of one second.
+    let jobs = programs.iter().map(|program| turn.options.job(program, &[]));
+    let (heavy, others) = jobs.partition(|job| job.name.starts_with("backend-zk/conformance"));
+    let run = |jobs, at_once| side_by_side::run_all(Shown::Whole, jobs, at_once, turn.mark, turn.until);
+    let ran = run(others, at_once()).and_then(|(mut counts, mut failures)| {
+        let (more, failed) = run(heavy, 1)?;
+        counts.add(more);
+        failures.extend(failed);
+        alone(turn, &programs, counts, failures)
+    });
     let documented = tests.args(["--doc", "--no-fail-fast"]).run(turn.mark, turn.until);
     match (ran, documented) {
         (Ok(mut counts), Ok(more)) => {
