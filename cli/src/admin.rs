@@ -273,6 +273,15 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
 async fn check(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
     let inspection = client.inspect(name).await.map_err(failed)?;
     if inspection.holders.iter().any(|holder| holder.token == token) {
+        // After the store's answer, which may have taken long.
+        if crate::run::deadline::has_passed(token) {
+            return stale(
+                quiet,
+                format_args!(
+                    "the lease {name:?} is over, although its record has not expired yet. Stop the work"
+                ),
+            );
+        }
         return Ok(Exit::Ok.into());
     }
     stale(

@@ -213,7 +213,7 @@ fn the_command_gets_nothing_of_ours_but_its_environment() {
     assert!(deadline <= now + 20_000 && deadline + took + 500 >= now + 19_000, "{deadline} at {now}");
     assert_eq!(value("LEASEHOLD_STORE"), bench.url());
     let ours = lines.iter().filter(|line| line.starts_with("LEASEHOLD_")).count();
-    assert_eq!(ours, 8 + 1, "an undocumented variable (one is the tests' own mark): {}", ran.stdout);
+    assert_eq!(ours, 9 + 1, "an undocumented variable (one is the tests' own mark): {}", ran.stdout);
 }
 
 /// Descriptors that cargo or the shell above it left open in this process without close-on-exec.

@@ -122,3 +122,19 @@ fn progress_that_nobody_could_see_is_refused() {
     }
     assert!(!bench.exists("ran"));
 }
+
+/// In both cases the store still has the record.
+#[test]
+fn check_fails_after_a_limit_and_during_the_lock_delay() {
+    let work = r#""$0" check || exit; echo x >held; while "$0" check; do sleep 0.1; done; echo x >over"#;
+    let job = ["--on-lost", "warn", "j", "--", "sh", "-c", work, env!("CARGO_BIN_EXE_leasehold")];
+    for (flags, freeze) in
+        [(["--ttl", "5m", "--max-hold", "4s"], false), (["--ttl", "3s", "--lock-delay", "5m"], true)]
+    {
+        let bench = Bench::new();
+        let wrapper = bench.start(&[&flags[..], &job].concat());
+        bench.written("held");
+        assert!(!freeze || wrapper.freeze());
+        bench.written("over");
+    }
+}

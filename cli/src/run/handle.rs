@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use leasehold::Token;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use rustix::process::{
     Pid, Signal, WaitOptions, WaitStatus, getpriority_process, kill_process, set_child_subreaper,
@@ -12,6 +13,7 @@ use rustix::process::{
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
+use super::deadline::{self, DeadlineFile};
 use super::guardian::{IN_JSON, ON_TERMINAL, WORD};
 use super::kin::{Claim, Kin};
 use super::leftovers::Listing;
@@ -34,6 +36,8 @@ pub(crate) struct GuardianHandle {
     job: Option<Pid>,
     job_ended: Option<WaitStatus>,
     pub(crate) socket: UnixStream,
+    /// What the command can read of its lease's deadline.
+    pub(super) deadline: DeadlineFile,
     tree: Tree,
 }
 
@@ -53,6 +57,7 @@ pub(crate) struct TakenOver {
 impl GuardianHandle {
     /// Executes this program again as a guardian. The command inherits `environment`.
     pub(crate) fn spawn(
+        token: Token,
         environment: &[(&str, Option<String>)],
         on_terminal: bool,
         in_json: bool,
@@ -64,6 +69,8 @@ impl GuardianHandle {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("leasehold").arg(WORD).stdin(Stdio::from(theirs));
         command.args(on_terminal.then_some(ON_TERMINAL)).args(in_json.then_some(IN_JSON));
+        let deadline = DeadlineFile::new(token)?;
+        command.env(deadline::VAR, deadline.path());
         let mut mark = Vec::new();
         for (name, value) in environment {
             match value {
@@ -87,7 +94,7 @@ impl GuardianHandle {
         let socket = std::os::unix::net::UnixStream::from(ours);
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
-        Ok(GuardianHandle { pid, ended: None, job: None, job_ended: None, socket, tree })
+        Ok(GuardianHandle { pid, ended: None, job: None, job_ended: None, socket, deadline, tree })
     }
 
     /// Gives an instruction; false when it was not taken.

@@ -52,7 +52,7 @@ impl Wrapper<'_> {
                 format_args!("the store took so long to grant {:?} that too little of it is left ({}): nothing was started", over.name, in_words(&over.state)),
             )
         })?;
-        let mut guardian = GuardianHandle::spawn(&self.environment(lease, store), self.senses.front.is_some(), self.args.json).map_err(|e| {
+        let mut guardian = GuardianHandle::spawn(lease.token(), &self.environment(lease, store), self.senses.front.is_some(), self.args.json).map_err(|e| {
             Failure::new(
                 Exit::Internal,
                 format_args!("the guardian process could not be started ({e}): nothing was started. Processes or descriptors may be exhausted (ulimit -u, ulimit -n)"),

@@ -27,6 +27,7 @@
 mod acquire;
 pub(crate) mod behind;
 mod caller;
+pub(crate) mod deadline;
 pub(crate) mod figures;
 pub(crate) mod front;
 pub(crate) mod guardian;

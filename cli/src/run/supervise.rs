@@ -161,6 +161,7 @@ impl<'a> Supervisor<'a> {
         progress: Option<(BorrowedFd<'_>, i32)>,
     ) -> Result<(), std::io::Error> {
         let file = pack(argv)?;
+        self.guardian.deadline.publish(self.lease.valid_until());
         let times = self.plan.times(self.lease.valid_until().unwrap_or(BootTime::ZERO));
         let group = self.senses.front.map(FrontHandle::group);
         let mut descriptors = vec![rustix::stdio::stdin(), file.as_fd()];
@@ -200,6 +201,7 @@ impl<'a> Supervisor<'a> {
         }
         let has_ended = self.guardian.look();
         self.watch.seen(has_ended, self.context.now());
+        self.guardian.deadline.publish(self.lease.valid_until());
         match self.lease.valid_until() {
             None => self.on_state(self.lease.state()),
             Some(until) => {
