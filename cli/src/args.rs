@@ -138,7 +138,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, default_value = "30s", allow_hyphen_values = true)]
     pub(crate) ttl: Duration,
 
-    /// Longest hold: then the command is stopped
+    /// Longest hold: the command is stopped early enough to have ended by then (see --kill-after)
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true)]
     pub(crate) max_hold: Option<Duration>,
 

@@ -100,9 +100,11 @@ impl Surroundings {
             Some((text, origin)) if text.contains(':') => self.parse(text, None, &origin),
             Some((name, origin)) => self.named(&self.config()?, &name, &origin),
             // A default would be another store: its fence accepts any token, and it grants the name a second time.
-            None if (self.var)("LEASEHOLD_HELD").is_some() => Err(Failure::config(
-                "this command runs under a lease, but LEASEHOLD_STORE is not set, so its store is unknown. `leasehold run` does not pass on a --store URL that contains a password: put the URL into LEASEHOLD_STORE or a configuration file, or use password_file",
-            )),
+            None if ["LEASEHOLD_HELD", "LEASEHOLD_OVERRUN"].into_iter().find_map(self.var).is_some() => {
+                Err(Failure::config(
+                    "`leasehold run` started this command, but LEASEHOLD_STORE is not set, so its store is unknown. `leasehold run` does not pass on a --store URL that contains a password: put the URL into LEASEHOLD_STORE or a configuration file, or use password_file",
+                ))
+            }
             None => {
                 let config = self.config()?;
                 match &config.default {
@@ -261,6 +263,21 @@ fn unknown_key(key: &str, known: &[&str]) -> String {
 }
 
 impl Store {
+    /// The variables to set or unset so that a child process finds this store, or none.
+    pub(crate) fn variables(&self) -> Vec<(&'static str, Option<String>)> {
+        let mut environment = Vec::new();
+        if self.name.is_some() && self.for_job() == self.name {
+            environment.push((CONFIG_VAR, project_file_for_job()));
+        }
+        match self.for_job() {
+            Some(store) => environment.push((STORE_VAR, Some(store))),
+            // It names another store than the flag did: better none than the wrong one.
+            None if !self.from_variable => environment.push((STORE_VAR, None)),
+            None => {}
+        }
+        environment
+    }
+
     /// What a job needs to find the same store again, wherever it changes its directory to; none
     /// where that would put a secret into its environment.
     pub(crate) fn for_job(&self) -> Option<String> {
@@ -290,7 +307,7 @@ impl Store {
 }
 
 /// The project's configuration file, if there is one, for a job that changes its directory.
-pub(crate) fn project_file_for_job() -> Option<String> {
+fn project_file_for_job() -> Option<String> {
     let file = std::path::absolute(Surroundings::of_process().project_file()).ok()?;
     file.is_file().then_some(file)?.into_os_string().into_string().ok()
 }

@@ -138,3 +138,23 @@ fn check_fails_after_a_limit_and_during_the_lock_delay() {
         bench.written("over");
     }
 }
+
+#[test]
+fn the_command_of_on_overrun_has_the_store_of_its_run() {
+    let bench = Bench::new();
+    // Not the one that the environment names.
+    let store = format!("sqlite://{}", bench.path("other.db"));
+    let hook = "echo $LEASEHOLD_STORE >told";
+    let ran =
+        bench.ran(&["run", "--store", &store, "--max-hold", "2s", "--on-overrun", hook, "j", "sleep", "300"]);
+    assert_eq!((ran.code, bench.written("told")), (76, store), "{ran:?}");
+}
+
+#[test]
+fn a_command_that_dies_of_a_signal_starts_the_lock_delay() {
+    for (work, next) in [("exit 1", 0), ("kill -KILL $$", 75)] {
+        let bench = Bench::new();
+        bench.ran(&["run", "--lock-delay", "5m", "j", "--", "sh", "-c", work]);
+        assert_eq!(bench.ran(&["run", "-n", "j", "--", "true"]).code, next, "after {work}");
+    }
+}

@@ -33,7 +33,7 @@ pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
         .lock_delay(args.lock_delay)
         .holder(info)
         .outage_limit(op_timeout);
-    if let Some(every) = args.progress_every {
+    if let Some(every) = super::progress::limit(args) {
         settings = settings.progress_every(every);
     }
     if let Some(max_hold) = args.max_hold {

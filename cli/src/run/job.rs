@@ -15,7 +15,7 @@ use super::report::in_words;
 use super::supervise::Supervisor;
 use super::words::JobReporter;
 use crate::args::RunArgs;
-use crate::config::{CONFIG_VAR, STORE_VAR, Store, project_file_for_job};
+use crate::config::Store;
 use crate::duration::show;
 use crate::exit::{Exit, Failure};
 
@@ -127,15 +127,7 @@ impl Wrapper<'_> {
         if let Some(place) = crate::trail::Place::chosen(self.args.history.as_deref()) {
             environment.push((crate::trail::HISTORY_VAR, place.for_job()));
         }
-        if store.name.is_some() && store.for_job() == store.name {
-            environment.push((CONFIG_VAR, project_file_for_job()));
-        }
-        match store.for_job() {
-            Some(store) => environment.push((STORE_VAR, Some(store))),
-            // It names another store than the flag did: better none than the wrong one.
-            None if !store.from_variable => environment.push((STORE_VAR, None)),
-            None => {}
-        }
+        environment.extend(store.variables());
         environment
     }
 }

@@ -27,12 +27,24 @@ use tokio::net::unix::pipe;
 use super::Wrapper;
 use super::report::Weight;
 use crate::args::{OnLost, RunArgs};
+use crate::config::Store;
 
 /// How often the file is looked at, at least and at most.
 const LOOK_MIN: Duration = Duration::from_millis(10);
 const LOOK_MAX: Duration = Duration::from_secs(1);
 /// How long the end of the program waits for the command of `--on-overrun`.
 const OVERRUN_LIMIT: Duration = Duration::from_secs(60);
+
+fn poll_interval(every: Duration) -> Duration {
+    (every / 10).clamp(LOOK_MIN, LOOK_MAX)
+}
+
+/// How long the lease waits for a report of progress. A change of the file is reported only at the next poll, which may
+/// itself be late.
+pub(super) fn limit(args: &RunArgs) -> Option<Duration> {
+    let every = args.progress_every?;
+    Some(if args.progress_file.is_some() { every.saturating_add(poll_interval(every) * 2) } else { every })
+}
 
 /// Where a command shows that its work goes on.
 #[derive(Debug)]
@@ -99,7 +111,7 @@ impl Progress {
         let Some((signs, every)) = &self.signs else { return std::future::pending().await };
         let mut before = None;
         loop {
-            let look = context.sleep_until(context.now() + (*every / 10).clamp(LOOK_MIN, LOOK_MAX));
+            let look = context.sleep_until(context.now() + poll_interval(*every));
             let goes_on = match signs {
                 Signs::File(path) => {
                     look.await;
@@ -142,6 +154,7 @@ impl Wrapper<'_> {
     pub(super) async fn accompanied<F: Future>(
         &self,
         lease: &Lease,
+        store: &Store,
         context: &BackendContext,
         run: F,
     ) -> (F::Output, bool) {
@@ -151,7 +164,7 @@ impl Wrapper<'_> {
             never = self.progress.tell(lease, context) => match never {},
             over = lease.lost(), if self.plan.on_lost == OnLost::Warn => over,
         };
-        let mut telling = pin!(self.tell_overrun(Some(&over.state), over.token, context));
+        let mut telling = pin!(self.tell_overrun(Some(&over.state), over.token, store, context));
         let mut is_told = false;
         let output = loop {
             tokio::select! {
@@ -175,6 +188,7 @@ impl Wrapper<'_> {
         &self,
         loss: Option<&LeaseState>,
         token: Token,
+        store: &Store,
         context: &BackendContext,
     ) {
         let (Some(text), Some(state @ LeaseState::Ended(reason))) = (&self.args.on_overrun, loss) else {
@@ -188,6 +202,12 @@ impl Wrapper<'_> {
         command.arg("-c").arg(text).stdin(Stdio::null());
         command.env("LEASEHOLD_NAME", name).env("LEASEHOLD_TOKEN", token.to_string());
         command.env("LEASEHOLD_OVERRUN", reason);
+        for (name, value) in store.variables() {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
         let run = tokio::task::spawn_blocking(move || command.status());
         let how = tokio::select! {
             ended = run => match ended {

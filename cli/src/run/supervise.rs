@@ -293,7 +293,11 @@ impl<'a> Supervisor<'a> {
             Report::Exited { code } => {
                 self.ended(JobEnd::Exited(u8::try_from(code).unwrap_or(u8::MAX)));
             }
-            Report::Killed { signal } => self.ended(JobEnd::Killed(signal)),
+            Report::Killed { signal } => {
+                // Whoever sent the signal, the command's last writes may still be under way.
+                self.lease.mark_cut_off();
+                self.ended(JobEnd::Killed(signal));
+            }
             Report::Left { step, count, who } => {
                 self.watch.reading(step, now);
                 self.told.left_behind(step, count, &who, self.plan);

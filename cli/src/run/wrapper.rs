@@ -99,9 +99,12 @@ impl Wrapper<'_> {
         settings: Settings,
     ) -> Result<Ending, Failure> {
         let client = self.connect(store, watchdog).await?;
-        self.refuse_what_the_store_cannot_do(&client, store)?;
-        self.observers.subscribe(self.args, &client).await?;
-        let lease = match self.acquired(&client, watchdog, &settings).await {
+        let acquiring = async {
+            self.refuse_what_the_store_cannot_do(&client, store)?;
+            self.observers.subscribe(self.args, &client).await?;
+            self.acquired(&client, watchdog, &settings).await
+        };
+        let lease = match acquiring.await {
             Ok(lease) => lease,
             Err(failure) => return Err(self.closed(&client, watchdog, failure).await),
         };
@@ -128,7 +131,7 @@ impl Wrapper<'_> {
     ) -> Result<Outcome, Failure> {
         let (context, token) = (watchdog.context(), lease.token());
         let run = self.supervised(&lease, watchdog, store);
-        let (run, is_told) = self.accompanied(&lease, &context, run).await;
+        let (run, is_told) = self.accompanied(&lease, store, &context, run).await;
         let mut finished = Ok(());
         let outcome = match run {
             Ok(outcome) if outcome.runs_on() => {
@@ -156,7 +159,7 @@ impl Wrapper<'_> {
         };
         if !is_told {
             tokio::select! {
-                () = self.tell_overrun(outcome.loss.as_ref(), token, &context) => {}
+                () = self.tell_overrun(outcome.loss.as_ref(), token, store, &context) => {}
                 () = self.interrupted() => {}
             }
         }
