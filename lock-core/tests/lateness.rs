@@ -94,7 +94,7 @@ impl Doomed {
 /// All but the latest thousandth, and the middle.
 fn quantiles(mut late: Vec<Duration>) -> (Duration, Duration) {
     late.sort_unstable();
-    (late[late.len() / 2], late[(late.len() * 999 / 1000).min(late.len() - 1)])
+    (late[late.len() / 2], late[(late.len() * 999).div_ceil(1000) - 1])
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_loss_is_told_no_later_than_a_bare_timer_fires() {
     // How much later than the bare timer, in the best round.
     let (mut median, mut latest) = (Duration::MAX, Duration::MAX);
     for _ in 0..ROUNDS_MAX {
-        let doomed = Doomed::hold(&client, 200, MS(2), MS(900));
+        let doomed = Doomed::hold(&client, 1_000, Duration::from_micros(300), MS(1_500));
         let deadlines: Vec<BootTime> = doomed.leases.iter().map(|(_, until)| *until).collect();
         let bare = std::thread::spawn({
             let deadlines = deadlines.clone();
