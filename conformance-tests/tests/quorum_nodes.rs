@@ -224,6 +224,18 @@ async fn a_broken_minority_slows_nobody() {
     }
 }
 
+/// Two nodes that are down and a near one answer first. The two far ones make the majority.
+#[tokio::test]
+async fn a_renewal_waits_for_the_nodes_that_it_needs() {
+    let cluster = Cluster::new(5);
+    let (quorum, links) = cluster.client().await;
+    links[..2].iter().for_each(|link| break_all(link, Fate::Refuse));
+    let grant = cluster.try_for(&quorum, "job").await.expect("three are free");
+    links[3..].iter().for_each(|link| break_all(link, Fate::LateReply(Duration::from_millis(200))));
+    let renewed = quorum.renew(&[Renewal::new(grant.claim(), TTL, cluster.context.now())]).await;
+    assert!(matches!(renewed[..], [Ok(RenewAnswer::Renewed { .. })]), "{renewed:?}");
+}
+
 #[tokio::test]
 async fn a_broken_majority_grants_nothing_and_says_which() {
     let cluster = Cluster::new(5);

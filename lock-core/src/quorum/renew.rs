@@ -13,6 +13,9 @@ use crate::{AcquireRequest, Attempt, BackendError, BootTime, LostCause, RenewAns
 
 /// Once a majority has answered, the others have at least so long to decide what it has not.
 const STRAGGLERS: Duration = Duration::from_millis(10);
+/// While they could still complete a majority they have this part of the ttl: nodes that are down answer first. It is half
+/// of the default attempt timeout, so that the rest of the batch is answered in time.
+const NEEDED_DIVISOR: u32 = 12;
 
 /// A node that somebody else has who will be refused is asked again so often, and so much later each time.
 const REPAIR_TRIES: u32 = 12;
@@ -113,13 +116,17 @@ impl Nodes {
         }
         drop(send);
         let (began, mut until, mut answered) = (self.context.now(), BootTime::MAX, 0);
-        while let Some((node, batch)) = answers.next_by(until).await {
+        let shortest = leases.iter().map(|lease| lease.renewal.store_ttl).min().unwrap_or_default();
+        let mut needed_until = BootTime::ZERO;
+        while let Some((node, batch)) = answers.next_by(until.max(needed_until)).await {
             batch.into_iter().for_each(|(lease, answer)| leases[lease].hear(node, answer));
             answered += 1;
             let now = self.context.now();
             if answered >= majority(self.stores.len()) && until == BootTime::MAX {
                 until = now + now.since(began).max(STRAGGLERS);
             }
+            let are_needed = leases.iter().any(|lease| matches!(lease.kept(now), Kept::Await));
+            needed_until = if are_needed { began + shortest / NEEDED_DIVISOR } else { BootTime::ZERO };
             if leases.iter().all(|lease| lease.is_decided(now)) {
                 // What has come already tells which nodes are free.
                 until = now;
