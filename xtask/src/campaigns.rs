@@ -13,7 +13,7 @@ use crate::test::ON_REQUEST;
 
 /// Campaigns at a time. Each has a dozen programs that mostly sleep, and still starts and ends many a second: with more
 /// of them on two processors, leases would be lost to the machine instead of to what is done to them.
-pub(crate) const AT_ONCE: usize = 3;
+const AT_ONCE: usize = 3;
 /// How many grants a campaign goes on for: read by `cli/tests/campaign`.
 pub(crate) const ROUNDS: &str = "LEASEHOLD_TEST_ROUNDS";
 /// Of the test run: enough for each kind of fault, and all stores fit into the part's time.

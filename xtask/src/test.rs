@@ -67,7 +67,7 @@ const PARTS: &[Part] = &[
         name: "workspace",
         what: "unit, integration and documentation tests, and the conformance suite on every backend",
         budget_secs: 1100,
-        limit_secs: 1560,
+        limit_secs: 1520,
         when: When::Always,
         run: workspace,
     },
@@ -82,8 +82,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "campaigns",
         what: "on each store, a hundred runs of the program that are killed and frozen",
-        budget_secs: 210,
-        limit_secs: 390,
+        budget_secs: 300,
+        limit_secs: 480,
         when: When::Always,
         run: campaigns,
     },
@@ -115,7 +115,7 @@ const PARTS: &[Part] = &[
         name: "mutants",
         what: "planted defects, each of which its case must find",
         budget_secs: 300,
-        limit_secs: 540,
+        limit_secs: 490,
         when: When::Whole,
         run: mutants,
     },
@@ -404,7 +404,8 @@ fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
     let (fleets, others): (Vec<Job>, Vec<Job>) =
         jobs.into_iter().partition(|job| job.name.ends_with("/moving"));
     let run = |jobs, at_once| side_by_side::run(Shown::Whole, jobs, at_once, turn.mark, turn.until);
-    let mut counts = run(others, campaigns::AT_ONCE)?;
+    // Two at a time: short ones spend much of their time on starting servers.
+    let mut counts = run(others, 2)?;
     counts.add(run(fleets, 1)?);
     Ok(Done::Tests(counts))
 }
