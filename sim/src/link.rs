@@ -12,6 +12,7 @@ use leasehold_core::{
     Wakeups, async_trait,
 };
 
+use crate::counts::Counts;
 use crate::net::{Net, NoAnswer};
 use crate::plan::Kind;
 use crate::store::{Created, Store};
@@ -243,14 +244,20 @@ impl LeaseBackend for Link {
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        if self.profile.expiry == Expiry::Session {
-            return self.beat(renewals).await;
+        let answers = if self.profile.expiry == Expiry::Session {
+            self.beat(renewals).await
+        } else {
+            let (store, asked) = (self.store.clone(), renewals.to_vec());
+            let answers = self.ask("renew", move || store.lock().renew(&asked)).await;
+            answers.unwrap_or_else(|error| renewals.iter().map(|_| Err(error.clone())).collect())
+        };
+        // These come after the holder's own deadline (I3), so they are not the cause that it reports.
+        for answer in &answers {
+            if let Ok(RenewAnswer::Lost(cause)) = answer {
+                Counts::add_for("renewal refused", cause.word());
+            }
         }
-        let (store, asked) = (self.store.clone(), renewals.to_vec());
-        match self.ask("renew", move || store.lock().renew(&asked)).await {
-            Ok(answers) => answers,
-            Err(error) => renewals.iter().map(|_| Err(error.clone())).collect(),
-        }
+        answers
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
