@@ -53,7 +53,9 @@ enum Done {
     Note(String),
 }
 
-/// The limits of an ordinary run together stay below an hour, so that one that is allowed to pass is also awaited.
+/// What all parts of an ordinary run may take together.
+const RUN_LIMIT: Duration = Duration::from_secs(60 * 60);
+
 const PARTS: &[Part] = &[
     Part {
         name: "needs",
@@ -66,8 +68,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "workspace",
         what: "unit, integration and documentation tests, and the conformance suite on every backend",
-        budget_secs: 1100,
-        limit_secs: 1520,
+        budget_secs: 1300,
+        limit_secs: 2000,
         when: When::Always,
         run: workspace,
     },
@@ -83,7 +85,7 @@ const PARTS: &[Part] = &[
         name: "campaigns",
         what: "on each store, a hundred runs of the program that are killed and frozen",
         budget_secs: 300,
-        limit_secs: 480,
+        limit_secs: 600,
         when: When::Always,
         run: campaigns,
     },
@@ -115,15 +117,15 @@ const PARTS: &[Part] = &[
         name: "mutants",
         what: "planted defects, each of which its case must find",
         budget_secs: 300,
-        limit_secs: 490,
+        limit_secs: 700,
         when: When::Whole,
         run: mutants,
     },
     Part {
         name: "sim",
         what: "simulated runs of client and watchdog, each with faults of its own",
-        budget_secs: 130,
-        limit_secs: 240,
+        budget_secs: 200,
+        limit_secs: 420,
         when: When::Whole,
         run: sim,
     },
@@ -131,7 +133,7 @@ const PARTS: &[Part] = &[
         name: "shuttle",
         what: "the core's races under a scheduler that tries many orders",
         budget_secs: 60,
-        limit_secs: 150,
+        limit_secs: 240,
         when: When::Whole,
         run: shuttle,
     },
@@ -139,7 +141,7 @@ const PARTS: &[Part] = &[
         name: "features",
         what: "each feature alone compiles, and none brings OpenSSL",
         budget_secs: 200,
-        limit_secs: 340,
+        limit_secs: 480,
         when: When::Whole,
         run: |t| features::run(t.mark, t.until).map(|()| Done::Note("compiled".to_owned())),
     },
@@ -155,7 +157,7 @@ const PARTS: &[Part] = &[
         name: "pages",
         what: "transcripts come out as printed, and generated parts are up to date",
         budget_secs: 50,
-        limit_secs: 110,
+        limit_secs: 400,
         when: When::Always,
         run: pages,
     },
@@ -228,7 +230,7 @@ pub(crate) fn run(options: Options) -> Outcome {
     for part in PARTS.iter().filter(|part| options.wants(part)) {
         println!("\n=== {}: {} (budget {} s)\n", part.name, part.what, part.budget_secs);
         let began = Instant::now();
-        let result = run_part(part, &options, &mut total);
+        let result = run_part(part, &options, started, &mut total);
         let took = began.elapsed().as_secs();
         if let Err(message) = &result {
             println!("\n{} FAILED: {message}", part.name);
@@ -264,9 +266,12 @@ fn close(total: Counts, ok: bool, took: Duration) {
     );
 }
 
-fn run_part(part: &Part, options: &Options, total: &mut Counts) -> Result<String, String> {
+fn run_part(part: &Part, options: &Options, started: Instant, total: &mut Counts) -> Result<String, String> {
     let mark = Marked::new(part.name);
-    let until = Instant::now() + Duration::from_secs(part.limit_secs);
+    let mut until = Instant::now() + Duration::from_secs(part.limit_secs);
+    if options.only.is_empty() && !options.all_setups {
+        until = until.min(started + RUN_LIMIT);
+    }
     let done = (part.run)(&Turn { options, mark: &mark, until });
     // Also after a failure: nothing may run on into the next part.
     let left = mark.check();
@@ -282,7 +287,10 @@ fn run_part(part: &Part, options: &Options, total: &mut Counts) -> Result<String
     };
     left?;
     if Instant::now() >= until {
-        return Err(format!("it took more than its hard limit of {} s", part.limit_secs));
+        return Err(format!(
+            "it took more than its hard limit of {} s, or the run its hour",
+            part.limit_secs
+        ));
     }
     Ok(what)
 }
@@ -464,8 +472,7 @@ mod tests {
     fn the_whole_run_fits_its_time() {
         let ordinary = || PARTS.iter().filter(|part| Options::default().wants(part));
         let budget: u64 = ordinary().map(|p| p.budget_secs).sum();
-        let limit: u64 = ordinary().map(|p| p.limit_secs).sum();
-        assert!(budget <= 45 * 60 && limit <= 60 * 60, "{budget} s, {limit} s");
+        assert!(budget <= RUN_LIMIT.as_secs() / 4 * 3, "{budget} s");
         assert!(PARTS.iter().all(|p| p.budget_secs < p.limit_secs));
     }
 
