@@ -12,9 +12,13 @@ mod fleet;
 #[path = "moving/servers.rs"]
 mod servers;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leasehold::{Effect, ErrorKind, Released, RenewAnswer, Token, Watchdog, connect};
+use leasehold::migrate::{Goal, MigratingBackend, Migration, Moved, Property, Stage};
+use leasehold::{
+    Attempt, Effect, ErrorKind, LeaseBackend, MemoryBackend, Released, RenewAnswer, Token, Watchdog, connect,
+};
 use leasehold_conformance::fixtures::{grant, granted, name, release, renew, request};
 use servers::Servers;
 
@@ -136,5 +140,31 @@ async fn garbage_collection_lowers_no_token_and_ends_no_lease() {
         assert!(matches!(renew(&*store, &held).await, RenewAnswer::Renewed { .. }), "{url}");
         let other = connect(&url, &watchdog).await.expect("it answers");
         assert!(grant(&*other, "freed", ttl).await.token > freed.token, "{url}");
+    }
+}
+
+/// On ZooKeeper a place in the queue takes a token, so a sealed store refuses it. That must not end the wait.
+#[tokio::test]
+async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
+    const FINISH: Goal = Goal::Finish { over_strangers: false };
+    let servers = Servers::start();
+    let watchdog = Watchdog::start().expect("threads");
+    for url in servers.urls("waiting") {
+        let source = connect(&url, &watchdog).await.expect("it answers");
+        let target = Arc::new(MemoryBackend::new(watchdog.context()));
+        let migration = Migration::new(source.clone(), target.clone(), watchdog.context());
+        let migration = migration.expect("both take part").accepting(Property::ALL);
+        for stage in [Stage::Both, Stage::Sealed] {
+            assert_eq!(migration.step(FINISH).await.expect(&url), Moved::To(stage));
+        }
+        let client = MigratingBackend::new(source, target, watchdog.context()).expect("both take part");
+        let asking = request("job", Duration::from_secs(10));
+        let Attempt::Held(seen) = client.acquire(&asking).await.expect(&url) else {
+            panic!("{url} is sealed")
+        };
+        let mut waiter = client.waiter(&asking).await.expect(&url);
+        assert_eq!(migration.step(FINISH).await.expect(&url), Moved::To(Stage::Target));
+        waiter.wait(&seen).await;
+        assert!(matches!(client.acquire(&asking).await, Ok(Attempt::Granted(_))), "{url}");
     }
 }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::select_all;
 
+use super::backend::is_sealed;
 use super::decide::{Phase, Side};
 use super::presence::Desk;
-use crate::{AcquireRequest, BackendError, BootTime, Contention, Waiter};
+use crate::{AcquireRequest, BackendError, BootTime, Contention, PollWaiter, Waiter};
 
 /// A waiter looks again so often: the store that it is subscribed to may have been left.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -45,9 +46,13 @@ async fn subscribe(
     request: &AcquireRequest,
     phase: Phase,
 ) -> Result<Vec<Box<dyn Waiter>>, BackendError> {
-    let mut waiters = Vec::with_capacity(2);
+    let mut waiters: Vec<Box<dyn Waiter>> = Vec::with_capacity(2);
     for side in [Side::Source, Side::Target].into_iter().filter(|side| phase.locks(*side)) {
-        waiters.push(desk.stores.at(side).waiter(request).await?);
+        waiters.push(match desk.stores.at(side).waiter(request).await {
+            // Where a place in the queue takes a token, a sealed store refuses the place. Poll until the fleet has moved.
+            Err(e) if is_sealed(&e, request) => Box::new(PollWaiter::new(desk.stores.context.clone())),
+            subscribed => subscribed?,
+        });
     }
     Ok(waiters)
 }
