@@ -130,7 +130,9 @@ impl Store {
             return match entry.kind {
                 Kind::Held => self.again(request, &entry, give_up).await,
                 Kind::Waiting => self.advance(request, &entry, give_up).await,
-                Kind::Ending | Kind::Ended => Err(still_ending(OP)),
+                Kind::Ending | Kind::Ended => {
+                    self.forget_deleted(OP, &entry, give_up).await.map(|()| Tried::Again)
+                }
             };
         }
         let session = self.pool.join(&self.link, OP, request.store_ttl, give_up).await?;
@@ -168,6 +170,23 @@ impl Store {
         }
     }
 
+    /// Forgets this owner's last node if it is gone, and fails if not. Others see a delete before the sweeper gets its reply.
+    async fn forget_deleted(
+        &self,
+        op: &'static str,
+        entry: &Entry,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        match self.read(&entry.session, op, &entry.name, entry.place, give_up).await {
+            Ok(None) | Err(Failure::SessionOver) => {
+                self.table.remove(entry.place);
+                Ok(())
+            }
+            Ok(Some(_)) => Err(still_ending(op)),
+            Err(failure) => Err(failure.into_error(op)),
+        }
+    }
+
     /// Stands in line, without asking whether that is enough.
     pub(crate) async fn queue(
         self: &Arc<Self>,
@@ -178,8 +197,8 @@ impl Store {
         let (name, tag) = (&request.name, Tag::of(&request.owner));
         let mut asking = Asking::new(self, tag, false);
         for _ in 0..TRIES_MAX {
-            if self.table.entry(tag, name).is_some() {
-                return Err(still_ending(op));
+            if let Some(entry) = self.table.entry(tag, name) {
+                self.forget_deleted(op, &entry, give_up).await?;
             }
             let session = self.pool.join(&self.link, op, request.store_ttl, give_up).await?;
             if self.table.is_unclear(tag) {
