@@ -25,10 +25,10 @@ const TTL: Duration = Duration::from_secs(3);
 const DEAF: &str = r#"
 trap '' TERM HUP INT
 beat='while :; do read up rest </proc/uptime; echo $up >>beats; sleep 0.05; done'
-setsid sh -c "trap '' TERM HUP INT; echo up >grandchild; $beat" &
-(setsid sh -c "trap '' TERM; echo up >orphan; $beat" &)
-sh -c 'echo up >stopped; kill -STOP $$'  &
-echo up >command
+setsid sh -c "trap '' TERM HUP INT; echo \$\$ >grandchild; $beat" &
+(setsid sh -c "trap '' TERM; echo \$\$ >orphan; $beat" &)
+sh -c 'echo $$ >stopped; kill -STOP $$'  &
+echo $$ >command
 eval "$beat"
 "#;
 
@@ -49,16 +49,13 @@ impl Victim {
         let bench = Bench::new();
         let args = [options, &["--ttl", "3s", "j", "--", "sh", "-c", DEAF]].concat();
         let wrapper = bench.start(&args);
-        for name in ["command", "grandchild", "orphan", "stopped"] {
-            bench.written(name);
-        }
+        let shells = ["command", "grandchild", "orphan", "stopped"].map(|name| bench.written(name));
         let guardian = guardian_of(&wrapper);
-        let ours = [wrapper.pid(), guardian.pid()];
-        // The sleeps come and go: whoever is left at the end is found by its mark.
+        // The sleeps come and go, and are named `sh` until their exec: whoever is left at the end is found by its mark.
         let watches: Vec<(Stat, ExitWatch)> = wrapper
             .living()
             .into_iter()
-            .filter(|stat| !ours.contains(&stat.pid) && stat.comm == "sh")
+            .filter(|stat| shells.contains(&stat.pid.to_string()))
             .filter_map(|stat| Some((stat.clone(), ExitWatch::start(&Process::open_same(&stat).ok()?).ok()?)))
             .collect();
         let sessions: std::collections::HashSet<i32> = watches.iter().map(|(stat, _)| stat.sid).collect();

@@ -460,11 +460,14 @@ pub async fn replaced_leader() {
         };
         // On its way into the buffers of the frozen one.
         tokio::time::sleep(Duration::from_millis(100)).await;
+        let (thawed, stale_before) = (now(), backend.sizes().3);
         cluster.members()[old].thaw();
         if let Ok(RenewAnswer::Renewed { anchor, ttl, .. }) = renewing.await.expect("no panic") {
             deadline = deadline.max(anchor + ttl);
+            stale = backend.sizes().3 - stale_before;
+            // Checked here too: another election restarts every ttl, and would hide it from the check below.
+            assert!(stale == 0 || anchor >= thawed, "the old leader's keep-alive is the anchor");
         }
-        stale += backend.sizes().3;
         let (freed, _) = until("the name is free", HELD * 4, async || {
             let seen = rival.inspect(&held.name).await.ok()?;
             seen.holders.is_empty().then(now)
