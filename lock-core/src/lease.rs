@@ -378,8 +378,11 @@ impl Lease {
         Some(task)
     }
 
+    #[inline]
     fn is_valid(&self) -> bool {
-        self.is_valid_at(self.client.now())
+        let now = self.client.now();
+        // The usual answer first: one load, without the setup that ending a lease needs.
+        self.cell.deadline().is_some_and(|deadline| now < deadline) || self.is_valid_at(now)
     }
 
     fn is_valid_at(&self, now: BootTime) -> bool {
@@ -391,6 +394,7 @@ impl Lease {
         due == Due::NotYet
     }
 
+    #[cold]
     pub(crate) fn over(&self) -> LeaseOver {
         LeaseOver {
             name: self.cell.name.clone(),
