@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use leasehold_core::{LeaseClient, LeaseName, Watchdog};
 use leasehold_etcd::etcd_client::{Client, Compare, CompareOp, KvClient, PutOptions, Txn, TxnOp};
 use leasehold_etcd::{Endpoint, EtcdBackend, EtcdConfig};
-use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::etcd::{EtcdOptions, EtcdServer};
 use leasehold_testkit::proxy::{Framing, Proxy};
 
 use crate::beside::{self, Bare, Effort, Store, users_runtime};
@@ -19,7 +19,7 @@ use crate::report::Report;
 /// The bare lease outlives every measurement.
 const TTL_SECONDS: i64 = 3_600;
 
-struct Etcd {
+struct Etcd<const ON_DISK: bool> {
     server: EtcdServer,
     client: LeaseClient,
     backend: EtcdBackend,
@@ -38,7 +38,7 @@ async fn connect(addr: SocketAddr, watchdog: &Watchdog) -> Result<EtcdBackend, F
     Ok(EtcdBackend::connect(EtcdConfig::new([endpoint]), watchdog.context()).await?)
 }
 
-impl Store for Etcd {
+impl<const ON_DISK: bool> Store for Etcd<ON_DISK> {
     const NAME: &'static str = "etcd";
     const BARE: &'static str = "transaction and delete";
     const RATIOS: [f64; 2] = [0.95, 0.9];
@@ -49,7 +49,7 @@ impl Store for Etcd {
     type Bare = BareEtcd;
 
     async fn open() -> Result<Self, Failure> {
-        let server = EtcdServer::plain()?;
+        let server = EtcdOptions::new().on_disk(ON_DISK).start()?;
         let watchdog = Watchdog::start()?;
         let backend = connect(server.addr(), &watchdog).await?;
         let client = LeaseClient::new(backend.clone(), &watchdog);
@@ -104,12 +104,12 @@ impl Bare for BareEtcd {
 /// # Errors
 /// The server's, or when a name is held by somebody.
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure::<Etcd>(report, effort)?;
+    beside::measure::<Etcd<true>>(report, effort)?;
     users_runtime()?.block_on(async {
-        let store = Etcd::open().await?;
+        let store = Etcd::<true>::open().await?;
         let proxy = Proxy::start(store.server.addr(), Framing::Reads)?;
         let client = LeaseClient::new(connect(proxy.addr(), &store.watchdog).await?, &store.watchdog);
-        packets::measure(report, Etcd::NAME, &proxy, &client).await
+        packets::measure(report, Etcd::<true>::NAME, &proxy, &client).await
     })
 }
 
@@ -118,5 +118,5 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
 /// # Errors
 /// As [`measure`].
 pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Etcd>(report, effort)
+    beside::measure_short::<Etcd<false>>(report, effort)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use leasehold_core::{LeaseClient, LeaseName, Watchdog};
 use leasehold_testkit::proxy::{Framing, Proxy};
-use leasehold_testkit::zk::ZkServer;
+use leasehold_testkit::zk::{ZkOptions, ZkServer};
 use leasehold_zk::{Endpoint, ZkBackend, ZkConfig};
 use zookeeper_client::{Acls, Client, CreateMode};
 
@@ -19,7 +19,7 @@ use crate::memory::Failure;
 use crate::packets;
 use crate::report::{Report, Target};
 
-struct Zk {
+struct Zk<const ON_DISK: bool> {
     server: ZkServer,
     client: LeaseClient,
     backend: ZkBackend,
@@ -35,7 +35,7 @@ async fn connect(addr: SocketAddr, watchdog: &Watchdog) -> Result<ZkBackend, Fai
     Ok(ZkBackend::connect(ZkConfig::new([endpoint]), watchdog.context()).await?)
 }
 
-impl Store for Zk {
+impl<const ON_DISK: bool> Store for Zk<ON_DISK> {
     const NAME: &'static str = "zk";
     const BARE: &'static str = "create and delete";
     const RATIOS: [f64; 2] = [0.85, 0.8];
@@ -46,7 +46,7 @@ impl Store for Zk {
     type Bare = BareZk;
 
     async fn open() -> Result<Self, Failure> {
-        let server = ZkServer::plain()?;
+        let server = ZkOptions::new().on_disk(ON_DISK).start()?;
         let watchdog = Watchdog::start()?;
         let backend = connect(server.addr(), &watchdog).await?;
         let client = LeaseClient::new(backend.clone(), &watchdog);
@@ -108,12 +108,12 @@ impl Bare for BareZk {
 /// # Errors
 /// The server's, or when a name is held by somebody.
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure::<Zk>(report, effort)?;
+    beside::measure::<Zk<true>>(report, effort)?;
     users_runtime()?.block_on(async {
-        let store = Zk::open().await?;
+        let store = Zk::<true>::open().await?;
         let proxy = Proxy::start(store.server.addr(), Framing::Reads)?;
         let client = LeaseClient::new(connect(proxy.addr(), &store.watchdog).await?, &store.watchdog);
-        packets::measure(report, Zk::NAME, &proxy, &client).await?;
+        packets::measure(report, Zk::<true>::NAME, &proxy, &client).await?;
         let at = "zk, 1 task, bare session on the caller's runtime".to_owned();
         let clients = vec![BareZk::connect(store.server.addr()).await?];
         let pairs = Pairs { at, clients, ..Pairs::on(&store, 1, Target::None).await? };
@@ -126,5 +126,5 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
 /// # Errors
 /// As [`measure`].
 pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Zk>(report, effort)
+    beside::measure_short::<Zk<false>>(report, effort)
 }

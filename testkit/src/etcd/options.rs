@@ -13,6 +13,7 @@ pub struct EtcdOptions {
     pub(super) heartbeat: Duration,
     pub(super) election: Duration,
     pub(super) args: Vec<OsString>,
+    pub(super) on_disk: bool,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Tls>,
 }
@@ -34,6 +35,7 @@ impl EtcdOptions {
             heartbeat: Duration::from_millis(100),
             election: Duration::from_secs(1),
             args: Vec::new(),
+            on_disk: false,
             #[cfg(feature = "tls")]
             tls: None,
         }
@@ -50,6 +52,13 @@ impl EtcdOptions {
     #[must_use]
     pub fn times(mut self, heartbeat: Duration, election: Duration) -> Self {
         (self.heartbeat, self.election) = (heartbeat, election);
+        self
+    }
+
+    /// Whether the log is kept on a disk, as in production. The default is memory.
+    #[must_use]
+    pub fn on_disk(mut self, on_disk: bool) -> Self {
+        self.on_disk = on_disk;
         self
     }
 

@@ -64,11 +64,11 @@ impl EtcdServer {
     pub(super) fn prepare(options: EtcdOptions, name: &str) -> Result<Self, StartError> {
         let port = || Port::pick().map_err(StartError::NoPort);
         Ok(EtcdServer {
-            options,
             name: name.to_owned(),
             cluster: OnceLock::new(),
-            // In memory: the log is written through with each write, and 64 MB of it are made in advance.
-            dir: Scratch::in_memory(),
+            // In memory by default: the log is written through with each write, and 64 MB of it are made in advance.
+            dir: if options.on_disk { Scratch::new() } else { Scratch::in_memory() },
+            options,
             clients: port()?,
             peers: port()?,
             health: port()?,

@@ -14,6 +14,7 @@ pub struct ZkOptions {
     /// In ticks: how long a member may lag before it is given up.
     pub(super) sync_limit: u32,
     pub(super) lines: Vec<String>,
+    pub(super) on_disk: bool,
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Tls>,
 }
@@ -39,6 +40,7 @@ impl ZkOptions {
             session_max: Some(Duration::from_secs(600)),
             sync_limit: 5,
             lines: Vec::new(),
+            on_disk: false,
             #[cfg(feature = "tls")]
             tls: None,
         }
@@ -47,6 +49,13 @@ impl ZkOptions {
     /// As a server runs whose administrator changed nothing: sessions of 4 to 40 s.
     pub fn stock() -> Self {
         ZkOptions { tick: Duration::from_secs(2), session_max: None, ..Self::new() }
+    }
+
+    /// Whether the log is kept on a disk, as in production. The default is memory.
+    #[must_use]
+    pub fn on_disk(mut self, on_disk: bool) -> Self {
+        self.on_disk = on_disk;
+        self
     }
 
     /// Another tick: sessions are counted in it, and are at least two of them long by default.

@@ -71,8 +71,8 @@ impl ZkServer {
     pub(super) fn made(options: ZkOptions, member: Option<Member>) -> Result<Self, StartError> {
         let port = || Port::pick().map_err(StartError::NoPort);
         Ok(ZkServer {
-            // In memory: the log is written through with each write.
-            dir: Scratch::in_memory(),
+            // In memory by default: the log is written through with each write.
+            dir: if options.on_disk { Scratch::new() } else { Scratch::in_memory() },
             clients: port()?,
             #[cfg(feature = "tls")]
             secure: options.tls.is_some().then(port).transpose()?,
