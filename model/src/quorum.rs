@@ -6,6 +6,7 @@
 //! is a node that forgets. Others read from the rest what it has to exceed, and let it vote again.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use leasehold_core::quorum::decide::{Choice, Kept, Told, Vote, choose, kept, remembers, seed};
@@ -108,6 +109,8 @@ type Owner = (u8, u8);
 pub struct Node {
     /// Who holds the name, and the round that extended it last.
     lease: Option<(Owner, u8)>,
+    /// The lease's token. A readmission raises the floor and leaves this one.
+    token: Option<Token>,
     floor: Option<Token>,
     forgot: Option<Forgot>,
 }
@@ -124,7 +127,7 @@ struct Forgot {
 impl Node {
     fn issue(&mut self, owner: Owner, round: u8, time: u64, least: Option<Token>) -> Option<Token> {
         let token = Token::next(self.floor, time, None).ok()?.max(least?);
-        (self.lease, self.floor) = (Some((owner, round)), Some(token));
+        (self.lease, self.token, self.floor) = (Some((owner, round)), Some(token), Some(token));
         Some(token)
     }
 }
@@ -245,6 +248,50 @@ pub enum Action {
 }
 
 impl State {
+    /// Symmetry reduction: no decision depends on a node's number, so the nodes are renumbered in a fixed order.
+    fn sort_nodes(&mut self) {
+        let mut order: [usize; NODES] = std::array::from_fn(|n| n);
+        let keys = order.map(|n| self.key_of(n));
+        if keys.is_sorted() {
+            return;
+        }
+        order.sort_unstable_by_key(|n| keys[*n]);
+        self.nodes = order.map(|n| self.nodes[n].clone());
+        for client in &mut self.clients {
+            match &mut client.at {
+                At::Asking { votes, written, .. } => {
+                    (*votes, *written) = (order.map(|n| votes[n]), order.map(|n| written[n]))
+                }
+                At::Holding { told: Some(told), .. } | At::Late { told, .. } => {
+                    *told = order.map(|n| told[n])
+                }
+                At::Holding { told: None, .. } | At::Away => {}
+            }
+        }
+        let mut numbers = [0; NODES];
+        (0..).zip(order).for_each(|(number, n)| numbers[n] = number);
+        let messages =
+            self.messages.iter().map(|&(owner, n, message)| (owner, numbers[usize::from(n)], message));
+        self.messages = messages.collect();
+    }
+
+    /// A hash of all that concerns one node, without its number.
+    fn key_of(&self, n: usize) -> u64 {
+        let mut key = DefaultHasher::new();
+        self.nodes[n].hash(&mut key);
+        for client in &self.clients {
+            match client.at {
+                At::Asking { votes, written, .. } => (votes[n], written[n]).hash(&mut key),
+                At::Holding { told: Some(told), .. } | At::Late { told, .. } => told[n].hash(&mut key),
+                At::Holding { told: None, .. } | At::Away => {}
+            }
+        }
+        for (owner, _, message) in self.messages.iter().filter(|(_, to, _)| usize::from(*to) == n) {
+            (owner, message).hash(&mut key);
+        }
+        key.finish()
+    }
+
     /// A node was taken for an owner. Whoever believes no more must not believe again by it.
     fn take_late(&mut self, owner: Owner) {
         if let Some(client) = self.client(owner).filter(|client| matches!(client.at, At::Late { .. })) {
@@ -321,7 +368,7 @@ impl Scope {
         let is_mine = node.lease.is_some_and(|(holder, _)| holder == owner);
         Some(match message {
             // The same owner asks again.
-            Message::Ask if is_mine => Message::Granted(node.floor?),
+            Message::Ask if is_mine => Message::Granted(node.token?),
             Message::Ask if node.lease.is_none() => {
                 let granted =
                     Message::Granted(node.issue(owner, 0, self.proposal(owner.0), Token::new(1).ok())?);
@@ -331,6 +378,7 @@ impl Scope {
             Message::Ask => Message::Held,
             Message::WriteBack(token) if is_mine || self.lacks(Mutant::WrittenToAnybody) => {
                 node.floor = node.floor.max(Some(token));
+                node.token = node.token.max(is_mine.then_some(token));
                 Message::Stored(token)
             }
             Message::WriteBack(_) => Message::Held,
@@ -459,6 +507,7 @@ impl Model for Scope {
     fn init_states(&self) -> Vec<State> {
         let node = |floor: u8| Node {
             lease: None,
+            token: None,
             floor: Token::from_parts(EPOCH, u64::from(floor)).ok(),
             forgot: None,
         };
@@ -482,7 +531,7 @@ impl Model for Scope {
                 ..client
             };
             for node in &mut state.nodes[..2] {
-                (node.lease, node.floor) = (Some((owner, 0)), Some(token));
+                (node.lease, node.token, node.floor) = (Some((owner, 0)), Some(token), Some(token));
             }
             state.highest = Some(token);
             state.send(owner, Message::Repair(0, token), |node| node == 2);
@@ -539,8 +588,12 @@ impl Model for Scope {
                 *client = Client { at, attempt, asked, taken_late: false, begun: 1, over: 0 };
                 state.send((c, attempt), Message::Ask, |_| true);
             }
-            Action::Deliver(owner, node, message) => {
-                state.messages.remove(&(owner, node, message));
+            Action::Deliver(owner, node, message) | Action::Duplicate(owner, node, message) => {
+                if matches!(action, Action::Duplicate(..)) {
+                    state.duplicates += 1;
+                } else {
+                    state.messages.remove(&(owner, node, message));
+                }
                 if message.is_reply() {
                     self.hear(state.client(owner)?, node, message);
                 } else {
@@ -551,11 +604,6 @@ impl Model for Scope {
                         state.messages.insert((owner, node, reply));
                     }
                 }
-            }
-            Action::Duplicate(owner, node, message) => {
-                state = self.next_state(before, Action::Deliver(owner, node, message))?;
-                state.messages.insert((owner, node, message));
-                state.duplicates += 1;
             }
             Action::Decide(c) => self.decide(&mut state, c),
             Action::Renew(c) => {
@@ -568,11 +616,14 @@ impl Model for Scope {
             }
             Action::Lapse(c) => self.lapse(&mut state, c),
             Action::Leave(c) => state.end(c),
-            Action::Free(n) => state.nodes[usize::from(n)].lease = None,
+            Action::Free(n) => {
+                let node = &mut state.nodes[usize::from(n)];
+                (node.lease, node.token) = (None, None);
+            }
             Action::Forget(n) => {
                 let begun = state.clients.iter().map(|client| (client.attempt, client.begun)).collect();
                 let forgot = Some(Forgot { begun, seed: None });
-                state.nodes[usize::from(n)] = Node { lease: None, floor: None, forgot };
+                state.nodes[usize::from(n)] = Node { lease: None, token: None, floor: None, forgot };
                 state.losses += 1;
             }
             Action::Seed(n) => {
@@ -600,6 +651,10 @@ impl Model for Scope {
                 // What it has granted since did not count, and goes on without counting.
                 state.nodes[n].floor = state.nodes[n].floor.max(Some(forgot.seed?));
             }
+        }
+        // In a mutant's trace the nodes keep their numbers.
+        if self.without.is_empty() && state != *before {
+            state.sort_nodes();
         }
         (state != *before).then_some(state)
     }

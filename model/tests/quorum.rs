@@ -29,7 +29,7 @@ fn two_clients_are_apart_and_their_tokens_rise() {
 }
 
 #[test]
-#[ignore = "11 million states, two minutes: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
 fn a_holder_that_renews_stays_the_only_one() {
     holds(RENEWAL);
 }
@@ -81,8 +81,12 @@ fn a_proposal_counts_only_where_it_was_issued() {
     fails(&[Mutant::ProposalTaken], PROPOSED);
 }
 
-/// Not yet together with `losses`: a node of the model answers a repeated request with its floor, which a readmission
-/// has raised, and not with the token of the lease.
+#[test]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+fn a_request_may_arrive_twice_while_a_node_forgets() {
+    holds(Scope { duplicates: 1, ..LOSS });
+}
+
 #[test]
 #[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
 fn a_request_may_arrive_twice() {
@@ -93,6 +97,7 @@ fn a_request_may_arrive_twice() {
 #[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
 fn a_node_may_forget() {
     holds(LOSS);
+    holds(Scope { floors: [0, 1, 2], ..LOSS });
 }
 
 #[test]
