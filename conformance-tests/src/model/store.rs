@@ -175,7 +175,10 @@ impl<'a> Store<'a> {
         check!(grant.owner == request.owner, "granted to another owner");
         self.counted_from_now("the grant", grant.anchor, grant.ttl, request.store_ttl)?;
         check!(request.token_floor < Some(grant.token), "token {} at its floor", grant.token);
-        match self.owners[owner].1.filter(|_| held && !floor) {
+        // Another client of a quorum cannot know the token where the nodes that answer disagree: it writes a larger one.
+        let may_rise =
+            held && self.nodes[node].profile().name == "quorum" && model.owners[owner].home != node;
+        match self.owners[owner].1.filter(|token| held && !floor && !(may_rise && grant.token > *token)) {
             Some(token) => check!(grant.token == token, "token {} after {token}: it was held", grant.token),
             None => {
                 let floor = self.floors[name];

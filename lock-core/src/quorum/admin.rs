@@ -154,11 +154,7 @@ impl Nodes {
     async fn force_release(&self, request: &ForceRelease) -> Result<Forced, BackendError> {
         const OP: &str = "force_release";
         let (name, count) = (&request.name, self.stores.len());
-        let said = self.ask_all(1, |store| {
-            let name = name.clone();
-            async move { store.inspect(&name).await }
-        });
-        let said = said.await;
+        let said = self.inspect(name).await;
         let at_nodes: Vec<Option<Inspection>> =
             said.iter().map(|said| said.as_ref()?.as_ref().ok().cloned()).collect();
         let seen = self.of_majority(OP, Some(name), said)?;
@@ -172,7 +168,7 @@ impl Nodes {
             None => return Ok(Forced::Done(Released::NotHeld { by: None })),
         };
         let has = Arc::new(view::tokens_of(&holder.fingerprint, &at_nodes));
-        let said = self.ask_each(1, |node, store| {
+        let end_at = |node: usize, store: Arc<dyn LeaseBackend>| {
             let (has, mut request) = (Arc::clone(&has), request.clone());
             async move {
                 match has[node] {
@@ -188,7 +184,9 @@ impl Nodes {
                     }
                 }
             }
-        });
+        };
+        // A node that had nothing answers at once, and may still get the holder's late request.
+        let said = self.ask_until(1, end_at, view::is_end_open);
         let answers = self.of_majority(OP, Some(name), said.await)?;
         let changed = answers.iter().filter(|answer| matches!(answer, Released::NotHeld { .. })).count();
         let is_done = answers.len() - changed >= majority(count);

@@ -24,6 +24,7 @@ use crate::{
 /// # Contract
 /// * A name is held while a majority of the nodes holds it. No node is waited for that a majority can do without.
 /// * Tokens increase from grant to grant, whichever nodes have granted them.
+/// * An owner that asks again may get a larger token, if it uses another client or nodes have failed since.
 /// * A node that has lost its data does not count until the longest ttl has passed since it was found out.
 /// * The fenced values of one name have at most 1 MiB together.
 /// * Permits and shared leases are not offered.
@@ -199,11 +200,7 @@ impl LeaseBackend for QuorumBackend {
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         self.refuse_closed("inspect")?;
-        let said = self.nodes.ask_all(1, |store| {
-            let name = name.clone();
-            async move { store.inspect(&name).await }
-        });
-        let seen = self.nodes.of_majority("inspect", Some(name), said.await)?;
+        let seen = self.nodes.of_majority("inspect", Some(name), self.nodes.inspect(name).await)?;
         Ok(view::inspection(name, seen, self.nodes.stores.len()))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::ballot::Held;
 use super::decide::{Choice, Vote, choose, is_unsurpassed, majority};
-use super::nodes::{Answers, NAME, Nodes, STRAGGLERS, is_free};
+use super::nodes::{Answers, DECIDING_AWAITED, NAME, Nodes, STRAGGLERS, is_free};
 use super::view;
 use crate::{
     AcquireRequest, Attempt, BackendError, Contention, Effect, ErrorKind, Grant, RenewAnswer, Renewal, Token,
@@ -18,8 +18,6 @@ const OTHERS_AWAITED: u32 = 4;
 /// After a split vote, the deciding nodes are awaited for so many times as long as the majority took. They may be dead,
 /// and the votes of this attempt block everybody meanwhile.
 const SPLIT_AWAITED: u32 = 4;
-/// The shortest such wait: a busy node is not taken for a dead one.
-const SPLIT_AWAITED_MIN: Duration = Duration::from_millis(250);
 /// The nodes are asked for a token of a time that is so far ahead of this client's clock, and mostly of theirs: they all
 /// issue the same one. So one round trip is enough, and a majority can tell the holder's token.
 const TOKEN_AHEAD: Duration = Duration::from_secs(1);
@@ -101,6 +99,7 @@ impl Election<'_> {
         // Asked again, an owner is granted the same token.
         let mut before = self.held.token.filter(|token| request.token_floor < Some(*token));
         let (mut others_until, mut told_until, mut split_until) = (None, None, None);
+        let deciding = DECIDING_AWAITED.min(request.store_ttl / 2);
         let mut written = vec![false; self.votes.len()];
         loop {
             while let Some((node, said)) = answers.ready() {
@@ -120,7 +119,10 @@ impl Election<'_> {
                 Choice::Refused | Choice::Failed => {
                     let now = nodes.context.now();
                     let patience = now.since(request.sent_at).max(STRAGGLERS);
-                    let told_until = *told_until.get_or_insert(now + patience);
+                    let mut told_until = *told_until.get_or_insert(now + patience);
+                    if self.awaits_holder() {
+                        told_until = told_until + deciding;
+                    }
                     if now >= told_until || !self.votes.contains(&Vote::Awaited) {
                         let is_told = choice == Choice::Refused && !self.may_hold();
                         return if is_told { Ok(self.refused()) } else { Err(self.failed()) };
@@ -132,8 +134,10 @@ impl Election<'_> {
                 Choice::WriteBack(token) => {
                     let now = nodes.context.now();
                     let took = now.since(request.sent_at);
+                    // The others may yet confirm the token that this owner has.
+                    let least_wait = if before.is_some() { deciding } else { STRAGGLERS };
                     let others_until =
-                        *others_until.get_or_insert(now + (took / OTHERS_AWAITED).max(STRAGGLERS));
+                        *others_until.get_or_insert(now + (took / OTHERS_AWAITED).max(least_wait));
                     if now >= others_until || !self.votes.contains(&Vote::Awaited) {
                         // From now on the nodes' tokens tell nothing of the one before.
                         before = None;
@@ -153,7 +157,7 @@ impl Election<'_> {
                 }
                 Choice::Await if self.is_split() => {
                     let now = nodes.context.now();
-                    let patience = (now.since(request.sent_at) * SPLIT_AWAITED).max(SPLIT_AWAITED_MIN);
+                    let patience = (now.since(request.sent_at) * SPLIT_AWAITED).max(DECIDING_AWAITED);
                     let split_until = *split_until.get_or_insert(now + patience);
                     if now >= split_until {
                         return Ok(self.refused());
@@ -204,6 +208,12 @@ impl Election<'_> {
     fn is_split(&self) -> bool {
         let cast = self.votes.iter().filter(|vote| matches!(vote, Vote::Mine { .. } | Vote::Held));
         cast.count() >= majority(self.votes.len()) && self.votes.contains(&Vote::Held) && !self.may_hold()
+    }
+
+    /// Whether only the remaining nodes can tell the holder's token, and waiting for them keeps no vote from others.
+    fn awaits_holder(&self) -> bool {
+        let has_vote = self.votes.iter().any(|vote| matches!(vote, Vote::Mine { .. }));
+        !has_vote && view::tokens_differ(&self.seen, self.votes.len())
     }
 
     fn hear(&mut self, node: usize, said: Said) {

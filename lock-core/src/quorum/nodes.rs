@@ -13,14 +13,18 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::ballot::Ballot;
 use super::decide::{Countdown, majority, remembers};
 use super::quarantine::Quarantine;
+use super::view;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseBackend,
-    LeaseName, ReleaseRequest, Released, RenewAnswer, Renewal, Token, deadline,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, Inspection,
+    LeaseBackend, LeaseName, ReleaseRequest, Released, RenewAnswer, Renewal, Token, deadline,
 };
 
 /// Where it is worth to know what all say, those who are late are awaited so long after a majority, or as long as that
 /// took.
 pub(super) const STRAGGLERS: Duration = Duration::from_millis(1);
+
+/// Nodes that alone can decide a question are awaited at least so long: a busy node is not taken for a dead one.
+pub(super) const DECIDING_AWAITED: Duration = Duration::from_millis(250);
 
 pub(super) const NAME: &str = "quorum";
 
@@ -88,6 +92,31 @@ impl Nodes {
         F: Fn(usize, Arc<dyn LeaseBackend>) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
+        self.ask_until(stragglers, call, |_| false).await
+    }
+
+    /// What the nodes have of a name. Slow ones are awaited where the holder's token depends on them.
+    pub(super) async fn inspect(&self, name: &LeaseName) -> Said<Inspection> {
+        let inspect = |_, store: Arc<dyn LeaseBackend>| {
+            let name = name.clone();
+            async move { store.inspect(&name).await }
+        };
+        self.ask_until(1, inspect, |said| view::is_ambiguous(said.iter().flatten().flatten(), said.len()))
+            .await
+    }
+
+    /// As [`Nodes::ask_each`], and up to [`DECIDING_AWAITED`] longer while the answers are ambiguous.
+    pub(super) async fn ask_until<T, F, A>(
+        &self,
+        stragglers: u32,
+        call: F,
+        is_ambiguous: fn(&Said<T>) -> bool,
+    ) -> Said<T>
+    where
+        T: Send + 'static,
+        F: Fn(usize, Arc<dyn LeaseBackend>) -> A + Send + Sync,
+        A: Future<Output = Result<T, BackendError>> + Send + 'static,
+    {
         let (send, mut answers) = Answers::new(&self.context);
         for (node, store) in self.stores.iter().enumerate() {
             let (send, asked) = (send.clone(), call(node, Arc::clone(store)));
@@ -99,8 +128,10 @@ impl Nodes {
         drop(send);
         let mut said: Said<T> = self.stores.iter().map(|_| None).collect();
         let (began, mut until) = (self.context.now(), BootTime::MAX);
-        while let Some((node, answer)) = answers.next_by(until).await {
+        let mut longer = Duration::ZERO;
+        while let Some((node, answer)) = answers.next_by(until + longer).await {
             said[node] = Some(answer);
+            longer = if is_ambiguous(&said) { DECIDING_AWAITED } else { Duration::ZERO };
             let answered = said.iter().filter(|said| matches!(said, Some(Ok(_)))).count();
             if answered >= majority(said.len()) && until == BootTime::MAX {
                 let now = self.context.now();
@@ -300,7 +331,7 @@ impl Nodes {
         let mut release = request.clone();
         release.claim.owner = ballot.owner;
         let release = Arc::new(release);
-        let said = self.ask_all(1, |store| {
+        let release_at = |_, store: Arc<dyn LeaseBackend>| {
             let (release, ballot) = (Arc::clone(&release), Arc::clone(ballot));
             ballot.sent();
             async move {
@@ -311,7 +342,8 @@ impl Nodes {
                 ballot.answered();
                 released
             }
-        });
+        };
+        let said = self.ask_until(1, release_at, view::is_end_open);
         self.of_majority("release", Some(&request.claim.name), said.await)
     }
 }

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::ballot::{Desk, Held};
 use super::decide::{Kept, Told, kept, majority};
 use super::nodes::{Answers, Nodes, is_clear};
+use super::view;
 use crate::{AcquireRequest, Attempt, BackendError, BootTime, LostCause, RenewAnswer, Renewal, Revoke};
 
 /// Once a majority has answered, the others have at least so long to decide what it has not.
@@ -182,7 +183,7 @@ impl Nodes {
         let Some(token) = held.token.filter(|_| held.ballot.repair(node)) else { return };
         let (claim, ttl, now) = (renewal.claim.clone(), renewal.store_ttl, self.context.now());
         let mut ask = AcquireRequest::new(claim.name.clone(), claim.owner, ttl, now);
-        ask.holder_info = held.info.clone();
+        ask.holder_info = view::with_token(&held.info, token);
         let (send, mut answers) = Answers::new(&self.context);
         // Once the holder's deadline has passed, somebody else may have had the node: that is late, however short the way.
         self.ask_for(node, &ask, &held.ballot, BootTime::ZERO, |answer| answer, send.clone());

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::decide::majority;
-use super::nodes::NAME;
+use super::nodes::{NAME, Said};
 use crate::{
     BackendError, Contention, Effect, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName, NameError,
     OwnerId, Released, Token,
@@ -15,6 +15,9 @@ use crate::{
 
 /// Under this key a holder tells who it is, where it goes on under another id.
 const OWNER_KEY: &str = "leasehold:owner";
+
+/// Under this key a holder tells its token to a node that it takes after the grant, and that issues a later one.
+const TOKEN_KEY: &str = "leasehold:granted";
 
 /// Names that begin so are the quorum's own.
 pub(super) const RESERVED: &str = "leasehold:quorum/";
@@ -33,7 +36,33 @@ pub(super) fn marked(info: &HolderInfo, owner: OwnerId, used: OwnerId) -> Holder
     if owner == used { info.clone() } else { info.with_note(OWNER_KEY, owner.fingerprint()) }
 }
 
-/// The holder that most nodes show, and how many do; `answered` is how many nodes have said anything.
+/// What the holder of `token` tells a node that it repairs.
+pub(super) fn with_token(info: &HolderInfo, token: Token) -> HolderInfo {
+    info.with_note(TOKEN_KEY, token.to_string())
+}
+
+/// Whether these answers show a holder whose token depends on nodes that have not answered.
+pub(super) fn is_ambiguous<'a>(seen: impl Iterator<Item = &'a Inspection>, nodes: usize) -> bool {
+    let views: Vec<HolderView> = seen.filter_map(|seen| seen.holder().cloned()).collect();
+    let is_empty = views.is_empty();
+    !is_empty && holder(views.into_iter(), nodes, nodes).is_none_or(|(_, votes)| votes < majority(nodes))
+}
+
+/// Whether these refusals show one holder under tokens that do not tell which is its own.
+pub(super) fn tokens_differ(seen: &[Contention], nodes: usize) -> bool {
+    let mut views = seen.iter().filter_map(|contention| contention.holder.clone()).peekable();
+    views.peek().is_some() && holder(views, nodes, nodes).is_none()
+}
+
+/// Whether it depends on the nodes that have not answered a release if a majority had the grant.
+pub(super) fn is_end_open(said: &Said<Released>) -> bool {
+    let answers = || said.iter().flatten().flatten();
+    let ended = answers().filter(|answer| matches!(answer, Released::Released)).count();
+    ended.max(answers().count() - ended) < majority(said.len())
+}
+
+/// The holder that most nodes show, and how many do. Of the nodes beyond `answered` it is assumed that they took no part
+/// in the grant: pass `nodes` to assume nothing.
 ///
 /// None where its token cannot be told: it is coming or leaving, and nodes that have nothing of it would have shown which
 /// token is the one in the middle.
@@ -46,6 +75,9 @@ fn holder(
     for mut view in views {
         if let Some(owner) = view.info.take_note(OWNER_KEY) {
             view.fingerprint = owner;
+        }
+        if let Some(token) = view.info.take_note(TOKEN_KEY).and_then(|token| token.parse().ok()) {
+            view.token = token;
         }
         by_owner.entry(view.fingerprint.clone()).or_default().push(view);
     }
@@ -123,10 +155,9 @@ pub(super) fn tokens_of(fingerprint: &str, at_nodes: &[Option<Inspection>]) -> V
 pub(super) fn contention(seen: Vec<Contention>, mine: usize, nodes: usize) -> Contention {
     let mut times = vec![Duration::ZERO; mine];
     times.extend(seen.iter().filter_map(|contention| contention.remaining));
-    let answered = seen.len() + mine;
     let holders = seen.into_iter().filter_map(|contention| contention.holder);
     // Others may be refused as well: who has fewer votes than a majority may never be granted the name.
-    let holder = holder(holders, answered, nodes).filter(|(_, votes)| *votes >= majority(nodes));
+    let holder = holder(holders, nodes, nodes).filter(|(_, votes)| *votes >= majority(nodes));
     Contention::new(holder.map(|(view, _)| view), free_in(times, nodes))
 }
 
@@ -150,9 +181,8 @@ pub(super) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) 
 pub(super) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Released {
     let answered = answers.len();
     let ended = answers.iter().filter(|answer| matches!(answer, Released::Released)).count();
-    // A leftover vote must not hide that others have a majority.
-    let taken = answers.iter().filter(|answer| matches!(answer, Released::NotHeld { .. })).count();
-    if taken < majority(nodes) && ended >= if to_end { 1 } else { majority(nodes) } {
+    // A leftover vote must not hide that the grant was over at a majority.
+    if answered - ended < majority(nodes) && ended >= if to_end { 1 } else { majority(nodes) } {
         return Released::Released;
     }
     let others: Vec<Option<HolderView>> = answers
@@ -166,7 +196,7 @@ pub(super) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Re
     if others.len() + (nodes - answered) < majority(nodes) {
         return Released::AlreadyReleased;
     }
-    Released::NotHeld { by: holder(others.into_iter().flatten(), answered, nodes).map(|(view, _)| view) }
+    Released::NotHeld { by: holder(others.into_iter().flatten(), nodes, nodes).map(|(view, _)| view) }
 }
 
 #[cfg(test)]
@@ -240,6 +270,32 @@ mod tests {
     }
 
     #[test]
+    fn a_silent_node_may_decide_the_token() {
+        let owner = OwnerId::random();
+        let seen = |tokens: [u64; 2]| tokens.map(|token| held(vec![view(&owner, token, 9)]));
+        assert!(is_ambiguous(seen([2, 6]).iter(), 3) && !is_ambiguous(seen([2, 2]).iter(), 3));
+        let refusals = [2, 6].map(|token| Contention::new(Some(view(&owner, token, 9)), None));
+        assert!(contention(refusals.to_vec(), 0, 3).holder.is_none());
+    }
+
+    #[test]
+    fn a_silent_node_may_decide_a_release() {
+        let (ended, taken) = (|| Some(Ok(Released::Released)), || Some(Ok(Released::NotHeld { by: None })));
+        assert!(is_end_open(&vec![ended(), taken(), None]));
+        assert!(!is_end_open(&vec![ended(), ended(), None]) && !is_end_open(&vec![taken(), taken(), None]));
+    }
+
+    #[test]
+    fn repaired_nodes_show_the_token_of_the_grant() {
+        let owner = OwnerId::random();
+        let mut views = [7, 20, 30].map(|token| view(&owner, token, 9));
+        let granted = views[0].token;
+        views[1..].iter_mut().for_each(|view| view.info = with_token(&view.info, granted));
+        let (shown, _) = holder(views.into_iter(), 3, 3).expect("all three");
+        assert_eq!((shown.token, shown.info.meta().count()), (granted, 0));
+    }
+
+    #[test]
     fn what_is_left_of_an_attempt_holds_nothing() {
         let left = |n: usize| {
             let mut said = vec![Released::AlreadyReleased; 5 - n];
@@ -249,7 +305,8 @@ mod tests {
         assert!(matches!(left(2), Released::AlreadyReleased));
         assert!(matches!(left(3), Released::NotHeld { .. }));
         let own = || vec![Released::Released, Released::AlreadyReleased, Released::AlreadyReleased];
-        assert!(matches!(released(own(), true, 3), Released::Released));
+        assert!(matches!(released(own(), true, 5), Released::Released), "two are silent");
+        assert!(matches!(released(own(), true, 3), Released::AlreadyReleased), "it was forced out");
         assert!(matches!(released(own(), false, 3), Released::AlreadyReleased), "it was refused");
         let others = vec![Released::Released, Released::Released, Released::AlreadyReleased];
         assert!(matches!(released(others, false, 3), Released::Released), "another client was granted it");
