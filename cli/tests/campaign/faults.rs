@@ -214,7 +214,9 @@ fn ends_in_time(trio: &Trio, ttl: Duration) -> bool {
 /// the rest when it has been ended, so that it does not run for an instant.
 fn freeze_all(wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) -> bool {
     let keepers = [wrapper.pid(), trio.guardian.pid()];
-    let mut hit = freeze_outside_a_commit(wrapper) && trio.guardian.freeze();
+    // Also if the job ends just now: its frozen keepers cannot know that it ended in time.
+    let hit = freeze_outside_a_commit(wrapper);
+    let are_both_frozen = hit && trio.guardian.freeze();
     // Daemons too, and what was forked while the others were being stopped.
     let mut others: Vec<Process> = Vec::new();
     loop {
@@ -227,12 +229,12 @@ fn freeze_all(wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) -> bool
         others.extend(running);
     }
     others.retain(|process| !keepers.contains(&process.pid()));
-    hit &= trio.job.is_alive();
+    let is_job_frozen = are_both_frozen && trio.job.is_alive();
     std::thread::sleep(ttl + ttl * rng.u32(0..=60) / 100);
     let guardian_first = rng.bool();
     let thaw = |first: bool| if first == guardian_first { trio.guardian.thaw() } else { wrapper.thaw() };
     thaw(true);
-    if hit {
+    if is_job_frozen {
         trio.job_end.wait(SOON, "whoever goes on first finds the lease over and ends it");
     }
     thaw(false);
@@ -242,7 +244,7 @@ fn freeze_all(wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) -> bool
             let kin = [process.pid(), trio.job.pid(), keepers[0], keepers[1]].map(stat_of);
             assert!(
                 started.elapsed() < SOON,
-                "frozen beyond the lease, and neither run again nor ended: {kin:#?} (it, job, wrapper, guardian; the guardian went on first: {guardian_first}, the job was frozen: {hit})",
+                "frozen beyond the lease, and neither run again nor ended: {kin:#?} (it, job, wrapper, guardian; the guardian went on first: {guardian_first}, the job was frozen: {is_job_frozen})",
             );
             std::thread::sleep(Duration::from_millis(5));
         }

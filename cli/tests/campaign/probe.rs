@@ -60,6 +60,11 @@ impl Stalls {
         spans.iter().map(|span| span.1.min(to).saturating_sub(span.0.max(from))).sum()
     }
 
+    /// The same, where it adds up to a stall: an overloaded machine takes the time of a renewal in many short pieces.
+    pub(crate) fn starved(&self, from: Duration, to: Duration) -> Option<Duration> {
+        Some(self.stood_still(from, to)).filter(|still| *still >= STALL)
+    }
+
     /// Whether the machine went on at most `after` before `at`, having stood still for `least` or longer.
     pub(crate) fn went_on_just_before(&self, at: Duration, after: Duration, least: Duration) -> bool {
         let spans = self.unscheduled.lock().expect("nobody panics with it");

@@ -119,7 +119,8 @@ fn stall_near(campaign: &Campaign<'_>, round: &Round, grant: Option<&Grant>) -> 
         // Its job was never seen to begin.
         return campaign.stalls.between(round.spawned, round.ended.at?);
     };
-    campaign.stalls.between(grant.begun.saturating_sub(TTL), grant.last + TTL)
+    let stall = campaign.stalls.between(grant.begun.saturating_sub(TTL), grant.last + TTL);
+    stall.or_else(|| campaign.stalls.starved(grant.last.saturating_sub(TTL / 2), grant.last))
 }
 
 /// What explains that a job outlived its lease: the probe itself was not run for at least half of that very time. A kill
