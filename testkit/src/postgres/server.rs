@@ -389,7 +389,7 @@ fn each_child(proc: &Proc, act: impl Fn(&Process) -> bool) {
 /// Kills a server and its children, who are returned.
 fn kill_all(proc: &Proc) -> Vec<Stat> {
     // Who is stopped forks no more.
-    proc.signal(Signal::STOP);
+    proc.freeze();
     let children = children_of(proc.pid());
     let held: Vec<Process> = children.iter().filter_map(|child| Process::open_same(child).ok()).collect();
     proc.kill();

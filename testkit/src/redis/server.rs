@@ -380,7 +380,7 @@ impl RedisServer {
 /// it, and they write a title over their environment, so that no mark leads to them.
 fn kill_with_children(proc: &Proc) {
     // Who is stopped forks no more.
-    proc.signal(Signal::STOP);
+    proc.freeze();
     let children: Vec<Process> =
         children_of(proc.pid()).iter().filter_map(|child| Process::open_same(child).ok()).collect();
     proc.kill();
