@@ -330,3 +330,25 @@ mod postgres {
         assert!(newer.ran.stdout.contains("version 99"), "{newer:?}");
     }
 }
+
+#[test]
+fn a_quorum_works_beside_a_broken_node_and_says_which() {
+    let bench = Bench::new();
+    let servers = [(); 4].map(|()| RedisServer::plain().expect("a server"));
+    let url = format!("redis+quorum://{}", servers.each_ref().map(|s| s.addr().to_string()).join(","));
+    let run = || finish(bench.program().args(["--store", &url, "run", "--wait", "60s", "j", "true"]));
+    doctor(&bench, &url, &[]).assert("four nodes", "LH602", 0);
+
+    servers[1].must(["FLUSHALL"]);
+    let found = doctor(&bench, &url, &[]);
+    assert_eq!(found.ids, ["LH601", "LH602"], "{found:?}");
+    assert!(found.ran.code == 1 && found.ran.stdout.contains("node 2 of 4"), "{found:?}");
+
+    servers[1].must(["CONFIG", "SET", "requirepass", "unknown"]);
+    let ran = run();
+    assert!(ran.code == 0 && ran.stderr.contains("node 2 of 4 does not vote"), "{ran:?}");
+
+    servers[2].must(["CONFIG", "SET", "requirepass", "unknown"]);
+    let ran = run();
+    assert!(ran.code == 77 && ran.stderr.contains("node 2: "), "{ran:?}");
+}

@@ -536,3 +536,19 @@ async fn a_split_vote_does_not_wait_for_a_silent_node() {
     assert!(cluster.try_for(&quorum, "job").await.is_none());
     assert!(cluster.clock.now().since(began) < TTL / 2);
 }
+
+/// The only client is a daily job that ends at once.
+#[tokio::test]
+async fn rare_and_short_clients_readmit_a_node() {
+    let cluster = Cluster::new(3);
+    cluster.client().await;
+    cluster.stores[0].restart_empty(&cluster.context);
+    for epoch_after in [0, 1] {
+        let (job, _) = cluster.client().await;
+        cluster.try_for(&job, "job").await.expect("two of three");
+        job.close().await;
+        let highest = cluster.stores[0].highest_token().await.expect("in memory");
+        assert_eq!(highest.map_or(0, Token::epoch), epoch_after);
+        cluster.clock.advance(Duration::from_secs(24 * 3600));
+    }
+}

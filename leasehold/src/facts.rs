@@ -75,5 +75,9 @@ pub fn stores() -> Vec<StoreFacts> {
 /// Everything that stores of this build can find wrong with their set-up.
 pub fn diagnoses() -> Vec<&'static Diagnosis> {
     let common = [&leasehold_backend_common::examine::CLOCK_OFFSET];
-    common.into_iter().chain(stores().into_iter().flat_map(|store| store.diagnoses.iter().copied())).collect()
+    common
+        .into_iter()
+        .chain(stores().into_iter().flat_map(|store| store.diagnoses.iter().copied()))
+        .chain(leasehold_core::quorum::DIAGNOSES.iter().copied())
+        .collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! `max_ttl=10m` is the longest ttl that anybody may ask for: so long a node that has lost its data does not vote.
 //!
-//! A majority is enough to begin with. Nodes that cannot be reached yet are connected to when they come back.
+//! A majority is enough to begin with. Nodes that cannot be reached, or that refuse, are connected to when they come back.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -54,7 +54,7 @@ pub(crate) async fn connect(
     drop(tell);
     let mut patience = Duration::MAX;
     while places.iter().any(|place| !place.was_tried()) {
-        if let Some(error) = places.iter().find_map(|place| place.wrong()) {
+        if let Some(error) = hopeless(&places) {
             return Err(error);
         }
         if places.iter().filter(|place| place.store.get().is_some()).count() >= most {
@@ -64,7 +64,7 @@ pub(crate) async fn connect(
             break;
         }
     }
-    if let Some(error) = places.iter().find_map(|place| place.wrong()) {
+    if let Some(error) = hopeless(&places) {
         return Err(error);
     }
     let Some(profile) = places.iter().find_map(|place| Some(place.store.get()?.profile().clone())) else {
@@ -74,11 +74,40 @@ pub(crate) async fn connect(
                 .into()
         }));
     };
+    let refusal = refusals(&places).next();
     let stores = places.into_iter().map(|place| match place.store.get() {
         Some(store) => Arc::clone(store),
         None => Arc::new(Awaited { profile: profile.clone(), place }) as _,
     });
-    Ok(Arc::new(QuorumBackend::connect(stores.collect(), max_ttl, context).await?))
+    match QuorumBackend::connect(stores.collect(), max_ttl, context).await {
+        Ok(quorum) => Ok(Arc::new(quorum)),
+        // The node that refuses was needed after all: waiting does not help.
+        Err(error) if error.is_retryable() => Err(refusal.unwrap_or_else(|| error.into())),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The errors of nodes that need an operator, with each node's number.
+fn refusals(places: &[Arc<Place>]) -> impl Iterator<Item = ConnectError> {
+    (1..).zip(places).filter_map(|(node, place)| match place.why()? {
+        ConnectError::Backend(error)
+            if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) =>
+        {
+            None
+        }
+        ConnectError::Backend(error) => {
+            let message = format!("node {node}: {error}");
+            // why: nobody has been asked for a lease.
+            Some(BackendError::new(error.kind(), Effect::None, SCHEME, "connect", message).into())
+        }
+        error => Some(error),
+    })
+}
+
+/// Why there will be no quorum: a URL is wrong, or too many nodes refuse.
+fn hopeless(places: &[Arc<Place>]) -> Option<ConnectError> {
+    let are_too_many = places.len() - refusals(places).count() < majority(places.len());
+    refusals(places).find(|error| are_too_many || !may_pass(error))
 }
 
 /// The longest ttl that anybody may ask for.
@@ -158,16 +187,11 @@ impl Place {
     fn was_tried(&self) -> bool {
         self.store.get().is_some() || self.why().is_some()
     }
-
-    /// Why nothing will ever be here.
-    fn wrong(&self) -> Option<ConnectError> {
-        self.why().filter(|error| !may_pass(error))
-    }
 }
 
-/// Whether a node may be there later.
+/// Whether a node may be there later: a store can be repaired, a URL cannot.
 fn may_pass(error: &ConnectError) -> bool {
-    matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout)
+    matches!(error, ConnectError::Backend(_))
 }
 
 fn connecting(registry: Registry, url: StoreUrl, context: BackendContext) -> Connecting {

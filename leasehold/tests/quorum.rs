@@ -25,7 +25,7 @@ async fn is_granted(url: &str, watchdog: &Watchdog) -> bool {
 #[tokio::test]
 async fn both_ways_to_write_a_quorum_name_the_same_one() {
     let watchdog = Watchdog::start().expect("threads");
-    assert!(is_granted("memory+quorum://quorum-a,quorum-b,quorum-c", &watchdog).await);
+    assert!(is_granted("memory+quorum://quorum-a,quorum-b,quorum-c?max_ttl=60m", &watchdog).await);
     let nodes = ["quorum-b", "quorum-c", "quorum-a"].map(|host| encoded(&format!("memory://{host}")));
     let url = format!("quorum:?max_ttl=60m&node={}", nodes.join("&node="));
     assert!(!is_granted(&url, &watchdog).await, "granted twice");
@@ -77,4 +77,15 @@ async fn an_even_number_of_nodes_works_with_a_warning() {
     let watchdog = Watchdog::start().expect("threads");
     assert!(is_granted("memory+quorum://even1,even2,even3,even4", &watchdog).await);
     assert_eq!(told.all().iter().filter(|event| event.contains("even number")).count(), 1);
+}
+
+#[tokio::test]
+async fn other_terms_than_the_founders_are_refused() {
+    let watchdog = Watchdog::start().expect("threads");
+    let _founder = connect("memory+quorum://t1,t2,t3", &watchdog).await.expect("founded");
+    for url in ["memory+quorum://t1,t2,t3?max_ttl=3s", "memory+quorum://t1,t2,t3,t4,t5"] {
+        let error = connect(url, &watchdog).await.expect_err(url);
+        assert_eq!(error.kind(), ErrorKind::ConfigInvalid, "{error}");
+        assert!(error.to_string().contains("founded with 3 nodes and max_ttl=600000ms"), "{error}");
+    }
 }

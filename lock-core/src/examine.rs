@@ -86,4 +86,10 @@ pub trait Examine: Debug + Send + Sync {
     /// # Cancel safety
     /// Nothing remains when the future is dropped.
     async fn examine(&self) -> Result<Vec<Finding>, BackendError>;
+
+    /// What connecting found wrong, and could work around. Asks nothing of the store, so a program can report it at
+    /// every start.
+    fn found_at_connect(&self) -> &[Finding] {
+        &[]
+    }
 }

@@ -51,6 +51,15 @@ impl Wrapper<'_> {
         let patience = if self.wait().is_zero() { Patience::None } else { Patience::Retry };
         let connecting = async {
             let client = crate::connect::client(store, watchdog, self.op_timeout, patience).await?;
+            for found in client.backend().facets().examine.iter().flat_map(|store| store.found_at_connect()) {
+                let fields = json!({ "lease": self.args.name.as_str(), "message": found.detail });
+                self.reporter.say(
+                    Weight::Warning,
+                    "warning",
+                    fields,
+                    format_args!("warning: {}", found.detail),
+                );
+            }
             // A store that is silent now is told by the acquire, which has its own patience.
             let context = watchdog.context();
             tokio::select! {

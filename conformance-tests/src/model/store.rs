@@ -178,7 +178,8 @@ impl<'a> Store<'a> {
         // Another client of a quorum cannot know the token where the nodes that answer disagree: it writes a larger one.
         let may_rise =
             held && self.nodes[node].profile().name == "quorum" && model.owners[owner].home != node;
-        match self.owners[owner].1.filter(|token| held && !floor && !(may_rise && grant.token > *token)) {
+        match self.owners[owner].1.filter(|_| held && !floor) {
+            Some(token) if may_rise && grant.token > token => {}
             Some(token) => check!(grant.token == token, "token {} after {token}: it was held", grant.token),
             None => {
                 let floor = self.floors[name];

@@ -13,8 +13,8 @@ use super::quarantine::Quarantine;
 use super::{join, view};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Effect, ErrorKind, Expiry,
-    Facets, Inspection, LeaseBackend, LeaseName, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer,
-    Renewal, TokenSource, TtlChange, Waiter,
+    Facets, Finding, Inspection, LeaseBackend, LeaseName, PollWaiter, Profile, ReleaseRequest, Released,
+    RenewAnswer, Renewal, TokenSource, TtlChange, Waiter,
 };
 
 /// Leases on a majority of independent stores: any minority of them may fail.
@@ -31,6 +31,7 @@ use crate::{
 #[derive(Debug)]
 pub struct QuorumBackend {
     pub(super) nodes: Arc<Nodes>,
+    pub(super) found_at_connect: Vec<Finding>,
     desk: Desk,
     profile: Profile,
     is_closed: AtomicBool,
@@ -47,11 +48,12 @@ impl QuorumBackend {
     /// An even number is allowed, and survives no more losses than one node less.
     ///
     /// No lease may be asked for that is longer than `max_ttl`, lock delay included: so long a node that has lost its data is
-    /// kept out. It has to be the same for all clients.
+    /// kept out. The first client fixes it, and the number of nodes, for all later ones.
     ///
     /// # Errors
     /// With no effect on any lease:
     /// * `ConfigInvalid` for fewer than three nodes, where two of them are one store or belong to different quorums,
+    ///   for another number of nodes or another `max_ttl` than the first client had,
     ///   and for a `max_ttl` that a node cannot keep a name for four times over;
     /// * `Unsupported` for a store that numbers its grants itself, or keeps them by a session;
     /// * `Unavailable`, or the nodes' own kind, when too few of them answer;
@@ -68,8 +70,14 @@ impl QuorumBackend {
         if stores.len().is_multiple_of(2) {
             crate::events::even_quorum(NAME, stores.len());
         }
-        let nodes = Arc::new(join::join(stores, context, profile.margin, max_ttl).await?);
-        Ok(QuorumBackend { nodes, desk: Desk::default(), profile, is_closed: AtomicBool::new(false) })
+        let (nodes, found_at_connect) = join::join(stores, context, profile.margin, max_ttl).await?;
+        Ok(QuorumBackend {
+            nodes: Arc::new(nodes),
+            found_at_connect,
+            desk: Desk::default(),
+            profile,
+            is_closed: AtomicBool::new(false),
+        })
     }
 
     pub(super) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
@@ -212,11 +220,12 @@ impl LeaseBackend for QuorumBackend {
 
     fn facets(&self) -> Facets<'_> {
         let fenced = self.nodes.keeps_values().then_some(self as _);
-        Facets { admin: Some(self), fenced, ..Facets::default() }
+        Facets { admin: Some(self), examine: Some(self), fenced, ..Facets::default() }
     }
 
     async fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
+        self.nodes.finish_readmissions().await;
         join_all(self.nodes.stores.iter().map(|store| store.close())).await;
     }
 }

@@ -3,13 +3,33 @@
 //! A founder writes a random id to every node before it makes them members. Several clients may found at once, and
 //! some may die halfway, so a node has a set of ids: two members belong to the same quorum if they share one. A node
 //! that is readmitted receives the ids of the others. A node without ids is not judged.
+//!
+//! An id ends with the founder's terms: the number of nodes and the longest ttl. A client with other terms would count
+//! majorities that do not intersect, or readmit a node too early.
+
+use std::time::Duration;
 
 use super::fenced::values_of;
 use super::view::reserved;
-use crate::{BackendError, LeaseBackend, Token};
+use crate::{BackendError, LeaseBackend, OwnerId, Token};
 
 /// The ids are the keys of this name's fenced values.
 const IDS: &str = "ids";
+
+/// What all clients of a quorum have to agree on, as ids and messages write it.
+pub(super) fn terms(nodes: usize, max_ttl: Duration) -> String {
+    format!("{nodes} nodes and max_ttl={}ms", max_ttl.as_millis())
+}
+
+pub(super) fn new_id(terms: &str) -> String {
+    format!("{}/{terms}", OwnerId::random().to_hex())
+}
+
+/// The terms that the quorum was founded with, if no founder had `ours`.
+pub(super) fn other_terms<'a>(ids: &'a [Vec<String>], ours: &str) -> Option<&'a str> {
+    let founded = || ids.iter().flatten().filter_map(|id| Some(id.split_once('/')?.1));
+    founded().next().filter(|_| founded().all(|terms| terms != ours))
+}
 
 pub(super) async fn read(store: &dyn LeaseBackend) -> Result<Vec<String>, BackendError> {
     let Some(values) = values_of(store) else { return Ok(Vec::new()) };

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::decide::{Membership, majority, membership};
+use super::examine::NODE_OUT;
 use super::identity;
 use super::nodes::{NAME, Nodes, Said};
 use super::quarantine::{PATIENCE, Quarantine};
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, LeaseBackend, LeaseName,
-    OwnerId, ReleaseRequest, Token,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, Finding, LeaseBackend,
+    LeaseName, OwnerId, ReleaseRequest, Token,
 };
 
 /// What a node is asked for when somebody joins. Several, so that those who join do not meet.
@@ -38,13 +39,13 @@ fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     BackendError::new(kind, Effect::None, NAME, "connect", message)
 }
 
-/// Asks the nodes who they are, and founds the quorum if nobody has.
+/// Asks the nodes who they are, and founds the quorum if nobody has. Also returns which nodes do not vote.
 pub(super) async fn join(
     stores: Vec<Arc<dyn LeaseBackend>>,
     context: BackendContext,
     margin: Duration,
     max_ttl: Duration,
-) -> Result<Nodes, BackendError> {
+) -> Result<(Nodes, Vec<Finding>), BackendError> {
     let quarantine = Quarantine::new(stores.len(), max_ttl, margin);
     let mut nodes = Nodes { stores, context, margin, epoch: 0, quarantine };
     let mut names = PROBED;
@@ -66,7 +67,7 @@ pub(super) async fn join(
             Membership::Of(epoch) => {
                 nodes.epoch = epoch;
                 refuse_foreign(&nodes, &epochs).await?;
-                return Ok(nodes);
+                return Ok((nodes, not_voting(&said, epoch)));
             }
             Membership::New => {
                 found(&nodes, &name).await?;
@@ -109,6 +110,19 @@ fn epoch(said: &Option<Result<Probe, BackendError>>) -> Option<u64> {
     }
 }
 
+/// The nodes that failed the probe, or are not in the quorum's epoch. A slow one is not judged.
+fn not_voting(said: &Said<Probe>, members: u64) -> Vec<Finding> {
+    let out = (1..).zip(said).filter_map(|(node, answer)| {
+        let why = match answer {
+            Some(Err(error)) => error.message(),
+            _ if epoch(answer)? < members => "it is new or has lost its data, and is in quarantine",
+            _ => return None,
+        };
+        Some(NODE_OUT.found(format!("node {node} of {} does not vote: {why}", said.len())))
+    });
+    out.collect()
+}
+
 /// Refuses two nodes that are one store: it would vote twice.
 fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
     let answers =
@@ -128,12 +142,20 @@ fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
     Ok(())
 }
 
-/// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once.
+/// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once. Refuses
+/// other terms than the founder's, too.
 async fn refuse_foreign(nodes: &Nodes, epochs: &[Option<u64>]) -> Result<(), BackendError> {
     let said = nodes.ask_all(3, |store| async move { identity::read(&*store).await }).await;
     // A node in quarantine may have received only some of its ids yet.
     let of_members = said.into_iter().zip(epochs).map(|(ids, epoch)| ids?.ok().filter(|_| *epoch > Some(0)));
     let ids: Vec<Vec<String>> = of_members.map(Option::unwrap_or_default).collect();
+    let ours = identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl);
+    if let Some(founded) = identity::other_terms(&ids, &ours) {
+        let message = format!(
+            "this quorum was founded with {founded}, and this client has {ours}: two clients could hold one name. Use the same URL as the other clients"
+        );
+        return Err(error(ErrorKind::ConfigInvalid, message));
+    }
     let Some((one, other)) = identity::mismatch(&ids) else { return Ok(()) };
     let message = format!(
         "nodes {} and {} belong to different quorums: correct the list of nodes, or empty the one that is to join",
@@ -146,7 +168,7 @@ async fn refuse_foreign(nodes: &Nodes, epochs: &[Option<u64>]) -> Result<(), Bac
 /// Lifts all nodes out of the epoch in which stores begin. May be done by several at once.
 async fn found(nodes: &Nodes, name: &LeaseName) -> Result<(), BackendError> {
     let first = Token::from_parts(1, 0).map_err(|e| error(ErrorKind::Other, e.to_string()))?;
-    let id = OwnerId::random().to_hex();
+    let id = identity::new_id(&identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl));
     let writing = nodes.stores.iter().map(|store| identity::write(&**store, &id));
     futures_util::future::try_join_all(writing).await?;
     let said = nodes.ask_all(PATIENCE, |store| async move {

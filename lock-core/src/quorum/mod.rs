@@ -33,6 +33,7 @@ mod backend;
 mod ballot;
 pub mod decide;
 mod elect;
+mod examine;
 mod fenced;
 mod identity;
 mod join;
@@ -44,4 +45,5 @@ mod snapshot;
 mod view;
 
 pub use backend::QuorumBackend;
+pub use examine::DIAGNOSES;
 pub use member::Member;

@@ -14,8 +14,12 @@
 //! * Two do the same at once, or one is held up for hours: the raise compares the token of the record.
 //! * Nobody asks this quorum for anything: nobody needs the node, and the record runs out.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use futures_util::future::select;
+use tokio::sync::watch;
 
 use super::decide::seed;
 use super::nodes::{NAME, Nodes, Said};
@@ -25,8 +29,12 @@ use crate::{
     OwnerId, ReleaseRequest, Token, deadline, events,
 };
 
-/// The record lasts so many quarantines: that long others have to end the first one.
+/// The record lasts at least so many quarantines: that long others have to end the first one.
 const RECORD_LASTS: u32 = 4;
+/// And so long where the node allows it: the only client may be a monthly job.
+const RECORD_WANTED: Duration = Duration::from_secs(100 * 24 * 3600);
+/// A client that closes gives a readmission so long to make progress: all clients may be short-lived.
+const CLOSE_AWAITS: Duration = Duration::from_millis(300);
 /// Under this key the record tells how long it lasts, in milliseconds.
 const LASTS_KEY: &str = "leasehold:lasts-ms";
 /// A node is looked at again after this, if there is nothing to wait for: its record could not be read, or too few others
@@ -43,12 +51,19 @@ pub(super) struct Quarantine {
     /// The longest ttl that clients may ask for.
     pub(super) max_ttl: Duration,
     next: Mutex<Vec<BootTime>>,
+    /// Each readmission under way has a receiver.
+    running: watch::Sender<()>,
 }
 
 impl Quarantine {
     pub(super) fn new(nodes: usize, max_ttl: Duration, margin: Duration) -> Self {
         let lasts = max_ttl + deadline::drift(max_ttl) + margin;
-        Quarantine { lasts, max_ttl, next: Mutex::new(vec![BootTime::ZERO; nodes]) }
+        Quarantine {
+            lasts,
+            max_ttl,
+            next: Mutex::new(vec![BootTime::ZERO; nodes]),
+            running: watch::Sender::new(()),
+        }
     }
 
     /// The longest ttl that nodes must be able to keep a name for.
@@ -84,11 +99,18 @@ impl Nodes {
         if !self.quarantine.is_due(node, self.context.now()) {
             return;
         }
-        let nodes = Arc::clone(self);
+        let (nodes, running) = (Arc::clone(self), self.quarantine.running.subscribe());
         self.context.io().spawn(async move {
             let again = nodes.readmit(node).await.unwrap_or(AGAIN);
             nodes.quarantine.look_at(node, nodes.context.now() + again);
+            drop(running);
         });
+    }
+
+    /// Waits a moment for readmissions that are under way. The next client continues what is left of them.
+    pub(super) async fn finish_readmissions(&self) {
+        let finished = pin!(self.quarantine.running.closed());
+        select(finished, self.context.sleep_until(self.context.now() + CLOSE_AWAITS)).await;
     }
 
     /// One look at a node that has lost its data. How long until the next one makes sense.
@@ -97,7 +119,7 @@ impl Nodes {
         // An operator will raise its epoch.
         let Some(member) = store.facets().member else { return Ok(lasts) };
         let name = reserved("quarantine")?;
-        let record_lasts = lasts * RECORD_LASTS;
+        let record_lasts = (lasts * RECORD_LASTS).max(RECORD_WANTED.min(store.profile().ttl_max));
         let mut record =
             AcquireRequest::new(name.clone(), OwnerId::random(), record_lasts, self.context.now());
         record.unaided = true;
