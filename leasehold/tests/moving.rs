@@ -152,7 +152,7 @@ async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
     for url in servers.urls("waiting") {
         let source = connect(&url, &watchdog).await.expect("it answers");
         let target = Arc::new(MemoryBackend::new(watchdog.context()));
-        let migration = Migration::new(source.clone(), target.clone(), watchdog.context());
+        let migration = Migration::new(Arc::clone(&source), Arc::clone(&target) as _, watchdog.context());
         let migration = migration.expect("both take part").accepting(Property::ALL);
         for stage in [Stage::Both, Stage::Sealed] {
             assert_eq!(migration.step(FINISH).await.expect(&url), Moved::To(stage));
