@@ -181,6 +181,10 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         "57P03" => {
             told(Unavailable, "the server is starting, stopping or recovering, and answers when it is done")
         }
+        "25P03" => told(
+            Unavailable,
+            "the server ended a transaction because this client was silent for too long; retry",
+        ),
         "57P05" => told(Unavailable, "the server ended the connection because it was idle; it is made anew"),
         "22021" | "22P05" => {
             told(ConfigInvalid, "the database cannot hold this text: it needs ENCODING 'UTF8'")

@@ -252,11 +252,13 @@ fn limits(config: &PostgresConfig) -> [(&'static str, String); 3] {
     ]
 }
 
-/// How each transaction begins behind a pooler: with the limits, which end with it.
+/// How each transaction begins behind a pooler: with the limits, which end with it. The server also ends one whose
+/// client has gone silent, and would keep its locks for ever: soon enough for the statements that wait for them.
 pub(crate) fn begin(config: &PostgresConfig) -> String {
-    let limits = limits(config);
-    let limits: String =
-        limits.iter().map(|(name, value)| format!("; SET LOCAL {name} = '{value}'")).collect();
+    let idle_ms = (config.op_timeout.as_millis() / 2).max(1);
+    let idle = ("idle_in_transaction_session_timeout", format!("{idle_ms}ms"));
+    let limits = limits(config).into_iter().chain([idle]);
+    let limits: String = limits.map(|(name, value)| format!("; SET LOCAL {name} = '{value}'")).collect();
     format!(
         "BEGIN ISOLATION LEVEL READ COMMITTED{limits}; SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local')"
     )

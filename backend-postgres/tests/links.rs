@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, Effect, ErrorKind, LeaseBackend, LeaseClient, ReleaseRequest, Released, RenewAnswer, Settings,
-    TryAcquire,
+    Attempt, Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, ReleaseRequest, Released, RenewAnswer,
+    Settings, TryAcquire,
 };
 use leasehold_postgres::Host;
 use leasehold_testkit::postgres::PostgresOptions;
@@ -475,4 +475,16 @@ async fn a_silent_host_hides_no_primary() {
     try_attempt(&fixture.backend, &request("m", TTL)).await.expect_err("no primary");
     fixture.proxy.heal();
     until("granted", SOON, async || try_attempt(&fixture.backend, &request("m", TTL)).await.ok()).await;
+}
+
+/// A client that freezes, or is cut off, while it raises the epoch has both tables locked. The server ends its transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_hangs_before_its_commit_blocks_nobody_for_good() {
+    let fixture = Fixture::new().await;
+    let rival = fixture.rival().await;
+    let lost = fixture.proxy.always(When::request().containing("COMMIT\0"), Action::Lose(Ending::Hang));
+    let error = fixture.backend.raise_epoch().await.expect_err("its commit never arrives");
+    assert!(lost.hits() > 0 && error.is_retryable(), "{error}");
+    let held = grant(&rival, "n", TTL).await;
+    assert_eq!(held.token.epoch(), 0, "rolled back");
 }

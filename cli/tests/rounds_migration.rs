@@ -15,6 +15,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use campaign::faults::freeze_outside_a_commit;
 use campaign::plan::seed;
 use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
 use fastrand::Rng;
@@ -45,7 +46,7 @@ enum Running {
 struct Place {
     url: String,
     link: Option<Proxy>,
-    _server: Running,
+    server: Running,
 }
 
 /// Those that [`Place::start`] knows: all that several processes can use.
@@ -73,32 +74,32 @@ impl Place {
             0 => {
                 let dir = Scratch::new();
                 let url = format!("sqlite://{}", dir.join("leases.db").display());
-                Place { url, link: None, _server: Running::File(dir) }
+                Place { url, link: None, server: Running::File(dir) }
             }
             1 => {
                 let server = RedisServer::plain().expect("apt-get install redis-server");
                 let link = server.proxy().expect("a proxy");
                 let url = server.url_at(link.addr(), None);
-                Place { url, link: Some(link), _server: Running::Redis(server) }
+                Place { url, link: Some(link), server: Running::Redis(server) }
             }
             2 => {
                 let server = EtcdServer::plain().expect("apt-get install etcd-server");
                 let link = link(server.addr());
                 let url = format!("etcd://{}/app", link.addr());
-                Place { url, link: Some(link), _server: Running::Etcd(server) }
+                Place { url, link: Some(link), server: Running::Etcd(server) }
             }
             3 => {
                 let server = PostgresOptions::new().set("max_connections", "400").start();
                 let server = server.expect("apt-get install postgresql-15");
                 let link = link(server.addr());
                 let url = format!("postgres://postgres@{}/postgres", link.addr());
-                Place { url, link: Some(link), _server: Running::Postgres(server) }
+                Place { url, link: Some(link), server: Running::Postgres(server) }
             }
             4 => {
                 let server = ZkServer::plain().expect("apt-get install zookeeper");
                 let link = link(server.addr());
                 let url = format!("zk://{}/app?tick={}ms", link.addr(), ZkOptions::TICK.as_millis());
-                Place { url, link: Some(link), _server: Running::Zk(server) }
+                Place { url, link: Some(link), server: Running::Zk(server) }
             }
             _ => unreachable!("there are {STORES}"),
         }
@@ -151,6 +152,18 @@ impl Moving {
         Proc::spawn(&mut command).expect("the program starts")
     }
 
+    /// Freezes a coordinator, unless it has an SQL store locked: that would be an outage longer than the ttl, which this
+    /// campaign does not excuse. Whether it is frozen.
+    fn freeze(&self, coordinator: &Proc) -> bool {
+        const LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareRowExclusiveLock'";
+        let is_locked = |place: &Place| matches!(&place.server, Running::Postgres(server) if server.sql(LOCKS).trim() != "0");
+        let is_frozen = freeze_outside_a_commit(coordinator) && !self.places.iter().any(is_locked);
+        if !is_frozen {
+            coordinator.thaw();
+        }
+        is_frozen
+    }
+
     /// Has an action done, whoever dies on the way. Whether it was: the campaign may be over before.
     fn carry_out(&self, action: &str, campaign: &Campaign<'_>, rng: &mut Rng) -> bool {
         let mut asleep: Option<Proc> = None;
@@ -167,7 +180,7 @@ impl Moving {
             if choice == 0 && is_running {
                 coordinator.kill();
                 self.killed.fetch_add(1, Ordering::Relaxed);
-            } else if choice == 1 && is_running && asleep.is_none() && coordinator.freeze() {
+            } else if choice == 1 && is_running && asleep.is_none() && self.freeze(&coordinator) {
                 self.frozen.fetch_add(1, Ordering::Relaxed);
                 asleep = Some(coordinator);
                 continue;

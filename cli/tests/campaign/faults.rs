@@ -177,7 +177,7 @@ fn hit(fault: Fault, wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) 
 /// Freezes a wrapper that is not in the middle of a commit. One that is would keep SQLite's only write
 /// lock for as long as it is frozen, and nobody else could renew: the holds that this campaign calls
 /// undisturbed would not be.
-fn freeze_outside_a_commit(wrapper: &Proc) -> bool {
+pub(crate) fn freeze_outside_a_commit(wrapper: &Proc) -> bool {
     // A commit takes a few milliseconds: a hundred tries that all meet one mean something else.
     for _ in 0..100 {
         if !wrapper.freeze() {
