@@ -18,7 +18,7 @@ use crate::{CASES, Case, Factory, Harness, Limits, run_case};
 /// defect from it. The search then goes on, so many times at most.
 const SEARCHES: &[&str] = &["history/contention_under_faults_breaks_no_property"];
 const SEARCHES_MAX: usize = 10;
-/// How often a store's own scenario is repeated, with or without its defect: those run in real time, on a machine that may stand still.
+/// How often the healthy build may spoil a scene of a store's own: those run in real time, on a machine that may stand still.
 const SPOILT_MAX: usize = 2;
 /// A case that a defect keeps from ending is stopped early.
 const SICK: Limits = Limits { case: Duration::from_secs(12), patience: Duration::from_millis(300) };
@@ -73,7 +73,7 @@ impl Proof {
             self.errors.push(format!("the healthy build has it too: {what}"));
         }
         plant(Some(defect));
-        match (0..=SPOILT_MAX).any(|_| breaks()) {
+        match breaks() {
             true => println!("{} is found: {what}", defect.name()),
             false => self.errors.push(format!("{} is not found: {what}", defect.name())),
         }
