@@ -1,13 +1,10 @@
 //! What `leasehold doctor` says of a quorum. It works while a minority is out, so nothing else would tell an operator.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 
 use super::backend::QuorumBackend;
-use super::nodes::Said;
-use super::view::reserved;
-use crate::{BackendError, Diagnosis, Examine, Finding, LeaseBackend, Severity, Token};
+use super::fenced::floor_of;
+use crate::{BackendError, Diagnosis, Examine, Finding, Severity};
 
 pub(super) static NODE_OUT: Diagnosis = Diagnosis::new(
     "LH601",
@@ -29,20 +26,13 @@ pub static DIAGNOSES: &[&Diagnosis] = &[&NODE_OUT, &EVEN];
 impl Examine for QuorumBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         self.refuse_closed("examine")?;
-        // A name that is never acquired shows the floor of all names.
-        let name = reserved("epoch")?;
-        let inspect = |_, store: Arc<dyn LeaseBackend>| {
-            let name = name.clone();
-            async move { Ok(store.inspect(&name).await?.token_floor) }
-        };
-        let said: Said<Option<Token>> = self.nodes.ask_until(1, inspect, |_| true).await;
+        let said = self.nodes.ask_until(1, |_, store| async move { floor_of(&*store).await }, |_| true).await;
         let count = said.len();
         let out = (1..).zip(said).filter_map(|(node, said)| {
             let why = match said {
                 None => "it does not answer".to_owned(),
                 Some(floor) => {
-                    let member =
-                        floor.and_then(|floor| self.nodes.refuse_forgetful(floor.unwrap_or(Token::FIRST)));
+                    let member = floor.and_then(|floor| self.nodes.refuse_forgetful(floor));
                     member.err()?.message().to_owned()
                 }
             };

@@ -84,6 +84,11 @@ pub(super) fn values_of(store: &dyn LeaseBackend) -> Option<&dyn FencedStore> {
     facets.movable.and(facets.fenced)
 }
 
+/// A node's floor of all names, as a name shows it that is never acquired.
+pub(super) async fn floor_of(store: &dyn LeaseBackend) -> Result<Token, BackendError> {
+    Ok(store.inspect(&reserved("epoch")?).await?.token_floor.unwrap_or(Token::FIRST))
+}
+
 fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     // why: used before a changed snapshot is sent; after that the caller makes the effect unknown.
     BackendError::new(kind, Effect::None, NAME, OP, message)
@@ -120,9 +125,8 @@ impl Nodes {
     }
 
     async fn check_epoch(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
-        // A name that is never acquired shows the floor of all names.
-        let floor = self.stores[node].inspect(&reserved("epoch")?).await?.token_floor;
-        self.refuse_forgetful(floor.unwrap_or(Token::FIRST)).inspect_err(|_| self.look_after(node))
+        let floor = floor_of(&*self.stores[node]).await?;
+        self.refuse_forgetful(floor).inspect_err(|_| self.look_after(node))
     }
 
     /// Refuses answers so old that their node may have lost its data and been readmitted since.
