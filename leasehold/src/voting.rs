@@ -107,7 +107,7 @@ fn refusals(places: &[Arc<Place>]) -> impl Iterator<Item = ConnectError> {
 /// Why there will be no quorum: a URL is wrong, or too many nodes refuse.
 fn hopeless(places: &[Arc<Place>]) -> Option<ConnectError> {
     let are_too_many = places.len() - refusals(places).count() < majority(places.len());
-    refusals(places).find(|error| are_too_many || !may_pass(error))
+    refusals(places).find(|error| are_too_many || !may_be_repaired(error))
 }
 
 /// The longest ttl that anybody may ask for.
@@ -190,7 +190,7 @@ impl Place {
 }
 
 /// Whether a node may be there later: a store can be repaired, a URL cannot.
-fn may_pass(error: &ConnectError) -> bool {
+fn may_be_repaired(error: &ConnectError) -> bool {
     matches!(error, ConnectError::Backend(_))
 }
 
@@ -222,7 +222,7 @@ async fn keep_trying(
                 return;
             }
             Err(error) => {
-                let is_over = !may_pass(&error);
+                let is_over = !may_be_repaired(&error);
                 let before = place.why.lock().unwrap_or_else(PoisonError::into_inner).replace(error);
                 // After the lock: the source of an error runs a backend's code when it is dropped.
                 drop(before);

@@ -186,7 +186,7 @@ impl Nodes {
             }
         };
         // A node that had nothing answers at once, and may still get the holder's late request.
-        let said = self.ask_until(1, end_at, view::is_end_open);
+        let said = self.ask_until(1, end_at, view::is_release_undecided);
         let answers = self.of_majority(OP, Some(name), said.await)?;
         let changed = answers.iter().filter(|answer| matches!(answer, Released::NotHeld { .. })).count();
         let is_done = answers.len() - changed >= majority(count);

@@ -16,7 +16,7 @@ use crate::{BackendError, LeaseBackend, OwnerId, Token};
 /// The ids are the keys of this name's fenced values.
 const IDS: &str = "ids";
 
-/// What all clients of a quorum have to agree on, as ids and messages write it.
+/// What all clients of a quorum have to agree on, as ids and messages write it. Nodes store this text: never reword it.
 pub(super) fn terms(nodes: usize, max_ttl: Duration) -> String {
     format!("{nodes} nodes and max_ttl={}ms", max_ttl.as_millis())
 }

@@ -343,7 +343,7 @@ impl Nodes {
                 released
             }
         };
-        let said = self.ask_until(1, release_at, view::is_end_open);
+        let said = self.ask_until(1, release_at, view::is_release_undecided);
         self.of_majority("release", Some(&request.claim.name), said.await)
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn tokens_differ(seen: &[Contention], nodes: usize) -> bool {
 }
 
 /// Whether it depends on the nodes that have not answered a release if a majority had the grant.
-pub(super) fn is_end_open(said: &Said<Released>) -> bool {
+pub(super) fn is_release_undecided(said: &Said<Released>) -> bool {
     let answers = || said.iter().flatten().flatten();
     let ended = answers().filter(|answer| matches!(answer, Released::Released)).count();
     ended.max(answers().count() - ended) < majority(said.len())
@@ -281,8 +281,11 @@ mod tests {
     #[test]
     fn a_silent_node_may_decide_a_release() {
         let (ended, taken) = (|| Some(Ok(Released::Released)), || Some(Ok(Released::NotHeld { by: None })));
-        assert!(is_end_open(&vec![ended(), taken(), None]));
-        assert!(!is_end_open(&vec![ended(), ended(), None]) && !is_end_open(&vec![taken(), taken(), None]));
+        assert!(is_release_undecided(&vec![ended(), taken(), None]));
+        assert!(
+            !is_release_undecided(&vec![ended(), ended(), None])
+                && !is_release_undecided(&vec![taken(), taken(), None])
+        );
     }
 
     #[test]
