@@ -88,15 +88,18 @@ fn a_request_may_arrive_twice_while_a_node_forgets() {
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
 fn a_request_may_arrive_twice() {
     holds(Scope { duplicates: 1, ..Scope::SMALL });
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
 fn a_node_may_forget() {
     holds(LOSS);
+}
+
+#[test]
+#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+fn a_node_may_forget_while_floors_differ() {
     holds(Scope { floors: [0, 1, 2], ..LOSS });
 }
 
@@ -107,7 +110,6 @@ fn two_clients_make_three_attempts() {
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
 fn clients_may_propose_different_times() {
     for proposals in [&[1, 2], &[1, 3], &[2, 3], &[3, 3]] {
         for floors in [[0, 0, 0], [0, 1, 2]] {
