@@ -364,7 +364,9 @@ impl WatchdogShared {
             let paused = core.paused(now, suspended);
             core.leases.step(Event::Tick, now, paused, &mut actions);
             core.timers.take_due(now, step::LEASES_PER_STEP_MAX, &mut wakers);
-            core.next_wake = core.leases.next_wake().min(core.timers.next());
+            // A wake that is still ahead stays, even if its lease is gone: else every short lease would ring anew.
+            let planned = if now < core.next_wake { core.next_wake } else { BootTime::MAX };
+            core.next_wake = core.leases.next_wake().min(core.timers.next()).min(planned);
             core.next_wake
         };
         self.carry_out(actions);
