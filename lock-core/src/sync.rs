@@ -4,13 +4,61 @@
 pub(crate) use counted::AtomicU64;
 #[cfg(shuttle)]
 pub(crate) use shuttle::sync::{
-    Arc, Condvar, Mutex, MutexGuard,
+    Arc, Condvar, Mutex,
     atomic::{AtomicU64, Ordering},
 };
 #[cfg(not(any(test, shuttle)))]
 pub(crate) use std::sync::atomic::AtomicU64;
 #[cfg(not(shuttle))]
 pub(crate) use std::sync::{Arc, Condvar, Mutex, MutexGuard, atomic::Ordering};
+
+#[cfg(shuttle)]
+pub(crate) use preempted::{MutexGuard, lock, wait};
+
+/// Shuttle switches threads before an operation, never after an unlock. That hides every race of code that follows a
+/// critical section, so these guards add a switch there.
+#[cfg(shuttle)]
+mod preempted {
+    use std::ops::{Deref, DerefMut};
+    use std::sync::PoisonError;
+
+    use super::{Condvar, Mutex};
+
+    /// Its fields are dropped in this order.
+    pub(crate) struct MutexGuard<'a, T>(shuttle::sync::MutexGuard<'a, T>, Switch);
+
+    struct Switch;
+
+    impl Drop for Switch {
+        fn drop(&mut self) {
+            if !std::thread::panicking() {
+                shuttle::thread::sleep(std::time::Duration::ZERO);
+            }
+        }
+    }
+
+    impl<T> Deref for MutexGuard<'_, T> {
+        type Target = T;
+
+        fn deref(&self) -> &T {
+            &self.0
+        }
+    }
+
+    impl<T> DerefMut for MutexGuard<'_, T> {
+        fn deref_mut(&mut self) -> &mut T {
+            &mut self.0
+        }
+    }
+
+    pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+        MutexGuard(mutex.lock().unwrap_or_else(PoisonError::into_inner), Switch)
+    }
+
+    pub(crate) fn wait<'a, T>(condvar: &Condvar, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
+        MutexGuard(condvar.wait(guard.0).unwrap_or_else(PoisonError::into_inner), guard.1)
+    }
+}
 
 /// Counts loads, for the tests of what a look at a lease costs.
 #[cfg(all(test, not(shuttle)))]
@@ -48,10 +96,12 @@ pub(crate) mod counted {
 
 /// Locks, and goes on after another thread's panic: every state behind these locks is valid between
 /// two statements, and a lease must still end on time when a user's waker panicked.
+#[cfg(not(shuttle))]
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
 }
 
+#[cfg(not(shuttle))]
 pub(crate) fn wait<'a, T>(condvar: &Condvar, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
     condvar.wait(guard).unwrap_or_else(|poisoned| poisoned.into_inner())
 }
