@@ -179,7 +179,9 @@ impl Store {
         if letters.len() != count {
             return Err(strange());
         }
-        self.clock.learn(record::number(time, 16).ok_or_else(strange)?, self.now());
+        let server_us = record::number(time, 16).ok_or_else(strange)?;
+        self.clock.learn(server_us, self.now());
+        leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
         Ok(letters.to_vec())
     }
 

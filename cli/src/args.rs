@@ -200,6 +200,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     pub(crate) metrics_label: Vec<(String, String)>,
 
+    /// Report this lease as a leader election, with its name as a label
+    #[arg(long)]
+    pub(crate) metrics_election: bool,
+
     /// Send traces and metrics to the OpenTelemetry collector at OTEL_EXPORTER_OTLP_ENDPOINT (feature otel)
     #[arg(long)]
     pub(crate) otel: bool,

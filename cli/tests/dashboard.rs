@@ -102,7 +102,8 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
         let listen = port.addr().to_string();
         bench.start(&[&["--on-lost", "warn", "--metrics-listen", &listen], args].concat())
     };
-    let _revoked = start(&bench, &revoked, &["--ttl", "1s", "revoked", "--", "sleep", "60"]);
+    let _revoked =
+        start(&bench, &revoked, &["--metrics-election", "--ttl", "1s", "revoked", "--", "sleep", "60"]);
     let _limited = start(&bench, &limited, &["--max-hold", "5s", "limited", "--", "sleep", "60"]);
     // An attempt to renew takes 2 s here: two of them fail before the lease is lost.
     let _stalled = start(&locked, &stalled, &["--ttl", "12s", "stalled", "--", "sleep", "60"]);

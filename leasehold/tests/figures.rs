@@ -79,7 +79,16 @@ async fn every_figure_is_what_happened() {
     let still = Duration::ZERO;
 
     let began = clock.now();
+    leasehold::metrics::election(&"a".parse().expect("legal"));
     let lease = world.lease("a", settings).await;
+    world.until("leasehold_leader_status", "election=\"a\"", 1.0, still);
+    let mut waiting = Box::pin(world.client.acquire(lease.name(), settings, leasehold::Wait::Forever));
+    assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
+    world.until("leasehold_waiters", "", 1.0, still);
+    drop(waiting);
+    let context = world.watchdog.context();
+    leasehold::metrics::store_clock(world.client.profile().name, clock.unix_micros() - 1_500_000, &context);
+    world.until("leasehold_clock_offset_seconds", "", -1.5, still);
     let busy = world.client.try_acquire(lease.name(), settings).await;
     assert!(matches!(busy, Ok(TryAcquire::Held(_))), "{busy:?}");
     world.until("leasehold_held", "", 1.0, still);
@@ -139,6 +148,11 @@ async fn every_figure_is_what_happened() {
     for (name, label, value) in [
         ("leasehold_acquire_total", "granted", 4.0),
         ("leasehold_acquire_total", "busy", 1.0),
+        ("leasehold_acquire_total", "cancelled", 1.0),
+        ("leasehold_waiters", "", 0.0),
+        ("leasehold_leader_status", "", 0.0),
+        ("leasehold_leader_transitions_total", "", 1.0),
+        ("leasehold_build_info", env!("CARGO_PKG_VERSION"), 1.0),
         ("leasehold_lost_total", "", 1.0),
         ("leasehold_deadline_overruns_total", "", 1.0),
         ("leasehold_hold_seconds_count", "", 4.0),

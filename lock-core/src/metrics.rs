@@ -11,8 +11,8 @@
 //! let page = recorder.render();
 //! ```
 //!
-//! Nothing is measured before [`enable`] is called. Names of leases are no labels: they are unbounded. A program that has a
-//! few may label its figures itself.
+//! Nothing is measured before [`enable`] is called. Names of leases are no labels: they are unbounded. A name that elects a
+//! leader becomes one by [`election`].
 
 /// What a metric is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,6 +130,16 @@ metrics! {
         "Calls that were made to a store.";
     REQUEST Histogram "leasehold_request_duration_seconds" [BACKEND, ("op", OPS)] CALLS,
         "How long a call took that the store answered.";
+    WAITERS Gauge "leasehold_waiters" [BACKEND] &[],
+        "Acquires of this process that wait for a name.";
+    CLOCK_OFFSET Gauge "leasehold_clock_offset_seconds" [BACKEND] &[],
+        "How far the store's clock was ahead when its last reading arrived; NaN except on Redis and PostgreSQL.";
+    LEADER Gauge "leasehold_leader_status" [("election", &[])] &[],
+        "1 while this process holds a name that was declared an election, else 0.";
+    TRANSITIONS_TOTAL Counter "leasehold_leader_transitions_total" [("election", &[])] &[],
+        "How often this process became the leader.";
+    BUILD Gauge "leasehold_build_info" [("version", &[])] &[],
+        "Always 1: the label tells the version of the library.";
 }
 
 /// What the watchdog knows of the leases on stores of one kind.
@@ -142,9 +152,9 @@ pub(crate) struct Standing {
 }
 
 #[cfg(feature = "metrics")]
-pub use live::enable;
+pub(crate) use live::{Meters, elections, publish};
 #[cfg(feature = "metrics")]
-pub(crate) use live::{Meters, publish};
+pub use live::{election, enable};
 
 /// Counts a write that was refused because of a stale token: for resources. `site` says where, in a word.
 pub fn fencing_rejected(site: &'static str) {
@@ -152,6 +162,13 @@ pub fn fencing_rejected(site: &'static str) {
     live::fencing_rejected(site);
     #[cfg(not(feature = "metrics"))]
     let _ = site;
+}
+
+/// Notes a reading of the store's wall clock, in microseconds since 1970, that has just arrived: for backends.
+pub fn store_clock(backend: &'static str, store_us: u64, context: &crate::BackendContext) {
+    if let Some(meters) = Meters::of(backend) {
+        meters.clock_offset((store_us as f64 - context.clock().unix_micros() as f64) / 1e6);
+    }
 }
 
 /// Counts the loss, or the limit, before which the work under `lease` was stopped: given back then, the lease itself
@@ -178,7 +195,13 @@ mod off {
         pub(crate) const fn of(_: &'static str) -> Option<&'static Self> {
             None
         }
-        pub(crate) fn acquired(&self, _: &'static str, _: Duration) {
+        pub(crate) fn clock_offset(&self, _: f64) {
+            match *self {}
+        }
+        pub(crate) fn waiters(&self, _: isize) {
+            match *self {}
+        }
+        pub(crate) fn acquired(&self, _: &crate::LeaseName, _: &'static str, _: Duration) {
             match *self {}
         }
         pub(crate) fn requested(&self, _: &'static str, _: &'static str, _: Duration) {
@@ -202,7 +225,7 @@ mod off {
 #[cfg(feature = "metrics")]
 mod live {
     use std::collections::BTreeMap;
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, Ordering};
     use std::sync::{Mutex, PoisonError};
     use std::time::Duration;
 
@@ -212,8 +235,10 @@ mod live {
     };
 
     use super::*;
-    use crate::LeaseState;
+    use crate::{LeaseName, LeaseState};
 
+    static HAS_ELECTIONS: AtomicBool = AtomicBool::new(false);
+    static ELECTIONS: Mutex<BTreeMap<LeaseName, Counter>> = Mutex::new(BTreeMap::new());
     static ENABLED: AtomicBool = AtomicBool::new(false);
     static KNOWN: Mutex<BTreeMap<&'static str, &'static Meters>> = Mutex::new(BTreeMap::new());
 
@@ -230,7 +255,27 @@ mod live {
         for site in SITES {
             counter!(REJECTED_TOTAL.name, "site" => *site).increment(0);
         }
+        gauge!(BUILD.name, "version" => env!("CARGO_PKG_VERSION")).set(1.0);
         ENABLED.store(true, Ordering::Release);
+    }
+
+    /// Declares that whoever holds `name` is a leader: the name becomes the label `election` of the leader metrics, for the
+    /// life of the process. Call it after [`enable`], and for a few names only.
+    pub fn election(name: &LeaseName) {
+        let transitions = counter!(TRANSITIONS_TOTAL.name, "election" => name.to_string());
+        transitions.increment(0);
+        // Dropped outside the lock: it is the recorder's.
+        let _replaced = locked_elections().insert(name.clone(), transitions);
+        HAS_ELECTIONS.store(true, Ordering::Release);
+    }
+
+    fn locked_elections() -> std::sync::MutexGuard<'static, BTreeMap<LeaseName, Counter>> {
+        ELECTIONS.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The declared elections, none of them led.
+    pub(crate) fn elections() -> BTreeMap<LeaseName, bool> {
+        locked_elections().keys().map(|name| (name.clone(), false)).collect()
     }
 
     /// The recorder's handles for the leases on stores of one kind: asked for once, since each costs a search.
@@ -244,6 +289,9 @@ mod live {
         overruns: Vec<Counter>,
         held: Histogram,
         requested: Vec<(Vec<Counter>, Histogram)>,
+        waiters: AtomicIsize,
+        /// The bits of an `f64`.
+        clock_offset: AtomicU64,
     }
 
     impl Meters {
@@ -286,11 +334,27 @@ mod live {
                 overruns: counters(OVERRUNS_TOTAL, "limit", LIMITS),
                 held: histogram!(HOLD.name, labels(&[])),
                 requested: requested.collect(),
+                waiters: AtomicIsize::new(0),
+                clock_offset: AtomicU64::new(f64::NAN.to_bits()),
             }
         }
 
+        /// The store's clock is so many seconds ahead.
+        pub(crate) fn clock_offset(&self, seconds: f64) {
+            self.clock_offset.store(seconds.to_bits(), Ordering::Relaxed);
+        }
+
+        /// So many waits have begun, or ended.
+        pub(crate) fn waiters(&self, change: isize) {
+            self.waiters.fetch_add(change, Ordering::Relaxed);
+        }
+
         /// An acquire has ended after so long.
-        pub(crate) fn acquired(&self, outcome: &'static str, took: Duration) {
+        pub(crate) fn acquired(&self, name: &LeaseName, outcome: &'static str, took: Duration) {
+            if HAS_ELECTIONS.load(Ordering::Acquire) && outcome == "granted" {
+                let transitions = locked_elections().get(name).cloned();
+                transitions.inspect(|transitions| transitions.increment(1));
+            }
             if let Some((total, wait)) = at(&self.acquired, ACQUIRED, outcome) {
                 total.increment(1);
                 wait.record(took.as_secs_f64());
@@ -356,10 +420,18 @@ mod live {
     }
 
     /// Writes the gauges; those of stores that nobody holds anything on any more too.
-    pub(crate) fn publish(standing: &BTreeMap<&'static str, Standing>) {
-        let known: Vec<&'static str> =
-            KNOWN.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect();
-        for backend in known {
+    pub(crate) fn publish(
+        standing: &BTreeMap<&'static str, Standing>,
+        elections: &BTreeMap<LeaseName, bool>,
+    ) {
+        for (name, is_led) in elections {
+            gauge!(LEADER.name, "election" => name.to_string()).set(f64::from(*is_led));
+        }
+        let known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for (backend, meters) in known {
+            gauge!(WAITERS.name, "backend" => backend).set(meters.waiters.load(Ordering::Relaxed) as f64);
+            gauge!(CLOCK_OFFSET.name, "backend" => backend)
+                .set(f64::from_bits(meters.clock_offset.load(Ordering::Relaxed)));
             let Standing { held, least_remaining, failures } =
                 standing.get(backend).copied().unwrap_or_default();
             gauge!(HELD.name, "backend" => backend).set(f64::from(held));
@@ -380,7 +452,7 @@ mod tests {
             let name = metric.name;
             assert!(name.starts_with("leasehold_"), "{name}");
             assert_eq!(name.ends_with("_total"), metric.kind == Kind::Counter, "{name}");
-            assert_eq!(name.ends_with("_seconds"), metric.kind == Kind::Histogram, "{name}");
+            assert!(name.ends_with("_seconds") || metric.kind != Kind::Histogram, "{name}");
             assert_eq!(metric.buckets.is_empty(), metric.kind != Kind::Histogram, "{name}");
             assert!(metric.buckets.is_sorted() && metric.help.ends_with('.'), "{name}");
         }

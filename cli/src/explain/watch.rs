@@ -108,6 +108,21 @@ const PANELS: &[Panel] = &[
         "{{outcome}}",
         "sum by (outcome) (rate(leasehold_release_total[$__rate_interval]))",
     ),
+    panel("Waiters", "short", "{{backend}}", "sum by (backend) (leasehold_waiters)"),
+    panel(
+        "Distance to the store's clock",
+        "s",
+        "{{backend}}",
+        "max by (backend) (abs(leasehold_clock_offset_seconds))",
+    ),
+    panel("Leaders", "short", "{{election}}", "sum by (election) (leasehold_leader_status)"),
+    panel(
+        "New leaders",
+        "short",
+        "{{election}}",
+        "sum by (election) (increase(leasehold_leader_transitions_total[$__rate_interval]))",
+    ),
+    panel("Versions", "short", "{{version}}", "sum by (version) (leasehold_build_info)"),
 ];
 
 const ALERTS: &[Alert] = &[

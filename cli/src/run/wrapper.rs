@@ -65,6 +65,9 @@ impl Wrapper<'_> {
             otel.watch(watchdog.clone());
         }
         let figures = Figures::start(self.args, &watchdog).await?;
+        if self.args.metrics_election {
+            leasehold::metrics::election(&self.args.name);
+        }
         let ending = self.run_watched(&watchdog, store, settings).await;
         if let Some(Err(e)) = figures.map(|figures| figures.write()) {
             self.reporter.say(

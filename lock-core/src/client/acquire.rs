@@ -47,9 +47,9 @@ impl LeaseClient {
     ) -> Result<TryAcquire, AcquireError> {
         self.refuse(settings)?;
         let span = events::acquire_span(self.profile().name, name);
-        let counted = Acquiring::new(self);
+        let counted = Acquiring::new(self, name, false);
         let answer = async { Pursuit::new(self, name, settings).attempt().await }.instrument(span).await;
-        counted.ended(match &answer {
+        Acquiring::end(counted, || match &answer {
             Ok(TryAcquire::Granted(_)) => "granted",
             Ok(TryAcquire::Held(_)) => "busy",
             Err(_) => "error",
@@ -117,9 +117,9 @@ impl LeaseClient {
         observe: impl FnMut(&Contention) + Send,
     ) -> Result<Lease, AcquireError> {
         let span = events::acquire_span(self.profile().name, name);
-        let counted = Acquiring::new(self);
+        let counted = Acquiring::new(self, name, true);
         let answer = self.pursue(name, settings, wait, observe).instrument(span).await;
-        counted.ended(match &answer {
+        Acquiring::end(counted, || match &answer {
             Ok(_) => "granted",
             Err(AcquireError::TimedOut { .. }) => "timeout",
             Err(_) => "error",
@@ -212,28 +212,37 @@ impl LeaseClient {
 /// An acquire under way, for whoever wants figures. Dropped before its end, it was cancelled.
 struct Acquiring<'a> {
     client: &'a LeaseClient,
-    measured: Option<(&'static Meters, BootTime)>,
+    name: &'a LeaseName,
+    meters: &'static Meters,
+    started: BootTime,
+    waits: bool,
     outcome: &'static str,
 }
 
 impl<'a> Acquiring<'a> {
+    /// None where nothing is measured.
     #[inline]
-    fn new(client: &'a LeaseClient) -> Self {
-        let measured = client.0.lanes.meters.map(|meters| (meters, client.now()));
-        Acquiring { client, measured, outcome: "cancelled" }
+    fn new(client: &'a LeaseClient, name: &'a LeaseName, waits: bool) -> Option<Self> {
+        let meters = client.0.lanes.meters?;
+        if waits {
+            meters.waiters(1);
+        }
+        Some(Acquiring { client, name, meters, started: client.now(), waits, outcome: "cancelled" })
     }
 
     #[inline]
-    fn ended(mut self, outcome: &'static str) {
-        self.outcome = outcome;
+    fn end(acquiring: Option<Self>, outcome: impl FnOnce() -> &'static str) {
+        if let Some(acquiring) = &mut { acquiring } {
+            acquiring.outcome = outcome();
+        }
     }
 }
 
 impl Drop for Acquiring<'_> {
-    #[inline]
     fn drop(&mut self) {
-        if let Some((meters, started)) = self.measured {
-            meters.acquired(self.outcome, self.client.now().since(started));
+        if self.waits {
+            self.meters.waiters(-1);
         }
+        self.meters.acquired(self.name, self.outcome, self.client.now().since(self.started));
     }
 }

@@ -176,8 +176,9 @@ impl Watchdog {
     #[cfg(feature = "metrics")]
     pub fn publish_metrics(&self) {
         let now = self.0.shared.now();
-        let standing = self.0.shared.lock().leases.standing(now);
-        crate::metrics::publish(&standing);
+        let mut elections = crate::metrics::elections();
+        let standing = self.0.shared.lock().leases.standing(now, &mut elections);
+        crate::metrics::publish(&standing, &elections);
     }
 
     pub(crate) fn shared(&self) -> &StdArc<WatchdogShared> {

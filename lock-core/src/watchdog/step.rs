@@ -155,17 +155,21 @@ impl State {
         self.held
     }
 
-    /// How the held leases stand, by the kind of their stores.
+    /// How the held leases stand, by the kind of their stores. Marks the `elections` that one of them leads.
     #[cfg(feature = "metrics")]
     pub(crate) fn standing(
         &self,
         now: BootTime,
+        elections: &mut std::collections::BTreeMap<crate::LeaseName, bool>,
     ) -> std::collections::BTreeMap<&'static str, crate::metrics::Standing> {
         let mut all = std::collections::BTreeMap::<_, crate::metrics::Standing>::new();
         for entry in self.entries.iter().flatten() {
             let Some(deadline) = entry.cell.deadline() else { continue };
             let standing = all.entry(entry.cell.backend).or_default();
             let left = deadline.since(now);
+            if let Some(is_led) = elections.get_mut(&entry.cell.name) {
+                *is_led |= !left.is_zero();
+            }
             standing.held += 1;
             standing.failures = standing.failures.max(entry.failures);
             standing.least_remaining = Some(standing.least_remaining.map_or(left, |least| least.min(left)));
