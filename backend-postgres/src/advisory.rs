@@ -37,6 +37,7 @@ use crate::error::{Does, ERRORS, strange};
 use crate::record::{Look, get};
 use crate::session::Purpose;
 use crate::sessions::Seat;
+use crate::statements::Statements;
 
 /// How long a session may be silent, in whole ms, rounded up: as long as its row says that the name is taken.
 fn cut_off_ms(store_ttl: Duration) -> u64 {
@@ -52,9 +53,15 @@ impl Store {
         not_after: i64,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
+        let is_repeated = self.sessions.held(request.owner).is_some();
         let seat = self.seat(op, request.owner, give_up).await?;
         let locking = Arc::clone(self).lock(op, Arc::clone(&seat), request.clone(), not_after, give_up);
-        let rows = match self.in_background(op, give_up, locking).await {
+        let locked = if is_repeated {
+            self.in_background(op, give_up, locking).await
+        } else {
+            self.to_its_end(op, give_up, locking).await
+        };
+        let rows = match locked {
             Ok(Some(rows)) => rows,
             Ok(None) => {
                 // It may have ended with a grant that nobody knows of, and the server not have noticed.
@@ -95,8 +102,15 @@ impl Store {
     ) -> Result<Option<Vec<PgRow>>, BackendError> {
         let mut session = seat.turn(&self, give_up).await;
         let cut_off_ms = cut_off_ms(request.store_ttl);
-        let query = acquire_query(&self.statements.lock_acquire, &request, not_after);
-        let asked = self.ask(op, &seat, &mut session, give_up, query.bind(cut_off_ms.to_string())).await;
+        let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
+        let Statements { lock_acquire, lock_reacquire, .. } = &self.statements;
+        let is_guessed = session.as_ref().is_some_and(|held| !held.has_lease)
+            && self.released.take(&request.name, self.now());
+        let first = if is_guessed { lock_reacquire } else { lock_acquire };
+        let mut asked = self.ask(op, &seat, &mut session, give_up, query(first)).await;
+        if is_guessed && matches!(&asked, Ok(Some(rows)) if rows.is_empty()) {
+            asked = self.ask(op, &seat, &mut session, give_up, query(lock_acquire)).await;
+        }
         let read = |rows: &[PgRow]| {
             let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
             Ok::<_, BackendError>((
@@ -121,7 +135,8 @@ impl Store {
         if is_granted {
             (held.has_lease, held.cut_off_ms) = (true, cut_off_ms);
         } else if !held.has_lease {
-            let is_free = !has_lock || {
+            // A wrong guess may have left the lock too.
+            let is_free = !(has_lock || is_guessed) || {
                 let query = self.statements.lock_give_back.query();
                 matches!(self.ask(op, &seat, &mut session, give_up, query).await, Ok(Some(_)))
             };
@@ -281,10 +296,10 @@ impl Store {
         // What is left is for the other way.
         let half = self.now() + give_up.since(self.now()) / 2;
         let releasing = Arc::clone(self).release_on(op, Arc::clone(&seat), request.clone(), half);
-        let released = self.in_background(op, half, releasing).await;
+        let released = self.to_its_end(op, half, releasing).await;
         self.sessions.forget(request.claim.owner, &seat);
         // Whether the row was released, where there is no answer, asking it again tells.
-        released.ok().flatten().inspect(|_| self.hub.ring(request.claim.name.as_str()))
+        released.ok().flatten().inspect(|_| self.after_release(request))
     }
 
     async fn release_on(

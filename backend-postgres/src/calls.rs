@@ -99,7 +99,10 @@ impl Store {
                     self.upkeep.after_grant(self);
                     return Ok(Attempt::Granted(Grant::of(request, token)));
                 }
-                Tried::Held(seen) => return Ok(Attempt::Held(seen)),
+                Tried::Held(seen) => {
+                    self.released.refused(&request.name, self.now());
+                    return Ok(Attempt::Held(seen));
+                }
                 Tried::Late => {
                     late += 1;
                     if late >= DATINGS_MAX {
@@ -134,6 +137,13 @@ impl Store {
         let not_after = self.clock.at(give_up);
         match self.config.mode {
             Mode::Rows => {
+                if self.released.take(&request.name, self.now()) {
+                    let query = || acquire_query(&self.statements.reacquire, request, not_after);
+                    let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+                    if !rows.is_empty() {
+                        return self.tried(op, request, not_after, &rows);
+                    }
+                }
                 let query = || acquire_query(&self.statements.acquire, request, not_after);
                 let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
                 self.tried(op, request, not_after, &rows)
@@ -153,6 +163,7 @@ impl Store {
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
         let server_us = u64::try_from(get::<i64>(op, row, "server_us")?).unwrap_or(0);
         self.clock.learn(server_us, self.now());
+        leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
         if let Some(token) = get::<Option<i64>>(op, row, "granted")? {
             let token = Token::try_from(token).map_err(|_| {
                 let message = format!("the store granted a token that is none ({token})");
@@ -257,7 +268,7 @@ impl Store {
         let rows =
             self.run(OP, Does::Write, Purpose::Calls, give_up, || query(&self.statements.release)).await?;
         if !rows.is_empty() {
-            self.hub.ring(request.claim.name.as_str());
+            self.after_release(request);
             self.evict(OP, &request.claim.name, None).await;
             return Ok(Released::Released);
         }
@@ -273,6 +284,14 @@ impl Store {
             Some(by) => Released::NotHeld { by: Some(by) },
             None => Released::AlreadyReleased,
         })
+    }
+
+    /// Wakes this client's waiters, and remembers a name that is free now.
+    pub(crate) fn after_release(&self, request: &ReleaseRequest) {
+        if request.keep_for.is_zero() {
+            self.released.add(&request.claim.name);
+        }
+        self.hub.ring(request.claim.name.as_str());
     }
 
     /// Names as they are.

@@ -32,6 +32,7 @@ use tokio::runtime::{Handle, Id};
 use crate::error::{Does, ERRORS, Spoiled};
 use crate::hub::Hub;
 use crate::pool::{Asking, Pool};
+use crate::released::ReleasedNames;
 use crate::server::ServerClock;
 use crate::session::{Purpose, Session, begin};
 use crate::sessions::Sessions;
@@ -68,6 +69,7 @@ pub(crate) struct Store {
     pub(crate) channel: String,
     pub(crate) hub: Arc<Hub>,
     pub(crate) upkeep: Upkeep,
+    pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
     /// Which of the hosts was the primary last.
@@ -99,6 +101,7 @@ impl Store {
             channel: format!("leasehold.{}", config.namespace.as_str()),
             hub: Arc::default(),
             upkeep: Upkeep::default(),
+            released: ReleasedNames::default(),
             primary: AtomicUsize::new(0),
             // One for the batches of a period, and one for the next period where those are late.
             renewals: Pool::new(Purpose::Renewals, 2),

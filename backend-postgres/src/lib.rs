@@ -19,6 +19,7 @@ mod member;
 mod movable;
 mod pool;
 mod record;
+mod released;
 mod schema;
 mod server;
 mod session;

@@ -1,7 +1,7 @@
 //! The sessions of leases that are session-level locks: whose each is, and one statement after another on it.
 //!
 //! 1. An owner's session is in the map from before his acquire is sent until his release is answered. Whoever asks something on
-//!    it waits for his [turn](Seat::turn), in a task that goes on when its caller goes away.
+//!    it waits for his [turn](Seat::turn), in a call that goes on when its caller goes away.
 //! 2. One that holds nothing any more goes back to those that lie idle ([`crate::pool`]); one that has ended stays in the map, so
 //!    that its lease is not taken for one on somebody else's session.
 //!
@@ -12,10 +12,11 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use futures_util::future::{Either, select};
+use futures_util::future::{BoxFuture, Either, select};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, Effect, ErrorKind, OwnerId};
 use sqlx::postgres::PgRow;
+use tokio::runtime::Handle;
 use tokio::sync::{MutexGuard, Notify};
 
 use crate::core::Store;
@@ -133,21 +134,50 @@ impl Seat {
     }
 }
 
+/// A call that its caller drives, which saves waking another thread. Dropped early, it runs to its end on the I/O runtime.
+struct Detaching<'a, T: Send + 'static> {
+    call: Option<BoxFuture<'static, T>>,
+    io: &'a Handle,
+}
+
+impl<T: Send + 'static> Drop for Detaching<'_, T> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call.take() {
+            drop(self.io.spawn(call));
+        }
+    }
+}
+
 impl Store {
-    /// Does something in a task of its own, so that it ends although its caller goes away; waits for it until `give_up`.
+    /// Waits for a call until `give_up`. It runs to its end even after that, or after its caller has gone.
+    pub(crate) async fn to_its_end<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        give_up: BootTime,
+        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let started = self.now();
+        let mut detaching = Detaching { call: None, io: self.context.io() };
+        match select(detaching.call.insert(Box::pin(call)), self.context.sleep_until(give_up)).await {
+            Either::Left((done, _)) => {
+                detaching.call = None;
+                done
+            }
+            Either::Right(_) if self.now() < give_up => Err(ERRORS.stopped(op, Does::Write)),
+            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Write, give_up.since(started))),
+        }
+    }
+
+    /// The same in a task of its own, for a session that has a lease: a caller that is blocked must not keep it from renewals.
     pub(crate) async fn in_background<T: Send + 'static>(
         &self,
         op: &'static str,
         give_up: BootTime,
-        doing: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
     ) -> Result<T, BackendError> {
-        let started = self.now();
-        match select(self.context.io().spawn(doing), self.context.sleep_until(give_up)).await {
-            Either::Left((Ok(done), _)) => done,
-            Either::Left((Err(_), _)) => Err(ERRORS.stopped(op, Does::Write)),
-            Either::Right(_) if self.now() < give_up => Err(ERRORS.stopped(op, Does::Write)),
-            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Write, give_up.since(started))),
-        }
+        let task = self.context.io().spawn(call);
+        let joined = async move { task.await.unwrap_or_else(|_| Err(ERRORS.stopped(op, Does::Write))) };
+        self.to_its_end(op, give_up, joined).await
     }
 
     /// Runs a statement on a session, which is closed when it fails or has no answer at `end`. None when it had ended

@@ -98,6 +98,7 @@ statements! {
     lock_give_back = "sql/lock_give_back.sql",
     lock_gone = "sql/lock_gone.sql",
     lock_name = "sql/lock_name.sql",
+    lock_reacquire = "sql/lock_reacquire.sql",
     lock_release = "sql/lock_release.sql",
     lock_stands = "sql/lock_stands.sql",
     lock_time = "sql/lock_time.sql",
@@ -106,6 +107,7 @@ statements! {
     raise_epoch = "sql/raise_epoch.sql",
     raise_floor = "sql/raise_floor.sql",
     raise_floor_while = "sql/raise_floor_while.sql",
+    reacquire = "sql/reacquire.sql",
     release = "sql/release.sql",
     reopen = "sql/reopen.sql",
     renew = "sql/renew.sql",
@@ -146,7 +148,9 @@ fn planted(name: &str, sql: &str) -> String {
         "raise_floor" if leasehold_core::mutant!(PostgresRaisedFloorIgnored) => {
             change("GREATEST(m.value, $1)", "GREATEST(m.value, LEAST($1, 0))")
         }
-        "release" if leasehold_core::mutant!(PostgresKeptIsFreed) => change("WHEN $3 = 0", "WHEN $3 >= 0"),
+        "release" if leasehold_core::mutant!(PostgresKeptIsFreed) => {
+            change_each(2, "WHEN $3 = 0", "WHEN $3 >= 0")
+        }
         _ => sql.to_owned(),
     }
 }

@@ -94,8 +94,10 @@ async fn races_leave_no_lock() {
 #[tokio::test]
 async fn a_pair_is_two_round_trips() {
     let fixture = fixture().await;
-    let first = grant(&fixture.backend, "n", TTL).await;
-    release(&fixture.backend, &first).await;
+    // A name's first acquire and its second one each prepare a statement.
+    for _ in 0..2 {
+        release(&fixture.backend, &grant(&fixture.backend, "n", TTL).await).await;
+    }
     let messages = || fixture.proxy.counts().to_server.messages;
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold lock'";
     let before = messages();

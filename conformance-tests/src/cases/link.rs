@@ -284,7 +284,8 @@ async fn warmed_up(bench: &Bench, a: &Node) -> Result<Grant, Failed> {
     let first = a.grant(&bench.name(), a.long_ttl()).await?;
     a.renew(&first.claim(), a.long_ttl()).await?;
     a.release(&first.claim()).await?;
-    a.grant(&bench.name(), a.long_ttl() / 4).await
+    // The same name: a backend may have another request for one that it knows.
+    a.grant(&first.name, a.long_ttl() / 4).await
 }
 
 /// B15: a link that is cut for a quarter of a ttl whenever a renewal is due costs no lease, whether its connections last or
