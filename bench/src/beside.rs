@@ -42,15 +42,29 @@ pub struct Effort {
     pub handovers: usize,
     /// Periods that held leases are renewed for.
     pub periods: u32,
+    /// Skips counts, held leases and hand-overs.
+    pub ratios_only: bool,
 }
 
 impl Effort {
     /// A measurement.
-    pub const WHOLE: Effort =
-        Effort { time: Time::Wall, rounds: 31, slice: Duration::from_millis(40), handovers: 300, periods: 3 };
+    pub const WHOLE: Effort = Effort {
+        time: Time::Wall,
+        rounds: 31,
+        slice: Duration::from_millis(40),
+        handovers: 300,
+        periods: 3,
+        ratios_only: false,
+    };
     /// A look.
-    pub const QUICK: Effort =
-        Effort { time: Time::Wall, rounds: 9, slice: Duration::from_millis(10), handovers: 50, periods: 1 };
+    pub const QUICK: Effort = Effort {
+        time: Time::Wall,
+        rounds: 9,
+        slice: Duration::from_millis(10),
+        handovers: 50,
+        periods: 1,
+        ratios_only: false,
+    };
 }
 
 /// A store on a server that was started for it.
@@ -108,8 +122,11 @@ pub(crate) trait Bare: Clone + Send + Sync + 'static {
 pub(crate) fn measure<S: Store>(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     let runtime = users_runtime()?;
     let store = runtime.block_on(S::open())?;
+    runtime.block_on(measure_ratios(report, &store, effort))?;
+    if effort.ratios_only {
+        return Ok(());
+    }
     runtime.block_on(async {
-        measure_ratios(report, &store, effort).await?;
         measure_operations(report, &store).await?;
         measure_held(report, &store, effort.periods).await
     })?;
@@ -129,6 +146,22 @@ async fn measure_ratios<S: Store>(report: &mut Report, store: &S, effort: Effort
     for (tasks, least) in [1, MANY].into_iter().zip(S::RATIOS) {
         let least = Target::AtLeast(least);
         compare(report, &Pairs::on(store, tasks, least).await?, effort).await?;
+    }
+    Ok(())
+}
+
+/// Compares with another yardstick than the store's own, without a target: it shows where a cost comes from. There is a
+/// client for each task.
+pub(crate) async fn explain<S: Store>(
+    report: &mut Report,
+    store: &S,
+    (bare, clients): (&'static str, Vec<impl Bare>),
+    effort: Effort,
+) -> Result<(), Failure> {
+    for tasks in [1, MANY] {
+        let Pairs { at, client, names, least, looks, .. } = Pairs::on(store, tasks, Target::None).await?;
+        let pairs = Pairs { at, client, bare, clients: clients.clone(), names, least, looks };
+        compare(report, &pairs, effort).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use leasehold_etcd::{Endpoint, EtcdBackend, EtcdConfig};
 use leasehold_testkit::etcd::{EtcdOptions, EtcdServer};
 use leasehold_testkit::proxy::{Framing, Proxy};
 
-use crate::beside::{self, Bare, Effort, Store, users_runtime};
+use crate::beside::{self, Bare, Effort, MANY, Store, users_runtime};
 use crate::memory::Failure;
 use crate::packets;
 use crate::report::Report;
@@ -99,6 +99,29 @@ impl Bare for BareEtcd {
     }
 }
 
+/// The least that keeps the promises: a grant compares base, tombstone and queue, and a release its own record.
+#[derive(Clone)]
+struct Comparing(BareEtcd);
+
+impl Bare for Comparing {
+    async fn pair(&self, name: &LeaseName) -> Result<(), Failure> {
+        let (mut keys, key) = (self.0.keys.clone(), format!("raw/{name}"));
+        let is_missing = |key: &str| Compare::create_revision(key, CompareOp::Equal, 0);
+        let compares = [
+            is_missing(&key),
+            is_missing("raw-tombstone"),
+            is_missing(&format!("raw-queue/{name}/")).with_prefix(),
+            Compare::value("raw-base", CompareOp::Equal, "0"),
+        ];
+        let owner = "0123456789abcdef0123456789abcdef";
+        let put = TxnOp::put(key.as_str(), owner, Some(PutOptions::new().with_lease(self.0.lease)));
+        let granted = keys.txn(Txn::new().when(compares).and_then([put])).await?.succeeded();
+        let delete = Txn::new().when([Compare::value(key.as_str(), CompareOp::Equal, owner)]);
+        let deleted = keys.txn(delete.and_then([TxnOp::delete(key.as_str(), None)])).await?.succeeded();
+        if granted && deleted { Ok(()) } else { Err(format!("{key} is held by somebody").into()) }
+    }
+}
+
 /// Measures everything.
 ///
 /// # Errors
@@ -107,6 +130,15 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     beside::measure::<Etcd<true>>(report, effort)?;
     users_runtime()?.block_on(async {
         let store = Etcd::<true>::open().await?;
+        let mut bare = store.bare(&beside::names("comparing", 1)?).await?.remove(0);
+        bare.keys.put("raw-base", "0", None).await?;
+        beside::explain(
+            report,
+            &store,
+            ("two transactions that compare", vec![Comparing(bare); MANY]),
+            effort,
+        )
+        .await?;
         let proxy = Proxy::start(store.server.addr(), Framing::Reads)?;
         let client = LeaseClient::new(connect(proxy.addr(), &store.watchdog).await?, &store.watchdog);
         packets::measure(report, Etcd::<true>::NAME, &proxy, &client).await

@@ -17,6 +17,7 @@ Usage: leasehold-bench [OPTIONS] [STORE...]
 Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
 
       --quick   fewer and shorter rounds: a look, not a measurement
+      --ratios  only the rates beside the raw clients, on the servers
       --json    print JSON instead of a table
       --check   fail when a target is missed
 ";
@@ -35,6 +36,7 @@ const STORES: &[(&str, Measure)] = &[
 #[derive(Debug, Default)]
 struct Options {
     quick: bool,
+    ratios: bool,
     json: bool,
     check: bool,
     stores: Vec<String>,
@@ -45,6 +47,7 @@ fn options() -> Result<Options, String> {
     for arg in std::env::args().skip(1) {
         match arg.as_str() {
             "--quick" => options.quick = true,
+            "--ratios" => options.ratios = true,
             "--json" => options.json = true,
             "--check" => options.check = true,
             store if STORES.iter().any(|(name, _)| *name == store) => options.stores.push(arg),
@@ -56,6 +59,7 @@ fn options() -> Result<Options, String> {
 
 fn measure(options: &Options) -> Result<Report, Failure> {
     let effort = if options.quick { Effort::QUICK } else { Effort::WHOLE };
+    let effort = Effort { ratios_only: options.ratios, ..effort };
     let is_wanted = |store: &str| options.stores.is_empty() || options.stores.iter().any(|s| s == store);
     let mut report = Report::default();
     for (store, measure) in STORES.iter().filter(|(store, _)| is_wanted(store)) {

@@ -117,21 +117,29 @@ impl<const LOCKS: bool, const ON_DISK: bool> Store for Postgres<LOCKS, ON_DISK> 
 
     async fn bare(&self, names: &[LeaseName]) -> Result<Vec<Self::Bare>, Failure> {
         let most = if LOCKS { PostgresConfig::SESSIONS } else { PostgresConfig::CONNECTIONS };
-        let options = PgConnectOptions::new_without_pgpass()
-            .host("127.0.0.1")
-            .port(self.server.port())
-            .username("postgres")
-            .database("postgres")
-            .disable_statement_logging();
-        let mut connections = Vec::new();
-        for _ in 0..names.len().min(most as usize) {
-            connections.push(BarePostgres(Arc::new(Mutex::new(options.connect().await?))));
-        }
+        let connections = BarePostgres::connect(self.server.port(), names.len().min(most as usize)).await?;
         // A lock is taken of a row that is there.
         let rows: Vec<String> = names.iter().map(|name| format!("('{name}', 0, '-infinity')")).collect();
         let insert = "INSERT INTO raw (name, token, expires) VALUES";
         self.server.sql(&format!("{TABLE}; {insert} {} ON CONFLICT DO NOTHING", rows.join(", ")));
         Ok(connections.iter().cycle().take(names.len()).cloned().collect())
+    }
+}
+
+impl<const LOCKS: bool> BarePostgres<LOCKS> {
+    /// Connections that are driven by the runtime that polls this.
+    async fn connect(port: u16, count: usize) -> Result<Vec<Self>, Failure> {
+        let options = PgConnectOptions::new_without_pgpass()
+            .host("127.0.0.1")
+            .port(port)
+            .username("postgres")
+            .database("postgres")
+            .disable_statement_logging();
+        let mut connections = Vec::new();
+        for _ in 0..count {
+            connections.push(BarePostgres(Arc::new(Mutex::new(options.connect().await?))));
+        }
+        Ok(connections)
     }
 }
 
@@ -156,7 +164,14 @@ impl<const LOCKS: bool> Bare for BarePostgres<LOCKS> {
 /// The server's, or when a name is held by somebody.
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     beside::measure::<Postgres<false, true>>(report, effort)?;
-    beside::measure::<Postgres<true, true>>(report, effort)
+    beside::measure::<Postgres<true, true>>(report, effort)?;
+    beside::users_runtime()?.block_on(async {
+        let store = Postgres::<true, true>::open().await?;
+        // As ours are, so that they can be renewed while the caller's runtime is blocked.
+        let connecting = BarePostgres::<true>::connect(store.server.port(), beside::MANY);
+        let clients = store.watchdog.context().io().spawn(connecting).await??;
+        beside::explain(report, &store, ("two updates on the I/O thread", clients), effort).await
+    })
 }
 
 /// Ratios and counts alone, of processor time: no disk is waited for.

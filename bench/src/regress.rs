@@ -21,8 +21,14 @@ use crate::{etcd, memory, postgres, redis, sqlite, zk};
 pub const TOLERATED: f64 = 2.0 / 3.0;
 
 /// Short rounds, and many: a neighbour disturbs a few of them, and the median is another one.
-pub const EFFORT: Effort =
-    Effort { time: Time::Processor, rounds: 31, slice: Duration::from_millis(8), handovers: 0, periods: 0 };
+pub const EFFORT: Effort = Effort {
+    time: Time::Processor,
+    rounds: 31,
+    slice: Duration::from_millis(8),
+    handovers: 0,
+    periods: 0,
+    ratios_only: false,
+};
 
 /// A store's measurement of ratios and counts alone.
 type Measure = fn(&mut Report, Effort) -> Result<(), Failure>;

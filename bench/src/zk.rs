@@ -14,7 +14,7 @@ use leasehold_testkit::zk::{ZkOptions, ZkServer};
 use leasehold_zk::{Endpoint, ZkBackend, ZkConfig};
 use zookeeper_client::{Acls, Client, CreateMode};
 
-use crate::beside::{self, Bare, Effort, Pairs, Store, compare, users_runtime};
+use crate::beside::{self, Bare, Effort, MANY, Pairs, Store, compare, users_runtime};
 use crate::memory::Failure;
 use crate::packets;
 use crate::report::{Report, Target};
@@ -103,6 +103,24 @@ impl Bare for BareZk {
     }
 }
 
+/// The least that a lock with a queue sends: a sequential node, the list behind it, and a delete.
+#[derive(Clone)]
+struct Recipe(Client);
+
+impl Bare for Recipe {
+    async fn pair(&self, name: &LeaseName) -> Result<(), Failure> {
+        let dir = format!("/raw/queue-{}", name.as_str().replace('/', "-"));
+        let (path, mode) =
+            (format!("{dir}/n"), CreateMode::EphemeralSequential.with_acls(Acls::anyone_all()));
+        let created = self.0.create(&path, b"0123456789abcdef0123456789abcdef", &mode);
+        if let Err(zookeeper_client::Error::NoNode) = self.0.list_children(&dir).await {
+            // The first pair, which only warms up.
+            return Ok(self.0.mkdir(&dir, &CreateMode::Persistent.with_acls(Acls::anyone_all())).await?);
+        }
+        Ok(self.0.delete(&format!("{path}{}", created.await?.1), None).await?)
+    }
+}
+
 /// Measures everything.
 ///
 /// # Errors
@@ -114,6 +132,8 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
         let proxy = Proxy::start(store.server.addr(), Framing::Reads)?;
         let client = LeaseClient::new(connect(proxy.addr(), &store.watchdog).await?, &store.watchdog);
         packets::measure(report, Zk::<true>::NAME, &proxy, &client).await?;
+        let recipe = Recipe(store.bare(&beside::names("recipe", 1)?).await?.remove(0).0);
+        beside::explain(report, &store, ("create, list and delete", vec![recipe; MANY]), effort).await?;
         let at = "zk, 1 task, bare session on the caller's runtime".to_owned();
         let clients = vec![BareZk::connect(store.server.addr()).await?];
         let pairs = Pairs { at, clients, ..Pairs::on(&store, 1, Target::None).await? };
