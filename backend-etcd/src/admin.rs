@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use etcd_client::{GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use leasehold_core::migrate::moves_seal;
 use leasehold_core::{
     BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
 };
@@ -32,13 +33,17 @@ impl LeaseAdmin for EtcdBackend {
     }
 
     /// The floor of one name is the floor of all: tokens come from one counter.
-    async fn raise_floor(&self, _name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
+    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         const OP: &str = "raise_floor";
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
-        let is_seal = token == Token::LAST;
-        let lift =
-            |meta, revision| if is_seal { Some(Meta::SEALED) } else { raised(meta, revision, Some(token)) };
+        let lift = |meta: Meta, revision| {
+            if name.is_none() && moves_seal(meta.epoch, meta.is_sealed(), token) {
+                // The next grant lifts a reopened base to the clock.
+                return Some(Meta { epoch: token.epoch(), base: token.native() });
+            }
+            raised(meta, revision, Some(token))
+        };
         store.tokens.lift(&store.link, OP, give_up, Ahead::Ignored, lift).await.map(drop)
     }
 

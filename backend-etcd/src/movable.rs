@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use etcd_client::{GetOptions, SortOrder, SortTarget};
 use leasehold_core::migrate::Movable;
-use leasehold_core::{BackendError, LeaseName, Token, async_trait};
+use leasehold_core::{BackendError, LeaseName, async_trait};
 
 use crate::backend::EtcdBackend;
 use crate::keys::end_of;
-use crate::record::Meta;
 use crate::tokens::Ahead;
 
 /// Keys in one read.
@@ -19,22 +18,12 @@ const KEYS_AT_ONCE: i64 = 1_000;
 
 #[async_trait]
 impl Movable for EtcdBackend {
-    async fn is_sealed(&self) -> Result<bool, BackendError> {
-        const OP: &str = "is_sealed";
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        const OP: &str = "epoch";
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
         let known = store.tokens.lift(&store.link, OP, give_up, Ahead::Ignored, |meta, _| Some(meta));
-        Ok(known.await?.meta.is_sealed())
-    }
-
-    async fn reopen(&self, floor: Token) -> Result<(), BackendError> {
-        const OP: &str = "reopen";
-        let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        // The next grant lifts it to the clock.
-        let opened = Meta { epoch: floor.epoch(), base: floor.native() };
-        let open = |meta: Meta, _| Some(if meta.is_sealed() { opened } else { meta });
-        store.tokens.lift(&store.link, OP, give_up, Ahead::Ignored, open).await.map(drop)
+        Ok(known.await?.meta.epoch)
     }
 
     async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {

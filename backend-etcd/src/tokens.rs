@@ -378,7 +378,7 @@ pub(crate) fn raised(meta: Meta, revision: u64, floor: Option<Token>) -> Option<
     let Some(floor) = floor.filter(|_| !leasehold_core::mutant!(EtcdFloorNotWritten)) else {
         return Some(meta);
     };
-    if floor.epoch() < meta.epoch {
+    if floor.epoch() < meta.epoch || meta.is_sealed() {
         return Some(meta);
     }
     // The next grant's revision is larger than `revision`.

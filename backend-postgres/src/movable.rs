@@ -1,6 +1,7 @@
 //! What a migration asks of a namespace. The floor is that of both modes, so that both are sealed by it.
 
-use leasehold_core::migrate::{Movable, is_sealed_by_floor};
+use leasehold_core::migrate::Movable;
+use leasehold_core::quorum::Member as _;
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 
 use crate::backend::PostgresBackend;
@@ -10,14 +11,8 @@ use crate::session::Purpose;
 
 #[async_trait]
 impl Movable for PostgresBackend {
-    async fn is_sealed(&self) -> Result<bool, BackendError> {
-        is_sealed_by_floor(self).await
-    }
-
-    async fn reopen(&self, floor: Token) -> Result<(), BackendError> {
-        let store = &self.store;
-        let query = || store.statements.reopen.query().bind(floor.as_i64()).bind(Token::LAST.as_i64());
-        store.run("reopen", Does::Write, Purpose::Calls, store.give_up(), query).await.map(drop)
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        Ok(self.highest_token().await?.map_or(0, Token::epoch))
     }
 
     async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {

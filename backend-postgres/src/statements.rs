@@ -109,7 +109,6 @@ statements! {
     raise_floor_while = "sql/raise_floor_while.sql",
     reacquire = "sql/reacquire.sql",
     release = "sql/release.sql",
-    reopen = "sql/reopen.sql",
     renew = "sql/renew.sql",
     session = "sql/session.sql",
     settle = "sql/settle.sql",

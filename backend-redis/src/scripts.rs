@@ -50,7 +50,6 @@ scripts! {
     FORCE_RELEASE = "force_release.lua";
     RAISE = "raise.lua";
     RAISE_NAMESPACE = "raise_namespace.lua";
-    REOPEN = "reopen.lua";
     FENCE = "fence.lua";
     RIGHTS = "rights.lua";
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join;
+use leasehold_core::migrate::moves_seal;
 use leasehold_core::{
     BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
 };
@@ -12,7 +13,7 @@ use crate::calls::{not_ours, shown};
 use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
 use crate::record::Meta;
-use crate::tokens::raised;
+use crate::tokens::{HEADROOM, raised};
 
 #[async_trait]
 impl LeaseAdmin for ZkBackend {
@@ -25,14 +26,20 @@ impl LeaseAdmin for ZkBackend {
     }
 
     /// The floor of one name is the floor of all: tokens come from one counter.
-    async fn raise_floor(&self, _name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
+    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         const OP: &str = "raise_floor";
         if leasehold_core::mutant!(ZkFloorNotWritten) {
             return Ok(());
         }
         let give_up = self.store.link.give_up(Duration::MAX);
-        let is_seal = token == Token::LAST;
-        let lift = |meta, zxid| if is_seal { Some(Meta::SEALED) } else { raised(meta, zxid, token) };
+        let clock_us = self.store.link.context.clock().unix_micros().min(Token::NATIVE_MAX - HEADROOM);
+        let lift = |meta: Meta, zxid| {
+            if name.is_none() && moves_seal(meta.epoch, meta.is_sealed(), token) {
+                // A reopened base starts at the clock, as the first one did.
+                return Some(Meta { epoch: token.epoch(), base: token.native().max(clock_us) });
+            }
+            raised(meta, zxid, token)
+        };
         self.store.lift(OP, give_up, lift).await.map(drop)
     }
 

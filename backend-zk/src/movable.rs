@@ -7,30 +7,18 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use leasehold_core::migrate::Movable;
-use leasehold_core::{BackendError, LeaseName, Token, async_trait};
+use leasehold_core::{BackendError, LeaseName, async_trait};
 
 use crate::backend::ZkBackend;
 use crate::error::{Does, Failure};
-use crate::record::Meta;
 
 #[async_trait]
 impl Movable for ZkBackend {
-    async fn is_sealed(&self) -> Result<bool, BackendError> {
-        const OP: &str = "is_sealed";
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        const OP: &str = "epoch";
         let give_up = self.store.link.give_up(Duration::MAX);
         // Read anew: what is known may be old.
-        Ok(self.store.lift(OP, give_up, |meta, _| Some(meta)).await?.is_sealed())
-    }
-
-    async fn reopen(&self, floor: Token) -> Result<(), BackendError> {
-        const OP: &str = "reopen";
-        let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        // As the first base was: tokens go on rising when the data are lost.
-        let base = floor.native().max(store.link.context.clock().unix_micros());
-        let opened = Meta { epoch: floor.epoch(), base };
-        let open = |meta: Meta, _| Some(if meta.is_sealed() { opened } else { meta });
-        store.lift(OP, give_up, open).await.map(drop)
+        Ok(self.store.lift(OP, give_up, |meta, _| Some(meta)).await?.epoch)
     }
 
     async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {

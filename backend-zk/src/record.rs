@@ -95,10 +95,8 @@ pub(crate) struct Meta {
 
 impl Meta {
     /// No transaction's number makes a token of it: nothing is granted any more.
-    pub(crate) const SEALED: Meta = Meta { epoch: Token::EPOCH_MAX, base: Token::NATIVE_MAX };
-
     pub(crate) fn is_sealed(self) -> bool {
-        self == Self::SEALED
+        self.base == Token::NATIVE_MAX
     }
 
     pub(crate) fn to_text(self) -> String {

@@ -29,7 +29,7 @@ use crate::record::{Meta, corrupt};
 /// How often a lift is tried while others lift it too.
 const TRIES_MAX: usize = 8;
 /// What is left of the numbers above any base that a clock makes: ten years of microseconds.
-const HEADROOM: u64 = 10 * 366 * 24 * 3600 * 1_000_000;
+pub(crate) const HEADROOM: u64 = 10 * 366 * 24 * 3600 * 1_000_000;
 
 /// Epoch and base as they were last seen.
 #[derive(Debug, Default)]
@@ -181,7 +181,7 @@ impl Store {
 
 /// The meta that later grants exceed `floor` with; none when there is no such one.
 pub(crate) fn raised(meta: Meta, zxid: u64, floor: Token) -> Option<Meta> {
-    if floor.epoch() < meta.epoch {
+    if floor.epoch() < meta.epoch || meta.is_sealed() {
         return Some(meta);
     }
     // The next grant's zxid is larger than `zxid`.

@@ -61,6 +61,9 @@ fn steps_out_of_order_move_nothing() {
     let switched = migrate(&["advance"]);
     assert_eq!(switched.code, 0, "{switched:?}");
     assert_eq!(field(&switched.stdout, "stage").as_deref(), Some("target"), "{switched:?}");
+    let reopening = bench.ran(&["--store", &old, "epoch", "raise"]);
+    assert_eq!(reopening.code, 78, "{reopening:?}");
+    assert!(reopening.stderr.contains("a migration has sealed"), "{reopening:?}");
     for _ in 0..2 {
         let late = migrate(&["abort"]);
         assert_eq!(late.code, 78, "{late:?}");
@@ -69,6 +72,11 @@ fn steps_out_of_order_move_nothing() {
         assert_eq!(migrate(&["finish"]).code, 0);
         assert_eq!(stage().as_deref(), Some("final"));
     }
+    for action in ["start", "abort"] {
+        assert_eq!(bench.ran(&["migrate", action, "--from", &new, "--to", &old]).code, 0);
+    }
+    let late = bench.ran(&["--store", &old, "j", "-c", "true"]);
+    assert!(late.stderr.contains("was sealed"), "after an aborted way back: {late:?}");
 }
 
 /// With one store down, one way out is open at most: back without the new one; and on without the old one by the

@@ -105,6 +105,7 @@ fn expiry(profile: &Profile) -> Property {
     let how = match profile.expiry {
         Expiry::Ttl => "a time to live in each record",
         Expiry::Session => "with a session of many leases",
+        Expiry::Mixed => "by a time to live, with a session, or both",
         Expiry::Connection => "with the connection that took it",
         _ => UNKNOWN,
     };

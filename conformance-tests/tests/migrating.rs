@@ -42,6 +42,11 @@ impl Stores {
         Stores { source, target, context }
     }
 
+    /// The way back.
+    fn exchanged(&self) -> Self {
+        Stores { source: self.target.clone(), target: self.source.clone(), context: self.context.clone() }
+    }
+
     fn migration(&self) -> Migration {
         let [source, target] = [&self.source, &self.target].map(|store| Arc::new(store.clone()) as _);
         Migration::new(source, target, self.context.clone()).expect("both can take part")
@@ -495,7 +500,9 @@ async fn a_second_migration_is_refused_and_so_are_its_clients() {
     let elsewhere = Stores { source: stores.source.clone(), ..elsewhere };
     let into = Stores { target: stores.target.clone(), ..Stores::new(&watchdog) };
     assert_eq!(stores.migration().step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
+    assert!(matches!(elsewhere.migration().status().await, Err(MigrationError::AnotherMigration)));
     for other in [&elsewhere, &into] {
+        assert!(matches!(other.migration().plan().await, Err(MigrationError::AnotherMigration)));
         let refused = other.migration().step(FINISH).await;
         assert!(matches!(refused, Err(MigrationError::AnotherMigration)), "{refused:?}");
     }
@@ -510,7 +517,7 @@ async fn a_second_migration_is_refused_and_so_are_its_clients() {
 
     // The fleet that lives in the target is not that of a source from which nobody ever moved.
     go(&stores.migration(), FINISH).await.expect("nobody is there to wait for");
-    assert!(into.token(&into.client()).await.expect("answered").is_some());
+    into.token(&into.client()).await.expect_err("its source may as well have lost its record");
     let refused = into.migration().step(FINISH).await;
     assert!(matches!(refused, Err(MigrationError::AnotherMigration)), "{refused:?}");
 }
@@ -625,32 +632,106 @@ async fn a_renewal_between_the_halves_of_its_release_reports_no_loss() {
     assert!(matches!(client.renew(&renewals).await[..], [Ok(RenewAnswer::Lost(_))]));
 }
 
+/// A coordinator that freezes at `point` of its ways; none if they have fewer points. Awaited, it completes the step
+/// that it was in.
+async fn freeze_at(
+    stores: &Stores,
+    point: usize,
+    ways: &'static [Way],
+) -> Option<impl Future<Output = ()> + use<>> {
+    let life = Life::of(point);
+    let [source, target] =
+        [&stores.source, &stores.target].map(|store| Arc::new(Mortal::new(store, &life)) as _);
+    let migration = Migration::new(source, target, stores.context.clone()).expect("both can take part");
+    let own = Arc::clone(&life);
+    let mut steps = tokio::spawn(async move {
+        for (goal, until) in ways {
+            let goes_on = |moved| matches!(moved, Moved::To(stage) if Some(stage) != *until);
+            while !own.was_thawed() && migration.step(*goal).await.is_ok_and(goes_on) {}
+        }
+    });
+    let is_frozen = tokio::select! {
+        () = life.died.notified() => true,
+        _ = &mut steps => false,
+    };
+    is_frozen.then_some(async move {
+        life.thaw();
+        steps.await.expect("no panic");
+    })
+}
+
+/// The frozen coordinator seals, aborts and finishes. Others abort, finish, or finish and move back before it continues.
+#[tokio::test]
+async fn late_calls_of_a_frozen_coordinator_undo_nothing() {
+    const WAYS: &[Way] = &[(FINISH, Some(Stage::Sealed)), (Goal::Abort, None), (FINISH, None)];
+    let watchdog = Watchdog::start().expect("threads");
+    let mut late = 0;
+    for (goal, moves_back) in [(Goal::Abort, false), (FINISH, false), (FINISH, true)] {
+        for point in 0.. {
+            let stores = Stores::new(&watchdog);
+            let back = stores.exchanged();
+            let Some(frozen) = freeze_at(&stores, point, WAYS).await else { break };
+            if let Err(error) = go(&stores.migration(), goal).await {
+                assert!(matches!(error, MigrationError::TooLate), "{error}");
+                continue;
+            }
+            if moves_back {
+                go(&back.migration(), FINISH).await.expect("moved back");
+            }
+            let now = if moves_back { &back } else { &stores };
+            let records = async || {
+                let status = now.migration().status().await.expect("answered");
+                (status.stage, status.is_final)
+            };
+            let (before, token) = (records().await, now.token_of_the_fleet().await.expect("free"));
+            frozen.await;
+            // One that froze before it began takes a step of its own, which is not late.
+            if goal == Goal::Abort && records().await.0 == Stage::Both {
+                continue;
+            }
+            let at = format!("{goal:?}, back: {moves_back}, point {point}");
+            assert_eq!(records().await, before, "{at}");
+            assert!(now.token_of_the_fleet().await > Some(token), "{at}");
+            if !moves_back || stores.migration().status().await.expect("answered").stage == Stage::Source {
+                assert_eq!(now.token(&now.source).await.is_ok(), goal == Goal::Abort, "{at}");
+                late += 1;
+            }
+        }
+    }
+    println!("{late} coordinators continued late");
+    assert!(late > 500);
+}
+
+#[tokio::test]
+async fn a_seal_that_was_broken_by_hand_is_set_again_before_the_switch() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Sealed)).await.expect("sealed");
+    let refused = stores.exchanged().migration().step(FINISH).await;
+    assert!(matches!(refused, Err(MigrationError::AnotherMigration)), "{refused:?}");
+    leasehold_core::LeaseAdmin::raise_epoch(&stores.client()).await.expect_err("it would reopen the source");
+    leasehold_core::LeaseAdmin::raise_epoch(&stores.source).await.expect("raised");
+    let before = stores.token(&stores.source).await.expect("it grants again");
+    go(&stores.migration(), FINISH).await.expect("finished");
+    assert!(stores.token_of_the_fleet().await > before);
+    stores.token(&stores.source).await.expect_err("sealed");
+}
+
 /// Two coordinators freeze on their way to the seal, at every pair of points. The first one continues first.
 #[tokio::test]
 async fn an_overtaken_coordinator_never_lifts_the_source_into_the_targets_epoch() {
     let watchdog = Watchdog::start().expect("threads");
-    let freeze_at = async |stores: &Stores, point| {
-        let life = Life::of(point);
-        let [source, target] =
-            [&stores.source, &stores.target].map(|store| Arc::new(Mortal::new(store, &life)) as _);
-        let migration = Migration::new(source, target, stores.context.clone()).expect("both can take part");
-        let mut step = tokio::spawn(async move { drop(migration.step(FINISH).await) });
-        let is_frozen = tokio::select! {
-            () = life.died.notified() => true,
-            _ = &mut step => false,
-        };
-        is_frozen.then_some(async move {
-            life.thaw();
-            step.await.expect("no panic")
-        })
-    };
     let mut granted = 0;
     'all: for first in 0.. {
         for second in 0.. {
             let stores = Stores::new(&watchdog);
             go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
-            let Some(overtaken) = freeze_at(&stores, first).await else { break 'all };
-            let Some(later) = freeze_at(&stores, second).await else { break };
+            let Some(overtaken) = freeze_at(&stores, first, &[(FINISH, Some(Stage::Sealed))]).await else {
+                break 'all;
+            };
+            let Some(later) = freeze_at(&stores, second, &[(FINISH, Some(Stage::Sealed))]).await else {
+                break;
+            };
             overtaken.await;
             let before = stores.token(&stores.source).await.ok().flatten();
             later.await;
@@ -679,4 +760,72 @@ async fn a_start_right_after_an_abort_waits_for_the_fleet() {
     go(&migration, Goal::Abort).await.expect("aborted");
     let moved = migration.step(FINISH).await;
     assert!(matches!(moved, Ok(Moved::Waiting(Waiting::Clients { count: 1 }))), "{moved:?}");
+}
+
+/// The abort either reaches the first target, or leaves its record as it was.
+#[tokio::test]
+async fn a_former_target_does_not_pass_for_the_present_one() {
+    let watchdog = Watchdog::start().expect("threads");
+    for is_told in [true, false] {
+        let former = Stores::new(&watchdog);
+        let present = Stores { source: former.source.clone(), ..Stores::new(&watchdog) };
+        go_until(&former.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+        let alone = Migration::without_target(Arc::new(former.source.clone()), watchdog.context());
+        let aborting = if is_told { former.migration() } else { alone.expect("it can take part") };
+        go(&aborting, Goal::Abort).await.expect("aborted");
+        for until in [Some(Stage::Both), None] {
+            go_until(&present.migration(), FINISH, until).await.expect("moved");
+            let refused = former.token(&former.client()).await.expect_err("it would lock another store");
+            assert_eq!(refused.kind(), ErrorKind::ConfigInvalid, "{refused}");
+            assert!(matches!(former.migration().step(FINISH).await, Err(MigrationError::AnotherMigration)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_aborted_way_back_seals_the_old_store_again() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    let back = stores.exchanged().migration();
+    go(&stores.migration(), FINISH).await.expect("moved");
+    go_until(&back, FINISH, Some(Stage::Both)).await.expect("started");
+    go(&back, Goal::Abort).await.expect("aborted");
+    stores.token(&stores.source).await.expect_err("sealed");
+    let last = stores.token_of_the_fleet().await.expect("free");
+    go(&back, FINISH).await.expect("moved back");
+    assert!(stores.token(&stores.source).await.expect("open") > Some(last));
+}
+
+#[tokio::test]
+async fn a_store_that_comes_back_empty_stops_clients_and_leaves_a_way_out() {
+    let watchdog = Watchdog::start().expect("threads");
+    for is_source in [true, false] {
+        let mut stores = Stores::new(&watchdog);
+        go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+        let last = stores.token_of_the_fleet().await.expect("free");
+        let emptied = if is_source { &mut stores.source } else { &mut stores.target };
+        *emptied = MemoryBackend::new(watchdog.context());
+        assert!(matches!(stores.migration().step(FINISH).await, Err(MigrationError::AnotherMigration)));
+        stores.token(&stores.client()).await.expect_err("nobody knows where the fleet is");
+        if is_source {
+            stores.migration().finish_without_source(Duration::ZERO).await.expect("given up");
+            stores.token(&stores.source).await.expect_err("sealed");
+        } else {
+            go(&stores.migration(), Goal::Abort).await.expect("aborted");
+        }
+        assert!(stores.token_of_the_fleet().await > Some(last));
+    }
+}
+
+/// As "busy", a scheduled job would be skipped for ever.
+#[tokio::test]
+async fn a_client_two_migrations_behind_gets_an_error() {
+    let watchdog = Watchdog::start().expect("threads");
+    let first = Stores::new(&watchdog);
+    let second = Stores { source: first.target.clone(), ..Stores::new(&watchdog) };
+    for stores in [&first, &second] {
+        go(&stores.migration(), FINISH).await.expect("moved");
+    }
+    let refused = first.token(&first.client()).await.expect_err("both of its stores are sealed");
+    assert!(refused.message().contains("has left the new store"), "{refused}");
 }

@@ -51,7 +51,7 @@ fn a_working_fleet_moves_between_every_two_stores_and_back() {
 }
 
 /// What a migration asks of a store: sealed, it grants nothing to anybody and keeps what is held; opened again, its tokens
-/// are above all before.
+/// are above all before. Floors that arrive late neither reopen it nor seal it.
 #[tokio::test]
 async fn every_store_is_sealed_and_opened_again() {
     let servers = Servers::start();
@@ -60,15 +60,19 @@ async fn every_store_is_sealed_and_opened_again() {
         let one = connect(&url, &watchdog).await.expect("it answers");
         let other = connect(&url, &watchdog).await.expect("it answers");
         let ttl = Duration::from_secs(10);
-        let (movable, seen) = (one.facets().movable, other.facets().movable);
-        let (movable, seen) = (movable.expect("it takes part"), seen.expect("it takes part"));
+        let admin = one.facets().admin.expect("for people");
+        let seen = other.facets().movable.expect("it takes part");
         let held = grant(&*one, "held", ttl).await;
         // Both know from where tokens come.
         release(&*other, &grant(&*other, "free", ttl).await).await;
-        assert!(!seen.is_sealed().await.expect("answered"), "{url}");
+        assert_eq!(seen.epoch().await.expect("answered"), 0, "{url}");
 
-        one.facets().admin.expect("for people").raise_floor(None, Token::LAST).await.expect("sealed");
-        assert!(seen.is_sealed().await.expect("answered"), "{url}");
+        let floor = |epoch| Token::from_parts(epoch, 0).expect("legal");
+        let seal = leasehold::migrate::decide::seal(1).expect("legal");
+        for floor in [seal, floor(1), floor(seal.epoch())] {
+            admin.raise_floor(None, floor).await.expect("answered");
+        }
+        assert_eq!(seen.epoch().await.expect("answered"), seal.epoch(), "{url}");
         let late = connect(&url, &watchdog).await.expect("a sealed store answers");
         for client in [&one, &other, &late] {
             let refused = client.acquire(&request("free", ttl)).await.expect_err(&url);
@@ -82,15 +86,14 @@ async fn every_store_is_sealed_and_opened_again() {
         assert!(matches!(renew(&*one, &held).await, RenewAnswer::Renewed { .. }), "{url}");
         assert!(matches!(release(&*one, &held).await, Released::Released), "{url}");
 
-        let floor = |epoch| Token::from_parts(epoch, 0).expect("legal");
-        let epoch = held.token.epoch() + 1;
-        movable.reopen(floor(epoch)).await.expect("opened");
-        // It is open already.
-        movable.reopen(floor(epoch + 9)).await.expect("nothing to do");
-        assert!(!seen.is_sealed().await.expect("answered"), "{url}");
+        let (epoch, mut last) = (seal.epoch() + 1, held.token);
         for client in [&one, &other, &late] {
+            for floor in [floor(epoch), seal] {
+                admin.raise_floor(None, floor).await.expect("answered");
+            }
             let next = grant(&**client, "free", ttl).await;
-            assert!(next.token > held.token && next.token.epoch() == epoch, "{url}: {next:?}");
+            assert!(next.token > last && next.token.epoch() == epoch, "{url}: {next:?}");
+            last = next.token;
             release(&**client, &next).await;
         }
 

@@ -1,7 +1,5 @@
 //! The suite on a fleet in each phase of a migration between real stores. Each store is the source once and the target
 //! once. Harnesses are called `redis-etcd-both` and so on, which a filter can select.
-//!
-//! ZooKeeper is missing: pairs with it fail four cases, which `docs/migration.md` lists.
 
 #[path = "moving/servers.rs"]
 mod all;
@@ -15,8 +13,8 @@ use leasehold::{BackendContext, BackendError};
 use leasehold_conformance::{Store, setup_main};
 use tokio::sync::OnceCell;
 
-const PAIRS: [[&str; 2]; 4] =
-    [["redis", "etcd"], ["etcd", "postgres"], ["postgres", "sqlite"], ["sqlite", "redis"]];
+const PAIRS: [[&str; 2]; 5] =
+    [["redis", "etcd"], ["etcd", "postgres"], ["postgres", "sqlite"], ["sqlite", "zk"], ["zk", "redis"]];
 const PHASES: [(Phase, &str); 3] =
     [(Phase::Source, "source"), (Phase::Both, "both"), (Phase::Target, "target")];
 
@@ -70,7 +68,9 @@ fn main() -> ExitCode {
     let mut code = ExitCode::SUCCESS;
     for pair in PAIRS {
         let mut ignored = include_str!("ignored_migrating.txt").to_owned();
-        ignored.extend(pair.contains(&"etcd").then_some(NATIVE_TOKENS));
+        ignored.extend((pair.contains(&"etcd") || pair.contains(&"zk")).then_some(NATIVE_TOKENS));
+        // A session fixes the ttl of what it keeps.
+        ignored.extend(pair.contains(&"zk").then_some("renew/changed_ttl_reaches_the_store\n"));
         let ignored: &str = ignored.leak();
         for (phase, word) in PHASES {
             let name: &str = format!("{}-{word}", pair.join("-")).leak();

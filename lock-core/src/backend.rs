@@ -192,7 +192,8 @@ pub trait LeaseAdmin: Debug + Send + Sync {
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError>;
 
     /// Raises the floor of one name, or of all when `name` is none: later tokens are larger than
-    /// `token`. A smaller `token` changes nothing.
+    /// `token`. A smaller `token` changes nothing. A migration seals and reopens a store by this
+    /// ([`Movable`](crate::migrate::Movable)).
     ///
     /// # Errors
     /// `Unsupported` (effect none) where tokens are the store's own and the floor cannot be imposed; else any kind.

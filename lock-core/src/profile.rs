@@ -18,6 +18,9 @@ pub enum Expiry {
     Session,
     /// With the connection that took it.
     Connection,
+    /// By a time to live, with a session or connection, or both: a migration between stores that differ in it. Only the
+    /// client that acquired a grant can renew it for certain, and closing that client need not free the name.
+    Mixed,
 }
 
 /// Where tokens come from.

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use leasehold_core::Token;
 use leasehold_core::migrate::decide::{
     AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Side, Situation, Stage, Verdict,
-    carry, epoch_without_source, floor_after_switch, next_move, next_step, verdict,
+    carry, epoch_without_source, floor_after_switch, next_move, next_step, seal, verdict,
 };
 use stateright::{Model, Property};
 
@@ -55,6 +55,8 @@ pub enum Mutant {
     OppositeOrder,
     /// A coordinator raises the epoch by one from wherever it is when the call arrives.
     EpochChosenLate,
+    /// The seal is the last token there is, and an abort lowers it.
+    SealLowered,
 }
 
 /// Without the seal: presences alone keep clients apart.
@@ -62,7 +64,7 @@ pub const NO_SEAL: [Mutant; 2] = [Mutant::NotSealed, Mutant::StrangersNotAwaited
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 15] = [
+    pub const ALL: [Mutant; 16] = [
         Mutant::ClientsNotAwaited,
         Mutant::NoSecondLook,
         Mutant::GrantOutlivesPresence,
@@ -78,6 +80,7 @@ impl Mutant {
         Mutant::NoWriteBack,
         Mutant::OppositeOrder,
         Mutant::EpochChosenLate,
+        Mutant::SealLowered,
     ];
 }
 
@@ -137,6 +140,10 @@ impl Store {
         self.floor.map_or(0, Token::epoch)
     }
 
+    fn is_sealed(&self) -> bool {
+        self.floor.is_some_and(|floor| floor.native() == Token::NATIVE_MAX)
+    }
+
     fn lift(&mut self, epoch: u64) {
         self.floor = self.floor.max(Token::from_parts(epoch, 0).ok());
     }
@@ -180,8 +187,8 @@ pub enum Coordinator {
     Decided(bool, (Stage, u64), Move),
     /// It has done what comes before the record is written.
     Prepared(bool, Stage, (Stage, u64)),
-    /// It has written that the source is sealed, and has to see to it.
-    Sealing,
+    /// It has written that the source is sealed after this epoch, and has to see to it.
+    Sealing(u64),
 }
 
 impl Coordinator {
@@ -190,7 +197,7 @@ impl Coordinator {
             Coordinator::Began(may_write, ..)
             | Coordinator::Decided(may_write, ..)
             | Coordinator::Prepared(may_write, ..) => *may_write = false,
-            Coordinator::Idle | Coordinator::Sealing => {}
+            Coordinator::Idle | Coordinator::Sealing(_) => {}
         }
     }
 }
@@ -221,7 +228,7 @@ pub struct State {
 }
 
 impl State {
-    /// An epoch above those of both stores; none while the source is sealed.
+    /// An epoch above those of both stores, if one is left.
     fn unused_epoch(&self) -> Option<u64> {
         Some(self.source.epoch().max(self.target.epoch()) + 1).filter(|epoch| *epoch <= Token::EPOCH_MAX)
     }
@@ -366,8 +373,8 @@ impl Scope {
         let holder = |store: &Store| store.lock.map(|(owner, _)| owner);
         let is_stranger = state.source.lock.is_some() && holder(&state.source) != holder(&state.target);
         let strangers = usize::from(is_stranger && !self.lacks(Mutant::StrangersNotAwaited));
-        let is_sealed = state.source.floor == Some(Token::LAST);
-        next_move(goal, &Situation { stage, present: &present, strangers, is_sealed })
+        // Nobody raises an epoch by hand here, and the protocol must not need that check.
+        next_move(goal, &Situation { stage, present: &present, strangers, is_seal_broken: false })
     }
 
     /// What has to be done before the record is written, and what is written then.
@@ -401,9 +408,10 @@ impl Scope {
             }
             Move::Open => (Stage::Opening, epoch + OPENED_ABOVE),
             Move::Opened => {
-                if state.source.floor == Some(Token::LAST) {
-                    state.source.floor = Token::from_parts(epoch, 0).ok();
+                if self.lacks(Mutant::SealLowered) && state.source.is_sealed() {
+                    state.source.floor = None;
                 }
+                state.source.lift(epoch);
                 (Stage::Both, epoch)
             }
             Move::Final | Move::WaitForClients | Move::WaitForStrangers | Move::TooLate | Move::Done => {
@@ -412,9 +420,11 @@ impl Scope {
         })
     }
 
-    fn seal(&self, state: &mut State) {
-        if !self.lacks(Mutant::NotSealed) {
+    fn seal(&self, state: &mut State, epoch: u64) {
+        if self.lacks(Mutant::SealLowered) {
             state.source.floor = Some(Token::LAST);
+        } else if !self.lacks(Mutant::NotSealed) {
+            state.source.floor = state.source.floor.max(seal(epoch));
         }
     }
 }
@@ -529,7 +539,7 @@ impl Model for Scope {
                 Coordinator::Idle => None,
                 Coordinator::Began(..) => Some(Action::Decide(k)),
                 Coordinator::Decided(..) => Some(Action::Prepare(k)),
-                Coordinator::Prepared(..) | Coordinator::Sealing => Some(Action::Commit(k)),
+                Coordinator::Prepared(..) | Coordinator::Sealing(_) => Some(Action::Commit(k)),
             });
         }
     }
@@ -553,7 +563,7 @@ impl Model for Scope {
                     return None;
                 }
                 // A presence is a lease of the source, which may be sealed.
-                if before.source.floor == Some(Token::LAST) {
+                if before.source.is_sealed() {
                     client.at = At::Away;
                 } else if self.lacks(Mutant::NoSecondLook) {
                     (client.at, client.last) = (At::Acting(phase, Locks::default()), Some(phase));
@@ -612,7 +622,7 @@ impl Model for Scope {
                 let client = &mut state.clients[usize::from(c)];
                 let At::Holding(phase, token) = client.at else { return None };
                 let next = self.read(before, true)?;
-                if next != Phase::Target && (before.is_lost || before.source.floor == Some(Token::LAST)) {
+                if next != Phase::Target && (before.is_lost || before.source.is_sealed()) {
                     return None;
                 }
                 client.at = At::Carrying(phase, token, next);
@@ -670,7 +680,7 @@ impl Model for Scope {
                     return None;
                 };
                 if matches!((goal, read.0), (Goal::Finish { .. }, Stage::Sealed)) {
-                    self.seal(&mut state);
+                    self.seal(&mut state, read.1);
                 }
                 let next = self.decide(&state, read.0, goal);
                 let mut read = read;
@@ -702,12 +712,12 @@ impl Model for Scope {
                         let by_stage = self.lacks(Mutant::ComparedByStage) && state.stage == stage;
                         if by_stage || may_write {
                             (state.stage, state.epoch) = to;
-                            if matches!(to.0, Stage::Sealed | Stage::Target) {
-                                *coordinator = Coordinator::Sealing;
+                            if to.0 == Stage::Sealed {
+                                *coordinator = Coordinator::Sealing(to.1);
                             }
                         }
                     }
-                    Coordinator::Sealing => self.seal(&mut state),
+                    Coordinator::Sealing(epoch) => self.seal(&mut state, epoch),
                     _ => return None,
                 }
             }

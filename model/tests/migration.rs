@@ -6,8 +6,7 @@ use leasehold_model::migration::{Mutant, NO_SEAL, Scope, can_always_finish, chec
 
 /// A client that follows the migration, and one that knows the source alone.
 const MIXED: Scope = Scope { clients: 1, strangers: 1, ..Scope::SMALL };
-/// The same with two coordinators that both go forward. With `steps: 6, aborts: 1` the protocol has a known
-/// counter-example: see "What to know" in `docs/migration.md`.
+/// The same with two coordinators that both go forward.
 const RIVALS: Scope = Scope { coordinators: 2, ..MIXED };
 
 fn holds(scope: Scope) {
@@ -115,4 +114,19 @@ fn two_coordinators_may_finish_at_once() {
 #[test]
 fn a_coordinator_that_was_overtaken_creates_no_epoch() {
     fails(Scope { without: &[Mutant::EpochChosenLate], ..RIVALS });
+}
+
+/// A seal arrives after the abort that overtook it, and the abort is repeated.
+#[test]
+fn a_late_seal_changes_nothing() {
+    const LATE: Scope = Scope { clients: 0, attempts: 2, steps: 6, aborts: 1, ..RIVALS };
+    // With a stranger alone there is no client to wait for, nor one that reaches the target.
+    holds(Scope { without: &[Mutant::ClientsNotAwaited], ..LATE });
+    fails(Scope { without: &[Mutant::SealLowered], ..LATE });
+}
+
+#[test]
+#[ignore = "minutes: `cargo test -p leasehold-model -- --ignored`"]
+fn a_client_is_safe_beside_coordinators_that_finish_and_abort() {
+    holds(Scope { strangers: 0, attempts: 2, steps: 6, aborts: 1, ..RIVALS });
 }

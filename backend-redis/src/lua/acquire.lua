@@ -25,8 +25,8 @@ local granted = redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2])
 local last = false
 if granted then
   last = redis.pcall('SET', KEYS[2], mine, 'KEEPTTL', 'GET')
-  -- What is no text has no length of 20 either.
-  if last and #last == 20 and last < mine and string.find(last, '^%d+$') and (not ARGV[5] or mine > ARGV[5]) then
+  -- What is no text has no length of 20 either. A floor near the end of its epoch may be a seal.
+  if last and #last == 20 and last < mine and string.find(last, '^%d%d%d%d[0-3]%d+$') and (not ARGV[5] or mine > ARGV[5]) then
     -- The floor's life begins anew when these digits change, every 10,000 s: it would cost as much as the rest.
     if string.sub(last, 1, 10) ~= string.sub(mine, 1, 10) or ARGV[6] then
       redis.call('PEXPIRE', KEYS[2], string.format('%.0f', tonumber(ARGV[2]) * 2 + ${FLOOR_TTL_MS}))
@@ -63,6 +63,10 @@ if granted then
     return refusal
   end
   namespace = namespace or ''
+  -- A seal binds whatever epoch the client remembers.
+  if namespace ~= '' and not after(namespace, stamp) then
+    return refuse('exhausted', now)
+  end
   local high = last or namespace
   if wanted > high then
     high = wanted

@@ -23,7 +23,9 @@ for k = 2, #KEYS, 2 do
       and string.sub(record, 36, 36) == '-' then
       redis.call('SET', lease, string.sub(record, 1, 35) .. floor .. string.sub(record, 56), 'KEEPTTL')
     end
-    set_floor(key, ARGV[1], namespace, math.max(redis.call('PTTL', key), tonumber(ARGV[2])), now)
+    -- A seal lives for decades; what replaces it does not inherit that.
+    local left = floor and not after(floor, now) and 0 or redis.call('PTTL', key)
+    set_floor(key, ARGV[1], namespace, math.max(left, tonumber(ARGV[2])), now)
   end
 end
 return bad

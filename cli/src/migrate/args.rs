@@ -102,7 +102,7 @@ impl MigrateArgs {
                 Job::Step { goal, until: &[Stage::Source, Stage::Both, Stage::Opening, Stage::Target] }
             }
             Action::Advance | Action::Finish => Job::Step { goal, until: &[] },
-            Action::Abort => Job::Step { goal: Goal::Abort, until: &[Stage::Source] },
+            Action::Abort => Job::Step { goal: Goal::Abort, until: &[] },
         })
     }
 }

@@ -62,10 +62,6 @@ async fn connect(
     let is_silent = |failure: &Failure| failure.ending == Exit::Unavailable.into();
     let source = match (client(from).await, job) {
         (Err(failure), Job::GiveUpSource(_)) if is_silent(&failure) => None,
-        (Ok(client), Job::GiveUpSource(_)) => {
-            crate::connect::finish(&client, watchdog, Duration::from_millis(500)).await;
-            return Err(Failure::config(MigrationError::SourceThere));
-        }
         (source, _) => Some(source?),
     };
     let target = match client(to).await {

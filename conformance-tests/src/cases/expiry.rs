@@ -101,7 +101,9 @@ pub(crate) async fn asking_again_starts_the_countdown_anew(bench: Bench) -> Resu
     request.store_ttl = a.ttl();
     let again = a.granted(&request).await?;
     let left = b.store_inspect(&request.name).await?.free_in;
-    let most = again.ttl + a.profile().ttl_granularity;
+    // The half that a session keeps has that session's ttl.
+    let is_mixed = a.profile().expiry == leasehold_core::Expiry::Mixed;
+    let most = if is_mixed { a.long_ttl().max(again.ttl) } else { again.ttl } + a.profile().ttl_granularity;
     check!(left.is_none_or(|left| left <= most), "{left:?} left after asking for {:?}", again.ttl);
     Ok(())
 }

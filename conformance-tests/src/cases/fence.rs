@@ -58,6 +58,10 @@ pub(crate) async fn token_survives_a_reconnect(bench: Bench) -> Result<(), Faile
         let released = b.release(&kept.claim()).await?;
         take!(released, Released::Released => (), "the owner over another connection");
     }
+    if b.profile().expiry == Expiry::Mixed {
+        // Ends whatever part of it has outlived the session.
+        b.release(&kept.claim()).await?;
+    }
     let next = b.grant(&held, b.ttl()).await?;
     check!(next.token > kept.token, "token {} after {}", next.token, kept.token);
     Ok(())

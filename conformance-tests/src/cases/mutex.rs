@@ -159,7 +159,12 @@ pub(crate) async fn same_owner_gets_the_same_token(bench: Bench) -> Result<(), F
         for _ in 0..2 {
             let again = a.granted(&request).await?;
             check!(again.token == first.token, "token {} after {}", again.token, first.token);
-            take!(b.attempt(&request).await?, Attempt::Held(_) => (), "granted to another session");
+            if let Attempt::Granted(other) = b.attempt(&request).await? {
+                check!(a.profile().expiry == Expiry::Mixed, "granted to another session");
+                check!(other.token == first.token, "token {} after {}", other.token, first.token);
+            }
+            let renewed = a.renew(&first.claim(), a.long_ttl()).await?;
+            take!(renewed, leasehold_core::RenewAnswer::Renewed { .. } => (), "lost after another session asked");
         }
         b.refused(&request.name, b.ttl()).await?;
         return Ok(());

@@ -81,6 +81,11 @@ impl<'a> Store<'a> {
         }
     }
 
+    /// Whether the profile leaves open what another client's call does to this owner's grant. Such calls are not made.
+    fn is_unspecified(&self, model: &Model, node: usize, owner: usize) -> bool {
+        self.nodes[node].profile().expiry == leasehold_core::Expiry::Mixed && model.is_elsewhere(node, owner)
+    }
+
     fn claim(&self, model: &Model, owner: usize) -> Claim {
         let (id, token) = self.owners[owner];
         Claim::new(self.names[model.owners[owner].name].clone(), id, token)
@@ -155,6 +160,9 @@ impl<'a> Store<'a> {
         request.owner = self.owners[owner].0;
         request.holder_info = info(owner)?;
         request.token_floor = floor.then(|| self.floor_above(name)).transpose()?;
+        if held && self.is_unspecified(model, node, owner) {
+            return Ok(());
+        }
         let attempt = self.nodes[node].attempt(&request).await?;
         if held && model.is_elsewhere(node, owner) {
             take!(attempt, Attempt::Held(_) => (), "granted to another session");
@@ -201,8 +209,10 @@ impl<'a> Store<'a> {
         agreed: &mut Agreed,
     ) -> Result<(), Failed> {
         let now = self.bench.now();
+        let batch: Vec<_> =
+            batch.iter().copied().filter(|(owner, ..)| !self.is_unspecified(model, node, *owner)).collect();
         let mut renewals = Vec::new();
-        for &(owner, ttl, floor) in batch {
+        for &(owner, ttl, floor) in &batch {
             let name = model.owners[owner].name;
             let mut renewal = Renewal::new(self.claim(model, owner), self.ttl(ttl), now);
             renewal.token_floor = floor.then(|| self.floor_above(name)).transpose()?;

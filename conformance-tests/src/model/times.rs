@@ -51,7 +51,8 @@ impl Times {
             && profile.ttl_min <= TTL_MIN_MAX;
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         // What moves to have another ttl shares the one that it leaves.
-        let are_shared = profile.expiry == Expiry::Session || profile.ttl_change == TtlChange::Move;
+        let are_shared = matches!(profile.expiry, Expiry::Session | Expiry::Mixed)
+            || profile.ttl_change == TtlChange::Move;
         // Long enough for a while in which a grant has not run out for certain.
         let shortest = ms(profile.ttl_min).max(if are_shared { 2_003 } else { 701 });
         fits.then(|| Times {

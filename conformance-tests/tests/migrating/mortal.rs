@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use leasehold_core::migrate::Movable;
-use leasehold_core::quorum::Member;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
     ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Page, Profile,
@@ -29,6 +28,10 @@ impl Life {
     /// Lets the client continue, to its end.
     pub(crate) fn thaw(&self) {
         self.frozen.close();
+    }
+
+    pub(crate) fn was_thawed(&self) -> bool {
+        self.frozen.is_closed()
     }
 
     async fn point(&self) {
@@ -90,7 +93,6 @@ impl LeaseBackend for Mortal {
         facets.admin = Some(self);
         facets.fenced = Some(self);
         facets.movable = Some(self);
-        facets.member = Some(self);
         facets
     }
     async fn close(&self) {
@@ -152,23 +154,10 @@ impl FencedStore for Mortal {
 
 #[async_trait]
 impl Movable for Mortal {
-    async fn is_sealed(&self) -> Result<bool, BackendError> {
-        passing!(self, self.store.is_sealed())
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        passing!(self, self.store.epoch())
     }
     async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
         passing!(self, self.store.fenced_names())
-    }
-    async fn reopen(&self, floor: Token) -> Result<(), BackendError> {
-        passing!(self, self.store.reopen(floor))
-    }
-}
-
-#[async_trait]
-impl Member for Mortal {
-    async fn highest_token(&self) -> Result<Option<Token>, BackendError> {
-        passing!(self, self.store.highest_token())
-    }
-    async fn raise_floor_while(&self, _: &LeaseName, _: Token, _: Token) -> Result<bool, BackendError> {
-        unreachable!("only a quorum calls it")
     }
 }

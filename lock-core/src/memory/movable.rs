@@ -8,16 +8,8 @@ use crate::{BackendError, LeaseName, Token};
 
 #[async_trait]
 impl Movable for MemoryBackend {
-    async fn is_sealed(&self) -> Result<bool, BackendError> {
-        Ok(self.open("is_sealed")?.floor == Some(Token::LAST))
-    }
-
-    async fn reopen(&self, floor: Token) -> Result<(), BackendError> {
-        let mut contents = self.open("reopen")?;
-        if contents.floor == Some(Token::LAST) {
-            contents.floor = Some(floor);
-        }
-        Ok(())
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        Ok(self.open("epoch")?.highest().map_or(0, Token::epoch))
     }
 
     async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {

@@ -107,6 +107,19 @@ impl LeaseAdmin for MigratingBackend {
     }
 
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
+        for side in self.locked().await? {
+            if super::is_sealed(self.at(side)).await? {
+                let message = "a migration has sealed one of the stores, and a new epoch would reopen it; nothing was changed. Finish the migration, or abort it";
+                // why: records were read only.
+                return Err(BackendError::new(
+                    crate::ErrorKind::ConfigInvalid,
+                    crate::Effect::None,
+                    "migrate",
+                    "raise_epoch",
+                    message,
+                ));
+            }
+        }
         let mut epoch = 0;
         for side in self.locked().await? {
             epoch = epoch.max(self.admin(side)?.raise_epoch().await?);

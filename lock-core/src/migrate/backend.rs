@@ -57,7 +57,7 @@ impl MigratingBackend {
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] when one of the stores cannot take part: it has no fenced values, no list of its names,
-    /// or cannot be opened again.
+    /// or cannot be sealed.
     pub fn new(
         source: Arc<dyn LeaseBackend>,
         target: Arc<dyn LeaseBackend>,
@@ -105,7 +105,11 @@ impl MigratingBackend {
                     let grant = match self.at(side).acquire(&ask).await {
                         Ok(Attempt::Granted(grant)) => grant,
                         Ok(Attempt::Held(mut contention)) => {
-                            self.undo(request, &locks).await?;
+                            // A session refuses its own owner on another client, who relies on the source's lock too.
+                            let owner = request.owner.fingerprint();
+                            if contention.holder.as_ref().is_none_or(|holder| holder.fingerprint != owner) {
+                                self.undo(request, &locks).await?;
+                            }
                             if let Some(holder) = contention.holder.take_if(|_| side == Side::Target) {
                                 contention.holder = Some(unmarked_holder(holder));
                             }
@@ -244,11 +248,7 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
         (TtlChange::Refused, _) | (_, TtlChange::Refused) => TtlChange::Refused,
         _ => TtlChange::Move,
     };
-    profile.expiry = match (source.expiry, target.expiry) {
-        (Expiry::Ttl, expiry) | (expiry, Expiry::Ttl) => expiry,
-        (Expiry::Connection, _) | (_, Expiry::Connection) => Expiry::Connection,
-        _ => Expiry::Session,
-    };
+    profile.expiry = if source.expiry == target.expiry { source.expiry } else { Expiry::Mixed };
     profile
 }
 

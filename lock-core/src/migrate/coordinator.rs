@@ -13,7 +13,7 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::admin::names;
 use super::decide::{self, Goal, Move, Phase, Side, Situation, Stage};
-use super::movable::{Movable, seal};
+use super::movable::Movable;
 use super::plan::{Loss, Property};
 use super::presence::{place, presence_prefix, unsupported};
 use super::record::{Change, MigrationRecord, Part, Place, RESERVED};
@@ -67,7 +67,7 @@ pub enum MigrationError {
     },
     /// One of the stores is part of another migration.
     #[error(
-        "one of these stores is part of another migration, or was and still says so: finish that one, or abort it, with the stores that it was started with"
+        "one of these stores is part of another migration, or was and still says so: finish that one, or abort it, with the stores that it was started with. If the new store has lost its data, abort; if the old one has, see the page on migration"
     )]
     AnotherMigration,
     /// The fleet would lose promises that nobody has accepted the loss of.
@@ -241,14 +241,14 @@ impl Migration {
         Ok(facet(self.at(side)?, |store| store.facets().fenced, VALUES)?)
     }
 
-    fn place(&self, side: Side) -> Result<Place<'_>, MigrationError> {
+    pub(super) fn place(&self, side: Side) -> Result<Place<'_>, MigrationError> {
         Ok(place(self.at(side)?, side)?)
     }
 
     /// Where the migration is, and who follows it. Changes nothing.
     ///
     /// # Errors
-    /// What a store answers.
+    /// What a store answers; [`MigrationError::AnotherMigration`] if the source's fleet moves to another target.
     ///
     /// # Cancel safety
     /// Dropped, nothing remains.
@@ -257,9 +257,10 @@ impl Migration {
         let (mut is_final, mut target_names) = (false, None);
         if self.target.is_some() {
             let target = self.place(Side::Target)?.read().await?;
-            is_final = target.is_some_and(|there| {
-                there.stage == Stage::Target && source.as_ref().is_some_and(|here| here.id == there.id)
-            });
+            if let Some(here) = source.as_ref().filter(|here| here.stage != Stage::Source) {
+                let there = target.filter(|there| there.is_pair_of(here));
+                is_final = there.ok_or(MigrationError::AnotherMigration)?.stage == Stage::Target;
+            }
             target_names = Some(self.count_names(Side::Target).await?);
         }
         Ok(MigrationStatus {
@@ -281,24 +282,31 @@ impl Migration {
     pub async fn step(&self, goal: Goal) -> Result<Moved, MigrationError> {
         let forward = matches!(goal, Goal::Finish { .. });
         // From here on nobody who began earlier can write: what is seen below holds until the record is written.
-        let (change, now) = self.begin(forward).await?;
+        let (change, mut now) = self.begin(forward).await?;
         self.refuse_other_move(&now, forward).await?;
         let (stage, epoch) = (now.stage, now.epoch);
         let source = self.admin(Side::Source)?;
-        if forward && stage == Stage::Sealed {
-            seal(source).await?;
+        let is_sealed = forward && stage == Stage::Sealed;
+        if is_sealed {
+            // Whoever wrote the record may have died before this.
+            source.raise_floor(None, seal(epoch)?).await?;
         }
         // Together: while the source is sealed nobody is granted a name.
-        let is_sealed = async { Ok::<_, MigrationError>(self.movable(Side::Source)?.is_sealed().await?) };
+        let is_seal_broken = async {
+            Ok::<_, MigrationError>(
+                is_sealed && self.movable(Side::Source)?.epoch().await? > seal(epoch)?.epoch(),
+            )
+        };
         let strangers = async {
             match stage {
                 Stage::Both | Stage::Sealed if forward => self.strangers().await,
                 _ => Ok(Strangers::default()),
             }
         };
-        let (is_sealed, strangers, clients) = try_join3(is_sealed, strangers, self.clients()).await?;
+        let (is_seal_broken, strangers, clients) =
+            try_join3(is_seal_broken, strangers, self.clients()).await?;
         let present: Vec<Phase> = clients.iter().map(|client| client.phase).collect();
-        let seen = Situation { stage, present: &present, strangers: strangers.count, is_sealed };
+        let seen = Situation { stage, present: &present, strangers: strangers.count, is_seal_broken };
         let (to, epoch) = match decide::next_move(goal, &seen) {
             Move::ToBoth => {
                 // After an abort, clients keep their names in the target until they have followed.
@@ -307,12 +315,12 @@ impl Migration {
                     Err(MigrationError::TargetInUse { .. }) if count > 0 => {
                         return Ok(Moved::Waiting(Waiting::Clients { count }));
                     }
-                    ready => ready?,
+                    ready => now = ready?,
                 }
                 (Stage::Both, epoch)
             }
             Move::BackToSource => {
-                self.withdraw(&now).await;
+                self.withdraw(&change, &now).await;
                 (Stage::Source, epoch)
             }
             Move::Seal => {
@@ -329,7 +337,7 @@ impl Migration {
             // The target may have been lifted already, and the source may have learned of it.
             Move::Open => (Stage::Opening, epoch + decide::OPENED_ABOVE),
             Move::Opened => {
-                self.movable(Side::Source)?.reopen(floor(epoch)?).await?;
+                source.raise_floor(None, floor(epoch)?).await?;
                 (Stage::Both, epoch)
             }
             Move::Final => return self.finalise(&now).await,
@@ -344,14 +352,19 @@ impl Migration {
             }
             Move::TooLate => return Err(MigrationError::TooLate),
             Move::Done => {
-                self.withdraw(&now).await;
+                self.withdraw(&change, &now).await;
+                match self.reseal_target(&change).await {
+                    // The source is enough for an abort.
+                    Err(MigrationError::StoreMissing) => {}
+                    Err(MigrationError::Store(e)) if e.is_retryable() => {}
+                    resealed => resealed?,
+                }
                 return Ok(Moved::Done);
             }
         };
-        self.place(Side::Source)?.commit(change, &MigrationRecord::new(to, epoch, &now.id)).await?;
-        if matches!(to, Stage::Sealed | Stage::Target) {
-            // After the switch once more: see what can go wrong.
-            seal(source).await?;
+        self.place(Side::Source)?.commit(change, &now.at(to, epoch)).await?;
+        if to == Stage::Sealed {
+            source.raise_floor(None, seal(epoch)?).await?;
         }
         Ok(Moved::To(to))
     }
@@ -360,7 +373,8 @@ impl Migration {
     /// That it is lost, and does not come back, is the caller's word. `longest_ttl` is that of the fleet: leases that were
     /// held in the source alone are over after it. Idempotent.
     ///
-    /// Only for a [`Migration::without_source`]: a store that answers is left in order, by [`Migration::step`].
+    /// Only for a [`Migration::without_source`], or a source that answers but has lost the migration's record: that one is
+    /// sealed. Any other source is left in order, by [`Migration::step`].
     ///
     /// # Errors
     /// [`MigrationError::NotBegun`], and what the target answers.
@@ -368,25 +382,36 @@ impl Migration {
     /// # Cancel safety
     /// Dropped, the fleet may have been told, or not: ask again, which waits again.
     pub async fn finish_without_source(&self, longest_ttl: Duration) -> Result<(), MigrationError> {
-        if self.source.is_some() {
+        if self.source.is_some() && self.place(Side::Source)?.read().await?.is_some() {
             return Err(MigrationError::SourceThere);
         }
         let place = self.place(Side::Target)?;
-        match place.read().await?.map(|record| record.stage) {
-            Some(Stage::Target) => return Ok(()),
-            Some(Stage::Both) => {}
-            _ => return Err(MigrationError::NotBegun),
-        }
-        let over = self.context.now() + longest_ttl + crate::deadline::drift(longest_ttl);
-        self.context.sleep_until(over).await;
-        let change = place.begin().await?;
-        let Some(record) = change.record.clone().filter(|record| record.stage == Stage::Both) else {
-            return Err(MigrationError::NotBegun);
+        let begun = |record: Option<MigrationRecord>| {
+            record.filter(|record| record.stage != Stage::Source).ok_or(MigrationError::NotBegun)
         };
-        let admin = self.admin(Side::Target)?;
-        let epoch = decide::epoch_without_source(admin.raise_epoch().await?);
-        admin.raise_floor(None, floor(epoch)?).await?;
-        Ok(place.commit(change, &MigrationRecord::new(Stage::Target, epoch, &record.id)).await?)
+        let mut record = begun(place.read().await?)?;
+        // It came back empty, and grants to clients of its plain URL.
+        let mut emptied = None;
+        if self.source.is_some() {
+            let epoch = self.movable(Side::Source)?.epoch().await?;
+            self.admin(Side::Source)?.raise_floor(None, last_of(epoch)?).await?;
+            emptied = Some(epoch);
+        }
+        if record.stage != Stage::Target {
+            let over = self.context.now() + longest_ttl + crate::deadline::drift(longest_ttl);
+            self.context.sleep_until(over).await;
+            let change = place.begin().await?;
+            let found = begun(change.record.clone())?;
+            let highest = self.movable(Side::Target)?.epoch().await?.max(emptied.unwrap_or(0));
+            record = found.at(Stage::Target, decide::epoch_without_source(highest + 1));
+            self.admin(Side::Target)?.raise_floor(None, floor(record.epoch)?).await?;
+            place.commit(change, &record).await?;
+        }
+        if emptied.is_some() {
+            let source = self.place(Side::Source)?;
+            source.commit(source.begin().await?, &record).await?;
+        }
+        Ok(())
     }
 
     /// Shuts out whoever began earlier, and reads the record. A source that goes forward gets its id first.
@@ -398,6 +423,11 @@ impl Migration {
                 Some(record) if !forward || !record.id.is_empty() => return Ok((change, record)),
                 None if !forward => return Ok((change, MigrationRecord::new(Stage::Source, 0, ""))),
                 found => {
+                    // This may be a source that has lost its record: with a new one, its clients would go on alone.
+                    let target = self.refuse_taken_target("").await;
+                    // Or another coordinator was faster.
+                    place.confirm(&change).await?;
+                    target?;
                     let (stage, epoch) =
                         found.map_or((Stage::Source, 0), |record| (record.stage, record.epoch));
                     let id = OwnerId::random().to_hex();
@@ -408,26 +438,47 @@ impl Migration {
     }
 
     /// Refuses a target that is not this migration's. To take it back, the source is enough.
-    async fn refuse_other_move(&self, now: &MigrationRecord, forward: bool) -> Result<(), MigrationError> {
+    pub(super) async fn refuse_other_move(
+        &self,
+        now: &MigrationRecord,
+        forward: bool,
+    ) -> Result<(), MigrationError> {
         if now.stage == Stage::Source || self.target.is_none() {
             return Ok(());
         }
         match self.place(Side::Target)?.read().await {
-            Ok(Some(there)) if there.id == now.id => Ok(()),
+            // Final by an operator's word, though the source is there.
+            Ok(Some(there)) if !forward && there.is_pair_of(now) && there.stage == Stage::Target => {
+                Err(MigrationError::TooLate)
+            }
+            Ok(Some(there)) if there.is_pair_of(now) => Ok(()),
+            // It has lost its data.
+            Ok(None) if !forward => Ok(()),
             Ok(_) => Err(MigrationError::AnotherMigration),
             Err(e) if forward => Err(e.into()),
             Err(_) => Ok(()),
         }
     }
 
+    /// Writes the target's record, unless `change` was overtaken in the source. Whoever overtakes it after the
+    /// confirmation also begins later in the target, and wins there.
+    async fn tell_target(&self, change: &Change, record: &MigrationRecord) -> Result<(), MigrationError> {
+        let place = self.place(Side::Target)?;
+        let there = place.begin().await?;
+        self.place(Side::Source)?.confirm(change).await?;
+        Ok(place.commit(there, record).await?)
+    }
+
     /// Tells the target that it is not one any more. It may not answer: then it goes on to refuse other migrations until
     /// it is told.
-    async fn withdraw(&self, now: &MigrationRecord) {
+    async fn withdraw(&self, change: &Change, now: &MigrationRecord) {
         let withdrawing = async {
             let place = self.place(Side::Target)?;
-            if place.read().await?.is_some_and(|there| there.id == now.id && there.stage == Stage::Both) {
-                let change = place.begin().await?;
-                place.commit(change, &MigrationRecord::new(Stage::Source, now.epoch, &now.id)).await?;
+            if let Some(there) = place.read().await?
+                && there.id == now.id
+                && there.stage == Stage::Both
+            {
+                self.tell_target(change, &there.at(Stage::Source, now.epoch)).await?;
             }
             Ok::<_, MigrationError>(())
         };
@@ -446,28 +497,58 @@ impl Migration {
         // In this order: a client of the earlier one would otherwise take the store that was left for final again.
         for earlier in [Place { part: Part::Out, ..target }, Place { part: Part::In, ..source }] {
             let change = earlier.begin().await?;
-            if let Some(MigrationRecord { stage: Stage::Target, epoch, id, .. }) = change.record.clone() {
-                earlier.commit(change, &MigrationRecord::new(Stage::Source, epoch, &id)).await?;
+            // By its epoch: a coordinator that was frozen here may find a later migration.
+            if let Some(found) = change.record.clone()
+                && found.stage == Stage::Target
+                && found.epoch < now.epoch
+            {
+                earlier.commit(change, &found.at(Stage::Source, found.epoch)).await?;
             }
         }
-        target
-            .commit(target.begin().await?, &MigrationRecord::new(Stage::Target, now.epoch, &now.id))
-            .await?;
+        let change = target.begin().await?;
+        if change.record.as_ref().is_some_and(|there| there.epoch >= now.epoch) {
+            // Somebody else has written it meanwhile.
+            return Ok(Moved::Done);
+        }
+        target.commit(change, now).await?;
         Ok(Moved::To(Stage::Target))
     }
 
-    /// Before the first client locks the target.
-    async fn make_ready(&self, change: &Change, now: &MigrationRecord) -> Result<(), MigrationError> {
-        let place = self.place(Side::Target)?;
-        match place.read().await? {
-            Some(there) if there.stage == Stage::Target && there.id == now.id => {
-                return Err(MigrationError::TooLate);
-            }
-            Some(there) if there.stage != Stage::Source && there.id != now.id => {
-                return Err(MigrationError::AnotherMigration);
-            }
-            _ => {}
+    /// Seals a target again that an earlier migration had left, and a start has reopened. A later start lifts it into a
+    /// later epoch, so this does no harm when it arrives late.
+    async fn reseal_target(&self, change: &Change) -> Result<(), MigrationError> {
+        let is_unused =
+            self.place(Side::Target)?.read().await?.is_none_or(|there| there.stage == Stage::Source);
+        if is_unused && super::is_sealed(self.at(Side::Target)?).await? {
+            let epoch = self.movable(Side::Target)?.epoch().await?;
+            self.place(Side::Source)?.confirm(change).await?;
+            self.admin(Side::Target)?.raise_floor(None, last_of(epoch)?).await?;
         }
+        Ok(())
+    }
+
+    /// The target's record, unless a fleet lives there, or is on its way there from another source than `id`.
+    pub(super) async fn refuse_taken_target(
+        &self,
+        id: &str,
+    ) -> Result<Option<MigrationRecord>, MigrationError> {
+        match self.place(Side::Target)?.read().await? {
+            Some(there) if there.stage != Stage::Source && there.id != id => {
+                Err(MigrationError::AnotherMigration)
+            }
+            Some(there) if there.stage == Stage::Target => Err(MigrationError::TooLate),
+            there => Ok(there),
+        }
+    }
+
+    /// Before the first client locks the target. Returns the target's record, which names both stores.
+    async fn make_ready(
+        &self,
+        change: &Change,
+        now: &MigrationRecord,
+    ) -> Result<MigrationRecord, MigrationError> {
+        let there = self.refuse_taken_target(&now.id).await?;
+        self.refuse_unfinished().await?;
         let mut lost = self.losses()?;
         lost.retain(|loss| !self.accepted.contains(&loss.property));
         if !lost.is_empty() {
@@ -475,17 +556,32 @@ impl Migration {
         }
         self.refuse_missing_rights().await?;
         self.refuse_used_target().await?;
-        let target = self.movable(Side::Target)?;
-        if target.is_sealed().await? {
-            // It was left, and sealed, by an earlier migration. The source has gone on in a later epoch.
-            let epoch = self.unused_epoch(Side::Source, change).await?;
-            target.reopen(floor(epoch + 1)?).await?;
-        }
-        self.tell_apart(false).await?;
+        let was_sealed = self.tell_apart().await?;
+        // This also reopens a target that an earlier migration has left.
         let epoch = self.one_epoch(change).await?;
+        // Only a grant shows its clock.
+        if was_sealed && let Err(refused) = self.tell_apart().await {
+            self.reseal_target(change).await?;
+            return Err(refused);
+        }
+        let known = there.map(|there| there.target).filter(|target| !target.is_empty());
+        let target = known.unwrap_or_else(|| OwnerId::random().to_hex());
+        let record = MigrationRecord { target, ..now.at(Stage::Both, epoch) };
         // Before the source says so: a client compares the two.
-        let change = place.begin().await?;
-        Ok(place.commit(change, &MigrationRecord::new(Stage::Both, epoch, &now.id)).await?)
+        self.tell_target(change, &record).await?;
+        Ok(record)
+    }
+
+    /// Refuses while a fleet is on its way into the source, or out of the target. A start raises both epochs, which would
+    /// break that migration's seal.
+    pub(super) async fn refuse_unfinished(&self) -> Result<(), MigrationError> {
+        for (side, part) in [(Side::Source, Part::In), (Side::Target, Part::Out)] {
+            let record = Place { part, ..self.place(side)? }.read().await?;
+            if record.is_some_and(|record| record.stage.phase() == Phase::Both) {
+                return Err(MigrationError::AnotherMigration);
+            }
+        }
+        Ok(())
     }
 
     /// Lifts both stores to one epoch that neither has granted in. Tokens are the source's while clients lock both, and it
@@ -496,31 +592,15 @@ impl Migration {
     /// these raises arrive, they cannot lift the source into the epoch that the target gets at the switch.
     async fn one_epoch(&self, change: &Change) -> Result<u64, MigrationError> {
         let (source, target) = (self.admin(Side::Source)?, self.admin(Side::Target)?);
-        let epoch = self.unused_epoch(Side::Source, change).await?;
-        let epoch = epoch.max(self.unused_epoch(Side::Target, change).await?);
+        let epochs =
+            try_join(self.movable(Side::Source)?.epoch(), self.movable(Side::Target)?.epoch()).await?;
+        let epoch = epochs.0.max(epochs.1) + 1;
+        // No seal without an epoch to reopen the source in.
+        floor(epoch + decide::OPENED_ABOVE)?;
         self.place(Side::Source)?.confirm(change).await?;
         source.raise_floor(None, floor(epoch)?).await?;
         target.raise_floor(None, floor(epoch)?).await?;
         Ok(epoch)
-    }
-
-    /// An epoch above all that a store has granted in. The store's own epoch stays, where it can be read.
-    async fn unused_epoch(&self, side: Side, change: &Change) -> Result<u64, MigrationError> {
-        let store = self.at(side)?;
-        if let Some(member) = store.facets().member {
-            return Ok(member.highest_token().await?.map_or(0, Token::epoch) + 1);
-        }
-        if store.profile().token == TokenSource::Native {
-            // Such a store has one epoch for all names: any grant shows it.
-            let request = self.trial(store, &OwnerId::random().to_hex());
-            let granted = store.acquire(&request).await?;
-            store.release(&ReleaseRequest::new(request.claim(), self.context.now())).await?;
-            if let Attempt::Granted(grant) = granted {
-                return Ok(grant.token.epoch() + 1);
-            }
-        }
-        self.place(Side::Source)?.confirm(change).await?;
-        Ok(self.admin(side)?.raise_epoch().await?)
     }
 
     /// A request for a short lease under a name of the migration's own.
@@ -557,10 +637,10 @@ impl Migration {
     }
 
     /// Takes a lease of its own in each store, and looks whether the other one has it; then the same with a fenced value,
-    /// since two stores may share what is kept beside leases. `is_sealed`: the target is, and will be opened.
-    pub(super) async fn tell_apart(&self, is_sealed: bool) -> Result<(), MigrationError> {
+    /// since two stores may share what is kept beside leases. Returns whether the target is sealed.
+    pub(super) async fn tell_apart(&self) -> Result<bool, MigrationError> {
         let mark = OwnerId::random().to_hex();
-        let mut clocks = Vec::new();
+        let (mut clocks, mut is_sealed) = (Vec::new(), false);
         for (side, other) in [(Side::Source, Side::Target), (Side::Target, Side::Source)] {
             let store = self.at(side)?;
             let request = self.trial(store, &mark);
@@ -568,7 +648,8 @@ impl Migration {
             let seen = self.at(other)?.inspect(&request.name).await;
             store.release(&ReleaseRequest::new(request.claim(), self.context.now())).await?;
             let granted = match granted {
-                Err(e) if e.kind() == ErrorKind::TokenRegression && side == Side::Target && is_sealed => {
+                Err(e) if e.kind() == ErrorKind::TokenRegression && side == Side::Target => {
+                    is_sealed = true;
                     continue;
                 }
                 granted => granted?,
@@ -593,7 +674,7 @@ impl Migration {
                 return Err(MigrationError::ClocksApart { apart });
             }
         }
-        Ok(())
+        Ok(is_sealed)
     }
 
     async fn count_names(&self, side: Side) -> Result<usize, MigrationError> {
@@ -762,7 +843,7 @@ impl<'a> Walk<'a> {
 
 const NAMES: &str = "list of its names";
 const VALUES: &str = "fenced values, in which the record of a migration is kept";
-const MOVABLE: &str = "way to be opened again after it was sealed";
+const MOVABLE: &str = "way to be sealed";
 
 /// Refuses a store that cannot take part in a migration.
 pub(super) fn refuse_unfit(store: &dyn LeaseBackend) -> Result<(), BackendError> {
@@ -790,10 +871,24 @@ fn is_same(here: &Inspection, there: &Inspection) -> bool {
 }
 
 fn floor(epoch: u64) -> Result<Token, BackendError> {
-    Token::from_parts(epoch, 0).map_err(|e| {
-        // why: it was refused before anything was sent.
-        BackendError::new(ErrorKind::TokenRegression, Effect::None, "migrate", "epoch", e.to_string())
-    })
+    Token::from_parts(epoch, 0).map_err(|_| no_epoch_left())
+}
+
+fn seal(epoch: u64) -> Result<Token, BackendError> {
+    decide::seal(epoch).ok_or_else(no_epoch_left)
+}
+
+fn last_of(epoch: u64) -> Result<Token, BackendError> {
+    Token::from_parts(epoch, Token::NATIVE_MAX).map_err(|_| no_epoch_left())
+}
+
+fn no_epoch_left() -> BackendError {
+    let message = format!(
+        "a migration needs unused epochs, and one of these stores is too near the last one ({}); this step was not taken",
+        Token::EPOCH_MAX
+    );
+    // why: it was refused before anything was sent.
+    BackendError::new(ErrorKind::TokenRegression, Effect::None, "migrate", "epoch", message)
 }
 
 #[cfg(all(test, not(shuttle)))]

@@ -234,6 +234,15 @@ pub fn may_move(to: Phase, mut present: impl Iterator<Item = Phase>) -> bool {
     present.all(|phase| phase.is_beside(to))
 }
 
+/// The floor that seals a source after both stores were lifted to `epoch`; none when the epochs are used up. It also
+/// covers the target's next epoch, whose tokens clients may write back.
+///
+/// A floor that could not be passed would have to be lowered by an abort. Then a late seal and a repeated abort reopen
+/// the source below tokens that it has granted.
+pub fn seal(epoch: u64) -> Option<Token> {
+    Token::from_parts(epoch + 1, Token::NATIVE_MAX).ok()
+}
+
 /// How many epochs above the sealing one a source is that was opened again.
 pub const OPENED_ABOVE: u64 = 2;
 
@@ -267,8 +276,8 @@ pub struct Situation<'a> {
     /// Names that are taken in the source and not by the same holder in the target: those of clients that know of
     /// no migration. At [`Stage::Sealed`] they are counted after the source was sealed.
     pub strangers: usize,
-    /// Whether the source refuses new grants.
-    pub is_sealed: bool,
+    /// At [`Stage::Sealed`]: somebody has raised the source's epoch above its seal, so it grants again.
+    pub is_seal_broken: bool,
 }
 
 /// A step of the coordinator. Each may be repeated, and is, by whoever goes on after a crash.
@@ -305,8 +314,7 @@ pub fn next_move(goal: Goal, seen: &Situation<'_>) -> Move {
     let free = |to: Phase| may_move(to, seen.present.iter().copied());
     match (goal, seen.stage) {
         (_, Stage::Opening) => Move::Opened,
-        // By the order of a coordinator that slept through an abort.
-        (_, Stage::Source | Stage::Both) if seen.is_sealed => Move::Open,
+        (_, Stage::Sealed) if seen.is_seal_broken => Move::Open,
         (Goal::Finish { .. }, Stage::Source) if free(Phase::Both) => Move::ToBoth,
         (Goal::Finish { .. }, Stage::Both | Stage::Sealed) if !free(Phase::Target) => Move::WaitForClients,
         (Goal::Finish { over_strangers: true }, Stage::Both) => Move::Seal,
@@ -440,12 +448,10 @@ mod tests {
             (Goal::Abort, Stage::Source, &[], 0, Move::Done),
             (Goal::Abort, Stage::Target, &[], 0, Move::TooLate),
         ] {
-            let seen = Situation { stage, present, strangers, is_sealed: stage == sealed };
+            let seen = Situation { stage, present, strangers, is_seal_broken: false };
             assert_eq!(next_move(goal, &seen), next, "{goal:?} {seen:?}");
         }
-        for stage in [Stage::Source, Stage::Both] {
-            let seen = Situation { stage, present: &[Both], strangers: 0, is_sealed: true };
-            assert_eq!((next_move(finish, &seen), next_move(Goal::Abort, &seen)), (Move::Open, Move::Open));
-        }
+        let seen = Situation { stage: sealed, present: &[Both], strangers: 0, is_seal_broken: true };
+        assert_eq!((next_move(finish, &seen), next_move(Goal::Abort, &seen)), (Move::Open, Move::Open));
     }
 }

@@ -25,9 +25,8 @@
 //!   that way, and one that does not answer is not taken for lost.
 //! * Two migrations from one store, or to one: the record has the source's id, in both stores, and whoever finds another
 //!   one there begins nothing.
-//! * An order to open the source again that was sent by an aborting coordinator, got lost, and arrives after somebody else
-//!   sealed the source anew, opens it for clients that know of no migration. The seal is therefore set once more after
-//!   the switch.
+//! * A call of an overtaken coordinator arrives late: it is a raise to a floor that has been passed (`movable.rs`), or a write
+//!   of a record whose version has been.
 
 mod admin;
 mod backend;
@@ -45,5 +44,5 @@ mod waiter;
 pub use backend::MigratingBackend;
 pub use coordinator::{Migration, MigrationError, MigrationStatus, Moved, PresentClient, Waiting};
 pub use decide::{Goal, Phase, Stage};
-pub use movable::{Movable, is_sealed_by_floor};
+pub use movable::{Movable, is_sealed, moves_seal};
 pub use plan::{DryRun, Loss, Property};

@@ -1,36 +1,34 @@
-//! Sealing a store, and what else a migration asks of it.
+//! What a migration asks of a store.
 //!
-//! Every store refuses a grant whose token would not be larger than the floor of all names, in the same atomic step as
-//! the grant. So a store is sealed when that floor is the last token there is: no store needs a word for it, and a
-//! client that never heard of migrations is refused as well. Renewals and releases go on.
+//! Every store refuses a grant when its epoch has no token left above the floor of all names, in the same atomic step as
+//! the grant. So a store is sealed by raising that floor to the last token of an epoch, and reopened by raising it into
+//! a later one. A client that never heard of migrations is refused as well. Renewals and releases go on.
+//!
+//! Floors only rise. A seal or a reopening that arrives late therefore changes nothing.
 
 use std::fmt::Debug;
 
 use async_trait::async_trait;
 
-use crate::{BackendError, LeaseAdmin, LeaseBackend, LeaseName, Token};
+use super::decide::Stage;
+use super::record::{Part, Place};
+use crate::{BackendError, LeaseBackend, LeaseName, Token};
 
 /// What a migration asks of its stores beyond leases, names and fenced values. A facet of backends.
+///
+/// # Contract
+/// After [`raise_floor`](crate::LeaseAdmin::raise_floor) of all names to the last token of an epoch, acquires fail with
+/// [`TokenRegression`](crate::ErrorKind::TokenRegression), until the floor is raised into a later epoch.
 #[async_trait]
 pub trait Movable: Debug + Send + Sync {
-    /// Whether the store refuses every new grant, since the floor of all names is [`Token::LAST`].
+    /// The highest epoch of any token that the store has granted, and of any floor. Read from the store, never cached.
     ///
     /// # Errors
     /// As [`LeaseBackend::inspect`]; the effect is always none.
     ///
     /// # Cancel safety
     /// Dropped, nothing remains.
-    async fn is_sealed(&self) -> Result<bool, BackendError>;
-
-    /// Opens the store again: sets every floor that is [`Token::LAST`] to `floor`, which must be above every token that
-    /// the store has granted; other floors stay. Idempotent; does nothing to a store that is not sealed.
-    ///
-    /// # Errors
-    /// Any kind of the store's; asking again is safe.
-    ///
-    /// # Cancel safety
-    /// Dropped, the store may have been opened.
-    async fn reopen(&self, floor: Token) -> Result<(), BackendError>;
+    async fn epoch(&self) -> Result<u64, BackendError>;
 
     /// The names under which a fencing mark or fenced values are kept, in any order.
     ///
@@ -42,19 +40,26 @@ pub trait Movable: Debug + Send + Sync {
     async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError>;
 }
 
-/// [`Movable::is_sealed`] for a store that tells the floor of a name that nobody holds
-/// ([`Inspection::token_floor`](crate::Inspection::token_floor)).
+/// Whether a migration has sealed `store`. Raising its epoch would reopen it, beside the store that the fleet moved to.
 ///
 /// # Errors
-/// As [`LeaseBackend::inspect`].
+/// As [`LeaseBackend::inspect`]; the effect is always none.
 ///
 /// # Cancel safety
 /// Dropped, nothing remains.
-pub async fn is_sealed_by_floor(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
-    Ok(store.inspect(&super::record::Place::name()).await?.token_floor == Some(Token::LAST))
+pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
+    let facets = store.facets();
+    let (Some(values), Some(_)) = (facets.fenced, facets.movable) else { return Ok(false) };
+    let record = Place { store: values, backend: store.profile().name, part: Part::Out }.read().await?;
+    Ok(record.is_some_and(|record| matches!(record.stage, Stage::Sealed | Stage::Target)))
 }
 
-/// Makes a store refuse every new grant. Idempotent.
-pub(super) async fn seal(store: &dyn LeaseAdmin) -> Result<(), BackendError> {
-    store.raise_floor(None, Token::LAST).await
+/// Whether raising the floor of all names to `floor` seals a store that is in `epoch`, or reopens it. For stores that
+/// make tokens of a base and a counter of their own: they replace the base then, which they otherwise only lift.
+pub fn moves_seal(epoch: u64, is_sealed: bool, floor: Token) -> bool {
+    if floor.native() == Token::NATIVE_MAX {
+        floor.epoch() >= epoch
+    } else {
+        is_sealed && floor.epoch() > epoch
+    }
 }

@@ -147,9 +147,15 @@ impl Migration {
     /// # Cancel safety
     /// Dropped, a lease of a few seconds may remain.
     pub async fn plan(&self) -> Result<DryRun, MigrationError> {
+        let here = self.place(Side::Source)?.read().await?;
+        if let Some(here) = &here {
+            self.refuse_other_move(here, true).await?;
+        }
+        self.refuse_taken_target(here.as_ref().map_or("", |here| &here.id)).await?;
+        self.refuse_unfinished().await?;
         self.refuse_used_target().await?;
         self.refuse_missing_rights().await?;
-        self.tell_apart(self.movable(Side::Target)?.is_sealed().await?).await?;
+        self.tell_apart().await?;
         let target = self.at(Side::Target)?;
         let (mut names, mut waiting) = (0, 0);
         let mut walk = Walk::new(self.admin(Side::Source)?);

@@ -79,6 +79,28 @@ fn closed(which: &str, error: Option<BackendError>) -> BackendError {
     BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "phase", message)
 }
 
+/// Why the two parts of the record permit nothing, if they do not fit each other.
+fn mismatch(
+    source: &Found<MigrationRecord>,
+    target: &Found<MigrationRecord>,
+    id: &str,
+) -> Option<&'static str> {
+    const OTHER: &str = "the two stores of this URL are not of one migration, or one of them has lost its data; nothing was granted. Compare the URL with the one that `leasehold migrate` was given";
+    const MOVED_ON: &str = "the fleet has left the new store of this URL too; nothing was granted. Use the URL of the store that it is on now";
+    match (source, target) {
+        (Found::Is(_), Found::Missing) => Some(OTHER),
+        (Found::Is(here), Found::Is(there)) if !here.is_pair_of(there) => Some(OTHER),
+        (Found::Is(here), Found::Is(there)) => {
+            (here.stage == Stage::Target && *there == here.at(Stage::Source, here.epoch)).then_some(MOVED_ON)
+        }
+        (Found::Missing, Found::Is(there)) => {
+            let is_final = there.stage == Stage::Target && there.id == id;
+            (there.stage != Stage::Source && !is_final).then_some(OTHER)
+        }
+        _ => None,
+    }
+}
+
 /// The name of a presence; its phase can be read off it.
 fn presence_name(phase: Phase) -> LeaseName {
     // Fresh each time: a request that comes late touches no newer presence.
@@ -143,8 +165,8 @@ struct State {
     is_final: bool,
     /// After the switch: the floor of all grants.
     lifted: Option<Token>,
-    /// The id of the source, as soon as it has one.
-    source_id: String,
+    /// A record of the source, as soon as it has one: it names both stores.
+    pair: Option<MigrationRecord>,
     /// The target was seen to belong to the move of that source.
     is_joined: bool,
     current: Option<u64>,
@@ -317,13 +339,14 @@ impl Desk {
         let (id, is_joined) = {
             let mut state = self.state();
             if let Found::Is(record) = &source
-                && record.id != state.source_id
+                && state.pair.as_ref().is_none_or(|pair| !pair.is_pair_of(record))
             {
-                (state.source_id, state.is_joined) = (record.id.clone(), false);
+                (state.pair, state.is_joined) = (Some(record.clone()), false);
             }
-            (state.source_id.clone(), state.is_joined)
+            (state.pair.as_ref().map(|pair| pair.id.clone()).unwrap_or_default(), state.is_joined)
         };
-        let first = verdict(stage, if ask_target { None } else { Some(Found::Missing) });
+        let has_forgotten = stage == Found::Missing && !id.is_empty();
+        let first = verdict(stage, if ask_target || has_forgotten { None } else { Some(Found::Missing) });
         match first {
             Verdict::Act(phase) if phase == Phase::Source || (phase == Phase::Both && is_joined) => {
                 return Ok(Told { phase, is_final: false, lifted: None });
@@ -332,14 +355,11 @@ impl Desk {
         }
         let (target, trouble) = self.stores.place(Side::Target)?.look().await?;
         let is_ours = |record: &MigrationRecord| !id.is_empty() && record.id == id;
-        let is_elsewhere = match (&source, &target) {
-            (Found::Is(_), Found::Is(there)) => !is_ours(there),
-            (Found::Is(_), Found::Missing) => true,
-            (Found::Missing, Found::Is(there)) => there.stage == Stage::Target && !is_ours(there),
-            _ => false,
-        };
-        if is_elsewhere {
-            let message = "the store that the fleet comes from, and the one that this client would go to, are not of one migration; nothing was granted. Compare the URL with the one that `leasehold migrate` was given";
+        if let Some(message) = mismatch(&source, &target, &id) {
+            // The parts are read one after the other: a coordinator may have written both in between.
+            if self.stores.place(Side::Source)?.look().await?.0 != source {
+                return Box::pin(self.read(ask_target)).await;
+            }
             // why: records were read only.
             return Err(BackendError::new(
                 ErrorKind::ConfigInvalid,
@@ -362,8 +382,14 @@ impl Desk {
         match verdict(stage, Some(final_there)) {
             // Whether the target belongs to it could not be seen.
             Verdict::Act(Phase::Both) if final_there == Found::Nothing => Err(closed("goes to", trouble)),
+            Verdict::Act(_) if has_forgotten && final_there == Found::Nothing => {
+                Err(closed("goes to", trouble))
+            }
             Verdict::Act(phase) => {
-                self.state().is_joined |= matches!(target, Found::Is(_));
+                let mut state = self.state();
+                if let (Some(pair), Found::Is(there)) = (&state.pair, &target) {
+                    state.is_joined |= pair.is_pair_of(there);
+                }
                 Ok(Told { phase, is_final: final_there == Found::Is(true), lifted })
             }
             _ => Err(closed("comes from", error)),

@@ -48,13 +48,26 @@ pub(super) struct MigrationRecord {
     /// for each other.
     #[serde(default)]
     pub(super) id: String,
+    /// Which target it is, for ever: the same in both parts. A former target of the same source has another one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) target: String,
 }
 
 impl MigrationRecord {
     const FORMAT: u32 = 1;
 
     pub(super) fn new(stage: Stage, epoch: u64, id: &str) -> Self {
-        MigrationRecord { format: Self::FORMAT, stage, epoch, id: id.to_owned() }
+        MigrationRecord { format: Self::FORMAT, stage, epoch, id: id.to_owned(), target: String::new() }
+    }
+
+    /// The same migration at another stage.
+    pub(super) fn at(&self, stage: Stage, epoch: u64) -> Self {
+        MigrationRecord { stage, epoch, ..self.clone() }
+    }
+
+    /// Whether both name the same two stores.
+    pub(super) fn is_pair_of(&self, other: &Self) -> bool {
+        (&self.id, &self.target) == (&other.id, &other.target)
     }
 
     /// The floor of all grants after the switch; none before it.

@@ -297,7 +297,7 @@ impl Supervisor {
     /// What the rule wants to see of a name and the store does not show, unless that was told.
     fn not_shown(&mut self, rule: &Rule, seen: &Inspection) -> impl Iterator<Item = &'static str> {
         let is_noted = self.client.backend().facets().fenced.is_some();
-        let is_renewed = self.client.profile().expiry != Expiry::Session;
+        let is_renewed = !matches!(self.client.profile().expiry, Expiry::Session | Expiry::Mixed);
         let wanted = [
             (rule.renewed.is_some() && !is_renewed, "renewals"),
             (rule.progress.is_some() && !is_noted, "progress"),
