@@ -8,7 +8,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, ErrorKind, LeaseBackend, LeaseClient, RenewAnswer, Settings, Token, TryAcquire, Wait, Watchdog,
+    Attempt, ErrorKind, Lease, LeaseBackend, LeaseClient, RenewAnswer, Settings, Token, TryAcquire, Wait,
+    Watchdog,
 };
 use leasehold_etcd::EtcdBackend;
 use leasehold_etcd::etcd_client::{Client, GetOptions, KeyValue, KvClient};
@@ -31,6 +32,16 @@ static TURN: LazyLock<tokio::sync::Mutex<()>> = LazyLock::new(tokio::sync::Mutex
 
 fn start() -> EtcdCluster {
     EtcdCluster::start(&EtcdOptions::new()).expect("apt-get install etcd-server etcd-client")
+}
+
+/// Acquires the lease with this number.
+async fn hold(client: &LeaseClient, n: usize) -> Lease {
+    let (name, settings) = (name(&format!("held {n}")), Settings::new().ttl(HELD));
+    let granted = async || match client.try_acquire(&name, &settings).await {
+        Ok(TryAcquire::Granted(lease)) => Some(lease),
+        _ => None,
+    };
+    until("a lease", SOON, granted).await.0
 }
 
 /// What is held and acquired while something is done to the cluster.
@@ -59,17 +70,9 @@ async fn disturbed(cluster: &EtcdCluster, first: usize, disturb: impl AsyncFnOnc
     let backend = backend.expect("connect");
     cluster.leader();
     let client = LeaseClient::new(backend.clone(), &watchdog);
-    let settings = Settings::new().ttl(HELD);
     let mut held = Vec::new();
     for n in 0..LEASES {
-        let (lease, _) = until("a lease", SOON, async || {
-            match client.try_acquire(&name(&format!("held {n}")), &settings).await {
-                Ok(TryAcquire::Granted(lease)) => Some(lease),
-                _ => None,
-            }
-        })
-        .await;
-        held.push(lease);
+        held.push(hold(&client, n).await);
     }
     // The streams are open then.
     all_renewed(&held, HELD).await;
@@ -154,6 +157,28 @@ async fn a_frozen_leader_costs_no_lease() {
         assert!(outcome.acquires > 20, "{}", outcome.acquires);
         let _ = outcome.failures;
     }
+}
+
+/// The same for clients that only hold: no failing acquire makes them connect anew.
+#[tokio::test]
+async fn a_frozen_leader_costs_an_idle_holder_no_lease() {
+    let _turn = TURN.lock().await;
+    let cluster = start();
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let mut held = Vec::new();
+    // Several, since each chooses its own member.
+    for n in 0..LEASES {
+        let backend = EtcdBackend::connect(config_of(&cluster, &[0, 1, 2]), watchdog.context()).await;
+        let client = LeaseClient::new(backend.expect("connect"), &watchdog);
+        held.push(hold(&client, n).await);
+    }
+    all_renewed(&held, HELD).await;
+    let leader = cluster.leader();
+    cluster.members()[leader].freeze();
+    tokio::time::sleep(FROZEN).await;
+    let lost = held.iter().filter(|lease| lease.check().is_err()).count();
+    cluster.members()[leader].thaw();
+    assert_eq!(lost, 0, "leases lost, of {LEASES}");
 }
 
 /// The leader is moved, again and again.

@@ -271,6 +271,16 @@ async fn a_refused_tombstone_keeps_no_key_of_a_released_owner() {
     assert_eq!(tombstones.split_whitespace().count(), endings.len(), "{tombstones}");
 }
 
+/// Compacts every revision that a waiter has seen, and some more.
+fn compact(fixture: &Fixture) {
+    for n in 0..5 {
+        fixture.server.must(["put", "elsewhere", &n.to_string()]);
+    }
+    let said = fixture.server.must(["get", "elsewhere", "-w", "fields"]);
+    let revision = said.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).expect("a revision");
+    fixture.server.must(["compact", revision]);
+}
+
 /// I9: what a waiter has not seen was compacted, and the holder has let go meanwhile: told at once.
 #[tokio::test]
 async fn a_watch_that_begins_anew_has_its_caller_look() {
@@ -283,12 +293,7 @@ async fn a_watch_that_begins_anew_has_its_caller_look() {
     assert!(seen.remaining > Some(TTL / 2), "{seen:?}");
     scenarios::wait_while(&fixture, &mut *waiter, &seen, || fixture.proxy.reset()).await;
     release(&rival, &held).await;
-    for n in 0..5 {
-        fixture.server.must(["put", "elsewhere", &n.to_string()]);
-    }
-    let said = fixture.server.must(["get", "elsewhere", "-w", "fields"]);
-    let revision = said.lines().find_map(|line| line.strip_prefix("\"Revision\" : ")).expect("a revision");
-    fixture.server.must(["compact", revision]);
+    compact(&fixture);
     until("the connection is back", SOON, async || fixture.backend.inspect(&name("n")).await.ok()).await;
     let started = now();
     tokio::time::timeout(SOON, waiter.wait(&seen)).await.expect("it returns");
@@ -296,6 +301,25 @@ async fn a_watch_that_begins_anew_has_its_caller_look() {
     // A waiter sleeps for 2.5 s at least before it looks by itself.
     assert!(took < Duration::from_secs(2), "it slept: {took:?}");
     granted(&fixture.backend, &asking).await;
+}
+
+/// I9: the holder lets go after the look that a compaction caused, and before the next watch begins.
+#[tokio::test]
+async fn a_release_between_a_compacted_watch_and_the_next_is_told() {
+    let fixture = Fixture::new().await;
+    let rival = fixture.rival().await;
+    let held = grant(&rival, "n", TTL).await;
+    let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("a waiter");
+    let seen = refusal(&fixture.backend, "n", TTL).await;
+    scenarios::wait_while(&fixture, &mut *waiter, &seen, || fixture.proxy.reset()).await;
+    compact(&fixture);
+    until("the connection is back", SOON, async || fixture.backend.inspect(&name("n")).await.ok()).await;
+    tokio::time::timeout(SOON, waiter.wait(&seen)).await.expect("the compaction is told");
+    let seen = refusal(&fixture.backend, "n", TTL).await;
+    release(&rival, &held).await;
+    // A waiter sleeps for 2.5 s at least before it looks by itself.
+    let told = tokio::time::timeout(Duration::from_secs(2), waiter.wait(&seen)).await;
+    assert!(told.is_ok(), "it slept through the release");
 }
 
 /// I9: a waiter looks every few seconds, whatever its watch does.
