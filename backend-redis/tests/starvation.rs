@@ -17,6 +17,8 @@ use support::*;
 fn a_waiter_does_not_starve_behind_a_fast_reacquirer() {
     const TRIALS: usize = 30;
     const BOUND: Duration = Duration::from_secs(2);
+    // So many holds double the room for a waiter up to its limit.
+    const PASSES_MAX: usize = 7;
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let own = runtime();
     let fixture = own.block_on(Fixture::new());
@@ -25,7 +27,7 @@ fn a_waiter_does_not_starve_behind_a_fast_reacquirer() {
         fixture.proxy.latency(Direction::ToClient, link, Duration::ZERO);
         fixture.proxy.latency(Direction::ToServer, link, Duration::ZERO);
         let (stop, grants) = (AtomicBool::new(false), AtomicUsize::new(0));
-        let mut waits = std::thread::scope(|scope| {
+        let (mut waits, mut passes) = std::thread::scope(|scope| {
             scope.spawn(|| {
                 runtime().block_on(async {
                     let greedy = fixture.rival().await;
@@ -50,6 +52,12 @@ fn a_waiter_does_not_starve_behind_a_fast_reacquirer() {
             "link {link:?}, hold {hold:?}: median {median:?}, worst {worst:?}; the other was granted {grants} times"
         );
         assert!(grants >= TRIALS, "the danger was there: {grants}");
+        // Luck alone often keeps the bound in time. Shorter holds are not counted: many fit into one attempt.
+        if hold > link * 2 + Duration::from_millis(1) {
+            passes.sort();
+            println!("passed by: {passes:?}");
+            assert!(passes[TRIALS / 2] <= PASSES_MAX, "the waiter is granted by luck alone");
+        }
     }
 }
 
@@ -62,14 +70,14 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// How long it took to be granted, again and again, as a client waits.
+/// How long it took to be granted, again and again, as a client waits; and how many grants passed it by.
 async fn wait_in_turn(
     fixture: &Fixture,
     grants: &AtomicUsize,
     trials: usize,
     bound: Duration,
-) -> Vec<Duration> {
-    let mut waits = Vec::new();
+) -> (Vec<Duration>, Vec<usize>) {
+    let (mut waits, mut passes) = (Vec::new(), Vec::new());
     for _ in 0..trials {
         let passed = grants.load(Ordering::SeqCst);
         until("the other holds it", TTL, async || (grants.load(Ordering::SeqCst) > passed).then_some(()))
@@ -89,7 +97,8 @@ async fn wait_in_turn(
             }
         };
         waits.push(started.elapsed());
+        passes.push(grants.load(Ordering::SeqCst) - before);
         release(&fixture.backend, &held).await;
     }
-    waits
+    (waits, passes)
 }
