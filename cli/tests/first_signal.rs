@@ -88,15 +88,21 @@ fn a_second_signal_kills_and_says_so() {
 #[test]
 fn a_signal_is_handed_on_once_and_to_the_command_alone() {
     let bench = Bench::new();
-    // The command hands TERM on to its child, as an init or a supervisor does.
+    // The command hands TERM on to its child, as an init or a supervisor does. Not at once: two signals that come
+    // together count as one.
     let child = "trap 'echo term >>terms' TERM; echo up >child; until [ -e go ]; do sleep 0.05; done";
     let script = format!(
-        r#"sh -c "{child}" & trap 'kill -TERM $!; echo term >>own' TERM; until [ -s child ]; do sleep 0.01; done
+        r#"sh -c "{child}" & until [ -s child ]; do sleep 0.01; done
+        trap 'echo term >>own; until [ -e forward ]; do sleep 0.01; done; kill -TERM $!' TERM
         echo up >up; while kill -0 $! 2>/dev/null; do wait; done; exit 4"#
     );
     let proc = bench.start(&["j", "--", "sh", "-c", &script]);
     bench.written("up");
     assert!(proc.signal(Signal::TERM));
+    bench.written("own");
+    pass(Duration::from_millis(300));
+    assert!(!bench.exists("terms"), "the command's child was signalled too");
+    std::fs::write(bench.scratch.join("forward"), "").expect("written");
     bench.written("terms");
     pass(Duration::from_millis(300));
     std::fs::write(bench.scratch.join("go"), "").expect("written");
@@ -206,11 +212,10 @@ fn stop_and_continue_that_come_together_stop_nobody() {
     let bench = Bench::new();
     let proc = bench.start(&["j", "--", "sh", "-c", "echo $$ >pid; exec sleep 60"]);
     let pid: i32 = bench.written("pid").parse().expect("a pid");
-    // Frozen, it takes both at once when it goes on.
+    // The CONT that thaws discards a pending TSTP. For two that were both caught, see the test in `run/signals.rs`.
     assert!(proc.freeze());
     assert!(proc.signal(Signal::TSTP));
     assert!(proc.thaw());
-    // TSTP is caught, so that the CONT that thaws does not take it away.
     assert!(proc.signal(Signal::CONT));
     pass(Duration::from_millis(500));
     eventually(SOON, "it runs on", || stat_of(pid).filter(|stat| stat.state != 'T'));
@@ -270,12 +275,13 @@ fn blocked_signals_are_heard_and_the_command_has_the_callers_mask() {
 fn a_stop_reaches_a_command_whose_caller_had_blocked_it() {
     let bench = Bench::new();
     let job = "trap 'echo term >term; exit 0' TERM; echo up >up; while :; do sleep 0.02; done";
-    let args = ["run", "--ttl", "3s", "j", "--", "sh", "-c", job];
+    // Not dash, which clears its mask.
+    let args = ["run", "--ttl", "3s", "j", "--", "bash", "-c", job];
     let proc = with_blocked(&bench, SigSet::from(nix::sys::signal::Signal::SIGTERM), &args);
     bench.written("up");
     bench.force_release("j");
     let ran = finish_started(proc);
-    assert_eq!((ran.code, bench.written("term").as_str()), (76, "term"), "{ran:?}");
+    assert_eq!((ran.code, bench.exists("term")), (76, true), "{ran:?}");
 }
 
 #[test]

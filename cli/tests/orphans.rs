@@ -330,10 +330,21 @@ fn a_guardian_whose_wrapper_died_says_why_it_kills() {
 fn only_a_guardian_that_stops_somebody_goes_before_others() {
     needs!(Root);
     let bench = Bench::new();
-    // Orphans in hundreds, each of which the guardian reaps, while the command runs.
-    let script = r#"i=0; while [ $i -lt 400 ]; do (sh -c : &); i=$((i+1)); done
+    // The guardian finds more dead orphans than it reaps in one go (512): a storm, but nobody is to be stopped.
+    let script = r#"echo up >up; until [ -e frozen ]; do sleep 0.01; done
+        i=0; while [ $i -lt 600 ]; do (: &); i=$((i+1)); done
+        echo done >made; until [ -e reaped ]; do sleep 0.01; done
         cut -d' ' -f19 /proc/$PPID/stat >nice; cat /proc/self/autogroup >group 2>/dev/null; echo done >done"#;
-    let ran = bench.ran(&["run", "j", "--", "sh", "-c", script]);
+    let proc = bench.start(&["j", "--", "sh", "-c", script]);
+    bench.written("up");
+    let guardian = guardian_of(&proc);
+    assert!(guardian.freeze());
+    std::fs::write(bench.scratch.join("frozen"), "").expect("written");
+    bench.written("made");
+    assert!(guardian.thaw());
+    eventually(SOON, "the orphans are reaped", || (children_of(guardian.pid()).len() == 1).then_some(()));
+    std::fs::write(bench.scratch.join("reaped"), "").expect("written");
+    let ran = finish_started(proc);
     assert_eq!(ran.code, 0, "{ran:?}");
     // This test may itself be run under nice(1).
     let own = rustix::process::getpriority_process(None).expect("our own");
