@@ -9,8 +9,9 @@ mod support;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
 use leasehold_core::{LeaseBackend, Watchdog};
-use support::{close_amid_calls, connect};
+use support::{TTL, close_amid_calls, connect, grant, request, try_attempt};
 
 const CLOSINGS: usize = 60;
 
@@ -38,7 +39,19 @@ async fn a_closed_store_has_nothing_open_whatever_was_under_way() {
         let backend = connect(dir.path().join(format!("{closing}.db")), &watchdog).await;
         let backend: Arc<dyn LeaseBackend> = Arc::new(backend);
         assert!(!left_open(dir.path()).is_empty(), "nothing is open: what is looked for is not found");
+        // Another client holds a name, and keeps the log in place over the close.
+        let rival = connect(dir.path().join(format!("{closing}.db")), &watchdog).await;
+        grant(&rival, "taken", TTL).await;
+        // A refusal is two statements, and the close comes between them.
+        let asking = request("taken", TTL);
+        let mut halfway = Box::pin(try_attempt(&*backend, &asking));
+        let is_under_way = halfway.as_mut().now_or_never().is_none();
         answered += close_amid_calls(&backend).await;
+        if is_under_way {
+            let _ = halfway.as_mut().await;
+        }
+        drop(halfway);
+        rival.close().await;
         // SQLite's threads end a moment after they were told to: a bounded poll.
         let give_up = std::time::Instant::now() + std::time::Duration::from_secs(2);
         let left = loop {
