@@ -1036,8 +1036,8 @@ mod tests {
 
     #[test]
     fn a_step_looks_at_due_clients_alone_however_many_there_are() {
-        // Time for the same work beside 10,000 idle clients and beside none; the bound is far above what a
-        // busy machine adds and far below a walk over all of them.
+        // Time for the same work beside 10,000 idle clients and beside none: the best of many short batches,
+        // which a busy machine does not change. One walk over all clients is above the bound.
         let spent = |clients: usize| {
             let mut world = World::new(12);
             for _ in 0..clients {
@@ -1046,19 +1046,24 @@ mod tests {
                 world.hold(&Settings::new().ttl(Duration::from_secs(360_000)));
                 world.group = mine;
             }
-            let started = std::time::Instant::now();
-            for _ in 0..2_000 {
-                let (key, _) = world.hold(&Settings::new());
-                world.state.step(Event::Tick, world.now, Duration::ZERO, &mut world.actions);
-                assert!(world.state.next_wake() < BootTime::MAX);
-                assert!(world.state.remove(key).is_some());
-                world.add_group();
-            }
-            started.elapsed()
+            let batches = (0..100).map(|_| {
+                let started = std::time::Instant::now();
+                for _ in 0..20 {
+                    let (key, _) = world.hold(&Settings::new());
+                    world.state.step(Event::Tick, world.now, Duration::ZERO, &mut world.actions);
+                    assert!(world.state.next_wake() < BootTime::MAX);
+                    assert!(world.state.remove(key).is_some());
+                    // Removed again, or the run without other clients would have thousands too.
+                    let passing = world.add_group();
+                    assert!(world.state.remove_group(passing).is_some());
+                }
+                started.elapsed()
+            });
+            batches.min().expect("some")
         };
         let (alone, beside) = (spent(0), spent(10_000));
-        println!("2,000 rounds: {alone:?} alone, {beside:?} beside 10,000 clients");
-        assert!(beside < (alone * 20).max(Duration::from_millis(500)), "{alone:?} against {beside:?}");
+        println!("20 rounds: {alone:?} alone, {beside:?} beside 10,000 clients");
+        assert!(beside < alone * 5, "{alone:?} against {beside:?}");
     }
 
     #[test]
