@@ -829,3 +829,28 @@ async fn a_client_two_migrations_behind_gets_an_error() {
     let refused = first.token(&first.client()).await.expect_err("both of its stores are sealed");
     assert!(refused.message().contains("has left the new store"), "{refused}");
 }
+
+#[tokio::test]
+async fn a_release_that_a_renewal_overtakes_after_the_switch_reports_no_loss() {
+    let clock = ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    let target = Faulty::new(Arc::new(stores.target.clone()), watchdog.context());
+    let client =
+        MigratingBackend::new(Arc::new(stores.source.clone()), Arc::new(target.clone()), watchdog.context());
+    let client = client.expect("both can take part");
+    let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
+    assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))));
+    go(&stores.migration(), FINISH).await.expect("moved");
+    // The renewal reads the record again.
+    clock.advance(Duration::from_secs(2));
+    target.set(Op::Release, Fate::HoldRequest);
+    let release = ReleaseRequest::new(request.claim(), stores.context.now());
+    let mut releasing = client.release(&release);
+    assert!(releasing.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    let renewed = client.renew(&[Renewal::new(request.claim(), TTL, stores.context.now())]).await;
+    assert!(matches!(renewed[..], [Ok(RenewAnswer::Renewed { .. })]), "{renewed:?}");
+    target.open();
+    assert!(matches!(releasing.await, Ok(Released::Released)));
+}

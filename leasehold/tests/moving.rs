@@ -171,3 +171,25 @@ async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
         assert!(matches!(client.acquire(&asking).await, Ok(Attempt::Granted(_))), "{url}");
     }
 }
+
+/// The switch falls between the two locks of an acquire. A sealed Redis refuses the write-back of the target's token.
+#[tokio::test]
+async fn an_acquire_that_spans_the_switch_is_granted() {
+    let redis = leasehold_testkit::redis::RedisServer::plain().expect("apt-get install redis-server");
+    let watchdog = Watchdog::start().expect("threads");
+    let source = connect(&redis.url(), &watchdog).await.expect("it answers");
+    let target: Arc<dyn LeaseBackend> = Arc::new(MemoryBackend::new(watchdog.context()));
+    let migration = Migration::new(Arc::clone(&source), Arc::clone(&target), watchdog.context());
+    let migration = migration.expect("both take part").accepting(Property::ALL);
+    let finish = Goal::Finish { over_strangers: true };
+    assert_eq!(migration.step(finish).await.expect("answered"), Moved::To(Stage::Both));
+    let client = MigratingBackend::new(Arc::clone(&source), Arc::clone(&target), watchdog.context());
+    let (client, ttl) = (client.expect("both take part"), Duration::from_secs(60));
+    release(&client, &grant(&client, "present", ttl).await).await;
+
+    let asked = request("job", ttl);
+    granted(&*source, &asked).await;
+    assert_eq!(migration.step(finish).await.expect("answered"), Moved::To(Stage::Sealed));
+    let epoch = target.facets().admin.expect("for people").raise_epoch().await.expect("raised");
+    assert_eq!(granted(&client, &asked).await.token.epoch(), epoch);
+}

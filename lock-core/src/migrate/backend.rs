@@ -185,6 +185,8 @@ impl MigratingBackend {
         renewal.token_floor = Some(token);
         match store.renew(&[renewal]).await.pop() {
             Some(Ok(RenewAnswer::Renewed { anchor, ttl, .. })) => Ok(Some((anchor, ttl))),
+            // Sealed meanwhile, by a floor above this token.
+            Some(Err(e)) if is_sealed(&e, request) => Ok(None),
             Some(Err(e)) => Err(e),
             Some(Ok(RenewAnswer::Lost(_))) | None => {
                 let message =
@@ -295,8 +297,9 @@ impl LeaseBackend for MigratingBackend {
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        let (phase, sides) = self.sides(&request.claim).await?;
+        // First: from here on no renewal carries it into another phase.
         self.desk.update(&request.claim, |held| held.is_releasing = true);
+        let (phase, sides) = self.sides(&request.claim).await?;
         // The target first: whoever is woken by the source finds it free.
         let target = if sides[1] { Some(self.at(Side::Target).release(request).await) } else { None };
         let source = if sides[0] { Some(self.at(Side::Source).release(request).await) } else { None };

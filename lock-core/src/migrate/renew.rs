@@ -178,7 +178,13 @@ impl MigratingBackend {
             }
             Carry::Drop(_) => None,
         };
+        let mut is_carried = false;
         self.desk.update(claim, |held| {
+            // Its release would miss the half that was dropped here, and report a loss.
+            if held.is_releasing {
+                return;
+            }
+            is_carried = true;
             let phase = match carry {
                 Carry::Keep => held.phase,
                 Carry::Add(_) => Phase::Both,
@@ -190,7 +196,7 @@ impl MigratingBackend {
                 held.presence = acting.presence;
             }
         });
-        if let Carry::Drop(side) = carry {
+        if is_carried && let Carry::Drop(side) = carry {
             // The other store has it, and is asked alone from now on, whatever becomes of this: what is left here ends by
             // itself.
             drop(self.at(side).release(&ReleaseRequest::new(claim.clone(), now)).await);
