@@ -75,7 +75,7 @@ fn steps_out_of_order_move_nothing() {
     for action in ["start", "abort"] {
         assert_eq!(bench.ran(&["migrate", action, "--from", &new, "--to", &old]).code, 0);
     }
-    let late = bench.ran(&["--store", &old, "j", "-c", "true"]);
+    let late = bench.ran(&["--store", &old, "run", "j", "-c", "true"]);
     assert!(late.stderr.contains("was sealed"), "after an aborted way back: {late:?}");
 }
 
