@@ -341,7 +341,7 @@ fn a_job_frozen_with_both_its_keepers_is_stopped_by_the_fence() {
     let mut proc = bench.start(&["--ttl", "1s", "j", "--", "sh", "-c", &script]);
     assert_eq!(bench.written("first"), "accepted");
     let guardian = common::guardian_of(&proc);
-    assert!(proc.freeze() && guardian.freeze());
+    assert!(proc.process().freeze_outside_a_commit() && guardian.freeze());
     let keepers = [proc.pid(), guardian.pid()];
     let job = || {
         let living = proc.living().into_iter().filter(|stat| !keepers.contains(&stat.pid));

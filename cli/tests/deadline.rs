@@ -169,7 +169,7 @@ fn a_killed_wrapper_leaves_nobody() {
 fn a_frozen_wrapper_does_not_carry_its_command_beyond_the_lease() {
     let mut victim = Victim::start(&[]);
     let rival = victim.rival();
-    assert!(victim.wrapper.freeze());
+    assert!(victim.wrapper.process().freeze_outside_a_commit());
     let frozen = boot_now();
     // Frozen, it renews no more: what the store says now is final.
     let deadline = victim.bench.store_deadline("j");

@@ -54,7 +54,7 @@ fn the_book_shows_two_takeovers_and_a_refused_write() {
     let mut first = run("web-1", &script);
     bench.written("first");
     let keepers = [Process::open(first.pid()).expect("it runs"), guardian_of(&first)];
-    assert!(keepers.iter().all(Process::freeze));
+    assert!(keepers.iter().all(Process::freeze_outside_a_commit));
     let job: Vec<Process> = first
         .living()
         .iter()

@@ -134,7 +134,7 @@ fn check_fails_after_a_limit_and_during_the_lock_delay() {
         let bench = Bench::new();
         let wrapper = bench.start(&[&flags[..], &job].concat());
         bench.written("held");
-        assert!(!freeze || wrapper.freeze());
+        assert!(!freeze || wrapper.process().freeze_outside_a_commit());
         bench.written("over");
     }
 }

@@ -15,7 +15,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use campaign::faults::freeze_outside_a_commit;
 use campaign::plan::seed;
 use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
 use fastrand::Rng;
@@ -157,7 +156,7 @@ impl Moving {
     fn freeze(&self, coordinator: &Proc) -> bool {
         const LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareRowExclusiveLock'";
         let is_locked = |place: &Place| matches!(&place.server, Running::Postgres(server) if server.sql(LOCKS).trim() != "0");
-        let is_frozen = freeze_outside_a_commit(coordinator) && !self.places.iter().any(is_locked);
+        let is_frozen = coordinator.process().freeze_outside_a_commit() && !self.places.iter().any(is_locked);
         if !is_frozen {
             coordinator.thaw();
         }

@@ -219,7 +219,7 @@ fn killed_at_random(store: &str) {
     let mut killed = 3;
     // Frozen before the effect, until somebody else has gone on.
     let frozen = seen.stop("INSERT INTO stops VALUES ('before')", &workers);
-    assert!(workers[frozen].freeze());
+    assert!(workers[frozen].process().freeze_outside_a_commit());
     seen.change("DELETE FROM stops");
     let holders = "SELECT count(DISTINCT token) FROM tries";
     let before = seen.count(holders);

@@ -184,6 +184,34 @@ impl Process {
             })
     }
 
+    /// As [`Process::freeze`], at a moment when it does not hold SQLite's only write lock. Frozen with that lock, it would
+    /// keep everybody else from acquiring and renewing.
+    #[track_caller]
+    pub fn freeze_outside_a_commit(&self) -> bool {
+        // A commit takes a few milliseconds: a hundred tries that all meet one mean something else.
+        for _ in 0..100 {
+            if !self.freeze() {
+                return false;
+            }
+            if !self.holds_a_write_lock() {
+                return true;
+            }
+            self.thaw();
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+        false
+    }
+
+    /// Whether it holds the lock of byte 120 of a file, which is SQLite's WAL_WRITE_LOCK
+    /// (<https://www.sqlite.org/walformat.html>, "Locks").
+    fn holds_a_write_lock(&self) -> bool {
+        let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
+        locks.lines().any(|line| {
+            let words: Vec<&str> = line.split_ascii_whitespace().collect();
+            matches!(words[..], [_, "POSIX", _, "WRITE", owner, _, "120", _] if owner.parse() == Ok(self.pid))
+        })
+    }
+
     /// Lets it go on (SIGCONT).
     pub fn thaw(&self) -> bool {
         self.signal(Signal::CONT)

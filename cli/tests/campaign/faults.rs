@@ -158,13 +158,14 @@ fn hit(fault: Fault, wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) 
             hit
         }
         Fault::FreezeWrapper => {
-            let hit = freeze_outside_a_commit(wrapper) && ends_in_time(trio, ttl);
+            let hit = wrapper.process().freeze_outside_a_commit() && ends_in_time(trio, ttl);
             std::thread::sleep(ttl * rng.u32(0..=50) / 100);
             wrapper.thaw();
             hit
         }
         Fault::FreezeWrapperAndJob => {
-            let hit = freeze_outside_a_commit(wrapper) && trio.job.freeze() && ends_in_time(trio, ttl);
+            let hit =
+                wrapper.process().freeze_outside_a_commit() && trio.job.freeze() && ends_in_time(trio, ttl);
             // It was frozen and is to go on: there is nothing left that could.
             trio.job.thaw();
             wrapper.thaw();
@@ -172,34 +173,6 @@ fn hit(fault: Fault, wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) 
         }
         Fault::FreezeAll => freeze_all(wrapper, trio, ttl, rng),
     }
-}
-
-/// Freezes a wrapper that is not in the middle of a commit. One that is would keep SQLite's only write
-/// lock for as long as it is frozen, and nobody else could renew: the holds that this campaign calls
-/// undisturbed would not be.
-pub(crate) fn freeze_outside_a_commit(wrapper: &Proc) -> bool {
-    // A commit takes a few milliseconds: a hundred tries that all meet one mean something else.
-    for _ in 0..100 {
-        if !wrapper.freeze() {
-            return false;
-        }
-        if !holds_the_write_lock(wrapper.pid()) {
-            return true;
-        }
-        wrapper.thaw();
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    false
-}
-
-/// Whether a process holds the lock of byte 120 of a shared-memory file, which is SQLite's
-/// WAL_WRITE_LOCK (<https://www.sqlite.org/walformat.html>, "Locks").
-fn holds_the_write_lock(pid: i32) -> bool {
-    let locks = std::fs::read_to_string("/proc/locks").unwrap_or_default();
-    locks.lines().any(|line| {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        matches!(words[..], [_, "POSIX", _, "WRITE", owner, _, "120", _] if owner.parse() == Ok(pid))
-    })
 }
 
 /// No renewal was sent after now, so that the lease is over by `ttl` from now, and the job with it.
@@ -215,7 +188,7 @@ fn ends_in_time(trio: &Trio, ttl: Duration) -> bool {
 fn freeze_all(wrapper: &Proc, trio: &Trio, ttl: Duration, rng: &mut Rng) -> bool {
     let keepers = [wrapper.pid(), trio.guardian.pid()];
     // Also if the job ends just now: its frozen keepers cannot know that it ended in time.
-    let hit = freeze_outside_a_commit(wrapper);
+    let hit = wrapper.process().freeze_outside_a_commit();
     let are_both_frozen = hit && trio.guardian.freeze();
     // Daemons too, and what was forked while the others were being stopped.
     let mut others: Vec<Process> = Vec::new();
