@@ -5,16 +5,14 @@
 
 use std::time::Duration;
 
-use etcd_client::{GetOptions, SortOrder, SortTarget};
-use leasehold_core::migrate::Movable;
-use leasehold_core::{BackendError, LeaseName, async_trait};
+use etcd_client::{GetOptions, KeyValue};
+use leasehold_core::migrate::{Movable, NameStream, paged_names};
+use leasehold_core::{BackendError, Page, async_trait};
 
 use crate::backend::EtcdBackend;
 use crate::keys::end_of;
+use crate::record::corrupt;
 use crate::tokens::Ahead;
-
-/// Keys in one read.
-const KEYS_AT_ONCE: i64 = 1_000;
 
 #[async_trait]
 impl Movable for EtcdBackend {
@@ -26,25 +24,21 @@ impl Movable for EtcdBackend {
         Ok(known.await?.meta.epoch)
     }
 
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
+    fn fenced_names(&self) -> NameStream<'_> {
         const OP: &str = "fenced_names";
         let link = &self.store.link;
-        let start = self.store.keys.marks();
-        let (mut names, mut from) = (Vec::new(), start.clone());
-        loop {
+        paged_names(move |after| async move {
+            let start = self.store.keys.marks();
+            // A range comes in the order of its keys.
             let options = GetOptions::new()
                 .with_range(end_of(&start))
-                .with_limit(KEYS_AT_ONCE)
-                .with_sort(SortTarget::Key, SortOrder::Ascend)
+                .with_limit(Page::LIMIT_MAX as i64)
                 .with_keys_only();
+            let from = format!("{start}{after}\0");
             let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await;
             let read = read.map_err(|failure| failure.into_error(OP))?;
-            let keys = read.kvs().iter().filter_map(|kv| std::str::from_utf8(kv.key()).ok());
-            names.extend(keys.filter_map(|key| LeaseName::new(key.strip_prefix(&*start)?).ok()));
-            match read.kvs().last().map(|last| std::str::from_utf8(last.key())) {
-                Some(Ok(last)) if read.more() => from = format!("{last}\0"),
-                _ => return Ok(names),
-            }
-        }
+            let key = |kv: &KeyValue| Some(kv.key_str().ok()?.strip_prefix(&*start)?.to_owned());
+            read.kvs().iter().map(|kv| key(kv).ok_or_else(|| corrupt(OP, "key of a fencing mark"))).collect()
+        })
     }
 }

@@ -6,7 +6,8 @@
 use std::time::Duration;
 
 use futures_util::future::join;
-use leasehold_core::migrate::Movable;
+use futures_util::{TryFutureExt, stream};
+use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{BackendError, LeaseName, async_trait};
 
 use crate::backend::ZkBackend;
@@ -21,7 +22,16 @@ impl Movable for ZkBackend {
         Ok(self.store.lift(OP, give_up, |meta, _| Some(meta)).await?.epoch)
     }
 
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
+    fn fenced_names(&self) -> NameStream<'_> {
+        let name = |node: String| LeaseName::from_percent_encoded(&node).ok().map(Ok);
+        let names = self.marks().map_ok(move |nodes| stream::iter(nodes.into_iter().filter_map(name)));
+        Box::pin(names.try_flatten_stream())
+    }
+}
+
+impl ZkBackend {
+    /// All at once: the protocol has no pages of children.
+    async fn marks(&self) -> Result<Vec<String>, BackendError> {
         const OP: &str = "fenced_names";
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
@@ -33,9 +43,7 @@ impl Movable for ZkBackend {
             synced.and(listed)
         };
         match store.link.call(OP, Does::Read, give_up, listing).await {
-            Ok(nodes) => {
-                Ok(nodes.iter().filter_map(|node| LeaseName::from_percent_encoded(node).ok()).collect())
-            }
+            Ok(nodes) => Ok(nodes),
             Err(Failure::NoNode) => Ok(Vec::new()),
             Err(failure) => Err(failure.into_error(OP)),
         }

@@ -12,12 +12,15 @@ mod fleet;
 #[path = "moving/servers.rs"]
 mod servers;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use leasehold::migrate::{Goal, MigratingBackend, Migration, Moved, Property, Stage};
 use leasehold::{
-    Attempt, Effect, ErrorKind, LeaseBackend, MemoryBackend, Released, RenewAnswer, Token, Watchdog, connect,
+    Attempt, Effect, ErrorKind, LeaseBackend, MemoryBackend, Page, Released, RenewAnswer, Token, Watchdog,
+    connect,
 };
 use leasehold_conformance::fixtures::{grant, granted, name, release, renew, request};
 use servers::Servers;
@@ -97,12 +100,15 @@ async fn every_store_is_sealed_and_opened_again() {
             release(&**client, &next).await;
         }
 
-        let marked = ["a", "a/b c", "\u{1F402}"].map(name);
-        for name in &marked {
-            one.facets().fenced.expect("values").advance(name, held.token).await.expect("answered");
-        }
-        let mut found = seen.fenced_names().await.expect("answered");
-        found.sort_unstable();
+        // More than a page.
+        let many = (0..Page::LIMIT_MAX).map(|n| name(&format!("n/{n}")));
+        let marked: BTreeSet<_> = ["a", "a/b c", "\u{1F402}"].map(name).into_iter().chain(many).collect();
+        let values = one.facets().fenced.expect("values");
+        let mut marking =
+            stream::iter(&marked).map(|name| values.advance(name, held.token)).buffer_unordered(8);
+        while marking.try_next().await.expect("answered").is_some() {}
+        drop(marking);
+        let found: BTreeSet<_> = seen.fenced_names().try_collect().await.expect("answered");
         assert_eq!(found, marked, "{url}");
         for client in [one, other, late] {
             client.close().await;

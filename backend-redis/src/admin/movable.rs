@@ -1,9 +1,8 @@
 //! What a migration asks of a server's namespace.
 
-use std::collections::BTreeSet;
-
-use leasehold_core::migrate::Movable;
-use leasehold_core::{BackendError, LeaseName, Token, async_trait};
+use futures_util::{TryStreamExt, stream};
+use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::{BackendError, Token, async_trait};
 
 use super::Scan;
 use crate::backend::RedisBackend;
@@ -16,13 +15,11 @@ impl Movable for RedisBackend {
         Ok(self.highest("epoch").await?.map_or(0, Token::epoch))
     }
 
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
-        // Some may come twice.
-        let mut names = BTreeSet::new();
-        let mut scan = Scan::new(self, "", What::Mark);
-        while let Some(found) = scan.next("fenced_names").await? {
-            names.extend(found);
-        }
-        Ok(names.into_iter().collect())
+    fn fenced_names(&self) -> NameStream<'_> {
+        let pages = stream::try_unfold(Scan::new(self, "", What::Mark), |mut scan| async move {
+            let names = scan.next("fenced_names").await?;
+            Ok::<_, BackendError>(names.map(|names| (stream::iter(names.into_iter().map(Ok)), scan)))
+        });
+        Box::pin(pages.try_flatten())
     }
 }

@@ -1,15 +1,16 @@
 //! What a migration asks of a file.
 
-use leasehold_core::migrate::Movable;
+use leasehold_core::migrate::{Movable, NameStream, paged_names};
 use leasehold_core::quorum::Member as _;
-use leasehold_core::{BackendError, LeaseName, Token, async_trait};
+use leasehold_core::{BackendError, Page, Token, async_trait};
 use sqlx::Row as _;
 
 use crate::backend::SqliteBackend;
+use crate::error::native;
 
 /// The marks' tables are made by the first who needs them.
 const HAS_MARKS: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'leasehold_fence'";
-const MARKED: &str = "SELECT name FROM leasehold_fence";
+const MARKED: &str = "SELECT name FROM leasehold_fence WHERE name > ?1 ORDER BY name LIMIT ?2";
 
 #[async_trait]
 impl Movable for SqliteBackend {
@@ -17,7 +18,13 @@ impl Movable for SqliteBackend {
         Ok(self.highest_token().await?.map_or(0, Token::epoch))
     }
 
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
+    fn fenced_names(&self) -> NameStream<'_> {
+        paged_names(|after| self.marked_after(after))
+    }
+}
+
+impl SqliteBackend {
+    async fn marked_after(&self, after: String) -> Result<Vec<String>, BackendError> {
         const OP: &str = "fenced_names";
         let store = &self.store;
         let file = store.file(OP).await?;
@@ -25,8 +32,9 @@ impl Movable for SqliteBackend {
         if has_marks.await?.is_empty() {
             return Ok(Vec::new());
         }
-        let rows = store.persist(OP, &file.reader, store.give_up(None), |_| sqlx::query(MARKED)).await?;
-        // What is no lease name is nobody's mark.
-        Ok(rows.iter().filter_map(|row| LeaseName::new(row.try_get::<String, _>(0).ok()?).ok()).collect())
+        let page = move |_| sqlx::query(MARKED).bind(after.clone()).bind(Page::LIMIT_MAX as i64);
+        let rows = store.persist(OP, &file.reader, store.give_up(None), page).await?;
+        // One key for each row, or a full page would pass for the last one.
+        rows.iter().map(|row| row.try_get(0).map_err(|e| native(OP, e))).collect()
     }
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use leasehold_core::migrate::Movable;
+use futures_util::{StreamExt, stream};
+use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
     ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Page, Profile,
@@ -157,7 +158,8 @@ impl Movable for Mortal {
     async fn epoch(&self) -> Result<u64, BackendError> {
         passing!(self, self.store.epoch())
     }
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
-        passing!(self, self.store.fenced_names())
+    fn fenced_names(&self) -> NameStream<'_> {
+        let point = || stream::once(self.life.point()).filter_map(|()| std::future::ready(None));
+        point().chain(self.store.fenced_names()).chain(point()).boxed()
     }
 }

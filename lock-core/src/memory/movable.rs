@@ -3,8 +3,8 @@
 use async_trait::async_trait;
 
 use super::MemoryBackend;
-use crate::migrate::Movable;
-use crate::{BackendError, LeaseName, Token};
+use crate::migrate::{Movable, NameStream};
+use crate::{BackendError, Token};
 
 #[async_trait]
 impl Movable for MemoryBackend {
@@ -12,7 +12,11 @@ impl Movable for MemoryBackend {
         Ok(self.open("epoch")?.highest().map_or(0, Token::epoch))
     }
 
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError> {
-        Ok(self.open("fenced_names")?.fenced.keys().cloned().collect())
+    fn fenced_names(&self) -> NameStream<'_> {
+        let names: Vec<_> = match self.open("fenced_names") {
+            Ok(contents) => contents.fenced.keys().cloned().map(Ok).collect(),
+            Err(e) => vec![Err(e)],
+        };
+        Box::pin(futures_util::stream::iter(names))
     }
 }

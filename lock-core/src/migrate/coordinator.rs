@@ -492,8 +492,8 @@ impl Migration {
             return Ok(Moved::Done);
         }
         // Whoever writes late to the source is refused there too.
-        let names = values::moving(self.movable(Side::Source)?.fenced_names().await?);
-        values::close(self.values(Side::Source)?, &names, floor(now.epoch)?).await?;
+        let names = values::moving(self.movable(Side::Source)?);
+        values::close(self.values(Side::Source)?, names, floor(now.epoch)?).await?;
         // In this order: a client of the earlier one would otherwise take the store that was left for final again.
         for earlier in [Place { part: Part::Out, ..target }, Place { part: Part::In, ..source }] {
             let change = earlier.begin().await?;
@@ -611,8 +611,8 @@ impl Migration {
     }
 
     async fn copy_values(&self) -> Result<(), MigrationError> {
-        let names = values::moving(self.movable(Side::Source)?.fenced_names().await?);
-        Ok(values::copy(self.values(Side::Source)?, self.values(Side::Target)?, &names).await?)
+        let names = values::moving(self.movable(Side::Source)?);
+        Ok(values::copy(self.values(Side::Source)?, self.values(Side::Target)?, names).await?)
     }
 
     /// Asks both stores for what a migration needs of them and leases do not, so that neither is changed where the

@@ -44,5 +44,5 @@ mod waiter;
 pub use backend::MigratingBackend;
 pub use coordinator::{Migration, MigrationError, MigrationStatus, Moved, PresentClient, Waiting};
 pub use decide::{Goal, Phase, Stage};
-pub use movable::{Movable, is_sealed, moves_seal};
+pub use movable::{Movable, NameStream, is_sealed, moves_seal, paged_names};
 pub use plan::{DryRun, Loss, Property};

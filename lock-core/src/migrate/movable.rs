@@ -9,10 +9,15 @@
 use std::fmt::Debug;
 
 use async_trait::async_trait;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::decide::Stage;
 use super::record::{Part, Place};
-use crate::{BackendError, LeaseBackend, LeaseName, Token};
+use crate::{BackendError, LeaseBackend, LeaseName, Page, Token};
+
+/// Names that are read from a store as they are needed: see [`Movable::fenced_names`].
+pub type NameStream<'a> = BoxStream<'a, Result<LeaseName, BackendError>>;
 
 /// What a migration asks of its stores beyond leases, names and fenced values. A facet of backends.
 ///
@@ -30,14 +35,36 @@ pub trait Movable: Debug + Send + Sync {
     /// Dropped, nothing remains.
     async fn epoch(&self) -> Result<u64, BackendError>;
 
-    /// The names under which a fencing mark or fenced values are kept, in any order.
+    /// The names under which a fencing mark or fenced values are kept, in any order. A name that is there from the first
+    /// item to the last comes at least once. The store is read a page at a time, where its protocol allows that.
     ///
     /// # Errors
     /// As [`LeaseBackend::inspect`]; the effect is always none.
     ///
     /// # Cancel safety
     /// Dropped, nothing remains.
-    async fn fenced_names(&self) -> Result<Vec<LeaseName>, BackendError>;
+    fn fenced_names(&self) -> NameStream<'_>;
+}
+
+/// A [`NameStream`] over a sorted table. `page` reads at most [`Page::LIMIT_MAX`] keys after the one that it is given,
+/// which is empty at first. Keys that are no lease names are skipped.
+pub fn paged_names<'a, F>(page: impl Fn(String) -> F + Send + 'a) -> NameStream<'a>
+where
+    F: Future<Output = Result<Vec<String>, BackendError>> + Send + 'a,
+{
+    let pages = stream::try_unfold(Some(String::new()), move |after| {
+        let reading = after.map(&page);
+        async move {
+            let Some(reading) = reading else { return Ok::<_, BackendError>(None) };
+            let keys = reading.await?;
+            let after = keys.last().filter(|_| keys.len() >= Page::LIMIT_MAX).cloned();
+            Ok(Some((
+                stream::iter(keys.into_iter().filter_map(|key| LeaseName::new(key).ok()).map(Ok)),
+                after,
+            )))
+        }
+    });
+    pages.try_flatten().boxed()
 }
 
 /// Whether a migration has sealed `store`. Raising its epoch would reopen it, beside the store that the fleet moved to.
@@ -61,5 +88,32 @@ pub fn moves_seal(epoch: u64, is_sealed: bool, floor: Token) -> bool {
         floor.epoch() >= epoch
     } else {
         is_sealed && floor.epoch() > epoch
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_page_is_read_only_when_its_first_name_is_needed() {
+        // The last key of the first page is no name: the next page begins after it all the same.
+        let key = |n: usize| format!("{n:05}{}", if n == Page::LIMIT_MAX - 1 { "\0" } else { "" });
+        let (all, reads) = (Page::LIMIT_MAX * 5 / 2, AtomicUsize::new(0));
+        let mut names = paged_names(|after| {
+            reads.fetch_add(1, Ordering::Relaxed);
+            std::future::ready(Ok((0..all)
+                .map(key)
+                .filter(|key| *key > after)
+                .take(Page::LIMIT_MAX)
+                .collect()))
+        });
+        for n in (0..all).filter(|n| *n != Page::LIMIT_MAX - 1) {
+            let name = names.try_next().await.expect("answered").expect("one more");
+            assert_eq!((name.as_str(), reads.load(Ordering::Relaxed)), (&*key(n), n / Page::LIMIT_MAX + 1));
+        }
+        assert!(names.next().await.is_none());
     }
 }

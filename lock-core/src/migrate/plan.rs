@@ -176,7 +176,8 @@ impl Migration {
                 break;
             }
         }
-        let fenced_names = values::moving(self.movable(Side::Source)?.fenced_names().await?).len();
+        let fenced = values::moving(self.movable(Side::Source)?);
+        let fenced_names = fenced.try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await?;
         Ok(DryRun { names, waiting, fenced_names, lost: self.losses()? })
     }
 

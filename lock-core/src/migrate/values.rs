@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join;
+use futures_util::future::{join, ready};
 use futures_util::{StreamExt, TryStreamExt};
 
+use super::movable::{Movable, NameStream};
 use super::record::RESERVED;
 use crate::{BackendError, Effect, ErrorKind, Fenced, FencedStore, LeaseName, Token};
 
@@ -53,18 +54,17 @@ async fn mark(store: &dyn FencedStore, name: &LeaseName) -> Result<Token, Backen
 }
 
 /// The names whose values move: not those that migrations keep for themselves.
-pub(super) fn moving(names: Vec<LeaseName>) -> Vec<LeaseName> {
-    names.into_iter().filter(|name| !name.as_str().starts_with(RESERVED)).collect()
+pub(super) fn moving(store: &dyn Movable) -> NameStream<'_> {
+    store.fenced_names().try_filter(|name| ready(!name.as_str().starts_with(RESERVED))).boxed()
 }
 
 /// Makes the target's values those of the source, and compares them.
 pub(super) async fn copy(
     from: &dyn FencedStore,
     to: &dyn FencedStore,
-    names: &[LeaseName],
+    names: NameStream<'_>,
 ) -> Result<(), BackendError> {
-    let copying = futures_util::stream::iter(names.to_vec()).map(|name| copy_name(from, to, name));
-    copying.buffer_unordered(NAMES_AT_ONCE).try_collect::<Vec<()>>().await.map(drop)
+    names.try_for_each_concurrent(NAMES_AT_ONCE, |name| copy_name(from, to, name)).await
 }
 
 async fn copy_name(
@@ -110,10 +110,9 @@ async fn copy_name(
 /// Refuses every later write in the source: all its tokens are below `floor`.
 pub(super) async fn close(
     store: &dyn FencedStore,
-    names: &[LeaseName],
+    names: NameStream<'_>,
     floor: Token,
 ) -> Result<(), BackendError> {
-    let close_name = |name: LeaseName| async move { store.advance(&name, floor).await };
-    let closing = futures_util::stream::iter(names.to_vec()).map(close_name);
-    closing.buffer_unordered(NAMES_AT_ONCE).try_collect::<Vec<Fenced>>().await.map(drop)
+    let close_name = |name: LeaseName| async move { store.advance(&name, floor).await.map(drop) };
+    names.try_for_each_concurrent(NAMES_AT_ONCE, close_name).await
 }

@@ -246,7 +246,10 @@ impl Nodes {
             async move {
                 let list = async {
                     let Some(movable) = store.facets().movable else { return Ok(Default::default()) };
-                    Ok((movable.fenced_names().await?, identity::read(&*store).await?))
+                    Ok((
+                        movable.fenced_names().try_collect::<Vec<_>>().await?,
+                        identity::read(&*store).await?,
+                    ))
                 };
                 nodes.as_member(other, list).await
             }
