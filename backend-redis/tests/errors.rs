@@ -519,3 +519,14 @@ async fn foreign_keys_are_left_alone() {
     assert_eq!(error.kind(), ErrorKind::Corrupt, "{error}");
     assert!(backend.get(&name("n"), "k").await.is_err());
 }
+
+/// A later format of marks begins with a letter (`docs/compat.md`).
+#[tokio::test]
+async fn a_mark_of_a_newer_format_accepts_no_write() {
+    const NEWER: &str = "v2:00000000000000000001";
+    let fixture = Fixture::new().await;
+    fixture.server.must(["SET", &key("n", 'h'), NEWER]);
+    let error = fixture.backend.put(&name("n"), "k", b"v", token(9)).await.expect_err("a newer mark");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Corrupt, Effect::None), "{error}");
+    assert_eq!(fixture.value(&key("n", 'h')).as_deref(), Some(NEWER));
+}

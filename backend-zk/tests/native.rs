@@ -345,6 +345,20 @@ async fn a_mark_made_anew_refuses_who_read_the_old_one() {
     assert_eq!((read.token, read.value.as_slice()), (token(9), &b"new"[..]));
 }
 
+/// A later format of marks begins with a letter (`docs/compat.md`).
+#[tokio::test]
+async fn a_mark_of_a_newer_format_accepts_no_write() {
+    const NEWER: &[u8] = b"v2:00000000000000000001";
+    let fixture = Fixture::new().await;
+    let (backend, operator) = (&fixture.backend, fixture.operator().await);
+    assert_eq!(backend.advance(&name("n"), token(1)).await.expect("answered"), Fenced::Accepted);
+    let mark = format!("/leasehold/fence/n/{}", operator.children("/leasehold/fence/n").await[0]);
+    operator.0.set_data(&mark, NEWER, None).await.expect("written");
+    let error = backend.put(&name("n"), "k", b"v", token(9)).await.expect_err("a newer mark");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Corrupt, Effect::None), "{error}");
+    assert_eq!(operator.0.get_data(&mark).await.expect("there").0, NEWER);
+}
+
 /// A release by another client of the same owner frees the name, and its former holder is told.
 #[tokio::test]
 async fn a_release_from_elsewhere_is_told() {
