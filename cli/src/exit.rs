@@ -100,7 +100,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Config,
         code: 78,
         name: "config",
-        meaning: "Store URL, scheme, parameter or configuration file is wrong, from wherever it came, or the store cannot do what was asked.",
+        meaning: "Store URL, scheme, parameter or configuration file is wrong, from wherever it came, or the store cannot do what was asked. That includes a store that has no token to give: a migration has sealed it, its epoch is used up, or most nodes of a quorum have lost their data.",
         advice: "Mend the URL or the file that the message names.",
     },
     Row {
@@ -202,7 +202,7 @@ pub(crate) fn of_kind(kind: leasehold::ErrorKind) -> Exit {
     match kind {
         Kind::Unavailable | Kind::Timeout => Exit::Unavailable,
         Kind::PermissionDenied => Exit::Permission,
-        Kind::ConfigInvalid | Kind::Unsupported => Exit::Config,
+        Kind::ConfigInvalid | Kind::Unsupported | Kind::TokenRegression => Exit::Config,
         _ => Exit::Internal,
     }
 }

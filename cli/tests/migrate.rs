@@ -77,6 +77,9 @@ fn steps_out_of_order_move_nothing() {
     }
     let late = bench.ran(&["--store", &old, "run", "j", "-c", "true"]);
     assert!(late.stderr.contains("was sealed"), "after an aborted way back: {late:?}");
+    assert_eq!(late.code, 78, "{late:?}");
+    let examined = bench.ran(&["--store", &old, "doctor"]);
+    assert!(examined.stdout.contains("LH017"), "{examined:?}");
 }
 
 /// With one store down, one way out is open at most: back without the new one; and on without the old one by the

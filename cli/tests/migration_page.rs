@@ -79,7 +79,7 @@ fn the_walk_through_moves_a_fleet_that_works() {
     let shown = bench.ran(&["--store", &format!("etcd://{new}"), "inspect", "nightly", "-o", "json"]);
     assert!(field(&shown.stdout, "token").is_some(), "{shown:?}");
     let refused = bench.ran(&["--store", &format!("redis://{old}"), "run", "-n", "other", "true"]);
-    assert_ne!(refused.code, 0, "{refused:?}");
+    assert_eq!(refused.code, 78, "{refused:?}");
     assert!(refused.stderr.contains("moved to another store"), "{refused:?}");
     std::fs::write(bench.path("stop"), "").expect("the directory is there");
     for job in jobs {

@@ -65,6 +65,12 @@ pub(super) const LIST: Diagnosis = Diagnosis::new(
     "Leases work; this login may not list them, so that `leasehold list` fails.",
     "Grant what the message names, if people are to use this login.",
 );
+pub(super) const NO_TOKEN: Diagnosis = Diagnosis::new(
+    "LH017",
+    Severity::Error,
+    "The store has no token to give: a migration has sealed it, its epoch is used up, or most nodes of a quorum have lost their data.",
+    "After a migration use the new store. Otherwise do what the message says.",
+);
 pub(super) const TTL: Diagnosis = Diagnosis::new(
     "LH020",
     Severity::Error,
@@ -87,8 +93,8 @@ pub(super) const SLOW: Diagnosis = Diagnosis::new(
 /// All of them, by id.
 pub(crate) fn all() -> Vec<&'static Diagnosis> {
     let mut all = vec![
-        &CONFIG, &SCHEME, &DEMAND, &AWAY, &SILENT, &RIGHTS, &UNFIT, &CORRUPT, &OTHER, &LIST, &TTL, &TOO_SLOW,
-        &SLOW,
+        &CONFIG, &SCHEME, &DEMAND, &AWAY, &SILENT, &RIGHTS, &UNFIT, &CORRUPT, &OTHER, &LIST, &NO_TOKEN, &TTL,
+        &TOO_SLOW, &SLOW,
     ];
     all.extend(leasehold::diagnoses());
     all.sort_by_key(|diagnosis| diagnosis.id);

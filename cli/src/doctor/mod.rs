@@ -117,7 +117,8 @@ fn failed(error: &leasehold::BackendError) -> Finding {
         ErrorKind::Timeout => &known::SILENT,
         ErrorKind::PermissionDenied => &known::RIGHTS,
         ErrorKind::ConfigInvalid | ErrorKind::Unsupported => &known::UNFIT,
-        ErrorKind::Corrupt | ErrorKind::TokenRegression => &known::CORRUPT,
+        ErrorKind::Corrupt => &known::CORRUPT,
+        ErrorKind::TokenRegression => &known::NO_TOKEN,
         _ => &known::OTHER,
     };
     diagnosis.found(error.to_string())
