@@ -377,7 +377,7 @@ pub(crate) struct CheckArgs {
 #[derive(Debug, Args)]
 pub(crate) struct FenceArgs {
     /// Name of the guarded thing, usually the lease's
-    #[arg(value_name = "NAME", value_parser = name)]
+    #[arg(value_name = "NAME", value_parser = fenced_name)]
     pub(crate) name: LeaseName,
     /// The token presented [env: LEASEHOLD_TOKEN]
     #[arg(long, value_name = "T", value_parser = token)]
@@ -403,7 +403,7 @@ pub(crate) struct StepArgs {
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) token: Option<Token>,
     /// Name of the job's lease
-    #[arg(value_name = "NAME", value_parser = name)]
+    #[arg(value_name = "NAME", value_parser = fenced_name)]
     pub(crate) name: LeaseName,
     /// What this step is called: each step of a job has a key of its own
     #[arg(value_name = "KEY")]
@@ -415,6 +415,14 @@ pub(crate) struct StepArgs {
 
 pub(crate) fn name(text: &str) -> Result<LeaseName, String> {
     text.parse::<LeaseName>().map_err(|e| e.to_string())
+}
+
+/// A name whose mark the command raises. Raising one of leasehold's own would stop a migration, or revocations.
+fn fenced_name(text: &str) -> Result<LeaseName, String> {
+    if text.starts_with(LeaseName::RESERVED) {
+        return Err(format!("names that begin with {:?} are reserved: choose another", LeaseName::RESERVED));
+    }
+    name(text)
 }
 
 pub(crate) fn token(text: &str) -> Result<Token, String> {

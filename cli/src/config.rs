@@ -292,16 +292,27 @@ impl Store {
     pub(crate) fn url_within(&self, op_timeout: Duration) -> StoreUrl {
         let mut url = self.url.clone();
         let one_try = (op_timeout / 5 * 2).min(TRY_MAX);
-        let facts = leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()));
-        let known = facts.map_or(&[][..], |facts| facts.params);
-        for key in ["connect_timeout", "op_timeout"] {
-            if one_try > TRY_DEFAULT
-                && known.contains(&key)
-                && url.params().iter().all(|(name, _)| name != key)
-            {
-                url = url.with_param(key, &format!("{}ms", one_try.as_millis()));
+        if one_try > TRY_DEFAULT {
+            for key in ["connect_timeout", "op_timeout"] {
+                url = with_default(url, key, &format!("{}ms", one_try.as_millis()));
             }
         }
+        url
+    }
+
+    /// The same store, whose file and tables are not created if they are missing.
+    pub(crate) fn existing(self) -> Self {
+        Store { url: with_default(self.url, "schema", "refuse"), ..self }
+    }
+}
+
+/// Sets a parameter, if the store knows it and the URL does not have it.
+fn with_default(url: StoreUrl, key: &str, value: &str) -> StoreUrl {
+    let facts = leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()));
+    let is_known = facts.is_some_and(|facts| facts.params.contains(&key));
+    if is_known && url.params().iter().all(|(name, _)| name != key) {
+        url.with_param(key, value)
+    } else {
         url
     }
 }

@@ -11,6 +11,12 @@ use leasehold_testkit::redis::RedisServer;
 fn wrong_migrations_are_refused() {
     let bench = Bench::new();
     let (one, other) = (format!("sqlite://{}", bench.path("a.db")), format!("sqlite:{}", bench.path("a.db")));
+    let mistyped = bench.ran(&["migrate", "finish", "--from", &one, "--to", "sqlite:b.db"]);
+    assert!(mistyped.code == 78 && mistyped.stderr.contains("does not exist"), "{mistyped:?}");
+    assert!(["a.db", "b.db"].iter().all(|file| !bench.scratch.join(file).exists()));
+    assert_eq!(bench.ran(&["--store", &one, "init"]).code, 0);
+    let own = bench.ran(&["--store", &one, "fence", "leasehold:migration", "--token", "7"]);
+    assert!(own.code == 64 && own.stderr.contains("reserved"), "{own:?}");
     for action in ["plan", "start"] {
         let same = bench.ran(&["migrate", action, "--from", &one, "--to", &other]);
         assert_eq!(same.code, 78, "{same:?}");
@@ -42,6 +48,7 @@ fn steps_out_of_order_move_nothing() {
         bench.ran(&[&["migrate"][..], words, &stores].concat())
     };
     let stage = || field(&migrate(&["status"]).stdout, "stage");
+    assert_eq!(bench.ran(&["--store", &old, "init"]).code, 0);
     assert_eq!(migrate(&["abort"]).code, 0, "nothing has begun, and nothing is left to do");
     assert_eq!(migrate(&["start"]).code, 0);
     // It knows the old store alone.
@@ -96,6 +103,7 @@ fn a_store_that_is_down_leaves_one_way_out() {
         bench.ran(&words)
     };
     let server_url = server.url();
+    assert_eq!(bench.ran(&["--store", &file, "init"]).code, 0);
     let begun = migrate(&["start"], &file, &server_url);
     assert_eq!(begun.code, 0, "{begun:?}");
     let given_up = ["finish", "--old-store-is-destroyed", "--longest-ttl", "100ms"];

@@ -61,6 +61,9 @@ impl LeaseName {
     /// than the 255 bytes that Linux allows for one file name: [`LeaseName::file_path`] splits it.
     pub const BYTES_MAX: usize = 512;
 
+    /// Prefix of the names under which migrations, quorums and supervisors keep their own records. Do not use it.
+    pub const RESERVED: &str = "leasehold:";
+
     /// Checks `text` and makes a name of it.
     ///
     /// # Errors

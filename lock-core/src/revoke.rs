@@ -33,8 +33,6 @@ use crate::{
     LeaseClient, LeaseName, OwnerId, Released, Stale, Token,
 };
 
-/// What the names begin with that leasehold keeps for itself.
-pub(crate) const RESERVED: &str = "leasehold:";
 /// What the keys of fenced values begin with that leasehold writes beside a user's own.
 pub(crate) const OWN_KEYS: &str = "leasehold/";
 const BELL: &str = "leasehold:revokes";

@@ -33,7 +33,10 @@ pub(crate) fn run(op_timeout: Duration, args: &MigrateArgs) -> Ending {
 fn moved(op_timeout: Duration, args: &MigrateArgs) -> Result<Ending, Failure> {
     let job = args.job()?;
     let around = Surroundings::of_process();
-    let stores = [around.store(Some(&args.from))?, around.store(Some(&args.to))?];
+    let (from, to) = (around.store(Some(&args.from))?, around.store(Some(&args.to))?);
+    // A mistyped source would be created and moved, while the real one goes on granting. A destroyed one is created to
+    // be sealed.
+    let stores = [if matches!(job, Job::GiveUpSource(_)) { from } else { from.existing() }, to];
     let runtime = crate::connect::runtime()?;
     let result = runtime.block_on(async {
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
@@ -62,6 +65,12 @@ async fn connect(
     let is_silent = |failure: &Failure| failure.ending == Exit::Unavailable.into();
     let source = match (client(from).await, job) {
         (Err(failure), Job::GiveUpSource(_)) if is_silent(&failure) => None,
+        (Err(failure), _) if failure.ending == Exit::Config.into() => {
+            return Err(Failure::config(format_args!(
+                "--from has to be the store that the fleet uses now; nothing was changed. {}",
+                failure.message
+            )));
+        }
         (source, _) => Some(source?),
     };
     let target = match client(to).await {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::revoke::RESERVED;
 use crate::{Declared, LeaseName, Profile};
 
 /// What is expected of the holders of all names with one prefix. Of several rules the one with the longest prefix
@@ -264,7 +263,8 @@ pub(super) fn validate(rules: &[Rule], profile: &Profile) -> Result<(), RuleErro
 /// The rule for a name: that with the longest prefix. None for the names that leasehold keeps for itself.
 pub(super) fn rule_of<'a>(rules: &'a [Rule], name: &LeaseName) -> Option<&'a Rule> {
     let name = name.as_str();
-    let fitting = rules.iter().filter(|rule| name.starts_with(&rule.prefix) && !name.starts_with(RESERVED));
+    let fitting =
+        rules.iter().filter(|rule| name.starts_with(&rule.prefix) && !name.starts_with(LeaseName::RESERVED));
     fitting.max_by_key(|rule| rule.prefix.len())
 }
 
