@@ -93,7 +93,7 @@ impl<'a> Supervisor<'a> {
             at_risk: false,
             parent_is_gone: false,
             pairs: Pairs::default(),
-            survived: u64::MAX,
+            survived: 0,
             front_is_gone: false,
             announce_at,
             on_revoke,
@@ -195,7 +195,8 @@ impl<'a> Supervisor<'a> {
                     self.hand_on(signal);
                 }
             }
-            if self.pairs.is_settled() {
+            // Before its start it would seem to survive them all, and a signal that it missed would be dropped.
+            if self.pairs.is_settled() && self.guardian.job().is_some() {
                 self.survived = self.guardian.survived_signals();
             }
         }
