@@ -131,7 +131,7 @@ impl Store for RedisCluster {
                 old.wait_linked();
             }
             let to = boot_now();
-            let ends_leases = to - from > TTL / 3;
+            let ends_leases = StoreFault::is_too_long(from, to);
             StoreFault { what, from, to, ends_leases, is_down: true, forgets: false }
         });
     }

@@ -82,7 +82,7 @@ impl Sabotage {
         let to = boot_now();
         // A server that starts elects itself first, which takes most of a ttl; and a busy machine may take its time over
         // what is short.
-        let ends_leases = self != ShortCut || to - from > TTL / 2;
+        let ends_leases = self != ShortCut || StoreFault::is_too_long(from, to);
         StoreFault { what: self.name(), from, to, ends_leases, is_down: true, forgets }
     }
 }

@@ -114,7 +114,7 @@ impl Store for Redis {
             }
             let to = boot_now();
             // A busy machine may take its time over what is short.
-            let is_long = to - from > TTL / 2;
+            let is_long = StoreFault::is_too_long(from, to);
             StoreFault {
                 what: what.name(),
                 from,

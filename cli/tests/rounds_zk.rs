@@ -132,8 +132,7 @@ impl Sabotage {
             Restart => servers.restart().expect("started again"),
         }
         let to = to.unwrap_or_else(boot_now);
-        // What is left of a lease when its renewal is due, less the time that a client takes to come back.
-        let ends_leases = to.saturating_sub(from) > TTL / 3;
+        let ends_leases = StoreFault::is_too_long(from, to);
         StoreFault { what: self.name(), from, to, ends_leases, is_down: self != Reset, forgets: false }
     }
 }

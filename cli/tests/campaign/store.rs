@@ -92,6 +92,12 @@ pub(crate) struct StoreFault {
 }
 
 impl StoreFault {
+    /// Whether an outage was long enough to cost a lease. A renewal is due with two thirds of the ttl left, and the job is
+    /// stopped with a sixth left. Another sixth is for the client's backoff and its new connection.
+    pub(crate) fn is_too_long(from: Duration, to: Duration) -> bool {
+        to.saturating_sub(from) > TTL / 3
+    }
+
     /// Whether a lease that was held in this time may have ended by it.
     pub(crate) fn may_end(&self, from: Duration, to: Duration) -> bool {
         self.ends_leases && from <= self.to + TTL && self.from <= to + AFTERMATH

@@ -15,7 +15,7 @@ use leasehold_testkit::proxy::{Framing, Proxy};
 use leasehold_testkit::{boot_now, eventually};
 
 use crate::campaign::silence::Silence;
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault};
 
 /// What is done to the server and to the way to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ impl Postgres {
         }
         let to = boot_now();
         // A busy machine may take its time over what is short.
-        let is_long = what.is_long() || to - from > TTL / 2;
+        let is_long = what.is_long() || StoreFault::is_too_long(from, to);
         StoreFault {
             what: what.name(),
             from,
