@@ -68,11 +68,12 @@ fn expired_after() -> Duration {
     TTL * 7 / 5 + ZkOptions::TICK * 3
 }
 
-/// How many nodes of holders and waiters there are, which end with their sessions; none while the server serves nobody.
-fn places(server: &ZkServer) -> Option<u64> {
-    let answer = server.ask("mntr").ok()?;
-    let count = answer.lines().find_map(|line| line.strip_prefix("zk_ephemerals_count\t"))?;
-    count.trim().parse().ok()
+/// How many nodes of holders and waiters there are; none while the server serves nobody. Other ephemeral nodes do not
+/// count: a program that is just connecting has some in a session that lasts far longer.
+fn places(server: &ZkServer) -> Option<usize> {
+    let answer = server.ask("dump").ok()?;
+    let (_, nodes) = answer.split_once("Sessions with Ephemerals")?;
+    Some(nodes.matches("/lease/name-").count())
 }
 
 impl Sabotage {
@@ -106,9 +107,10 @@ impl Sabotage {
             Expire => {
                 let leader = &servers.servers()[servers.leader()];
                 let before = eventually(TTL * 5, "a leader serves", || places(leader));
+                println!("  {before} nodes of holders and waiters before their sessions expire");
                 links.iter().for_each(Proxy::black_hole);
                 std::thread::sleep(expired_after());
-                // A busy machine is late, and a node may stay that has no ttl: of a program that was just connecting.
+                // A busy machine is late.
                 eventually(TTL * 5, "sessions expire that nobody hears of", || {
                     places(leader).filter(|left| left * 2 <= before)
                 });
