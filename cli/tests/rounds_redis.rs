@@ -10,7 +10,7 @@
 mod campaign;
 
 use campaign::silence::Silence;
-use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, job};
 use leasehold_testkit::boot_now;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{Keep, Persistence, RedisOptions, RedisServer};
