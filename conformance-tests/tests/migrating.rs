@@ -702,6 +702,35 @@ async fn late_calls_of_a_frozen_coordinator_undo_nothing() {
     assert!(late > 500);
 }
 
+/// Another coordinator finishes, and the fleet changes one value and adds one, before the frozen one continues.
+#[tokio::test]
+async fn a_late_copy_overwrites_no_value_of_the_fleet() {
+    let watchdog = Watchdog::start().expect("threads");
+    let mut late = 0;
+    for point in 0.. {
+        let stores = Stores::new(&watchdog);
+        assert_eq!(put(&stores.source, "changed", "old", 3).await, Fenced::Accepted);
+        go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+        let Some(frozen) = freeze_at(&stores, point, &[(FINISH, None)]).await else { break };
+        go(&stores.migration(), FINISH).await.expect("finished");
+        let token = stores.token_of_the_fleet().await.expect("free").get();
+        for key in ["changed", "added"] {
+            assert_eq!(put(&stores.target, key, "new", token).await, Fenced::Accepted);
+        }
+        frozen.await;
+        for key in ["changed", "added"] {
+            assert_eq!(
+                got(&stores.target, key).await,
+                Some(("new".to_owned(), token)),
+                "{key}, point {point}"
+            );
+        }
+        late += 1;
+    }
+    println!("{late} coordinators continued late");
+    assert!(late > 50);
+}
+
 #[tokio::test]
 async fn a_seal_that_was_broken_by_hand_is_set_again_before_the_switch() {
     let watchdog = Watchdog::start().expect("threads");

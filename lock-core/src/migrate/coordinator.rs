@@ -324,13 +324,13 @@ impl Migration {
                 (Stage::Source, epoch)
             }
             Move::Seal => {
-                self.copy_values().await?;
+                self.copy_values(&change).await?;
                 // Fresh each time: in an attempt that was taken back the source has gone beyond the one before.
                 (Stage::Sealed, self.one_epoch(&change).await?)
             }
             Move::Switch => {
                 // Once more: strangers have written to the source alone, as long as they held a name.
-                self.copy_values().await?;
+                self.copy_values(&change).await?;
                 self.admin(Side::Target)?.raise_floor(None, floor(epoch + 1)?).await?;
                 (Stage::Target, epoch + 1)
             }
@@ -610,9 +610,9 @@ impl Migration {
         AcquireRequest::new(name, OwnerId::random(), ttl, self.context.now())
     }
 
-    async fn copy_values(&self) -> Result<(), MigrationError> {
+    async fn copy_values(&self, change: &Change) -> Result<(), MigrationError> {
         let names = values::moving(self.movable(Side::Source)?);
-        Ok(values::copy(self.values(Side::Source)?, self.values(Side::Target)?, names).await?)
+        Ok(values::copy(self.place(Side::Source)?, change, self.values(Side::Target)?, names).await?)
     }
 
     /// Asks both stores for what a migration needs of them and leases do not, so that neither is changed where the

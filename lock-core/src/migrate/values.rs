@@ -3,6 +3,9 @@
 //! Clients that lock both stores write to both, the source first. So once nobody locks the source alone, a name's values
 //! have only to be made equal once: read both sides, write what differs under its own token, and look again until
 //! nothing does. A holder who writes meanwhile is seen by that look, since its write is in the source first.
+//!
+//! After the switch the source's values are out of date. So a coordinator confirms its turn between reading and writing, and
+//! writes under the mark that it read before: the write of one that was overtaken after that is refused by any later holder's.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +13,7 @@ use futures_util::future::{join, ready};
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::movable::{Movable, NameStream};
-use super::record::RESERVED;
+use super::record::{Change, Place, RESERVED};
 use crate::{BackendError, Effect, ErrorKind, Fenced, FencedStore, LeaseName, Token};
 
 /// Names that are compared at the same time.
@@ -58,27 +61,30 @@ pub(super) fn moving(store: &dyn Movable) -> NameStream<'_> {
     store.fenced_names().try_filter(|name| ready(!name.as_str().starts_with(RESERVED))).boxed()
 }
 
-/// Makes the target's values those of the source, and compares them.
+/// Makes the target's values those of the source, and compares them. `from` is the source's record, where `change` began.
 pub(super) async fn copy(
-    from: &dyn FencedStore,
+    from: Place<'_>,
+    change: &Change,
     to: &dyn FencedStore,
     names: NameStream<'_>,
 ) -> Result<(), BackendError> {
-    names.try_for_each_concurrent(NAMES_AT_ONCE, |name| copy_name(from, to, name)).await
+    names.try_for_each_concurrent(NAMES_AT_ONCE, |name| copy_name(from, change, to, name)).await
 }
 
 async fn copy_name(
-    from: &dyn FencedStore,
+    from: Place<'_>,
+    change: &Change,
     to: &dyn FencedStore,
     name: LeaseName,
 ) -> Result<(), BackendError> {
     let name = &name;
     for _ in 0..LOOKS_MAX {
-        let (here, there) = join(Kept::read(from, name), Kept::read(to, name)).await;
+        let (here, there) = join(Kept::read(from.store, name), Kept::read(to, name)).await;
         let (here, mut there) = (here?, there?);
         if there.is_as(&here) {
             return Ok(());
         }
+        from.confirm(change).await?;
         if there.values.keys().any(|key| !here.values.contains_key(key)) {
             // Deleted in the source, or left over from an earlier move the other way.
             if to.purge(name, there.mark).await? != Fenced::Accepted {
