@@ -17,8 +17,8 @@ use leasehold_core::migrate::{
 };
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, ErrorKind, Fenced,
-    FencedStore, LeaseBackend, LeaseName, ManualClock, MemoryBackend, OwnerId, ReleaseRequest, Released,
-    RenewAnswer, Renewal, Token, Watchdog,
+    FencedStore, HolderInfo, LeaseBackend, LeaseName, ManualClock, MemoryBackend, OwnerId, ReleaseRequest,
+    Released, RenewAnswer, Renewal, Token, Watchdog,
 };
 use mortal::{Life, Mortal};
 
@@ -342,9 +342,9 @@ async fn fenced_values_move_with_their_names() {
     let (client, migration) = (stores.client(), stores.migration());
     let fleet = client.facets().fenced.expect("the fleet has fenced values");
     assert_eq!(put(&stores.source, "old", "1", 3).await, Fenced::Accepted);
-    // What an earlier life of the target has left under the name is not the fleet's.
-    assert_eq!(put(&stores.target, "left", "over", 2).await, Fenced::Accepted);
     assert_eq!(migration.step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
+    // As an aborted attempt leaves a value that the source has deleted since.
+    assert_eq!(put(&stores.target, "left", "over", 2).await, Fenced::Accepted);
     assert_eq!(put(fleet, "new", "2", 7).await, Fenced::Accepted);
     for store in [&stores.source, &stores.target] {
         assert_eq!(got(store, "new").await, Some(("2".to_owned(), 7)));
@@ -366,6 +366,44 @@ async fn fenced_values_move_with_their_names() {
     assert!(matches!(put(&stores.source, "new", "late", 1 << 40).await, Fenced::Stale(_)));
     assert_eq!(put(fleet, "new", "3", 1 << 60).await, Fenced::Accepted);
     assert_eq!(got(&stores.source, "new").await, Some(("2".to_owned(), 7)), "it was left");
+}
+
+#[tokio::test]
+async fn a_target_with_fenced_values_of_its_own_is_refused() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    assert_eq!(put(&stores.target, "mine", "1", 2).await, Fenced::Accepted);
+    let migration = stores.migration();
+    for refused in [migration.plan().await.map(drop), go(&migration, FINISH).await] {
+        assert!(matches!(refused, Err(MigrationError::TargetHasValues { .. })), "{refused:?}");
+    }
+    assert_eq!(got(&stores.target, "mine").await, Some(("1".to_owned(), 2)));
+    assert_eq!(migration.status().await.expect("answered").stage, Stage::Source);
+}
+
+/// A holder crashes after its lease was carried: the target shows who it was, until ttl and lock delay are over.
+#[tokio::test]
+async fn holder_info_and_a_lock_delay_go_on_in_the_target() {
+    const DELAY: Duration = Duration::from_secs(60);
+    let clock = ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+    let stores = Stores::new(&watchdog);
+    let client = stores.client();
+    // To a store, a lock delay is a longer ttl.
+    let mut request = AcquireRequest::new(name("job"), OwnerId::random(), TTL + DELAY, stores.context.now());
+    request.holder_info = HolderInfo::new("web-1", [("job", "nightly")]).expect("legal");
+    assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))));
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    clock.advance(Duration::from_secs(2));
+    let renewed = client.renew(&[Renewal::new(request.claim(), TTL + DELAY, stores.context.now())]).await;
+    assert!(matches!(renewed[..], [Ok(RenewAnswer::Renewed { .. })]), "{renewed:?}");
+    go(&stores.migration(), FINISH).await.expect("finished");
+    clock.advance(TTL + DELAY / 2);
+    let seen = stores.client().inspect(&name("job")).await.expect("answered");
+    assert_eq!(seen.holder().map(|holder| &holder.info), Some(&request.holder_info));
+    assert_eq!(stores.token_of_the_fleet().await, None);
+    clock.advance(DELAY);
+    assert!(stores.token_of_the_fleet().await.is_some());
 }
 
 /// A name that stays taken after its release does so in the target too, and holds nothing up.

@@ -65,6 +65,14 @@ pub enum MigrationError {
         /// One of them.
         first: LeaseName,
     },
+    /// The target has fenced data of somebody else.
+    #[error(
+        "the target has fenced values or marks of its own, under {first:?} for one. A migration would delete such values, and such marks could refuse the fleet's tokens. Use an empty store or namespace"
+    )]
+    TargetHasValues {
+        /// One of the names.
+        first: LeaseName,
+    },
     /// One of the stores is part of another migration.
     #[error(
         "one of these stores is part of another migration, or was and still says so: finish that one, or abort it, with the stores that it was started with. If the new store has lost its data, abort; if the old one has, see the page on migration"
@@ -627,13 +635,21 @@ impl Migration {
 
     pub(super) async fn refuse_used_target(&self) -> Result<(), MigrationError> {
         let mut walk = Walk::new(self.admin(Side::Target)?);
-        match walk.next().await? {
-            Some(first) => {
-                let count = 1 + walk.count().await?;
-                Err(MigrationError::TargetInUse { count, first: first.name })
-            }
-            None => Ok(()),
+        if let Some(first) = walk.next().await? {
+            let count = 1 + walk.count().await?;
+            return Err(MigrationError::TargetInUse { count, first: first.name });
         }
+        let Some(first) = values::moving(self.movable(Side::Target)?).try_next().await? else {
+            return Ok(());
+        };
+        // What an earlier migration has left is the fleet's own. Its record was written before any value.
+        for part in [Part::In, Part::Out] {
+            let place = Place { part, ..self.place(Side::Target)? };
+            if place.read().await?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(MigrationError::TargetHasValues { first })
     }
 
     /// Takes a lease of its own in each store, and looks whether the other one has it; then the same with a fenced value,
