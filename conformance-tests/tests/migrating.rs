@@ -670,6 +670,18 @@ async fn a_renewal_between_the_halves_of_its_release_reports_no_loss() {
     assert!(matches!(client.renew(&renewals).await[..], [Ok(RenewAnswer::Lost(_))]));
 }
 
+#[tokio::test]
+async fn an_abort_succeeds_although_the_targets_record_is_damaged() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    let token = Token::new(1 << 50).expect("legal");
+    stores.target.put(&name("leasehold:migration"), "in", b"{", token).await.expect("answered");
+    go(&stores.migration(), FINISH).await.expect_err("it needs the target");
+    go(&stores.migration(), Goal::Abort).await.expect("the source is enough");
+    assert!(stores.token_of_the_fleet().await.is_some());
+}
+
 /// A coordinator that freezes at `point` of its ways; none if they have fewer points. Awaited, it completes the step
 /// that it was in.
 async fn freeze_at(

@@ -48,7 +48,8 @@ pub(crate) struct MigrateArgs {
     /// lease until those have ended
     #[arg(long)]
     over_strangers: bool,
-    /// With `finish`: the old store is lost and does not come back. You say so; a store that answers is refused
+    /// With `finish`: the old store is lost and does not come back. You say so. A store that still has the migration's
+    /// record is refused; any other store that answers at --from is taken for the emptied one, and sealed
     #[arg(long, requires = "longest_ttl")]
     old_store_is_destroyed: bool,
     /// The longest ttl in the fleet: leases that were held in the lost store alone are over after it

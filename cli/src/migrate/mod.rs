@@ -113,7 +113,7 @@ async fn act(
         Job::GiveUpSource(longest_ttl) => {
             migration.finish_without_source(longest_ttl).await.map_err(failed)?;
             return Ok(crate::admin::print_line(
-                "the fleet goes on with the new store alone; give its clients the new URL",
+                "the fleet goes on with the new store alone; give its clients the new URL. Fenced values and marks that were last written before the migration started are lost with the old store",
             ));
         }
         Job::Step { goal, until } => (goal, until),
@@ -123,7 +123,13 @@ async fn act(
         return status(args, &migration).await;
     }
     go(args, &migration, goal, until, &context).await?;
-    status(args, &migration).await
+    // An abort needs the source alone, and the status needs both stores.
+    status(args, &migration).await.map_err(|failure| {
+        Failure::new(
+            failure.ending,
+            format_args!("the step was taken, but the status cannot be read: {}", failure.message),
+        )
+    })
 }
 
 /// Steps until the record says one of `until`, or nothing is left to do.

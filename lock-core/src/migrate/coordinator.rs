@@ -364,7 +364,7 @@ impl Migration {
                 match self.reseal_target(&change).await {
                     // The source is enough for an abort.
                     Err(MigrationError::StoreMissing) => {}
-                    Err(MigrationError::Store(e)) if e.is_retryable() => {}
+                    Err(MigrationError::Store(e)) if e.is_retryable() || e.kind() == ErrorKind::Corrupt => {}
                     resealed => resealed?,
                 }
                 return Ok(Moved::Done);
