@@ -387,15 +387,15 @@ fn a_frozen_guardian_does_not_hide_that_the_command_has_ended() {
     let bench = Bench::new();
     let script = "echo up >up; until [ -e go ]; do sleep 0.02; done; exit 7";
     // No deadline comes near while this test waits.
-    let mut proc = bench.start(&["--ttl", "10m", "j", "--", "sh", "-c", script]);
+    let proc = bench.start(&["--ttl", "10m", "j", "--", "sh", "-c", script]);
     bench.written("up");
     let guardian = guardian_of(&proc);
     assert!(guardian.freeze());
     std::fs::write(bench.scratch.join("go"), "").expect("written");
     // A second until the guardian is given up, and another between two looks.
-    let status = proc.wait(SOON, "the command has ended");
-    assert_eq!(status.code(), Some(7), "its own code, all the same");
-    proc.wait_gone(SOON, "nothing is left");
+    let ran = common::finish_started(proc);
+    assert_eq!(ran.code, 7, "its own code, all the same: {ran:?}");
+    assert!(ran.stderr.contains("hung after the command had ended"), "{ran:?}");
     bench.assert_free("j");
 }
 

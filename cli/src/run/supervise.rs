@@ -503,7 +503,10 @@ impl<'a> Supervisor<'a> {
             Overdue::TimeOver | Overdue::Deaf | Overdue::Insisted => {
                 self.told.guardian_late("did not kill the command in time: leasehold killed both");
             }
-            Overdue::Unreaped | Overdue::Untidy => {
+            Overdue::Unreaped => {
+                self.told.guardian_late("hung after the command had ended: leasehold killed it");
+            }
+            Overdue::Untidy => {
                 self.told
                     .guardian_late("did not end what the command left behind in time: leasehold killed both");
             }
