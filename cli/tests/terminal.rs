@@ -665,3 +665,17 @@ fn a_command_whose_streams_are_all_redirected_keeps_the_terminal() {
     terminal.wait_for("Stopped");
     terminal.prompts(2);
 }
+
+#[test]
+fn a_command_that_is_stopped_in_raw_mode_leaves_a_usable_terminal() {
+    let terminal = Terminal::new();
+    terminal.type_in("$L run --max-hold 4s j -- sh -c 'stty raw -echo; echo x >raw; exec sleep 600'\n");
+    terminal.bench.written("raw");
+    terminal.prompts(2);
+    terminal.assert_code(76);
+    terminal.type_in("stty -a >all; mv all modes\n");
+    let modes = terminal.bench.written("modes");
+    for mode in ["isig", "icanon", "echo"] {
+        assert!(modes.split_whitespace().any(|word| word == mode), "{mode} is off: {modes}");
+    }
+}

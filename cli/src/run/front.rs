@@ -21,6 +21,7 @@
 //! * A stop is told that is over by now (`fg` came meanwhile): the front looks at the command first.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -34,7 +35,8 @@ use rustix::net::{
     AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg,
     socketpair,
 };
-use rustix::process::{Pid, WaitOptions, getpid, getppid, wait};
+use rustix::process::{Pid, WaitOptions, getpgrp, getpid, getppid, wait};
+use rustix::termios::{OptionalActions, tcgetattr, tcgetpgrp, tcsetattr};
 
 use super::caller::Caller;
 use super::proc::Proc;
@@ -93,10 +95,23 @@ pub(crate) fn run(argv: &[OsString]) -> Result<Ending, Failure> {
             ),
         )
     };
+    let modes = foreground_terminal().and_then(|terminal| tcgetattr(terminal).ok());
     let mut front = Front::start(argv).map_err(internal)?;
     let ending = front.serve().map_err(|errno| internal(errno.into()))?;
+    // A shell restores the terminal after a job that a signal ended. This job ends with a code, and the command that
+    // leasehold stopped may have left raw mode on.
+    if ending.code() == Exit::Lost.code()
+        && let (Some(modes), Some(terminal)) = (modes, foreground_terminal())
+    {
+        let _ = tcsetattr(terminal, OptionalActions::Now, &modes);
+    }
     let _ = SigSet::all().thread_unblock();
     Ok(ending)
+}
+
+/// The controlling terminal, while this process is in its foreground. Otherwise its modes are another job's.
+fn foreground_terminal() -> Option<File> {
+    File::open("/dev/tty").ok().filter(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
 }
 
 #[derive(Debug)]
