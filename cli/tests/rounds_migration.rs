@@ -10,7 +10,7 @@ mod campaign;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -140,7 +140,7 @@ impl Moving {
 
     fn coordinator(&self, action: &str) -> Proc {
         let [from, to] = self.way();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
+        let mut command = campaign::leasehold();
         command.args(["migrate", action, "--from", &from.url, "--to", &to.url, "--wait", "30s"]);
         command
             .args(["--accept", "durability,short-ttl,long-ttl,ttl-change,min-hold,lock-delay,order,notify"]);

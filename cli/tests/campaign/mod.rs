@@ -48,6 +48,12 @@ pub(crate) const TTL: Duration = Duration::from_secs(2);
 /// Runs of the program at any time.
 const CONTENDERS: usize = 12;
 
+/// The program under test: this build's, or the one that `LEASEHOLD_TEST_PROGRAM` names.
+pub(crate) fn leasehold() -> Command {
+    let named = std::env::var_os("LEASEHOLD_TEST_PROGRAM");
+    Command::new(named.unwrap_or_else(|| env!("CARGO_BIN_EXE_leasehold").into()))
+}
+
 /// One run of the program: what it was to do, and what became of it.
 #[derive(Debug)]
 pub(crate) struct Round {
@@ -189,7 +195,7 @@ impl<'a> Campaign<'a> {
     fn program(&self, id: usize, name: &str, hold: Duration, with_daemon: bool) -> Command {
         let errors = std::fs::File::create(self.scratch.join(format!("err-{id}"))).expect("own directory");
         let ttl = format!("{}ms", TTL.as_millis());
-        let mut command = Command::new(env!("CARGO_BIN_EXE_leasehold"));
+        let mut command = leasehold();
         command
             .args(["run", "--store", &self.store.url(), "--ttl", &ttl, "--wait", "120s", name, "--"])
             .arg(std::env::current_exe().expect("this test"))

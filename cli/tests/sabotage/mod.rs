@@ -5,7 +5,6 @@
 //! the holder is told, and the name waits until the time that the holder counted on. So nothing overlaps in either mode, and no
 //! fence is needed.
 
-use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -111,7 +110,7 @@ impl Postgres {
         let link = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
         let postgres = Postgres { server: Mutex::new(server), link, mode };
         // Once for all: the first contenders would wait for each other's tables, into the first sabotage.
-        let mut init = Command::new(env!("CARGO_BIN_EXE_leasehold"));
+        let mut init = crate::campaign::leasehold();
         let made = init.args(["init", "--store", &postgres.url()]).status().expect("the program starts");
         assert!(made.success(), "the tables are made: {made}");
         postgres
