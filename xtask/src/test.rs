@@ -84,8 +84,8 @@ const PARTS: &[Part] = &[
     Part {
         name: "campaigns",
         what: "on each store, a hundred runs of the program that are killed and frozen",
-        budget_secs: 300,
-        limit_secs: 600,
+        budget_secs: 400,
+        limit_secs: 800,
         when: When::Always,
         run: campaigns,
     },
@@ -408,9 +408,9 @@ fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
     if !turn.options.quick {
         jobs.iter_mut().for_each(|job| _ = job.command.env(campaigns::ROUNDS, campaigns::ROUNDS_SHORT));
     }
-    // Fleets between all pairs of stores leave no processor to others, whose leases are to be lost by faults alone.
-    let (fleets, others): (Vec<Job>, Vec<Job>) =
-        jobs.into_iter().partition(|job| job.name.ends_with("/moving"));
+    // Fleets that use two stores leave no processor to others, and leases are to be lost by faults alone.
+    let moves = |job: &Job| ["/moving", "/rounds_migration"].iter().any(|end| job.name.ends_with(end));
+    let (fleets, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(moves);
     let run = |jobs, at_once| side_by_side::run(Shown::Whole, jobs, at_once, turn.mark, turn.until);
     // Two at a time: short ones spend much of their time on starting servers.
     let mut counts = run(others, 2)?;
