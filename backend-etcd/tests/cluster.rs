@@ -52,7 +52,7 @@ struct Outcome {
     moved: u64,
 }
 
-/// Holds leases through `disturb`; acquires and releases another name all the time. The backend begins on the member
+/// Holds leases through `disturb`; acquires and releases other names all the time. The backend begins on the member
 /// `first`, so that what is done to it is done to everything at once.
 async fn disturbed(cluster: &EtcdCluster, first: usize, disturb: impl AsyncFnOnce(&EtcdCluster)) -> Outcome {
     let watchdog = Watchdog::start().expect("a watchdog");
@@ -81,14 +81,14 @@ async fn disturbed(cluster: &EtcdCluster, first: usize, disturb: impl AsyncFnOnc
     let pairs = {
         let (backend, acquires, failures) = (backend.clone(), Arc::clone(&acquires), Arc::clone(&failures));
         tokio::spawn(async move {
-            loop {
-                match try_attempt(&backend, &request("pair", HELD)).await {
+            // A new name each time: one whose release got no answer stays taken for a ttl.
+            for n in 0_u64.. {
+                match try_attempt(&backend, &request(&format!("pair {n}"), HELD)).await {
                     Ok(Attempt::Granted(grant)) => {
                         acquires.fetch_add(1, Ordering::Relaxed);
                         let release = leasehold_core::ReleaseRequest::new(grant.claim(), now());
                         let _ = backend.release(&release).await;
                     }
-                    // Its own, of unknown outcome: it ends by itself.
                     Ok(Attempt::Held(_)) => {}
                     Err(error) => {
                         println!("{error}");
