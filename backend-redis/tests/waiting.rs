@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Contention, LeaseBackend, LeaseClient, Released, Settings, Wait};
+use leasehold_core::{Attempt, Contention, LeaseBackend, LeaseClient, Released, Settings, Wait};
 use leasehold_redis::{Protocol, RedisBackend};
 use leasehold_testkit::proxy::{Action, When};
 use leasehold_testkit::redis::RedisOptions;
@@ -156,8 +156,10 @@ async fn a_lease_that_vanishes_is_noticed_by_a_look() {
     .await;
     let vanished = Instant::now();
     fixture.server.must(["FLUSHALL"]);
-    let passer_by = grant(&rival, "n", TTL).await;
-    release(&rival, &passer_by).await;
+    // Unless the waiter has looked in this very moment.
+    if let Attempt::Granted(passer_by) = attempt(&rival, &request("n", TTL)).await {
+        release(&rival, &passer_by).await;
+    }
     let token = waiting.await.expect("no panic").expect("granted long before the ttl is over");
     println!("granted {token} after {:?}", vanished.elapsed());
     assert!(vanished.elapsed() < LOOKS_WITHIN + SOON, "{:?}", vanished.elapsed());

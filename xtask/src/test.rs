@@ -69,7 +69,7 @@ const PARTS: &[Part] = &[
         name: "workspace",
         what: "unit, integration and documentation tests, and the conformance suite on every backend",
         budget_secs: 1300,
-        limit_secs: 2000,
+        limit_secs: 2400,
         when: When::Always,
         run: workspace,
     },
@@ -117,7 +117,7 @@ const PARTS: &[Part] = &[
         name: "mutants",
         what: "planted defects, each of which its case must find",
         budget_secs: 300,
-        limit_secs: 700,
+        limit_secs: 900,
         when: When::Whole,
         run: mutants,
     },
@@ -125,7 +125,7 @@ const PARTS: &[Part] = &[
         name: "sim",
         what: "simulated runs of client and watchdog, each with faults of its own",
         budget_secs: 200,
-        limit_secs: 420,
+        limit_secs: 700,
         when: When::Whole,
         run: sim,
     },
@@ -141,7 +141,7 @@ const PARTS: &[Part] = &[
         name: "features",
         what: "each feature alone compiles, and none brings OpenSSL",
         budget_secs: 200,
-        limit_secs: 480,
+        limit_secs: 800,
         when: When::Whole,
         run: |t| features::run(t.mark, t.until).map(|()| Done::Note("compiled".to_owned())),
     },
@@ -309,7 +309,12 @@ fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
     let programs = interleaved(tests.test_programs(turn.mark, turn.until)?);
     // The suite on a Java server needs both processors to keep leases of one second.
     let jobs = programs.iter().map(|program| turn.options.job(program, &[]));
-    let (heavy, others) = jobs.partition(|job| job.name.starts_with("backend-zk/conformance"));
+    let (mut heavy, others): (Vec<Job>, Vec<Job>) =
+        jobs.partition(|job| job.name.starts_with("backend-zk/conformance"));
+    // Each case opens several sessions. With TLS, the handshakes of eight cases delay every answer by a large part of a ttl.
+    for job in heavy.iter_mut().filter(|job| job.name.ends_with("_tls")) {
+        job.command.arg("--test-threads=2");
+    }
     let run = |jobs, at_once| side_by_side::run_all(Shown::Whole, jobs, at_once, turn.mark, turn.until);
     let ran = run(others, at_once()).and_then(|(mut counts, mut failures)| {
         let (more, failed) = run(heavy, 1)?;

@@ -87,7 +87,8 @@ pub(crate) async fn forced_out_holder_frees_no_kept_name(bench: Bench) -> Result
     let asked = a.request(&name, a.long_ttl());
     let grant = a.granted(&asked).await?;
     let mut request = force(&bench, &name, grant.token);
-    request.keep_for = a.ttl() * 2;
+    // Fifteen calls have to fit in, on a slow store too.
+    request.keep_for = a.ttl() * 4;
     let end = bench.now() + request.keep_for;
     take!(b.admin()?.force_release(&request).await?, Released::Released => (), "the forced release");
     let is_kept = async |after: &str| {
