@@ -53,8 +53,9 @@ enum Done {
     Note(String),
 }
 
-/// What all parts of an ordinary run may take together.
-const RUN_LIMIT: Duration = Duration::from_secs(60 * 60);
+/// What all parts of an ordinary run may take together. Cold, they take half an hour on two fast processors, and an hour on
+/// two slow ones.
+const RUN_LIMIT: Duration = Duration::from_secs(75 * 60);
 
 const PARTS: &[Part] = &[
     Part {
@@ -288,8 +289,9 @@ fn run_part(part: &Part, options: &Options, started: Instant, total: &mut Counts
     left?;
     if Instant::now() >= until {
         return Err(format!(
-            "it took more than its hard limit of {} s, or the run its hour",
-            part.limit_secs
+            "it took more than its hard limit of {} s, or the whole run more than {} s",
+            part.limit_secs,
+            RUN_LIMIT.as_secs()
         ));
     }
     Ok(what)
@@ -477,7 +479,7 @@ mod tests {
     fn the_whole_run_fits_its_time() {
         let ordinary = || PARTS.iter().filter(|part| Options::default().wants(part));
         let budget: u64 = ordinary().map(|p| p.budget_secs).sum();
-        assert!(budget <= RUN_LIMIT.as_secs() / 4 * 3, "{budget} s");
+        assert!(budget <= 45 * 60, "{budget} s");
         assert!(PARTS.iter().all(|p| p.budget_secs < p.limit_secs));
     }
 
