@@ -26,7 +26,7 @@
 //! * Two migrations from one store, or to one: the record has the source's id, in both stores, and whoever finds another
 //!   one there begins nothing.
 //! * A call of an overtaken coordinator arrives late: it is a raise to a floor that has been passed (`movable.rs`), or a write
-//!   of a record whose version has been.
+//!   of a record whose version has been, or a copy of a fenced value under a mark that later holders have passed (`values.rs`).
 
 mod admin;
 mod backend;
