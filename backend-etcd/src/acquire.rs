@@ -16,7 +16,7 @@ use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy, exhausted, refused};
 use crate::line::{Between, Sight};
 use crate::places::{Place, Position};
-use crate::record::Record;
+use crate::record::KeyRecord;
 use crate::table::Entry;
 use crate::tokens::Known;
 
@@ -174,7 +174,7 @@ impl Store {
     ) -> Result<Tried, BackendError> {
         let link = &self.link;
         let key = self.keys.lease(&request.name);
-        let record = Record {
+        let record = KeyRecord {
             owner: Some(request.owner),
             epoch: known.meta.epoch,
             base: known.meta.base,

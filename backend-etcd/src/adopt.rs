@@ -10,7 +10,7 @@ use leasehold_core::{BackendError, BootTime, Claim, LostCause, Token};
 use crate::chunk::Fresh;
 use crate::core::{Found, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
-use crate::record::Record;
+use crate::record::KeyRecord;
 use crate::table::{Entry, Moving};
 
 /// What became of somebody's own record.
@@ -48,7 +48,7 @@ impl Store {
             let (token, anchor, ttl) = (mine.token, seat.anchor, seat.chunk.granted);
             let key = self.keys.lease(&claim.name);
             let compares = mine.is_same(&key);
-            let text = Record { ttl_s: seat.chunk.ttl_s, ..mine.record }.to_text();
+            let text = KeyRecord { ttl_s: seat.chunk.ttl_s, ..mine.record }.to_text();
             let on_lease = PutOptions::new().with_lease(seat.chunk.id);
             let txn =
                 Txn::new().when(compares).and_then([TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))]);

@@ -25,7 +25,7 @@ use crate::error::{Does, exhausted, is_alarm};
 use crate::keys::Keys;
 use crate::link::Link;
 use crate::places::Places;
-use crate::record::{Note, Record, corrupt};
+use crate::record::{KeyRecord, Note, corrupt};
 use crate::table::{Table, sweep};
 use crate::tokens::{Tokens, guard};
 
@@ -68,7 +68,7 @@ struct Unclear {
 
 /// A key and what stands in it.
 pub(crate) struct Found {
-    pub(crate) record: Record,
+    pub(crate) record: KeyRecord,
     pub(crate) token: Token,
     /// The very bytes.
     pub(crate) value: Vec<u8>,
@@ -255,8 +255,8 @@ pub(crate) fn is_same(key: &str, modified: i64, value: &[u8]) -> Vec<Compare> {
 
 /// Reads a key.
 pub(crate) fn found(op: &'static str, kv: &KeyValue) -> Result<Found, BackendError> {
-    let record =
-        Record::from_text(kv.value()).ok_or_else(|| corrupt(op, "key of the lease (PREFIX/lease/NAME)"))?;
+    let record = KeyRecord::from_text(kv.value())
+        .ok_or_else(|| corrupt(op, "key of the lease (PREFIX/lease/NAME)"))?;
     let token = record.token(kv.create_revision()).map_err(|_| exhausted(op))?;
     let (created, modified, lease) = (kv.create_revision(), kv.mod_revision(), kv.lease());
     Ok(Found { record, token, value: kv.value().to_vec(), created, modified, lease })

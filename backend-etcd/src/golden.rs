@@ -2,7 +2,7 @@
 
 use leasehold_core::{HolderInfo, OwnerId, Token};
 
-use crate::record::{Meta, Note, Record, digits, undigits};
+use crate::record::{KeyRecord, Meta, Note, digits, undigits};
 
 const OWNER: [u8; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 const HELD: &str = "leasehold-etcd lease 1\n000102030405060708090a0b0c0d0e0f\n3\n1790000000654321\n30\n1790000000654\n{\"label\":\"web-1\",\"meta\":{\"job\":\"nightly\"}}\n";
@@ -16,10 +16,10 @@ fn records_are_read_and_written_as_ever() {
     let info = HolderInfo::new("web-1", [("job", "nightly")]).expect("legal");
     let (owner, base, acquired_ms) =
         (Some(OwnerId::from_bytes(OWNER)), 1_790_000_000_654_321, 1_790_000_000_654);
-    let held = Record { owner, epoch: 3, base, ttl_s: 30, acquired_ms, info };
-    let kept = Record { owner: None, info: HolderInfo::default(), ..held.clone() };
+    let held = KeyRecord { owner, epoch: 3, base, ttl_s: 30, acquired_ms, info };
+    let kept = KeyRecord { owner: None, info: HolderInfo::default(), ..held.clone() };
     for (record, text) in [(held, HELD), (kept, KEPT)] {
-        assert!(record.to_text() == text && Record::from_text(text.as_bytes()) == Some(record), "{text}");
+        assert!(record.to_text() == text && KeyRecord::from_text(text.as_bytes()) == Some(record), "{text}");
     }
     let meta = Meta { epoch: 3, base };
     assert_eq!((meta.to_text().as_str(), Meta::from_text(META.as_bytes())), (META, Some(meta)));
@@ -32,6 +32,6 @@ fn records_are_read_and_written_as_ever() {
 #[test]
 fn a_newer_format_is_refused() {
     let newer = |text: &str| text.replacen(" 1\n", " 2\n", 1).into_bytes();
-    assert!(Record::from_text(&newer(HELD)).is_none() && Record::from_text(&newer(KEPT)).is_none());
+    assert!(KeyRecord::from_text(&newer(HELD)).is_none() && KeyRecord::from_text(&newer(KEPT)).is_none());
     assert!(Meta::from_text(&newer(META)).is_none() && Note::from_text(&newer(NOTE)).is_none());
 }

@@ -14,7 +14,7 @@ const NOTE: &str = "leasehold-etcd note 1";
 /// The record of a grant. Its token is not in it: the native part is `base` plus the revision that made the key,
 /// which nobody knows before.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct KeyRecord {
     /// None when the name is kept taken without an owner.
     pub(crate) owner: Option<OwnerId>,
     pub(crate) epoch: u64,
@@ -26,10 +26,10 @@ pub(crate) struct Record {
     pub(crate) info: HolderInfo,
 }
 
-impl Record {
+impl KeyRecord {
     pub(crate) fn to_text(&self) -> String {
         let owner = self.owner.map_or_else(|| "-".to_owned(), |owner| owner.to_hex());
-        let Record { epoch, base, ttl_s, acquired_ms, info, .. } = self;
+        let KeyRecord { epoch, base, ttl_s, acquired_ms, info, .. } = self;
         format!("{LEASE}\n{owner}\n{epoch}\n{base}\n{ttl_s}\n{acquired_ms}\n{}\n", info.to_json())
     }
 
@@ -41,7 +41,7 @@ impl Record {
         }
         let owner = if owner == "-" { None } else { Some(OwnerId::from_hex(owner)?) };
         let [epoch, base, ttl_s, acquired_ms] = numbers([epoch, base, ttl_s, acquired_ms])?;
-        Some(Record { owner, epoch, base, ttl_s, acquired_ms, info: HolderInfo::from_json(info) })
+        Some(KeyRecord { owner, epoch, base, ttl_s, acquired_ms, info: HolderInfo::from_json(info) })
     }
 
     /// The token of a key that was made by this revision.
@@ -168,14 +168,14 @@ mod tests {
     fn texts_round_trip_and_anything_else_is_refused() {
         let info = HolderInfo::new("web-1 \"x\"", [("k", "\u{1F402}")]).expect("legal");
         let record =
-            Record { owner: Some(OwnerId::random()), epoch: 2, base: 7, ttl_s: 30, acquired_ms: 9, info };
-        let kept = Record { owner: None, ..record.clone() };
+            KeyRecord { owner: Some(OwnerId::random()), epoch: 2, base: 7, ttl_s: 30, acquired_ms: 9, info };
+        let kept = KeyRecord { owner: None, ..record.clone() };
         for record in [&record, &kept] {
-            assert!(Record::from_text(record.to_text().as_bytes()).as_ref() == Some(record));
+            assert!(KeyRecord::from_text(record.to_text().as_bytes()).as_ref() == Some(record));
         }
         let text = record.to_text();
         for cut in 0..text.len() {
-            assert!(Record::from_text(&text.as_bytes()[..cut]).is_none(), "cut at {cut}");
+            assert!(KeyRecord::from_text(&text.as_bytes()[..cut]).is_none(), "cut at {cut}");
         }
         let meta = Meta { epoch: 1, base: 1 << 50 };
         assert_eq!(Meta::from_text(meta.to_text().as_bytes()), Some(meta));

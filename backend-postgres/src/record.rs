@@ -23,12 +23,12 @@ pub(crate) struct Look {
     /// The floor of the namespace, where the statement reads it.
     pub(crate) floor: Option<Token>,
     /// The name's row, if it has one.
-    pub(crate) row: Option<Record>,
+    pub(crate) row: Option<RowRecord>,
 }
 
 /// A row that leasehold wrote.
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
+pub(crate) struct RowRecord {
     pub(crate) name: LeaseName,
     pub(crate) owner: Option<OwnerId>,
     pub(crate) token: Token,
@@ -49,7 +49,7 @@ impl Look {
     pub(crate) fn read(op: &'static str, found: &PgRow) -> Result<Self, BackendError> {
         let floor = floor(op, found)?;
         let present: bool = get(op, found, "present")?;
-        let row = if present { Some(Record::read(op, found)?) } else { None };
+        let row = if present { Some(RowRecord::read(op, found)?) } else { None };
         Ok(Look { floor, row })
     }
 
@@ -60,7 +60,7 @@ impl Look {
     /// As [`Look::read`], for a floor that is none, and for a row whose name is no lease name.
     pub(crate) fn listed(op: &'static str, found: &PgRow) -> Result<Inspection, BackendError> {
         let floor = floor(op, found)?;
-        match Record::read(op, found) {
+        match RowRecord::read(op, found) {
             Ok(row) => {
                 let name = row.name.clone();
                 Ok(Look { floor, row: Some(row) }.inspection(name))
@@ -112,13 +112,13 @@ impl Look {
     }
 }
 
-impl Record {
+impl RowRecord {
     fn read(op: &'static str, found: &PgRow) -> Result<Self, BackendError> {
         let text: String = get(op, found, "name")?;
         let Ok(name) = LeaseName::new(&text) else {
             return Err(corrupt(op, &format!("its name {text:?} is no lease name")));
         };
-        Record::fields(op, found, name.clone()).map_err(|e| e.with_name(&name))
+        RowRecord::fields(op, found, name.clone()).map_err(|e| e.with_name(&name))
     }
 
     fn fields(op: &'static str, found: &PgRow, name: LeaseName) -> Result<Self, BackendError> {
@@ -144,7 +144,7 @@ impl Record {
         });
         let remaining: Option<i64> = get(op, found, "remaining_us")?;
         let acquired: Option<i64> = get(op, found, "acquired_ms")?;
-        Ok(Record {
+        Ok(RowRecord {
             name,
             owner: owner("owner")?,
             token: Token::try_from(token).map_err(|_| corrupt(op, &format!("its token is {token}")))?,

@@ -15,7 +15,7 @@ use crate::core::{Request, Store};
 use crate::error::{Does, refused, strange};
 use crate::keys::What;
 use crate::link::Purpose;
-use crate::record::{self, KEPT, Note, Record, Snapshot};
+use crate::record::{self, KEPT, Note, Snapshot, TextRecord};
 use crate::scripts;
 
 /// How long a floor outlives the lease that it belongs to. While it is there, tokens rise even if the server's clock
@@ -350,7 +350,7 @@ fn seen(
     floor: Option<Token>,
     note: Option<&[u8]>,
 ) -> Result<Snapshot, BackendError> {
-    let record = Record::read(record).map_err(|what| corrupt(op, what))?;
+    let record = TextRecord::read(record).map_err(|what| corrupt(op, what))?;
     if record.owner.is_some() && record.token(floor).is_none() {
         return Err(corrupt(
             op,

@@ -86,7 +86,7 @@ pub(crate) fn held(owner: &OwnerId, acquired_ms: u64, info: &HolderInfo) -> Stri
 
 /// A record that was read.
 #[derive(Clone, Debug)]
-pub(crate) struct Record {
+pub(crate) struct TextRecord {
     /// None: kept without an owner.
     pub(crate) owner: Option<OwnerId>,
     /// None: the floor is the token.
@@ -95,7 +95,7 @@ pub(crate) struct Record {
     info: HolderInfo,
 }
 
-impl Record {
+impl TextRecord {
     /// Reads a record, or says what is wrong with it.
     pub(crate) fn read(text: &[u8]) -> Result<Self, &'static str> {
         match text.first() {
@@ -121,7 +121,7 @@ impl Record {
         };
         // For people only: garbage is nothing.
         let info = std::str::from_utf8(&text[HEAD_BYTES..]).map(HolderInfo::from_json).unwrap_or_default();
-        Ok(Record { owner, told, acquired_ms: number(&head[55..], 13).unwrap_or(0), info })
+        Ok(TextRecord { owner, told, acquired_ms: number(&head[55..], 13).unwrap_or(0), info })
     }
 
     /// The token of this grant, where `floor` is the name's.
@@ -152,7 +152,7 @@ pub(crate) fn left(pttl: i64) -> Duration {
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     /// The record, where there is one that can be read.
-    pub(crate) record: Option<Record>,
+    pub(crate) record: Option<TextRecord>,
     /// How long it stays.
     pub(crate) left: Duration,
     /// The name's own floor.
@@ -236,7 +236,7 @@ mod tests {
         let info = HolderInfo::new("web-1", [("job", "n\"ightly")]).expect("legal");
         let text = held(&owner, 1_790_000_000_654, &info);
         assert!(text.starts_with(&held_by(&owner)) && text.len() >= HEAD_BYTES);
-        let record = Record::read(text.as_bytes()).expect("a record");
+        let record = TextRecord::read(text.as_bytes()).expect("a record");
         let floor = Token::new(7).ok();
         let view = record.view(floor, Duration::from_secs(3)).expect("held");
         assert_eq!(
@@ -246,19 +246,19 @@ mod tests {
         assert_eq!(view.remaining, Some(Duration::from_secs(3)));
 
         let told = format!("{}{}{}", &text[..35], digits(Token::new(9).expect("legal")), &text[55..]);
-        assert_eq!(Record::read(told.as_bytes()).expect("a record").token(floor), Token::new(9).ok());
+        assert_eq!(TextRecord::read(told.as_bytes()).expect("a record").token(floor), Token::new(9).ok());
         let kept = format!("{KEPT}{}", &text[34..68]);
-        assert!(Record::read(kept.as_bytes()).expect("a record").view(floor, Duration::ZERO).is_none());
+        assert!(TextRecord::read(kept.as_bytes()).expect("a record").view(floor, Duration::ZERO).is_none());
 
         for bad in [&b""[..], b"1", b"2H", b"garbage", &[0xff; 80], &text.as_bytes()[..67], b"{\"owner\":1}"]
         {
-            assert!(Record::read(bad).is_err(), "{bad:?}");
+            assert!(TextRecord::read(bad).is_err(), "{bad:?}");
         }
         let waited_for = format!("{}+{}", &text[..34], &text[35..]);
-        assert!(Record::read(waited_for.as_bytes()).is_ok());
+        assert!(TextRecord::read(waited_for.as_bytes()).is_ok());
         for broken in [text.replacen(SEE_FLOOR, "x-------------------", 1), waited_for.replacen('+', "?", 1)]
         {
-            assert!(Record::read(broken.as_bytes()).is_err(), "{broken:?}");
+            assert!(TextRecord::read(broken.as_bytes()).is_err(), "{broken:?}");
         }
     }
 

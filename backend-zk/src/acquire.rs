@@ -17,7 +17,7 @@ use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::decide::{Decision, Line};
 use crate::error::{Does, Failure, busy, exhausted, refused};
 use crate::keys::{Place, Tag};
-use crate::record::Record;
+use crate::record::NodeRecord;
 use crate::session::Session;
 use crate::table::{Entry, Kind, Unclear};
 use crate::tokens::{Known, raised};
@@ -238,7 +238,7 @@ impl Store {
         if known.meta.is_sealed() {
             return Err(exhausted(op));
         }
-        let record = Record {
+        let record = NodeRecord {
             meta: known.meta,
             ttl_ms: session.class,
             acquired_ms: self.link.context.clock().unix_micros() / 1_000,

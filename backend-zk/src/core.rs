@@ -23,7 +23,7 @@ use crate::error::{Does, Failure, exhausted, refused};
 use crate::keys::{KEPT, Keys, NOTE, Place, Tag};
 use crate::link::{CONNECT, Link, Wanted};
 use crate::pool::Pool;
-use crate::record::{Kept, Note, Record, corrupt};
+use crate::record::{Kept, NodeRecord, Note, corrupt};
 use crate::session::{Session, Slack};
 use crate::sweep::{mend, sweep};
 use crate::table::Table;
@@ -60,7 +60,7 @@ pub(crate) struct Store {
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) place: Place,
-    pub(crate) record: Record,
+    pub(crate) record: NodeRecord,
     /// The transaction that granted it, or will have.
     pub(crate) zxid: i64,
     pub(crate) token: Token,
@@ -222,7 +222,7 @@ impl Store {
         let reading = async { client.get_data(&path).await };
         match self.link.call(op, Does::Read, give_up, reading).await {
             Ok((text, stat)) => {
-                let record = Record::from_text(&text).ok_or_else(|| corrupt(op, "node of the holder"))?;
+                let record = NodeRecord::from_text(&text).ok_or_else(|| corrupt(op, "node of the holder"))?;
                 let zxid = record.granted.unwrap_or(stat.czxid);
                 let token = record.meta.token(zxid).map_err(|_| exhausted(op))?;
                 Ok(Some(Found { place, record, zxid, token }))

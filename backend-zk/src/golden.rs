@@ -2,7 +2,7 @@
 
 use leasehold_core::{HolderInfo, Token};
 
-use crate::record::{Kept, Meta, Note, Record, digits, undigits};
+use crate::record::{Kept, Meta, NodeRecord, Note, digits, undigits};
 
 const HELD: &str = "leasehold-zk lease 1\n3\n1790000000654321\n30000\n1790000000654\n0\n{\"label\":\"web-1\",\"meta\":{\"job\":\"nightly\"}}\n";
 const MOVED: &str = "leasehold-zk lease 1\n3\n1790000000654321\n30000\n1790000000654\n4294967299\n\n";
@@ -15,10 +15,10 @@ const MARK: &str = "00000000000000000077";
 fn records_are_read_and_written_as_ever() {
     let info = HolderInfo::new("web-1", [("job", "nightly")]).expect("legal");
     let meta = Meta { epoch: 3, base: 1_790_000_000_654_321 };
-    let held = Record { meta, ttl_ms: 30_000, acquired_ms: 1_790_000_000_654, granted: None, info };
-    let moved = Record { granted: Some(4_294_967_299), info: HolderInfo::default(), ..held.clone() };
+    let held = NodeRecord { meta, ttl_ms: 30_000, acquired_ms: 1_790_000_000_654, granted: None, info };
+    let moved = NodeRecord { granted: Some(4_294_967_299), info: HolderInfo::default(), ..held.clone() };
     for (record, text) in [(held, HELD), (moved, MOVED)] {
-        assert_eq!((record.to_text().as_str(), Record::from_text(text.as_bytes())), (text, Some(record)));
+        assert_eq!((record.to_text().as_str(), NodeRecord::from_text(text.as_bytes())), (text, Some(record)));
     }
     assert_eq!((meta.to_text().as_str(), Meta::from_text(META.as_bytes())), (META, Some(meta)));
     let token = Token::new(77).expect("legal");
@@ -32,6 +32,6 @@ fn records_are_read_and_written_as_ever() {
 #[test]
 fn a_newer_format_is_refused() {
     let newer = |text: &str| text.replacen(" 1\n", " 2\n", 1).into_bytes();
-    assert!(Record::from_text(&newer(HELD)).is_none() && Kept::from_text(&newer(KEPT)).is_none());
+    assert!(NodeRecord::from_text(&newer(HELD)).is_none() && Kept::from_text(&newer(KEPT)).is_none());
     assert!(Meta::from_text(&newer(META)).is_none() && Note::from_text(&newer(NOTE)).is_none());
 }

@@ -19,7 +19,7 @@ use zookeeper_client::CreateMode;
 use crate::core::{Found, Store};
 use crate::error::{Does, Failure};
 use crate::keys::Place;
-use crate::record::Record;
+use crate::record::NodeRecord;
 use crate::table::Entry;
 
 /// A member that lags may not know the old node yet. The second look comes after a heartbeat, which it has to catch up with.
@@ -94,7 +94,7 @@ impl Store {
         found: Found,
         give_up: BootTime,
     ) -> Result<bool, Failure> {
-        let text = Record { granted: Some(found.zxid), ..found.record }.to_text();
+        let text = NodeRecord { granted: Some(found.zxid), ..found.record }.to_text();
         let client = new.session.client()?;
         // Its owner may be gone before it learns of the new node.
         let late = (self.link.config.op_timeout + new.session.granted) * 2;

@@ -18,7 +18,7 @@ const KEPT: &str = "leasehold-zk kept 1";
 /// The record of a place. Its token is not in it: the native part is `base` plus the zxid that made the node, which
 /// nobody knows before. A node that moved to another session says so.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct NodeRecord {
     pub(crate) meta: Meta,
     /// How long the name stays taken at most when nobody keeps the session alive, in milliseconds.
     pub(crate) ttl_ms: u64,
@@ -29,9 +29,9 @@ pub(crate) struct Record {
     pub(crate) info: HolderInfo,
 }
 
-impl Record {
+impl NodeRecord {
     pub(crate) fn to_text(&self) -> String {
-        let Record { meta: Meta { epoch, base }, ttl_ms, acquired_ms, granted, info } = self;
+        let NodeRecord { meta: Meta { epoch, base }, ttl_ms, acquired_ms, granted, info } = self;
         let granted = granted.unwrap_or(0);
         format!("{LEASE}\n{epoch}\n{base}\n{ttl_ms}\n{acquired_ms}\n{granted}\n{}\n", info.to_json())
     }
@@ -46,7 +46,7 @@ impl Record {
         let (meta, info) = (Meta { epoch, base }, HolderInfo::from_json(info));
         let granted = i64::try_from(granted).ok()?;
         let granted = (granted != 0).then_some(granted);
-        Some(Record { meta, ttl_ms, acquired_ms, granted, info })
+        Some(NodeRecord { meta, ttl_ms, acquired_ms, granted, info })
     }
 
     /// How long the name stays taken at most when nobody keeps the session alive.
@@ -190,11 +190,11 @@ mod tests {
         let info = HolderInfo::new("web-1 \"x\"", [("k", "\u{1F402}")]).expect("legal");
         let meta = Meta { epoch: 1, base: 1 << 50 };
         for granted in [None, Some(7)] {
-            let record = Record { meta, ttl_ms: 30_000, acquired_ms: 9, granted, info: info.clone() };
+            let record = NodeRecord { meta, ttl_ms: 30_000, acquired_ms: 9, granted, info: info.clone() };
             let text = record.to_text();
-            assert_eq!(Record::from_text(text.as_bytes()), Some(record));
+            assert_eq!(NodeRecord::from_text(text.as_bytes()), Some(record));
             for cut in 0..text.len() {
-                assert!(Record::from_text(&text.as_bytes()[..cut]).is_none(), "cut at {cut}");
+                assert!(NodeRecord::from_text(&text.as_bytes()[..cut]).is_none(), "cut at {cut}");
             }
         }
         assert_eq!(Meta::from_text(meta.to_text().as_bytes()), Some(meta));

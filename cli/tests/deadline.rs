@@ -188,6 +188,8 @@ fn a_killed_guardian_takes_the_tree_with_it() {
     let deadline = victim.bench.store_deadline("j");
     let rival = victim.rival();
     victim.assert_all_alive();
+    let shown = std::fs::read_to_string(format!("/proc/{}/comm", victim.guardian.pid()));
+    assert_eq!(shown.expect("it lives"), "lease-guardian\n");
     let killed = boot_now();
     assert!(victim.guardian.kill());
     let ended = victim.ended();

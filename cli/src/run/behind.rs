@@ -41,6 +41,8 @@ impl Behind {
         if words.get(1).is_none_or(|word| word != WORD) || words.len() < 4 {
             return Ok((None, words));
         }
+        // Otherwise `exe`, after the path it was started by.
+        let _ = nix::sys::prctl::set_name(c"lease-wrapper");
         let front = getppid();
         let socket = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
         let [stdin, own_words] = receive(&socket)?;

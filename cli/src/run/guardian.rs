@@ -80,6 +80,8 @@ pub(crate) const NEVER: Times = Times { term_at: BootTime::MAX, kill_at: BootTim
 
 /// Runs the guardian until nothing is left to guard.
 pub(crate) fn main() -> ExitCode {
+    // Otherwise `exe`, after the path it was started by. Not `leasehold`: `killall leasehold` must leave it alive.
+    let _ = nix::sys::prctl::set_name(c"lease-guardian");
     let socket = rustix::stdio::stdin();
     let has = |wanted: &str| std::env::args_os().skip(2).any(|word| word == wanted);
     let served = Guardian::new(socket, has(ON_TERMINAL)).and_then(|mut guardian| {
