@@ -34,6 +34,12 @@ pub trait Harness: Send + Sync + 'static {
         false
     }
 
+    /// How many cases run at once in real time, unless `--test-threads` says so. They sleep most of the time, so the
+    /// default is more than there are processors. Fewer for a server that new connections slow down by a part of a ttl.
+    fn cases_at_once(&self) -> usize {
+        8
+    }
+
     /// How to break the store; without it the cases that need a fault are ignored.
     fn fault(&self) -> Option<&dyn FaultInjector> {
         None

@@ -19,8 +19,6 @@ use crate::presence::{Presence, introduced};
 use crate::starved::Reruns;
 use crate::{Bench, CASES, Case, Failed, Harness, report, starved};
 
-/// In real time cases sleep most of the time: more of them than there are processors may.
-const REAL_TIME_THREADS: usize = 8;
 /// Making a harness and connecting for the first time may start a server: so long, and no longer.
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 /// When so many cases in a row hang, so will the others.
@@ -124,7 +122,7 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if !said.harness.on_context_clock() {
-        arguments.test_threads.get_or_insert(REAL_TIME_THREADS);
+        arguments.test_threads.get_or_insert(said.harness.cases_at_once().max(1));
     }
     if let Some(reason) = said.unavailable {
         return unavailable(&arguments, name, &reason);

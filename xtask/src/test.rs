@@ -311,12 +311,8 @@ fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
     let programs = interleaved(tests.test_programs(turn.mark, turn.until)?);
     // The suite on a Java server needs both processors to keep leases of one second.
     let jobs = programs.iter().map(|program| turn.options.job(program, &[]));
-    let (mut heavy, others): (Vec<Job>, Vec<Job>) =
+    let (heavy, others): (Vec<Job>, Vec<Job>) =
         jobs.partition(|job| job.name.starts_with("backend-zk/conformance"));
-    // Each case opens several sessions. With TLS, the handshakes of eight cases delay every answer by a large part of a ttl.
-    for job in heavy.iter_mut().filter(|job| job.name.ends_with("_tls")) {
-        job.command.arg("--test-threads=2");
-    }
     let run = |jobs, at_once| side_by_side::run_all(Shown::Whole, jobs, at_once, turn.mark, turn.until);
     let ran = run(others, at_once()).and_then(|(mut counts, mut failures)| {
         let (more, failed) = run(heavy, 1)?;

@@ -203,6 +203,11 @@ impl Harness for Zk {
         Ok(self)
     }
 
+    /// Each case opens several sessions. With TLS, the handshakes of eight cases delay every answer by a large part of a ttl.
+    fn cases_at_once(&self) -> usize {
+        if self.server().is_ok_and(|server| server.pki.is_some()) { 2 } else { 8 }
+    }
+
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
