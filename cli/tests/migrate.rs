@@ -129,6 +129,29 @@ fn a_store_that_is_down_leaves_one_way_out() {
     assert_eq!(gone.code, 0, "{gone:?}");
 }
 
+/// Nobody reads the new store's record to go back.
+#[test]
+fn an_abort_succeeds_beside_a_damaged_record_in_the_new_store() {
+    use sqlx::Connection;
+
+    let bench = Bench::new();
+    let [old, new] = ["a.db", "b.db"].map(|file| format!("sqlite://{}", bench.path(file)));
+    let migrate = |action| bench.ran(&["migrate", action, "--from", &old, "--to", &new, "-o", "json"]);
+    assert_eq!(bench.ran(&["--store", &old, "init"]).code, 0);
+    assert_eq!(migrate("start").code, 0);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let mut connection = sqlx::SqliteConnection::connect(&new).await.expect("the store opens");
+        let damage = sqlx::query("UPDATE leasehold_fence_values SET value = x'7b' WHERE key = 'in'");
+        assert_eq!(damage.execute(&mut connection).await.expect("written").rows_affected(), 1);
+        connection.close().await.expect("closed");
+    });
+    assert_eq!(migrate("finish").code, 70);
+    let back = migrate("abort");
+    assert_eq!((back.code, field(&back.stdout, "stage").as_deref()), (0, Some("source")), "{back:?}");
+    assert!(back.stderr.contains("no record of a migration"), "{back:?}");
+}
+
 /// At a terminal a bar is drawn over itself, with the clients of each phase.
 #[test]
 fn a_terminal_shows_a_bar_and_where_the_clients_are() {

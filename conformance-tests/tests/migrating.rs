@@ -487,7 +487,7 @@ async fn a_lost_source_is_given_up_by_the_operators_word_alone() {
     let stores = Stores::new(&watchdog);
     let target = || Arc::new(stores.target.clone()) as Arc<dyn LeaseBackend>;
     let alone = Migration::without_source(target(), stores.context.clone()).expect("it can take part");
-    let early = alone.finish_without_source(LONGEST).await;
+    let early = alone.finish_without_source(LONGEST, false).await;
     assert!(matches!(early, Err(MigrationError::NotBegun)), "{early:?}");
 
     let migration = stores.migration();
@@ -502,13 +502,13 @@ async fn a_lost_source_is_given_up_by_the_operators_word_alone() {
     assert!(token > last, "{token:?} after {last:?}");
     last = token;
     // A store that is there is left in order.
-    let there = migration.finish_without_source(LONGEST).await;
+    let there = migration.finish_without_source(LONGEST, false).await;
     assert!(matches!(there, Err(MigrationError::SourceThere)), "{there:?}");
 
     let began = stores.context.now();
-    alone.finish_without_source(LONGEST).await.expect("the target answers");
+    alone.finish_without_source(LONGEST, false).await.expect("the target answers");
     assert!(stores.context.now() >= began + LONGEST, "leases of the source alone are waited for");
-    alone.finish_without_source(LONGEST).await.expect("asking again changes nothing");
+    alone.finish_without_source(LONGEST, false).await.expect("asking again changes nothing");
     let token = stores.token(&stores.target).await.expect("answered");
     assert!(token > last, "{token:?} after {last:?}");
     // It cannot be taken back: that would need the source.
@@ -887,13 +887,45 @@ async fn a_store_that_comes_back_empty_stops_clients_and_leaves_a_way_out() {
         assert!(matches!(stores.migration().step(FINISH).await, Err(MigrationError::AnotherMigration)));
         stores.token(&stores.client()).await.expect_err("nobody knows where the fleet is");
         if is_source {
-            stores.migration().finish_without_source(Duration::ZERO).await.expect("given up");
+            stores.migration().finish_without_source(Duration::ZERO, false).await.expect("given up");
             stores.token(&stores.source).await.expect_err("sealed");
         } else {
             go(&stores.migration(), Goal::Abort).await.expect("aborted");
         }
         assert!(stores.token_of_the_fleet().await > Some(last));
     }
+}
+
+/// A client of its plain URL renews through the seal, and the target would grant the same name.
+#[tokio::test]
+async fn an_emptied_source_is_not_given_up_while_a_name_is_held_there() {
+    let watchdog = Watchdog::start().expect("threads");
+    let mut stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    stores.source = MemoryBackend::new(watchdog.context());
+    let held = AcquireRequest::new(name("held"), OwnerId::random(), TTL, stores.context.now());
+    assert!(matches!(stores.source.acquire(&held).await, Ok(Attempt::Granted(_))));
+    for over_strangers in [false, true] {
+        let refused = stores.migration().finish_without_source(Duration::ZERO, over_strangers).await;
+        assert!(matches!(refused, Err(MigrationError::SourceInUse { count: 1, .. })), "{refused:?}");
+        assert_eq!(stores.token(&stores.source).await.is_err(), over_strangers, "sealed on request only");
+        stores.token(&stores.client()).await.expect_err("the fleet was not switched");
+    }
+    stores.source.release(&ReleaseRequest::new(held.claim(), stores.context.now())).await.expect("answered");
+    stores.migration().finish_without_source(Duration::ZERO, false).await.expect("given up");
+    assert!(stores.token_of_the_fleet().await.is_some());
+}
+
+#[tokio::test]
+async fn the_target_is_not_taken_for_an_emptied_source() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    let twice =
+        Stores { source: stores.target.clone(), target: stores.target.clone(), ..Stores::new(&watchdog) };
+    let refused = twice.migration().finish_without_source(Duration::ZERO, true).await;
+    assert!(matches!(refused, Err(MigrationError::AnotherMigration)), "{refused:?}");
+    go(&stores.migration(), Goal::Abort).await.expect("nothing was changed");
 }
 
 /// As "busy", a scheduled job would be skipped for ever.

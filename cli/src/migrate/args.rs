@@ -47,9 +47,10 @@ pub(crate) struct MigrateArgs {
     /// Seal the old store although clients that do not know of the migration hold names there: nobody gets a new
     /// lease until those have ended
     #[arg(long)]
-    over_strangers: bool,
+    pub(super) over_strangers: bool,
     /// With `finish`: the old store is lost and does not come back. You say so. A store that still has the migration's
-    /// record is refused; any other store that answers at --from is taken for the emptied one, and sealed
+    /// record is refused, and so is one where names are taken; any other store that answers at --from is taken for the
+    /// emptied one, and sealed
     #[arg(long, requires = "longest_ttl")]
     old_store_is_destroyed: bool,
     /// The longest ttl in the fleet: leases that were held in the lost store alone are over after it

@@ -41,10 +41,7 @@ fn moved(op_timeout: Duration, args: &MigrateArgs) -> Result<Ending, Failure> {
     let result = runtime.block_on(async {
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
         let clients = connect(&stores, job, &watchdog, op_timeout).await?;
-        let answer = match migration(&clients, watchdog.context()) {
-            Ok(migration) => act(args, job, migration, watchdog.context()).await,
-            Err(failure) => Err(failure),
-        };
+        let answer = act(args, job, &clients, watchdog.context()).await;
         for client in clients.iter().flatten() {
             crate::connect::finish(client, &watchdog, Duration::from_millis(500)).await;
         }
@@ -67,7 +64,7 @@ async fn connect(
         (Err(failure), Job::GiveUpSource(_)) if is_silent(&failure) => None,
         (Err(failure), _) if failure.ending == Exit::Config.into() => {
             return Err(Failure::config(format_args!(
-                "--from has to be the store that the fleet uses now; nothing was changed. {}",
+                "--from, the store that the fleet uses now, cannot be used; nothing was changed: {}",
                 failure.message
             )));
         }
@@ -83,7 +80,7 @@ async fn connect(
     Ok([source, target])
 }
 
-fn migration(
+fn migration_of(
     [source, target]: &[Option<LeaseClient>; 2],
     context: BackendContext,
 ) -> Result<Migration, Failure> {
@@ -100,10 +97,10 @@ fn migration(
 async fn act(
     args: &MigrateArgs,
     job: Job,
-    migration: Migration,
+    clients: &[Option<LeaseClient>; 2],
     context: BackendContext,
 ) -> Result<Ending, Failure> {
-    let migration = migration.accepting(args.accept.iter().copied());
+    let migration = migration_of(clients, context.clone())?.accepting(args.accept.iter().copied());
     let (goal, until) = match job {
         Job::Plan => {
             let plan = migration.plan().await.map_err(failed)?;
@@ -111,7 +108,7 @@ async fn act(
         }
         Job::Status => return status(args, &migration).await,
         Job::GiveUpSource(longest_ttl) => {
-            migration.finish_without_source(longest_ttl).await.map_err(failed)?;
+            migration.finish_without_source(longest_ttl, args.over_strangers).await.map_err(failed)?;
             return Ok(crate::admin::print_line(
                 "the fleet goes on with the new store alone; give its clients the new URL. Fenced values and marks that were last written before the migration started are lost with the old store",
             ));
@@ -123,8 +120,15 @@ async fn act(
         return status(args, &migration).await;
     }
     go(args, &migration, goal, until, &context).await?;
-    // An abort needs the source alone, and the status needs both stores.
-    status(args, &migration).await.map_err(|failure| {
+    let shown = match (status(args, &migration).await, goal) {
+        // An abort needs the source alone.
+        (Err(failure), Goal::Abort) => {
+            write_line(&format!("leasehold: {}; the old store is enough to go back to it", failure.message));
+            status(args, &migration_of(&[clients[0].clone(), None], context)?).await
+        }
+        (shown, _) => shown,
+    };
+    shown.map_err(|failure| {
         Failure::new(
             failure.ending,
             format_args!("the step was taken, but the status cannot be read: {}", failure.message),
@@ -179,7 +183,7 @@ async fn go(
 fn failed(error: MigrationError) -> Failure {
     let exit = match &error {
         MigrationError::Store(e) => of_kind(e.kind()),
-        MigrationError::TargetInUse { .. } => Exit::Busy,
+        MigrationError::TargetInUse { .. } | MigrationError::SourceInUse { .. } => Exit::Busy,
         _ => Exit::Config,
     };
     Failure::new(exit, error)

@@ -106,6 +106,16 @@ pub enum MigrationError {
     /// The source was not left out.
     #[error("the old store is there: finish the migration in order, or abort it")]
     SourceThere,
+    /// The source has no record of the migration, and clients hold names there.
+    #[error(
+        "the store that was given as the old one has no record of this migration, and {count} names are taken there, {first:?} among them; the fleet was not switched. Check that it is the right store. If it is, and has lost its data, stop those clients or wait until the names are free"
+    )]
+    SourceInUse {
+        /// How many names.
+        count: usize,
+        /// One of them.
+        first: LeaseName,
+    },
     /// The step needs a store that was left out.
     #[error("this needs both stores")]
     StoreMissing,
@@ -382,16 +392,29 @@ impl Migration {
     /// held in the source alone are over after it. Idempotent.
     ///
     /// Only for a [`Migration::without_source`], or a source that answers but has lost the migration's record: that one is
-    /// sealed. Any other source is left in order, by [`Migration::step`].
+    /// sealed. Any other source is left in order, by [`Migration::step`]. A source in which names are taken may be the wrong
+    /// store, and is sealed only with `over_strangers`. Either way the fleet is not switched before those names are free.
     ///
     /// # Errors
-    /// [`MigrationError::NotBegun`], and what the target answers.
+    /// [`MigrationError::NotBegun`], [`MigrationError::SourceThere`], [`MigrationError::SourceInUse`] (the source may be
+    /// sealed by then), [`MigrationError::AnotherMigration`] if the source is the target of one, and what a store answers.
     ///
     /// # Cancel safety
     /// Dropped, the fleet may have been told, or not: ask again, which waits again.
-    pub async fn finish_without_source(&self, longest_ttl: Duration) -> Result<(), MigrationError> {
-        if self.source.is_some() && self.place(Side::Source)?.read().await?.is_some() {
-            return Err(MigrationError::SourceThere);
+    pub async fn finish_without_source(
+        &self,
+        longest_ttl: Duration,
+        over_strangers: bool,
+    ) -> Result<(), MigrationError> {
+        if self.source.is_some() {
+            let source = self.place(Side::Source)?;
+            if source.read().await?.is_some() {
+                return Err(MigrationError::SourceThere);
+            }
+            // An emptied store has neither record. This may be the target itself.
+            if (Place { part: Part::In, ..source }).read().await?.is_some() {
+                return Err(MigrationError::AnotherMigration);
+            }
         }
         let place = self.place(Side::Target)?;
         let begun = |record: Option<MigrationRecord>| {
@@ -401,6 +424,9 @@ impl Migration {
         // It came back empty, and grants to clients of its plain URL.
         let mut emptied = None;
         if self.source.is_some() {
+            if !over_strangers {
+                self.refuse_used_source().await?;
+            }
             let epoch = self.movable(Side::Source)?.epoch().await?;
             self.admin(Side::Source)?.raise_floor(None, last_of(epoch)?).await?;
             emptied = Some(epoch);
@@ -408,6 +434,10 @@ impl Migration {
         if record.stage != Stage::Target {
             let over = self.context.now() + longest_ttl + crate::deadline::drift(longest_ttl);
             self.context.sleep_until(over).await;
+            if emptied.is_some() {
+                // The seal stops no renewal, and the target knows nothing of those holders.
+                self.refuse_used_source().await?;
+            }
             let change = place.begin().await?;
             let found = begun(change.record.clone())?;
             let highest = self.movable(Side::Target)?.epoch().await?.max(emptied.unwrap_or(0));
@@ -420,6 +450,20 @@ impl Migration {
             source.commit(source.begin().await?, &record).await?;
         }
         Ok(())
+    }
+
+    async fn refuse_used_source(&self) -> Result<(), MigrationError> {
+        match self.taken(Side::Source).await? {
+            Some((first, count)) => Err(MigrationError::SourceInUse { count, first }),
+            None => Ok(()),
+        }
+    }
+
+    /// The first name that is taken in a store, and how many are.
+    async fn taken(&self, side: Side) -> Result<Option<(LeaseName, usize)>, MigrationError> {
+        let mut walk = Walk::new(self.admin(side)?);
+        let Some(first) = walk.next().await? else { return Ok(None) };
+        Ok(Some((first.name, 1 + walk.count().await?)))
     }
 
     /// Shuts out whoever began earlier, and reads the record. A source that goes forward gets its id first.
@@ -634,10 +678,8 @@ impl Migration {
     }
 
     pub(super) async fn refuse_used_target(&self) -> Result<(), MigrationError> {
-        let mut walk = Walk::new(self.admin(Side::Target)?);
-        if let Some(first) = walk.next().await? {
-            let count = 1 + walk.count().await?;
-            return Err(MigrationError::TargetInUse { count, first: first.name });
+        if let Some((first, count)) = self.taken(Side::Target).await? {
+            return Err(MigrationError::TargetInUse { count, first });
         }
         let Some(first) = values::moving(self.movable(Side::Target)?).try_next().await? else {
             return Ok(());
@@ -787,7 +829,7 @@ const _: fn(&Migration) = |migration| {
     may_be_spawned(migration.plan());
     may_be_spawned(migration.status());
     may_be_spawned(migration.step(Goal::Abort));
-    may_be_spawned(migration.finish_without_source(Duration::ZERO));
+    may_be_spawned(migration.finish_without_source(Duration::ZERO, false));
 };
 
 /// Names of clients that know of no migration.
