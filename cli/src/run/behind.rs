@@ -146,9 +146,13 @@ impl FrontHandle {
         }
     }
 
-    /// Whether a signal waits there: a front that is stopped takes none.
-    pub(crate) fn has_pending(&self, signal: i32) -> bool {
-        (1..=64).contains(&signal) && self.pending() >> (signal - 1) & 1 == 1
+    /// Whether its report of a signal may still come: it has not taken the signal, is about to report it, or the report
+    /// was not read yet. Asked in the order in which a signal passes, so that none slips through.
+    pub(crate) fn may_yet_report(&self, signal: i32) -> bool {
+        let is_busy = || self.proc.as_ref()?.stat(self.front?.as_raw_pid()).map(|stat| stat.busy);
+        ((1..=64).contains(&signal) && self.pending() >> (signal - 1) & 1 == 1)
+            || is_busy() == Some(true)
+            || rustix::io::ioctl_fionread(&self.socket).is_ok_and(|bytes| bytes > 0)
     }
 
     fn pending(&self) -> u64 {
@@ -159,5 +163,39 @@ impl FrontHandle {
     /// The process group of the job, as the shell knows it.
     pub(crate) fn group(&self) -> Pid {
         getpgrp()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+
+    use super::*;
+
+    fn front(pid: Option<Pid>) -> (FrontHandle, OwnedFd) {
+        let (ours, theirs) =
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None)
+                .expect("a pair");
+        let socket = UnixStream::from_std(ours.into()).expect("a runtime");
+        (FrontHandle { front: pid, socket, proc: Proc::open().ok(), asking: 0 }, theirs)
+    }
+
+    /// Otherwise a wrapper that was not scheduled for a moment takes ^C for its own, and forwards it a second time.
+    #[tokio::test]
+    async fn an_unread_report_is_waited_for() {
+        let (front, theirs) = front(None);
+        assert!(!front.may_yet_report(2));
+        rustix::io::write(&theirs, &[2, 1]).expect("there is room");
+        assert!(front.may_yet_report(2));
+        assert_eq!(front.hear().await, FrontSays::Signal { signal: 2, by_terminal: true });
+        assert!(!front.may_yet_report(2));
+    }
+
+    #[tokio::test]
+    async fn a_front_that_runs_is_waited_for() {
+        // This thread runs while it reads its own state.
+        let thread = std::fs::read_link("/proc/thread-self").expect("a link");
+        let id = thread.file_name().and_then(|id| id.to_str()?.parse().ok()).and_then(Pid::from_raw);
+        assert!(front(id).0.may_yet_report(2));
     }
 }

@@ -123,8 +123,8 @@ impl Pairs {
         since.map_or(BootTime::MAX, |since| since + PAIR_LIMIT)
     }
 
-    /// Those that came to one side alone. `is_pending` tells whether the front has not taken a signal yet: then it has
-    /// not been heard of because the front is stopped or slow.
+    /// Those that came to one side alone. `is_pending` tells whether the front's report of a signal may still come: time
+    /// alone proves nothing on a busy machine.
     pub(crate) fn lonely(&mut self, now: BootTime, is_pending: impl Fn(i32) -> bool) -> Vec<Heard> {
         let mut lonely = Vec::new();
         self.halves.retain_mut(|half| {

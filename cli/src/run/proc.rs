@@ -72,6 +72,8 @@ pub(crate) struct Stat {
     pub(crate) exiting: bool,
     /// Stopped by a signal.
     pub(crate) stopped: bool,
+    /// Runs, or waits for a processor or inside a system call that does not sleep for events.
+    pub(crate) busy: bool,
 }
 
 /// One of the two ends of a pipe.
@@ -244,6 +246,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
         alive: !matches!(*fields.first()?, "Z" | "X" | "x") || threads > 1,
         exiting: fields.get(6)?.parse::<u64>().ok()? & PF_EXITING != 0,
         stopped: *fields.first()? == "T",
+        busy: matches!(*fields.first()?, "R" | "D"),
     })
 }
 

@@ -187,7 +187,7 @@ impl<'a> Supervisor<'a> {
             // What this process has got already is no missing half.
             self.forward();
             let now = self.context.now();
-            for heard in self.pairs.lonely(now, |signal| front.has_pending(signal)) {
+            for heard in self.pairs.lonely(now, |signal| front.may_yet_report(signal)) {
                 self.signal(heard);
             }
             for signal in self.pairs.doubts(now) {
