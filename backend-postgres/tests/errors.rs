@@ -125,11 +125,12 @@ async fn encryption() {
         let backend = connect(config.clone()).await.expect("trusted");
         grant(&backend, &format!("{mode:?}"), TTL).await;
         backend.waiter(&request("n", TTL)).await.expect("listening");
+        // While it is connected.
+        let encrypted = good.sql(
+            "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name LIKE 'leasehold%'",
+        );
+        assert_eq!(encrypted, "t", "{mode:?}");
     }
-    let encrypted = good.sql(
-        "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name LIKE 'leasehold%'",
-    );
-    assert_eq!(encrypted, "t");
     (config.ssl_mode, config.tls.ca) = (Some(SslMode::Disable), None);
     says(&refused(config.clone()).await, ErrorKind::PermissionDenied, "pg_hba.conf");
     config.ssl_mode = Some(SslMode::VerifyFull);

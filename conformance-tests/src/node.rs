@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Effect, FencedStore, Grant,
-    Inspection, Lease, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, OwnerId, Profile, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Settings, Token, TryAcquire, Watchdog, WatchdogStats,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Effect, ErrorKind, FencedStore,
+    Grant, Inspection, Lease, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, OwnerId, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, TryAcquire, Watchdog, WatchdogStats,
 };
 
 use crate::case::{check, take};
@@ -13,6 +13,9 @@ use crate::{Failed, Faulty};
 
 /// A busy store is asked again so much later.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// A backend may give up an acquire when its ttl is over, and the shortest ttl can be less than a busy server needs to
+/// answer. The same owner then asks again, which the contract allows.
+const SHORT_RETRIES: u32 = 5;
 
 /// A process as the store sees it: a watchdog, a connection, and a client over it. Clones share
 /// everything.
@@ -68,9 +71,14 @@ impl Node {
     pub async fn attempt(&self, request: &AcquireRequest) -> Result<Attempt, Failed> {
         let mut request = request.clone();
         let started = Instant::now();
+        let mut retries = if request.store_ttl < self.ttl() { SHORT_RETRIES } else { 0 };
         loop {
             request.sent_at = self.context().now();
             let answer = self.store.acquire(&request).await;
+            if retries > 0 && answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) {
+                retries -= 1;
+                continue;
+            }
             if !self.is_busy(&answer, started) {
                 return Ok(answer?);
             }

@@ -18,6 +18,7 @@ mod cargo;
 mod docs;
 mod features;
 mod leftovers;
+mod load;
 mod needs;
 mod overhead;
 mod pages;

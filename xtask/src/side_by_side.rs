@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::cargo::{Counts, pass_through, target_dir, with_default_signals};
 use crate::leftovers::Marked;
+use crate::load::Load;
 use crate::table;
 
 /// Between two looks at who has ended.
@@ -132,11 +133,16 @@ fn run_in(
     let mut waiting: VecDeque<Job> = jobs.into();
     let mut running: Vec<Running> = Vec::new();
     let (mut counts, mut failures, mut times) = (Counts::default(), Vec::new(), Vec::new());
+    let mut load = Load::default();
     loop {
+        load.sample();
+        // Two keep a run within its limit. More only use processors that are idle: tests have deadlines.
         while running.len() < at_once.max(1)
+            && (running.len() < 2 || shown == Shown::Line || load.has_room())
             && let Some(job) = waiting.pop_front()
         {
             running.push(start(job, folder, mark)?);
+            load.expect_more();
         }
         if running.is_empty() {
             break;
