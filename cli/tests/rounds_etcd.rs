@@ -65,7 +65,7 @@ impl Sabotage {
         match self {
             ShortCut | LongCut => {
                 link.black_hole();
-                let percent = if self == LongCut { 130..=170 } else { 10..=25 };
+                let percent = if self == LongCut { 130..=170 } else { 10..=22 };
                 std::thread::sleep(TTL * rng.u32(percent) / 100);
                 link.heal();
             }

@@ -100,7 +100,7 @@ impl Sabotage {
             ShortCut | LongCut => {
                 links.iter().for_each(Proxy::black_hole);
                 // A renewal is due when two thirds of a lease are left: a short fault leaves room for a late one.
-                let percent = if self == LongCut { 130..=170 } else { 10..=30 };
+                let percent = if self == LongCut { 130..=170 } else { 10..=22 };
                 std::thread::sleep(TTL * rng.u32(percent) / 100);
                 links.iter().for_each(Proxy::heal);
             }

@@ -34,8 +34,8 @@ impl Silence {
 
     /// Cuts the link, or freezes the server by `freeze(true)`, and lets the time pass.
     pub(crate) fn keep(self, link: &Proxy, freeze: impl Fn(bool), rng: &mut Rng) {
-        // What is left of a lease when a renewal is due is two thirds: a short fault leaves room for a late one.
-        let percent = if self.is_long() { 130..=170 } else { 10..=30 };
+        // A short one may cost no lease: see `StoreFault::is_too_long`.
+        let percent = if self.is_long() { 130..=170 } else { 10..=22 };
         let lasting = TTL * rng.u32(percent) / 100;
         match self {
             ShortCut | LongCut => {

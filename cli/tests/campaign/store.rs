@@ -93,9 +93,10 @@ pub(crate) struct StoreFault {
 
 impl StoreFault {
     /// Whether an outage was long enough to cost a lease. A renewal is due with two thirds of the ttl left, and the job is
-    /// stopped with a sixth left. Another sixth is for the client's backoff and its new connection.
+    /// stopped with a sixth (`--kill-after`) and a tenth (the margin) left. Another sixth is for the client's backoff and
+    /// its new connection.
     pub(crate) fn is_too_long(from: Duration, to: Duration) -> bool {
-        to.saturating_sub(from) > TTL / 3
+        to.saturating_sub(from) > TTL * 2 / 3 - TTL / 6 - TTL / 10 - TTL / 6
     }
 
     /// Whether a lease that was held in this time may have ended by it.
