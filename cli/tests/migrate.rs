@@ -126,7 +126,28 @@ fn a_store_that_is_down_leaves_one_way_out() {
         assert!(!ran.stderr.contains("destroyed"), "nobody is talked into it: {ran:?}");
     }
     let gone = migrate(&given_up, &server_url, &other);
-    assert_eq!(gone.code, 0, "{gone:?}");
+    assert!(gone.code == 0 && gone.stderr.contains("is not sealed"), "{gone:?}");
+}
+
+#[test]
+fn a_locked_file_is_not_taken_for_a_destroyed_store() {
+    use sqlx::Connection;
+
+    let bench = Bench::new();
+    let [old, new] = ["a.db", "b.db"].map(|file| format!("sqlite://{}", bench.path(file)));
+    let stores = ["--from", old.as_str(), "--to", new.as_str()];
+    assert_eq!(bench.ran(&["--store", &old, "init"]).code, 0);
+    assert_eq!(bench.ran(&[&["migrate", "start"][..], &stores].concat()).code, 0);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let _locked = runtime.block_on(async {
+        let mut connection = sqlx::SqliteConnection::connect(&old).await.expect("the store opens");
+        let lock = sqlx::raw_sql("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE");
+        lock.execute(&mut connection).await.expect("locked against readers too");
+        connection
+    });
+    let given_up = ["migrate", "finish", "--old-store-is-destroyed", "--longest-ttl", "100ms"];
+    let refused = bench.ran(&[&given_up[..], &stores].concat());
+    assert_eq!(refused.code, 69, "{refused:?}");
 }
 
 /// Nobody reads the new store's record to go back.

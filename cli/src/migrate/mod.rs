@@ -61,7 +61,8 @@ async fn connect(
     let client = |store| crate::connect::client(store, watchdog, op_timeout, Patience::None);
     let is_silent = |failure: &Failure| failure.ending == Exit::Unavailable.into();
     let source = match (client(from).await, job) {
-        (Err(failure), Job::GiveUpSource(_)) if is_silent(&failure) => None,
+        // A file that is locked is there.
+        (Err(failure), Job::GiveUpSource(_)) if is_silent(&failure) && from.url.scheme() != "sqlite" => None,
         (Err(failure), _) if failure.ending == Exit::Config.into() => {
             return Err(Failure::config(format_args!(
                 "--from, the store that the fleet uses now, cannot be used; nothing was changed: {}",
@@ -109,6 +110,12 @@ async fn act(
         Job::Status => return status(args, &migration).await,
         Job::GiveUpSource(longest_ttl) => {
             migration.finish_without_source(longest_ttl, args.over_strangers).await.map_err(failed)?;
+            write_line(match clients[0] {
+                Some(_) => "leasehold: the store at --from was empty or missing, and is sealed now",
+                None => {
+                    "leasehold: the store at --from did not answer and is not sealed: keep clients away from it if it comes back"
+                }
+            });
             return Ok(crate::admin::print_line(
                 "the fleet goes on with the new store alone; give its clients the new URL. Fenced values and marks that were last written before the migration started are lost with the old store",
             ));
