@@ -679,3 +679,68 @@ fn a_command_that_is_stopped_in_raw_mode_leaves_a_usable_terminal() {
         assert!(modes.split_whitespace().any(|word| word == mode), "{mode} is off: {modes}");
     }
 }
+
+#[test]
+fn a_stopped_job_that_loses_its_shell_is_hung_up() {
+    let terminal = Terminal::new();
+    terminal.type_in("$L run --ttl 10m j -- sh -c 'echo $$ >pid; exec sleep 600'\n");
+    let pid = terminal.pid("pid");
+    let [front, ..] = terminal.above(pid);
+    terminal.type_in("\u{1a}");
+    terminal.prompts(2);
+    state(pid, &['T']);
+    // Killed, it sends no HUP of its own.
+    assert!(Process::open(front.ppid).expect("the shell").kill());
+    eventually(SOON, "the job ends", || stat_of(front.pid).is_none_or(|now| now.state == 'Z').then_some(()));
+    terminal.bench.assert_free("j");
+}
+
+#[test]
+fn a_command_in_a_group_of_its_own_keeps_the_terminal() {
+    let terminal = Terminal::new();
+    let job = "echo $PPID >pid; read a; echo $a >first; read b; echo $b >second; exec sleep 600";
+    terminal.type_in(&format!("$L run j -- timeout 600 sh -c '{job}'\n"));
+    let pid = terminal.pid("pid");
+    assert_eq!(stat_of(pid).expect("it runs").pgid, pid, "timeout(1) has left the job's group");
+    terminal.is_given_to(pid);
+    terminal.type_in("one\n");
+    assert_eq!(terminal.bench.written("first"), "one");
+    terminal.type_in("\u{1a}");
+    terminal.prompts(2);
+    terminal.type_in("fg\n");
+    terminal.is_given_to(pid);
+    terminal.type_in("two\n");
+    assert_eq!(terminal.bench.written("second"), "two");
+    terminal.type_in("\u{3}");
+    terminal.prompts(3);
+    terminal.assert_code(130);
+    // In a pipeline the terminal stays with the job, and ^C is forwarded.
+    terminal.type_in("$L run j -- timeout 600 sh -c 'echo $PPID >piped; exec sleep 600' | cat\n");
+    let piped = terminal.pid("piped");
+    terminal.type_in("\u{3}");
+    eventually(SOON, "it ends", || stat_of(piped).is_none().then_some(()));
+}
+
+#[test]
+fn a_script_gets_the_terminal_back_from_a_command_that_was_killed() {
+    let terminal = Terminal::new();
+    let run = "$L run --max-hold 3s j -- bash --norc --noprofile -i";
+    terminal.type_in(&format!("sh -c '{run}; echo $? >code; read line; echo $line >line'\n"));
+    assert_eq!(terminal.bench.written("code"), "76");
+    terminal.type_in("typed\n");
+    assert_eq!(terminal.bench.written("line"), "typed");
+}
+
+#[test]
+fn a_stop_does_not_cost_a_reader_its_last_lines() {
+    let terminal = Terminal::new();
+    let reader = "until [ -e go ]; do sleep 0.05; done; cat >out";
+    terminal.type_in(&format!("$L run j -- bash -c 'exec > >({reader}); echo $$ >pid; echo last'\n"));
+    let pid = terminal.pid("pid");
+    eventually(SOON, "the command ends", || stat_of(pid).is_none().then_some(()));
+    terminal.type_in("\u{1a}");
+    terminal.wait_for("^Z");
+    std::fs::write(terminal.bench.scratch.join("go"), "").expect("written");
+    terminal.prompts(2);
+    assert_eq!(terminal.bench.scratch.read("out"), "last\n");
+}

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::mem::MaybeUninit;
 use std::os::unix::net::UnixStream as StdStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
@@ -13,6 +14,7 @@ use rustix::process::{Pid, getpgrp, getppid, kill_process};
 use tokio::net::UnixStream;
 
 use super::caller::Caller;
+use super::foreground::has_shell;
 use super::front::{WORD, stop_message};
 use super::proc::Proc;
 use super::protocol::unpack;
@@ -64,7 +66,9 @@ impl Behind {
     /// Inside the runtime that listens. `asking` are the signals that a stopped front is continued for.
     pub(crate) fn listen(self, asking: u64) -> std::io::Result<FrontHandle> {
         let socket = UnixStream::from_std(self.socket)?;
-        Ok(FrontHandle { front: self.front, socket, proc: Proc::open().ok(), asking })
+        let proc = Proc::open().ok();
+        let had_shell = self.front.zip(proc.as_ref()).is_some_and(|(front, proc)| has_shell(proc, front));
+        Ok(FrontHandle { front: self.front, socket, proc, asking, had_shell: AtomicBool::new(had_shell) })
     }
 }
 
@@ -101,6 +105,8 @@ pub(crate) struct FrontHandle {
     proc: Option<Proc>,
     /// Signals that ask the command to end: bit N-1 for signal N.
     asking: u64,
+    /// A shell could continue the job, when that was last asked.
+    had_shell: AtomicBool,
 }
 
 impl FrontHandle {
@@ -113,6 +119,7 @@ impl FrontHandle {
             if self.pending() & self.asking != 0 {
                 self.go_on();
             }
+            self.hang_up_if_orphaned();
             let ready = tokio::select! {
                 ready = self.socket.readable() => ready,
                 () = tokio::time::sleep(LOOK) => continue,
@@ -136,13 +143,36 @@ impl FrontHandle {
         let _ = self.socket.try_write(&stop_message(signal, job));
     }
 
+    /// Tells it which process the command is.
+    pub(crate) fn started(&self, job: Option<Pid>) {
+        // Not by `try_write`, which waits for the runtime to find the socket writable.
+        let _ = rustix::net::send(&self.socket, &stop_message(0, job), rustix::net::SendFlags::NOSIGNAL);
+    }
+
     /// Continues it if it is stopped.
     pub(crate) fn go_on(&self) {
-        // The parent of this process, or gone: then its number may be anybody's.
-        let Some(front) = self.front.filter(|front| getppid() == Some(*front)) else { return };
-        let stat = self.proc.as_ref().and_then(|proc| proc.stat(front.as_raw_pid()));
-        if stat.is_some_and(|stat| stat.stopped) {
+        if let Some((front, _)) = self.stopped() {
             let _ = kill_process(front, rustix::process::Signal::CONT);
+        }
+    }
+
+    fn stopped(&self) -> Option<(Pid, &Proc)> {
+        // The parent of this process, or gone: then its number may be anybody's.
+        let front = self.front.filter(|front| getppid() == Some(*front))?;
+        let proc = self.proc.as_ref()?;
+        proc.stat(front.as_raw_pid())?.stopped.then_some((front, proc))
+    }
+
+    /// A stopped job that loses its shell gets HUP and CONT (POSIX, `_exit`). The kernel sends neither here: the command's
+    /// parent, the guardian, is in the session, so the group does not count as orphaned. The lease would be renewed for ever.
+    fn hang_up_if_orphaned(&self) {
+        if self.had_shell.load(Ordering::Relaxed)
+            && self.stopped().is_some_and(|(front, proc)| !has_shell(proc, front))
+        {
+            self.had_shell.store(false, Ordering::Relaxed);
+            for signal in [rustix::process::Signal::HUP, rustix::process::Signal::CONT] {
+                let _ = rustix::process::kill_current_process_group(signal);
+            }
         }
     }
 
@@ -177,7 +207,16 @@ mod tests {
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::NONBLOCK, None)
                 .expect("a pair");
         let socket = UnixStream::from_std(ours.into()).expect("a runtime");
-        (FrontHandle { front: pid, socket, proc: Proc::open().ok(), asking: 0 }, theirs)
+        (
+            FrontHandle {
+                front: pid,
+                socket,
+                proc: Proc::open().ok(),
+                asking: 0,
+                had_shell: AtomicBool::new(false),
+            },
+            theirs,
+        )
     }
 
     /// Otherwise a wrapper that was not scheduled for a moment takes ^C for its own, and forwards it a second time.

@@ -18,27 +18,29 @@
 //! * The front is killed: its end of the socket closes, and the wrapper ends the command and releases.
 //! * The wrapper is killed: its guardian ends the command, and the front ends by the same signal.
 //! * Nobody could continue a stopped front (no shell above it): it does not stop, and the command is continued.
+//! * The shell goes away while the job is stopped: the wrapper sends HUP and CONT, as the kernel does to an orphaned group.
+//! * The command makes a process group of its own: see [`super::foreground`].
 //! * A stop is told that is over by now (`fg` came meanwhile): the front looks at the command first.
 
 use std::ffi::OsString;
-use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use rustix::event::{PollFd, PollFlags, poll};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use rustix::net::{
     AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType, sendmsg,
     socketpair,
 };
-use rustix::process::{Pid, WaitOptions, getpgrp, getpid, getppid, wait};
-use rustix::termios::{OptionalActions, tcgetattr, tcgetpgrp, tcsetattr};
+use rustix::process::{Pid, WaitOptions, getpid, getppid, wait};
+use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
 use super::caller::Caller;
+use super::foreground::{Foreground, foreground_terminal, has_shell};
 use super::proc::Proc;
 use super::protocol::pack;
 use crate::exit::{Ending, Exit, Failure};
@@ -59,7 +61,7 @@ pub(super) fn signal_message(signal: i32, by_terminal: bool) -> [u8; 2] {
     [u8::try_from(signal).unwrap_or(0), u8::from(by_terminal)]
 }
 
-/// A message of the wrapper: stop by this signal if that process is stopped.
+/// A message of the wrapper: stop by this signal if that process is stopped. With signal 0: that process is the command.
 pub(super) fn stop_message(signal: i32, job: Option<Pid>) -> [u8; 5] {
     let [a, b, c, d] = job.map_or(0, Pid::as_raw_pid).to_le_bytes();
     [u8::try_from(signal).unwrap_or(0), a, b, c, d]
@@ -98,6 +100,7 @@ pub(crate) fn run(argv: &[OsString]) -> Result<Ending, Failure> {
     let modes = foreground_terminal().and_then(|terminal| tcgetattr(terminal).ok());
     let mut front = Front::start(argv).map_err(internal)?;
     let ending = front.serve().map_err(|errno| internal(errno.into()))?;
+    front.foreground.take_back();
     // A shell restores the terminal after a job that a signal ended. This job ends with a code, and the command that
     // leasehold stopped may have left raw mode on.
     if ending.code() == Exit::Lost.code()
@@ -109,17 +112,13 @@ pub(crate) fn run(argv: &[OsString]) -> Result<Ending, Failure> {
     Ok(ending)
 }
 
-/// The controlling terminal, while this process is in its foreground. Otherwise its modes are another job's.
-fn foreground_terminal() -> Option<File> {
-    File::open("/dev/tty").ok().filter(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
-}
-
 #[derive(Debug)]
 struct Front {
     socket: std::os::unix::net::UnixStream,
     signals: SignalFd,
     wrapper: Pid,
     proc: Option<Proc>,
+    foreground: Foreground,
 }
 
 impl Front {
@@ -142,7 +141,7 @@ impl Front {
         hand_over(ours.as_fd(), &[rustix::stdio::stdin(), words.as_fd()])?;
         let socket = std::os::unix::net::UnixStream::from(ours);
         socket.set_nonblocking(true)?;
-        Ok(Front { socket, signals, wrapper, proc: Proc::open().ok() })
+        Ok(Front { socket, signals, wrapper, proc: Proc::open().ok(), foreground: Foreground::new() })
     }
 
     fn serve(&mut self) -> Result<Ending, Errno> {
@@ -152,6 +151,10 @@ impl Front {
                 let signal = info.ssi_signo as i32;
                 // SI_KERNEL and its like are positive; SI_USER and what else a process sends is not.
                 let by_terminal = info.ssi_code > 0;
+                if signal == Signal::SIGCONT as i32 {
+                    // Before the wrapper continues the command, which may read at once.
+                    self.foreground.continued();
+                }
                 if signal != Signal::SIGCHLD as i32 {
                     // A job may well send itself signals (`kill 0`): it does not insist by that.
                     let by_job =
@@ -172,7 +175,10 @@ impl Front {
                 Ok(0) => is_open = false,
                 Ok(_) => {
                     let job = i32::from_le_bytes([message[1], message[2], message[3], message[4]]);
-                    self.stop(i32::from(message[0]), Pid::from_raw(job));
+                    match message[0] {
+                        0 => self.foreground.started(Pid::from_raw(job)),
+                        signal => self.stop(i32::from(signal), Pid::from_raw(job)),
+                    }
                     continue;
                 }
                 Err(_) => {}
@@ -181,7 +187,8 @@ impl Front {
             if is_open {
                 ready.push(PollFd::new(&self.socket, PollFlags::IN));
             }
-            match poll(&mut ready, None) {
+            let next_look = self.foreground.look().and_then(|pause| Timespec::try_from(pause).ok());
+            match poll(&mut ready, next_look.as_ref()) {
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(errno) => return Err(errno),
             }
@@ -247,21 +254,8 @@ impl Front {
         false
     }
 
-    /// Whether a process above this one's group is in the session: a shell that would continue it.
     fn can_be_continued(&self) -> bool {
-        let Some(proc) = &self.proc else { return false };
-        let Some(me) = proc.stat(getpid().as_raw_pid()) else { return false };
-        let mut parent = me.parent;
-        while let Some(stat) = proc.stat(parent) {
-            if stat.session != me.session {
-                return false;
-            }
-            if stat.group != me.group {
-                return true;
-            }
-            parent = stat.parent;
-        }
-        false
+        self.proc.as_ref().is_some_and(|proc| has_shell(proc, getpid()))
     }
 }
 

@@ -399,6 +399,10 @@ impl Guardian {
         if left.readers.is_empty() && !left.some_exit {
             return self.stop(kill_at.max(now));
         }
+        if self.on_terminal {
+            // ^Z stops readers too, and with the command gone nobody would tell the shell.
+            self.tree.continue_all();
+        }
         if !left.readers.is_empty() && !std::mem::replace(&mut self.said_reading, true) {
             self.tell_left(LeftoverAction::Read, &left.readers);
         }

@@ -29,6 +29,7 @@ pub(crate) mod behind;
 mod caller;
 pub(crate) mod deadline;
 pub(crate) mod figures;
+mod foreground;
 pub(crate) mod front;
 pub(crate) mod guardian;
 mod handle;

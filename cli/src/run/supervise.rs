@@ -281,6 +281,9 @@ impl<'a> Supervisor<'a> {
         match report {
             Report::Started { pid } => {
                 self.guardian.started(Pid::from_raw(pid));
+                if let Some(front) = self.senses.front {
+                    front.started(self.guardian.job());
+                }
                 self.told.started(pid);
             }
             Report::Heard { kill_at } => self.watch.acknowledged(kill_at),
@@ -369,8 +372,8 @@ impl<'a> Supervisor<'a> {
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
             if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, self.context.now()) };
-        // A command that was just being started may have missed it.
-        let has_it = reached && self.guardian.job().is_some();
+        // A command that was just being started may have missed it, and so has one that left the group.
+        let has_it = reached && self.guardian.job().is_some_and(|job| !has_left_the_group(job));
         match meaning {
             Meaning::HandOn if has_it => {
                 if !by_terminal {
@@ -537,4 +540,9 @@ async fn next_asked(mut revokes: Revokes, on_revoke: Option<OnRevoke>) -> (Revok
         let _ = revokes.refuse(&request, "the command is not to be stopped (--on-revoke refuse)").await;
     }
     (revokes, request)
+}
+
+/// Whether `job` is in another process group than this process. Not when it has ended.
+fn has_left_the_group(job: Pid) -> bool {
+    rustix::process::getpgid(Some(job)).is_ok_and(|group| group != rustix::process::getpgrp())
 }
