@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use common::{Bench, SOON, field};
-use leasehold_testkit::{ExitWatch, Proc, Process, Stat, boot_now, eventually, stat_of};
+use leasehold_testkit::{ExitWatch, Proc, Process, Stat, boot_now, children_of, eventually, stat_of};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
@@ -717,6 +717,12 @@ fn a_command_in_a_group_of_its_own_keeps_the_terminal() {
     // In a pipeline the terminal stays with the job, and ^C is forwarded.
     terminal.type_in("$L run j -- timeout 600 sh -c 'echo $PPID >piped; exec sleep 600' | cat\n");
     let piped = terminal.pid("piped");
+    terminal.type_in("\u{1a}");
+    terminal.prompts(5);
+    let [child] = &children_of(piped)[..] else { panic!("timeout(1) has one child") };
+    state(child.pid, &['T']);
+    terminal.type_in("fg\n");
+    state(child.pid, &['S']);
     terminal.type_in("\u{3}");
     eventually(SOON, "it ends", || stat_of(piped).is_none().then_some(()));
 }
@@ -742,5 +748,30 @@ fn a_stop_does_not_cost_a_reader_its_last_lines() {
     terminal.wait_for("^Z");
     std::fs::write(terminal.bench.scratch.join("go"), "").expect("written");
     terminal.prompts(2);
-    assert_eq!(terminal.bench.scratch.read("out"), "last\n");
+    assert_eq!(terminal.bench.scratch.read("out"), "last\n", "{}", terminal.shown());
+}
+
+#[test]
+fn an_orphaned_job_that_reads_the_terminal_is_hung_up() {
+    let terminal = Terminal::new();
+    let job = "echo $$ >pid; until [ -e go ]; do sleep 0.05; done; read line </dev/tty";
+    terminal.type_in(&format!("($L run --ttl 10m j -- sh -c '{job}' &)\n"));
+    let [front, ..] = terminal.above(terminal.pid("pid"));
+    terminal.prompts(2);
+    std::fs::write(terminal.bench.scratch.join("go"), "").expect("written");
+    eventually(SOON, "the job ends", || stat_of(front.pid).is_none_or(|now| now.state == 'Z').then_some(()));
+    terminal.bench.assert_free("j");
+}
+
+#[test]
+fn a_suspended_shell_that_is_hung_up_leaves_the_terminal_to_the_outer_one() {
+    let terminal = Terminal::new();
+    terminal.type_in("$L run j -- bash --norc --noprofile -i\n");
+    terminal.prompts(2);
+    terminal.type_in("echo $$ >pid; suspend\n");
+    let [front, ..] = terminal.above(terminal.pid("pid"));
+    terminal.prompts(3);
+    terminal.type_in("kill -HUP %1\n");
+    eventually(SOON, "the job ends", || stat_of(front.pid).is_none_or(|now| now.state == 'Z').then_some(()));
+    terminal.is_given_to(front.ppid);
 }

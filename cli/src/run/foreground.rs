@@ -6,7 +6,8 @@
 //! 1. The front polls the command's group, often at first.
 //! 2. When the command leads a group of its own and the job is in the foreground, the front gives it the terminal. It does
 //!    the same after each `fg`. Not in a pipeline, whose other members would lose the terminal.
-//! 3. At the end the front takes the terminal back from a group that no longer exists.
+//! 3. At the end the front takes the terminal back from a group that no longer exists. A shell that ends gives the terminal
+//!    to the group it started in, also from the background: the front returns it then.
 //!
 //! The front blocks TTOU, so it may set the foreground group from the background.
 
@@ -29,6 +30,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Foreground {
     /// The shell gave the terminal to this job when it last started or continued it.
     is_ours: bool,
+    /// Who had the terminal when a command in a group of its own was continued in the background.
+    other: Option<Pid>,
     /// The command, where it may be given the terminal.
     command: Option<Pid>,
     pause: Duration,
@@ -36,7 +39,7 @@ pub(super) struct Foreground {
 
 impl Foreground {
     pub(super) fn new() -> Self {
-        Foreground { is_ours: foreground_terminal().is_some(), command: None, pause: PAUSE_MIN }
+        Foreground { is_ours: foreground_terminal().is_some(), other: None, command: None, pause: PAUSE_MIN }
     }
 
     /// The command runs as this process.
@@ -50,6 +53,8 @@ impl Foreground {
     /// The front got CONT: by `fg`, by `bg`, or by hand.
     pub(super) fn continued(&mut self) {
         self.is_ours = foreground_terminal().is_some();
+        let has_moved = self.command.is_some_and(|command| getpgid(Some(command)) == Ok(command));
+        self.other = foreground_group().filter(|_| has_moved && !self.is_ours);
         self.look();
     }
 
@@ -71,13 +76,25 @@ impl Foreground {
 
     /// After the command has ended: a script around leasehold would otherwise go on in the background.
     pub(super) fn take_back(&self) {
-        if self.is_ours
-            && let Ok(terminal) = File::open("/dev/tty")
-            && tcgetpgrp(&terminal).is_ok_and(|group| test_kill_process_group(group) == Err(Errno::SRCH))
-        {
-            let _ = tcsetpgrp(terminal, getpgrp());
-        }
+        let Ok(terminal) = File::open("/dev/tty") else { return };
+        let Ok(group) = tcgetpgrp(&terminal) else { return };
+        let is_gone = test_kill_process_group(group) == Err(Errno::SRCH);
+        let heir = match self.other {
+            Some(other) if is_gone || group == getpgrp() => other,
+            None if is_gone && self.is_ours => getpgrp(),
+            _ => return,
+        };
+        let _ = tcsetpgrp(terminal, heir);
     }
+}
+
+fn foreground_group() -> Option<Pid> {
+    tcgetpgrp(File::open("/dev/tty").ok()?).ok()
+}
+
+/// Whether the terminal belongs to another job than this process and `command`.
+pub(super) fn is_in_the_background(command: Pid) -> bool {
+    foreground_group().is_some_and(|group| group != getpgrp() && getpgid(Some(command)) != Ok(group))
 }
 
 /// The controlling terminal, while this process is in its foreground. Otherwise its modes are another job's.

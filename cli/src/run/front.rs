@@ -40,7 +40,7 @@ use rustix::process::{Pid, WaitOptions, getpid, getppid, wait};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
 use super::caller::Caller;
-use super::foreground::{Foreground, foreground_terminal, has_shell};
+use super::foreground::{Foreground, foreground_terminal, has_shell, is_in_the_background};
 use super::proc::Proc;
 use super::protocol::pack;
 use crate::exit::{Ending, Exit, Failure};
@@ -233,6 +233,10 @@ impl Front {
             return;
         }
         if !self.can_be_continued() {
+            // An orphaned group would get EIO. This one does not count as orphaned, and would be stopped again for ever.
+            if matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU) && job.is_some_and(is_in_the_background) {
+                self.tell(Signal::SIGHUP as i32, false);
+            }
             return self.tell(Signal::SIGCONT as i32, false);
         }
         // STOP needs no permission of ours; the others are blocked, and taken when they are let through.

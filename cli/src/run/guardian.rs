@@ -69,6 +69,8 @@ pub(crate) const READ_LIMIT: Duration = Duration::from_secs(10);
 /// How long what a command left behind is not touched at all: a process that was forked a moment ago has not opened its
 /// input yet, and one that is through ends by itself.
 pub(crate) const SETTLE: Duration = Duration::from_millis(100);
+/// The same at most, while one of them has not had a processor.
+const SETTLE_MAX: Duration = Duration::from_secs(1);
 /// Between two looks at them.
 const READ_LOOK: Duration = Duration::from_millis(20);
 /// How long what is left of the tree has between the first signal and SIGKILL.
@@ -300,7 +302,8 @@ impl Guardian {
         let (Some(job), Some(signal)) = (self.job, Signal::from_named_raw(number)) else { return };
         match signal {
             Signal::CONT => return self.continue_job(job),
-            Signal::TSTP if !self.on_terminal => _ = kill_process_group(job, signal),
+            // On a terminal it leads a group only if it has made one.
+            Signal::TSTP => _ = kill_process_group(job, signal).or_else(|_| kill_process(job, signal)),
             signal => _ = kill_process(job, signal),
         }
         // A stopped command would not hear it, as timeout(1) knows.
@@ -390,18 +393,22 @@ impl Guardian {
     }
 
     /// Sees to what the command left behind, while somebody of it may only have to read to the end of a pipe.
-    fn tidy(&mut self, stop_at: BootTime, now: BootTime) {
+    fn tidy(&mut self, stop_at: BootTime, read_until: BootTime, now: BootTime) {
         if now < stop_at {
             return;
         }
         let kill_at = stop_at + LEFTOVER_GRACE;
-        let left = self.tree.leftovers(&self.given);
-        if left.readers.is_empty() && !left.some_exit {
-            return self.stop(kill_at.max(now));
-        }
         if self.on_terminal {
             // ^Z stops readers too, and with the command gone nobody would tell the shell.
             self.tree.continue_all();
+        }
+        let left = self.tree.leftovers(&self.given);
+        if left.some_start && self.told.is_empty() && now < read_until - READ_LIMIT + SETTLE_MAX {
+            self.phase = Phase::Leaving { stop_at: now + READ_LOOK, read_until };
+            return;
+        }
+        if left.readers.is_empty() && !left.some_exit {
+            return self.stop(kill_at.max(now));
         }
         if !left.readers.is_empty() && !std::mem::replace(&mut self.said_reading, true) {
             self.tell_left(LeftoverAction::Read, &left.readers);
@@ -449,8 +456,8 @@ impl Guardian {
                 self.tell(&Report::TimeOver);
             }
             self.stop(self.times.kill_at.min(now + self.grace()));
-        } else if let Phase::Leaving { stop_at, .. } = self.phase {
-            self.tidy(stop_at, now);
+        } else if let Phase::Leaving { stop_at, read_until } = self.phase {
+            self.tidy(stop_at, read_until, now);
         }
         if now < self.phase.kill_due(self.times) {
             return None;

@@ -18,6 +18,8 @@ pub(crate) struct Leftovers {
     pub(crate) others: Vec<Id>,
     /// Some are on their way out.
     pub(crate) some_exit: bool,
+    /// One of the others has both ends of a pipe, and waits for a processor: it may be a reader that was just forked.
+    pub(crate) some_start: bool,
 }
 
 /// Processes, for a message.
@@ -42,6 +44,8 @@ impl Tree {
                 continue;
             }
             let reads = below_a_reader || self.reads_from_others(pid, given);
+            let has_a_pipe = || self.proc.pipes(pid, PipeEnd::Read).iter().any(|pipe| !given.contains(pipe));
+            left.some_start |= !reads && stat.busy && has_a_pipe();
             let list = if reads { &mut left.readers } else { &mut left.others };
             list.push(Id { pid, started: stat.started });
             let children = self.proc.children(pid).into_iter().filter(|child| seen.insert(*child));
