@@ -177,8 +177,12 @@ impl<'a> Supervisor<'a> {
         self.context.now() >= self.watch.due()
     }
 
+    /// Shorter as the stop comes near: a late renewal saves the command only if the guardian hears of it in time.
     fn pace(&self) -> Duration {
-        (self.lease.ttl() / 20).clamp(LOOK_MIN, LOOK_MAX)
+        let stop_in =
+            self.lease.valid_until().map(|until| self.plan.stop_begins(until).since(self.context.now()));
+        let near = stop_in.filter(|left| !left.is_zero()).map_or(LOOK_MAX, |left| left / 4);
+        (self.lease.ttl() / 20).min(near).clamp(LOOK_MIN, LOOK_MAX)
     }
 
     /// Tells the guardian a deadline that moved, until it has heard it.
