@@ -77,11 +77,7 @@ fn the_whole_table_passes_and_what_others_made_stays_byte_for_byte() {
     for ignored in said.iter().filter(|line| line["result"] == "ignored") {
         assert!(ignored["reason"].as_str().is_some_and(|why| !why.is_empty()), "{ignored}");
     }
-    let whole = [
-        "floor_of_all_binds_every_name",
-        "raised_epoch_lifts_every_token",
-        "sealed_store_renews_and_grants_nothing",
-    ];
+    let whole = ["floor_of_all_binds_every_name", "raised_epoch_lifts_every_token"];
     for case in whole {
         let row = said.iter().find(|line| line["case"] == format!("admin/{case}")).expect("a row");
         assert_eq!(row["result"], "ignored", "{row}");

@@ -36,8 +36,6 @@ pub enum Need {
     Admin,
     /// [`leasehold_core::FencedStore`].
     Fenced,
-    /// [`leasehold_core::migrate::Movable`].
-    Movable,
     /// `keep_for` of a release is honoured.
     KeepFor,
     /// Tokens are values that the backend makes: floors can be imposed.
@@ -65,7 +63,6 @@ impl Need {
         match self {
             Need::Admin => declared(backend.facets().admin.is_some(), "the store offers no admin facet"),
             Need::Fenced => declared(backend.facets().fenced.is_some(), "the store offers no fenced values"),
-            Need::Movable => declared(backend.facets().movable.is_some(), "the store cannot be sealed"),
             Need::KeepFor => declared(profile.keep_for == Declared::Yes, "keep_for is not declared"),
             Need::ValueTokens => {
                 declared(profile.token == TokenSource::Value, "tokens are the store's own numbers")

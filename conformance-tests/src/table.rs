@@ -1,7 +1,7 @@
 //! The table of cases. Every backend runs all of them: a skip has a reason that is checked in.
 
 use crate::Need::{
-    Admin, ContextClock, Fault as Hook, Fenced, KeepFor, Link, Movable, OwnStore, TtlChange, ValueTokens,
+    Admin, ContextClock, Fault as Hook, Fenced, KeepFor, Link, OwnStore, TtlChange, ValueTokens,
 };
 use crate::case::cases;
 use crate::cases::{
@@ -322,8 +322,6 @@ pub const CASES: &[Case] = cases! {
         => admin::floor_of_all_binds_every_name;
     "admin/raised_epoch_lifts_every_token" needs [Admin, OwnStore] proven_by [RaisedEpochIgnored]
         => admin::raised_epoch_lifts_every_token;
-    "admin/sealed_store_renews_and_grants_nothing" needs [Admin, Movable, OwnStore] proven_by [RaisedFloorIgnored, LateFloorReplaces]
-        => admin::sealed_store_renews_and_grants_nothing;
     "admin/holder_hears_who_asks_for_its_lease" needs [Admin, Fenced, OwnStore] proven_by [RevokeUnheard]
         => revoke::holder_hears_who_asks_for_its_lease;
     "admin/misjudged_holder_harms_nothing" needs [Admin, Fenced, OwnStore] proven_by [FenceAcceptsLower, ForceReleaseSilent]

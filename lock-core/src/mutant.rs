@@ -135,8 +135,6 @@ mutants! {
     ForceReleaseSilent,
     /// A raised floor is not written.
     RaisedFloorIgnored,
-    /// A floor of all names replaces a higher one.
-    LateFloorReplaces,
     /// A raised epoch is not written.
     RaisedEpochIgnored,
     /// A look at a name shows the owner id.

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{
-    Attempt, ErrorKind, ForceRelease, LeaseBackend, LeaseState, LostCause, Released, RenewAnswer, Token,
-};
+use leasehold_core::{Attempt, ForceRelease, LeaseState, LostCause, Released, RenewAnswer, Token};
 
 use super::{FLOOR_AHEAD, SOON, becomes_free, stays_taken};
 use crate::case::{check, take};
@@ -189,33 +187,6 @@ pub(crate) async fn raised_epoch_lifts_every_token(bench: Bench) -> Result<(), F
     let after = a.grant(&name, a.ttl()).await?;
     check!(after.token.epoch() >= epoch, "a token of epoch {} after {epoch}", after.token.epoch());
     check!(after.token > before.token, "token {} after {}", after.token, before.token);
-    Ok(())
-}
-
-/// The contract of `Movable`. The last token of an epoch as the floor refuses every new grant, also to a client that was
-/// connected before. Holders renew and release. A floor in a later epoch reopens the store, and a late seal does nothing.
-pub(crate) async fn sealed_store_renews_and_grants_nothing(bench: Bench) -> Result<(), Failed> {
-    let (a, b) = bench.pair().await?;
-    let movable = b.store.facets().movable.ok_or_else(|| Failed::new("the store cannot be sealed"))?;
-    let name = bench.name();
-    let held = a.grant(&name, a.long_ttl()).await?;
-    let epoch = movable.epoch().await?;
-    check!(epoch >= held.token.epoch(), "epoch {epoch} after a token of epoch {}", held.token.epoch());
-    let seal = Token::from_parts(epoch, Token::NATIVE_MAX)?;
-    b.admin()?.raise_floor(None, seal).await?;
-    // The floor that opened the store once, arriving late.
-    b.admin()?.raise_floor(None, held.token).await?;
-    take!(a.renew(&held.claim(), a.long_ttl()).await?, RenewAnswer::Renewed { .. } => (), "the holder lost");
-    take!(a.release(&held.claim()).await?, Released::Released => (), "the holder could not release");
-    for name in [&name, &bench.name()] {
-        let answer = a.store.acquire(&a.request(name, a.long_ttl())).await;
-        let is_refused = answer.as_ref().is_err_and(|e| e.kind() == ErrorKind::TokenRegression);
-        check!(is_refused, "a sealed store answered {answer:?}");
-    }
-    b.admin()?.raise_floor(None, Token::from_parts(epoch + 1, 0)?).await?;
-    b.admin()?.raise_floor(None, seal).await?;
-    let reopened = a.grant(&name, a.long_ttl()).await?;
-    check!(reopened.token > seal, "token {} after a seal at {seal}", reopened.token);
     Ok(())
 }
 

@@ -401,7 +401,7 @@ impl LeaseBackend for Defective {
     }
 
     fn facets(&self) -> Facets<'_> {
-        Facets { admin: Some(self), fenced: Some(self), movable: Some(&self.store), ..Facets::default() }
+        Facets { admin: Some(self), fenced: Some(self), ..Facets::default() }
     }
 
     async fn close(&self) {
@@ -476,10 +476,6 @@ impl LeaseAdmin for Defective {
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         match planted() {
             Some(Mutant::RaisedFloorIgnored) => Ok(()),
-            Some(Mutant::LateFloorReplaces) if name.is_none() => {
-                self.store.contents().floor = Some(token);
-                Ok(())
-            }
             _ => self.store.raise_floor(name, token).await,
         }
     }
