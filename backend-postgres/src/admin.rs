@@ -4,9 +4,9 @@
 //! no writer of the table shares. Nobody who is granted a name after the call has returned has a smaller token.
 //!
 //! Who asks for that lock has every later writer stand behind him, renewals too, and a transaction of a user's
-//! ([`crate::xact`]) may keep him waiting for long. So he waits for a moment only, steps aside, and asks again.
+//! ([`crate::xact`]) may keep him waiting for long. So he waits for a moment only, steps aside, and asks again. Lock,
+//! raise and commit are one message: a client that is frozen or cut off halfway blocks nobody.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
@@ -19,7 +19,7 @@ use crate::calls::{keep_micros, raised};
 use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
 use crate::record::{Look, get};
 use crate::session::{Purpose, Session};
-use crate::statements::{PgQuery, in_schema};
+use crate::statements::{Literal, in_schema};
 
 /// Longest text that is kept of who forced a release, and of why.
 const NOTE_BYTES_MAX: usize = 1024;
@@ -105,15 +105,14 @@ impl LeaseAdmin for PostgresBackend {
         // One floor serves all names: raising it for all is raising it for one.
         let _ = name;
         const OP: &str = "raise_floor";
-        let rows = self
-            .behind_barrier(OP, || self.store.statements.raise_floor.query().bind(token.as_i64()))
-            .await?;
+        let raise = self.store.statements.raise_floor.with(&[Literal::Token(token)]);
+        let rows = self.behind_barrier(OP, &raise).await?;
         raised(OP, &rows)
     }
 
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "raise_epoch";
-        let rows = self.behind_barrier(OP, || self.store.statements.raise_epoch.query()).await?;
+        let rows = self.behind_barrier(OP, &self.store.statements.raise_epoch.with(&[])).await?;
         let Some(row) = rows.first() else {
             // Either there is no floor to raise, or it is in the last epoch.
             let version = || self.store.statements.version.query();
@@ -150,7 +149,7 @@ impl PostgresBackend {
     pub(crate) async fn behind_barrier(
         &self,
         op: &'static str,
-        query: impl Fn() -> PgQuery + Send + Sync,
+        statement: &str,
     ) -> Result<Vec<sqlx::postgres::PgRow>, BackendError> {
         let store = &self.store;
         let give_up = store.give_up();
@@ -158,11 +157,12 @@ impl PostgresBackend {
         let wait = BARRIER_WAIT.min(store.config.op_timeout / 4);
         let wait_ms = wait.as_millis().max(1);
         let barrier = in_schema(BARRIER, &store.config.namespace);
-        let barrier: Arc<str> = format!("SET LOCAL lock_timeout = '{wait_ms}ms'; {barrier}").into();
+        // The statement takes its snapshot after the lock: it sees what was waited for.
+        let text = format!("SET LOCAL lock_timeout = '{wait_ms}ms'; {barrier}; {statement}");
         store
             .with_session(op, Does::Write, Purpose::Calls, give_up, async |session: &mut Session| {
                 loop {
-                    let answer = session.run_behind(op, Arc::clone(&barrier), query()).await;
+                    let answer = session.run_to_commit(op, &text).await;
                     let again = store.now() + BARRIER_PAUSE;
                     match answer {
                         Err(failure) if failure.retried && again + wait * 3 < give_up => {

@@ -7,6 +7,7 @@ use crate::backend::PostgresBackend;
 use crate::error::Does;
 use crate::record::get;
 use crate::session::Purpose;
+use crate::statements::Literal;
 
 #[async_trait]
 impl Member for PostgresBackend {
@@ -25,10 +26,8 @@ impl Member for PostgresBackend {
         token: Token,
         floor: Token,
     ) -> Result<bool, BackendError> {
-        let query = || {
-            let query = self.store.statements.raise_floor_while.query().bind(floor.as_i64());
-            query.bind(name.as_str().to_owned()).bind(token.as_i64())
-        };
-        Ok(!self.behind_barrier("raise_floor", query).await?.is_empty())
+        let arguments = [Literal::Token(floor), Literal::Name(name), Literal::Token(token)];
+        let raise = self.store.statements.raise_floor_while.with(&arguments);
+        Ok(!self.behind_barrier("raise_floor", &raise).await?.is_empty())
     }
 }

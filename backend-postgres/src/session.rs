@@ -147,20 +147,17 @@ impl Session {
         })
     }
 
-    /// Runs a statement in one transaction behind a text of ours, which has no arguments. Where somebody's lock stood in
+    /// Runs statements without arguments in one transaction, and returns their rows. They travel in one message with
+    /// the commit, so the server never waits for this client while it holds their locks. Where somebody's lock stood in
     /// the way, or somebody was faster, all of it may be run again on this session.
-    pub(crate) async fn run_behind(
+    pub(crate) async fn run_to_commit(
         &mut self,
         op: &'static str,
-        first: Arc<str>,
-        query: PgQuery,
+        text: &str,
     ) -> Result<Vec<PgRow>, Failure> {
         let run = async {
             self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
-            self.connection.execute(AssertSqlSafe(first)).await?;
-            let rows = self.connection.fetch_all(query.persistent(false)).await?;
-            self.connection.execute("COMMIT").await?;
-            Ok::<_, sqlx::Error>(rows)
+            self.connection.fetch_all(AssertSqlSafe(format!("{text}; COMMIT"))).await
         };
         let error = match run.await {
             Ok(rows) => return Ok(rows),

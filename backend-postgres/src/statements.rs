@@ -1,8 +1,10 @@
 //! The statements: their texts are files of `sql/`, written for the schema `leasehold`, and put into the one that the
 //! namespace names.
 
+use std::fmt;
 use std::sync::Arc;
 
+use leasehold_core::{LeaseName, Token};
 use sqlx::AssertSqlSafe;
 use sqlx::postgres::{PgArguments, Postgres};
 use sqlx::query::Query;
@@ -25,6 +27,36 @@ impl Statement {
     pub(crate) fn query(&self) -> PgQuery {
         // The text is ours; of the user's there is only the namespace, which is checked to be a plain identifier.
         sqlx::query(AssertSqlSafe(Arc::clone(&self.0)))
+    }
+
+    /// The text with its arguments written in, for a message of several statements: that has no parameters.
+    pub(crate) fn with(&self, arguments: &[Literal<'_>]) -> String {
+        // The last one first: `$1` is also how `$10` begins.
+        let numbered = arguments.iter().enumerate().rev();
+        numbered.fold(self.0.to_string(), |text, (at, value)| {
+            text.replace(&format!("${}", at + 1), &value.to_string())
+        })
+    }
+}
+
+/// An argument as part of a statement's text.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Literal<'a> {
+    Token(Token),
+    /// Written in hexadecimal, so that no character of it is read as SQL.
+    Name(&'a LeaseName),
+}
+
+impl fmt::Display for Literal<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Literal::Token(token) => write!(f, "{}::bigint", token.as_i64()),
+            Literal::Name(name) => {
+                f.write_str("convert_from(decode('")?;
+                name.as_str().bytes().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+                f.write_str("', 'hex'), 'UTF8')")
+            }
+        }
     }
 }
 

@@ -5,11 +5,12 @@ mod support;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::quorum::Member;
 use leasehold_core::{
     Attempt, Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, ReleaseRequest, Released, RenewAnswer,
     Settings, TryAcquire,
 };
-use leasehold_postgres::Host;
+use leasehold_postgres::{Host, Mode};
 use leasehold_testkit::postgres::PostgresOptions;
 use leasehold_testkit::proxy::{Action, Direction, Ending, Peer, Proxy, When};
 use support::*;
@@ -35,6 +36,33 @@ async fn an_exhausted_pool_delays_no_renewal() {
     assert!(!waiting.is_finished(), "the danger was there: the only connection was in use");
     run(&mut user, "COMMIT").await;
     waiting.await.expect("granted");
+}
+
+/// Raising the floor locks the tables. A client that hears nothing more, like one that is frozen, must not keep them locked.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_stalls_while_it_raises_the_floor_blocks_no_renewal() {
+    const LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareRowExclusiveLock'";
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let rival = fixture.rival().await;
+    // A name is no SQL, whatever it looks like.
+    let held = grant(&rival, "it's $1; ü\\", TTL).await;
+    for call in ["raise_floor", "raise_epoch", "raise_floor_while"] {
+        let stalled = fixture.proxy.once(When::reply_to_request().containing("LOCK TABLE"), Action::Hold);
+        let (backend, name, token) = (fixture.backend.clone(), held.name.clone(), held.token);
+        let raising = tokio::spawn(async move {
+            match call {
+                "raise_floor" => backend.raise_floor(None, token).await.map(|()| true),
+                "raise_epoch" => backend.raise_epoch().await.map(|epoch| epoch == 1),
+                _ => backend.raise_floor_while(&name, token, token).await,
+            }
+        });
+        until("the server has answered", SOON, async || (stalled.hits() == 1).then_some(())).await;
+        assert_eq!(fixture.server.sql(LOCKS), "0", "{call}");
+        assert!(matches!(renew(&rival, &held).await, RenewAnswer::Renewed { .. }), "{call}");
+        assert!(!raising.is_finished(), "the danger was there: {call} had not heard the answer");
+        stalled.release();
+        assert!(raising.await.expect("no panic").expect(call), "{call}");
+    }
 }
 
 /// B14, I7: a delayed acquire that arrives after its client gave up is refused by the server.
