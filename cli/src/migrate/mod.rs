@@ -111,7 +111,9 @@ async fn act(
         Job::GiveUpSource(longest_ttl) => {
             migration.finish_without_source(longest_ttl, args.over_strangers).await.map_err(failed)?;
             write_line(match clients[0] {
-                Some(_) => "leasehold: the store at --from was empty or missing, and is sealed now",
+                Some(_) => {
+                    "leasehold: the store at --from had no record of this migration, and is sealed now"
+                }
                 None => {
                     "leasehold: the store at --from did not answer and is not sealed: keep clients away from it if it comes back"
                 }

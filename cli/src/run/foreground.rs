@@ -53,7 +53,7 @@ impl Foreground {
     /// The front got CONT: by `fg`, by `bg`, or by hand.
     pub(super) fn continued(&mut self) {
         self.is_ours = foreground_terminal().is_some();
-        let has_moved = self.command.is_some_and(|command| getpgid(Some(command)) == Ok(command));
+        let has_moved = self.command.is_some_and(leads_its_group);
         self.other = foreground_group().filter(|_| has_moved && !self.is_ours);
         self.look();
     }
@@ -62,7 +62,7 @@ impl Foreground {
     pub(super) fn look(&mut self) -> Option<Duration> {
         let command = self.command?;
         // `fg` of a running job sends no CONT, so this is asked each time.
-        if getpgid(Some(command)) == Ok(command)
+        if leads_its_group(command)
             && let Some(terminal) = foreground_terminal()
             && tcsetpgrp(terminal, command).is_ok()
         {
@@ -86,6 +86,10 @@ impl Foreground {
         };
         let _ = tcsetpgrp(terminal, heir);
     }
+}
+
+fn leads_its_group(pid: Pid) -> bool {
+    getpgid(Some(pid)) == Ok(pid)
 }
 
 fn foreground_group() -> Option<Pid> {
