@@ -45,7 +45,7 @@ enum Running {
 struct Place {
     url: String,
     link: Option<Proxy>,
-    server: Running,
+    _server: Running,
 }
 
 /// Those that [`Place::start`] knows: all that several processes can use.
@@ -73,32 +73,32 @@ impl Place {
             0 => {
                 let dir = Scratch::new();
                 let url = format!("sqlite://{}", dir.join("leases.db").display());
-                Place { url, link: None, server: Running::File(dir) }
+                Place { url, link: None, _server: Running::File(dir) }
             }
             1 => {
                 let server = RedisServer::plain().expect("apt-get install redis-server");
                 let link = server.proxy().expect("a proxy");
                 let url = server.url_at(link.addr(), None);
-                Place { url, link: Some(link), server: Running::Redis(server) }
+                Place { url, link: Some(link), _server: Running::Redis(server) }
             }
             2 => {
                 let server = EtcdServer::plain().expect("apt-get install etcd-server");
                 let link = link(server.addr());
                 let url = format!("etcd://{}/app", link.addr());
-                Place { url, link: Some(link), server: Running::Etcd(server) }
+                Place { url, link: Some(link), _server: Running::Etcd(server) }
             }
             3 => {
                 let server = PostgresOptions::new().set("max_connections", "400").start();
                 let server = server.expect("apt-get install postgresql-15");
                 let link = link(server.addr());
                 let url = format!("postgres://postgres@{}/postgres", link.addr());
-                Place { url, link: Some(link), server: Running::Postgres(server) }
+                Place { url, link: Some(link), _server: Running::Postgres(server) }
             }
             4 => {
                 let server = ZkServer::plain().expect("apt-get install zookeeper");
                 let link = link(server.addr());
                 let url = format!("zk://{}/app?tick={}ms", link.addr(), ZkOptions::TICK.as_millis());
-                Place { url, link: Some(link), server: Running::Zk(server) }
+                Place { url, link: Some(link), _server: Running::Zk(server) }
             }
             _ => unreachable!("there are {STORES}"),
         }
@@ -151,18 +151,6 @@ impl Moving {
         Proc::spawn(&mut command).expect("the program starts")
     }
 
-    /// Freezes a coordinator, unless it has an SQL store locked: that would be an outage longer than the ttl, which this
-    /// campaign does not excuse. Whether it is frozen.
-    fn freeze(&self, coordinator: &Proc) -> bool {
-        const LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE mode = 'ShareRowExclusiveLock'";
-        let is_locked = |place: &Place| matches!(&place.server, Running::Postgres(server) if server.sql(LOCKS).trim() != "0");
-        let is_frozen = coordinator.process().freeze_outside_a_commit() && !self.places.iter().any(is_locked);
-        if !is_frozen {
-            coordinator.thaw();
-        }
-        is_frozen
-    }
-
     /// Has an action done, whoever dies on the way. Whether it was: the campaign may be over before.
     fn carry_out(&self, action: &str, campaign: &Campaign<'_>, rng: &mut Rng) -> bool {
         let mut asleep: Option<Proc> = None;
@@ -179,14 +167,20 @@ impl Moving {
             if choice == 0 && is_running {
                 coordinator.kill();
                 self.killed.fetch_add(1, Ordering::Relaxed);
-            } else if choice == 1 && is_running && asleep.is_none() && self.freeze(&coordinator) {
+            } else if choice == 1
+                && is_running
+                && asleep.is_none()
+                && coordinator.process().freeze_outside_a_commit()
+            {
                 self.frozen.fetch_add(1, Ordering::Relaxed);
                 asleep = Some(coordinator);
                 continue;
             }
-            if coordinator.wait(Duration::from_secs(60), "it gives up after 30 s").success() {
+            let status = coordinator.wait(Duration::from_secs(60), "it gives up after 30 s");
+            if status.success() {
                 break true;
             }
+            println!("  {action} ended with {status}, and is run again");
         };
         if let Some(mut coordinator) = asleep {
             // It goes on with what it knew, and must do no harm. What it comes to is its own affair.
@@ -232,6 +226,19 @@ impl Store for Moving {
     fn url(&self) -> String {
         let [from, to] = self.way();
         format!("migrate:?from={}&to={}", encoded(&from.url), encoded(&to.url))
+    }
+
+    fn describe(&self) -> String {
+        let [from, to] = self.way().map(|place| place.url.as_str());
+        let status = ["migrate", "status", "--from", from, "--to", to];
+        let describe = |args: &[&str]| match campaign::leasehold().args(args).output() {
+            Ok(said) => {
+                format!("{args:?}:\n{}", String::from_utf8_lossy(&[said.stdout, said.stderr].concat()))
+            }
+            Err(e) => format!("{args:?}: {e}"),
+        };
+        [describe(&status), describe(&["list", "--store", from]), describe(&["list", "--store", to])]
+            .join("\n")
     }
 
     /// There, with one attempt taken back, and back again.

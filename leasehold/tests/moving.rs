@@ -178,6 +178,57 @@ async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
     }
 }
 
+/// A store's own waiter returns at once if the name is not as it was seen. Told what the other store has answered, or of a
+/// seal, it would retry without a pause, and a few such clients take the time that renewals need.
+#[tokio::test]
+async fn a_waiter_does_not_spin_in_any_stage() {
+    const FINISH: Goal = Goal::Finish { over_strangers: false };
+    const WINDOW: Duration = Duration::from_millis(800);
+    /// The pauses of a sealed store grow by a half from 5 ms, so 14 fit into the window. A slow machine makes fewer.
+    const ATTEMPTS_MAX: usize = 16;
+    let servers = Servers::start();
+    let watchdog = Watchdog::start().expect("threads");
+    let urls = |side: &'static str| servers.urls(side).into_iter().map(move |url| (url, side));
+    let attempts_by_stage = async |(url, side): (String, &str)| {
+        let store = connect(&url, &watchdog).await.expect("it answers");
+        let memory: Arc<dyn LeaseBackend> = Arc::new(MemoryBackend::new(watchdog.context()));
+        let (source, target) = if side == "source" { (store, memory) } else { (memory, store) };
+        let migration = Migration::new(Arc::clone(&source), Arc::clone(&target), watchdog.context());
+        let migration = migration.expect("both take part").accepting(Property::ALL);
+        let client = || MigratingBackend::new(Arc::clone(&source), Arc::clone(&target), watchdog.context());
+        let (ttl, mut counts) = (Duration::from_secs(10), Vec::new());
+        for (stage, text) in [(Stage::Both, "held"), (Stage::Sealed, "free"), (Stage::Target, "held")] {
+            assert_eq!(migration.step(FINISH).await.expect(&url), Moved::To(stage));
+            if stage == Stage::Both {
+                grant(&client().expect("both take part"), text, ttl).await;
+            }
+            let client = client().expect("both take part");
+            let mut waiter = None;
+            let (mut asking, end, mut attempts) = (request(text, ttl), Instant::now() + WINDOW, 0);
+            while Instant::now() < end {
+                attempts += 1;
+                asking.sent_at = watchdog.context().now();
+                // On a slow machine the holder's lease may be over.
+                let Attempt::Held(seen) = client.acquire(&asking).await.expect(&url) else { break };
+                match &mut waiter {
+                    None => waiter = Some(client.waiter(&asking).await.expect(&url)),
+                    Some(waiter) => _ = tokio::time::timeout_at(end.into(), waiter.wait(&seen)).await,
+                }
+            }
+            assert!(
+                waiter.is_some() || stage == Stage::Target,
+                "the danger was there: {url} refused in {stage:?}"
+            );
+            counts.push(attempts);
+        }
+        println!("{counts:?} attempts with {url} as the {side}");
+        counts
+    };
+    let pairs = stream::iter(urls("source").chain(urls("target")));
+    let counts: Vec<Vec<usize>> = pairs.map(attempts_by_stage).buffered(4).collect().await;
+    assert!(counts.iter().flatten().all(|attempts| *attempts <= ATTEMPTS_MAX), "{counts:?}");
+}
+
 /// The switch falls between the two locks of an acquire. A sealed Redis refuses the write-back of the target's token.
 #[tokio::test]
 async fn an_acquire_that_spans_the_switch_is_granted() {

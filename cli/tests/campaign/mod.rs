@@ -185,6 +185,8 @@ impl<'a> Campaign<'a> {
         let mut command = self.program(id, name, hold, with_daemon);
         let spawned = boot_now();
         let mut wrapper = Proc::spawn(&mut command).expect("the program starts");
+        // Dropped before the wrapper, which may be the cause.
+        let _report = ReportOnPanic(self, id);
         let ended = faults::inject(fault, &mut wrapper, &self.begun(id), hold, TTL, &mut rng);
         let diagnosis = format!("round {id}, {fault:?}: {ended:?}");
         // Guardians kill with a grace of a sixth of the ttl; the rest is for a loaded machine.
@@ -220,6 +222,19 @@ impl<'a> Campaign<'a> {
     /// Where the job of a round leaves its process id.
     fn begun(&self, id: usize) -> PathBuf {
         self.scratch.join(format!("begun-{id}"))
+    }
+}
+
+/// Prints what the program of a failing round has said, and the state of the store.
+struct ReportOnPanic<'a>(&'a Campaign<'a>, usize);
+
+impl Drop for ReportOnPanic<'_> {
+    fn drop(&mut self) {
+        let ReportOnPanic(campaign, id) = *self;
+        if std::thread::panicking() {
+            let said = campaign.scratch.read(format!("err-{id}"));
+            println!("round {id} said:\n{said}\n{}", campaign.store.describe());
+        }
     }
 }
 

@@ -30,6 +30,11 @@ pub(crate) trait Store: Sync {
         campaign.has_seen_enough();
     }
 
+    /// Its state now, for the report of a round that failed. Must not panic.
+    fn describe(&self) -> String {
+        String::new()
+    }
+
     /// Asserts the dangers that this store's campaign is about.
     fn assert_dangers(&self, outcome: &Outcome);
 }

@@ -11,7 +11,7 @@ use super::coordinator::refuse_unfit;
 use super::decide::{self, AcquireStep, Locks, Phase, Side};
 use super::presence::{Acting, Desk, Stores};
 use super::record::RESERVED;
-use super::waiter::MigratingWaiter;
+use super::waiter::{MigratingWaiter, Refusal};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Effect,
     ErrorKind, Expiry, Facets, Grant, HolderInfo, HolderView, Inspection, LeaseBackend, LeaseName, Order,
@@ -110,6 +110,7 @@ impl MigratingBackend {
                             if contention.holder.as_ref().is_none_or(|holder| holder.fingerprint != owner) {
                                 self.undo(request, &locks).await?;
                             }
+                            self.desk.refusals.note(request, Refusal::Held(side, contention.clone()));
                             if let Some(holder) = contention.holder.take_if(|_| side == Side::Target) {
                                 contention.holder = Some(unmarked_holder(holder));
                             }
@@ -289,6 +290,7 @@ impl LeaseBackend for MigratingBackend {
             }
         }
         self.desk.forget(&request.claim());
+        self.desk.refusals.note(request, Refusal::Sealed);
         Ok(Attempt::Held(Contention::new(None, Some(self.desk.pause_while_sealed()))))
     }
 

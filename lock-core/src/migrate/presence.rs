@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::decide::{Found, Phase, Side, Stage, Verdict, verdict};
 use super::record::{MigrationRecord, Part, Place, RESERVED};
+use super::waiter::Refusals;
 use crate::deadline::valid_until;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo,
@@ -182,6 +183,7 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Desk {
     pub(super) stores: Stores,
+    pub(super) refusals: Refusals,
     state: Mutex<State>,
     /// One look at the record at a time; the others wait for what it brings.
     turn: tokio::sync::Mutex<()>,
@@ -248,7 +250,12 @@ impl State {
 
 impl Desk {
     pub(super) fn new(stores: Stores) -> Self {
-        Desk { stores, state: Mutex::default(), turn: tokio::sync::Mutex::default() }
+        Desk {
+            stores,
+            refusals: Refusals::default(),
+            state: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

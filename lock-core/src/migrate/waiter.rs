@@ -1,31 +1,69 @@
-//! Waiting for a name while the fleet moves: subscribed wherever the name may be refused.
+//! Waiting for a name while the fleet moves.
+//!
+//! 1. A waiter subscribes in the store that is asked first.
+//! 2. Each refused attempt of its owner notes who refused it ([`Refusals`]). If that is the other store, the waiter
+//!    subscribes there instead. So it stands in one queue at most.
+//! 3. It waits with that store's own answer. A store's waiter returns at once when the name is not as it was seen, so
+//!    it must not be told of the other store's holder, or of a seal.
+//! 4. Refused by a seal, it leaves the queue and polls.
 
-use std::pin::Pin;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::select_all;
+use futures_util::future::select;
 
 use super::backend::is_sealed;
 use super::decide::{Phase, Side};
 use super::presence::Desk;
-use crate::{AcquireRequest, BackendError, BootTime, Contention, PollWaiter, Waiter};
+use crate::{AcquireRequest, BackendError, BootTime, Contention, LeaseName, OwnerId, Waiter};
 
 /// A waiter looks again so often: the store that it is subscribed to may have been left.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// While clients lock both stores, a waiter tries no more often than that: one that the target refuses gives the source
-/// back, and is woken by its own release.
+/// While clients lock both stores, a waiter tries no more often than that: the stores may refuse it in turns.
 const TRY_EVERY: Duration = Duration::from_millis(5);
 
-/// Woken by the stores that its phase locks.
+/// Why an attempt was not granted.
+#[derive(Clone, Debug)]
+pub(super) enum Refusal {
+    /// The name is taken in this store, which said so.
+    Held(Side, Contention),
+    /// A store takes no new grants. Nobody notifies of the switch.
+    Sealed,
+}
+
+type Refused = HashMap<(LeaseName, OwnerId), Option<Refusal>>;
+
+/// The last refusal of each owner who has a waiter.
+#[derive(Debug, Default)]
+pub(super) struct Refusals(Mutex<Refused>);
+
+impl Refusals {
+    fn lock(&self) -> MutexGuard<'_, Refused> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps it for the request's waiter, if there is one.
+    pub(super) fn note(&self, request: &AcquireRequest, refusal: Refusal) {
+        if let Some(last) = self.lock().get_mut(&key(request)) {
+            *last = Some(refusal);
+        }
+    }
+}
+
+fn key(request: &AcquireRequest) -> (LeaseName, OwnerId) {
+    (request.name.clone(), request.owner)
+}
+
+/// Woken by the store that refused it.
 #[derive(Debug)]
 pub(super) struct MigratingWaiter {
     desk: Arc<Desk>,
     request: AcquireRequest,
-    phase: Phase,
-    waiters: Vec<Box<dyn Waiter>>,
+    subscription: Option<(Side, Box<dyn Waiter>)>,
     /// When it was woken last.
     woken_at: BootTime,
 }
@@ -36,50 +74,70 @@ impl MigratingWaiter {
         request: AcquireRequest,
         phase: Phase,
     ) -> Result<Self, BackendError> {
-        let waiters = subscribe(&desk, &request, phase).await?;
-        Ok(MigratingWaiter { desk, request, phase, waiters, woken_at: BootTime::ZERO })
+        desk.refusals.lock().insert(key(&request), None);
+        let mut waiter = MigratingWaiter { desk, request, subscription: None, woken_at: BootTime::ZERO };
+        waiter.subscribe(if phase.locks(Side::Source) { Side::Source } else { Side::Target }).await?;
+        Ok(waiter)
+    }
+
+    fn side(&self) -> Option<Side> {
+        self.subscription.as_ref().map(|(side, _)| *side)
+    }
+
+    async fn subscribe(&mut self, side: Side) -> Result<(), BackendError> {
+        self.subscription = None;
+        self.subscription = match self.desk.stores.at(side).waiter(&self.request).await {
+            // Where a place in the queue takes a token, a sealed store refuses the place.
+            Err(e) if is_sealed(&e, &self.request) => None,
+            subscribed => Some((side, subscribed?)),
+        };
+        Ok(())
+    }
+
+    /// Subscribes where the last attempt was refused. Returns what to wait with, or none: an attempt has to follow a new
+    /// subscription.
+    async fn follow_refusal(&mut self, seen: &Contention) -> Option<Contention> {
+        let noted = self.desk.refusals.lock().entry(key(&self.request)).or_default().clone();
+        match noted {
+            Some(Refusal::Held(side, said)) if self.side() == Some(side) => return Some(said),
+            Some(Refusal::Held(side, _)) => {
+                // Without a subscription it polls, and the attempt tells what is wrong.
+                if self.subscribe(side).await.is_ok() && self.subscription.is_some() {
+                    return None;
+                }
+            }
+            Some(Refusal::Sealed) => self.subscription = None,
+            None => {}
+        }
+        Some(seen.clone())
     }
 }
 
-async fn subscribe(
-    desk: &Desk,
-    request: &AcquireRequest,
-    phase: Phase,
-) -> Result<Vec<Box<dyn Waiter>>, BackendError> {
-    let mut waiters: Vec<Box<dyn Waiter>> = Vec::with_capacity(2);
-    for side in [Side::Source, Side::Target].into_iter().filter(|side| phase.locks(*side)) {
-        waiters.push(match desk.stores.at(side).waiter(request).await {
-            // Where a place in the queue takes a token, a sealed store refuses the place. Poll until the fleet has moved.
-            Err(e) if is_sealed(&e, request) => Box::new(PollWaiter::new(desk.stores.context.clone())),
-            subscribed => subscribed?,
-        });
+impl Drop for MigratingWaiter {
+    fn drop(&mut self) {
+        self.desk.refusals.lock().remove(&key(&self.request));
     }
-    Ok(waiters)
 }
 
 #[async_trait]
 impl Waiter for MigratingWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        if let Some(phase) = self.desk.known().filter(|phase| *phase != self.phase)
-            && let Ok(waiters) = subscribe(&self.desk, &self.request, phase).await
-        {
-            // An attempt has to be made after the subscription.
-            (self.phase, self.waiters) = (phase, waiters);
-            return;
-        }
-        let context = self.desk.stores.context.clone();
-        if self.phase == Phase::Both && context.now() < self.woken_at + TRY_EVERY {
+        let (context, phase) = (self.desk.stores.context.clone(), self.desk.known());
+        if phase == Some(Phase::Both) && context.now() < self.woken_at + TRY_EVERY {
             context.sleep_until(self.woken_at + TRY_EVERY).await;
         }
-        let mut pause = LOOK_AGAIN.min(seen.remaining.unwrap_or(LOOK_AGAIN));
-        if self.phase == Phase::Target && seen.remaining.is_some() {
-            // Nothing is left but the store's own waiter.
-            pause = seen.remaining.unwrap_or(LOOK_AGAIN);
+        if let Some(said) = self.follow_refusal(seen).await {
+            let mut pause = said.remaining.unwrap_or(LOOK_AGAIN);
+            // In the target nothing is left but the store's own waiter.
+            if phase != Some(Phase::Target) || self.side() != Some(Side::Target) {
+                pause = pause.min(LOOK_AGAIN);
+            }
+            let over = pin!(context.sleep_until(context.now() + pause));
+            match &mut self.subscription {
+                Some((_, waiter)) => drop(select(waiter.wait(&said), over).await),
+                None => over.await,
+            }
         }
-        let mut ends: Vec<Pin<Box<dyn Future<Output = ()> + Send + '_>>> =
-            self.waiters.iter_mut().map(|waiter| waiter.wait(seen)).collect();
-        ends.push(Box::pin(context.sleep_until(context.now() + pause)));
-        select_all(ends).await;
         self.woken_at = context.now();
     }
 }
