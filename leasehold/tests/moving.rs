@@ -171,6 +171,7 @@ async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
         let Attempt::Held(seen) = client.acquire(&asking).await.expect(&url) else {
             panic!("{url} is sealed")
         };
+        assert!(seen.is_sealed, "{url}");
         let mut waiter = client.waiter(&asking).await.expect(&url);
         assert_eq!(migration.step(FINISH).await.expect(&url), Moved::To(Stage::Target));
         waiter.wait(&seen).await;

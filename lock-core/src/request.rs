@@ -150,12 +150,15 @@ pub struct Contention {
     pub ahead: Option<u64>,
     /// How long this owner's queue place lives unless asked for again.
     pub place: Option<Duration>,
+    /// No name is granted: the store is sealed for the last step of a [migration](crate::migrate). `remaining` is then the
+    /// pause before the next attempt.
+    pub is_sealed: bool,
 }
 
 impl Contention {
     /// A refusal by `holder`, whose time is over in `remaining`.
     pub fn new(holder: Option<HolderView>, remaining: Option<Duration>) -> Self {
-        Contention { holder, remaining, ahead: None, place: None }
+        Contention { holder, remaining, ahead: None, place: None, is_sealed: false }
     }
 }
 

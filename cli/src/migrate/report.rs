@@ -24,12 +24,12 @@ pub(super) fn told<T>(
 pub(super) fn waiting_text(waiting: &Waiting) -> String {
     match waiting {
         Waiting::Clients { count } => format!(
-            "{count} clients have not followed yet; they do so with their next renewal, or are gone when their presence runs out. Nothing was changed by this step"
+            "clients that have not followed yet: {count}. Each follows with its next renewal, or is gone when its presence runs out"
         ),
         Waiting::Strangers { count, names } => {
             let names: Vec<&str> = names.iter().map(leasehold::LeaseName::as_str).collect();
             format!(
-                "{count} names are held in the old store by clients that do not know of the migration ({}): give them the migrate: URL, or wait until they end",
+                "names held in the old store by clients that do not know of the migration: {count} ({}). Give those clients the migrate: URL, or wait until they end. If the old store is sealed, nobody gets a new lease meanwhile",
                 names.join(", ")
             )
         }

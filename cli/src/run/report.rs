@@ -105,6 +105,9 @@ fn is_held_around_us(name: &LeaseName, seen: &Contention) -> bool {
 
 /// Who holds a name, since when, and for how long at most: the end of a sentence.
 pub(crate) fn held_by(seen: &Contention) -> String {
+    if seen.is_sealed {
+        return "not granted while the store is sealed for the last step of a migration".to_owned();
+    }
     let mut text = match &seen.holder {
         None => "reserved without a holder".to_owned(),
         Some(holder) => {

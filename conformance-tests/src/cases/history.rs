@@ -153,7 +153,7 @@ impl Contender {
         let answer = match self.numbers.u64(..4) {
             0 => client.try_acquire(name, &settings).await.map(|tried| match tried {
                 TryAcquire::Granted(lease) => Ok(lease),
-                TryAcquire::Held(seen) => Err(seen),
+                TryAcquire::Held(seen) => Err(Box::new(seen)),
             }),
             1 => {
                 let end = context.now() + Duration::from_millis(self.numbers.u64(..300));

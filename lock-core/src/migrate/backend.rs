@@ -11,7 +11,7 @@ use super::coordinator::refuse_unfit;
 use super::decide::{self, AcquireStep, Locks, Phase, Side};
 use super::presence::{Acting, Desk, Stores};
 use super::record::RESERVED;
-use super::waiter::{MigratingWaiter, Refusal};
+use super::waiter::MigratingWaiter;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Effect,
     ErrorKind, Expiry, Facets, Grant, HolderInfo, HolderView, Inspection, LeaseBackend, LeaseName, Order,
@@ -110,7 +110,7 @@ impl MigratingBackend {
                             if contention.holder.as_ref().is_none_or(|holder| holder.fingerprint != owner) {
                                 self.undo(request, &locks).await?;
                             }
-                            self.desk.refusals.note(request, Refusal::Held(side, contention.clone()));
+                            self.desk.refusals.note(request, side, &contention);
                             if let Some(holder) = contention.holder.take_if(|_| side == Side::Target) {
                                 contention.holder = Some(unmarked_holder(holder));
                             }
@@ -290,8 +290,9 @@ impl LeaseBackend for MigratingBackend {
             }
         }
         self.desk.forget(&request.claim());
-        self.desk.refusals.note(request, Refusal::Sealed);
-        Ok(Attempt::Held(Contention::new(None, Some(self.desk.pause_while_sealed()))))
+        let sealed =
+            Contention { is_sealed: true, ..Contention::new(None, Some(self.desk.pause_while_sealed())) };
+        Ok(Attempt::Held(sealed))
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {

@@ -26,16 +26,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// While clients lock both stores, a waiter tries no more often than that: the stores may refuse it in turns.
 const TRY_EVERY: Duration = Duration::from_millis(5);
 
-/// Why an attempt was not granted.
-#[derive(Clone, Debug)]
-pub(super) enum Refusal {
-    /// The name is taken in this store, which said so.
-    Held(Side, Contention),
-    /// A store takes no new grants. Nobody notifies of the switch.
-    Sealed,
-}
-
-type Refused = HashMap<(LeaseName, OwnerId), Option<Refusal>>;
+/// The store that refused, and what it said.
+type Refused = HashMap<(LeaseName, OwnerId), Option<(Side, Contention)>>;
 
 /// The last refusal of each owner who has a waiter.
 #[derive(Debug, Default)]
@@ -47,9 +39,9 @@ impl Refusals {
     }
 
     /// Keeps it for the request's waiter, if there is one.
-    pub(super) fn note(&self, request: &AcquireRequest, refusal: Refusal) {
+    pub(super) fn note(&self, request: &AcquireRequest, side: Side, said: &Contention) {
         if let Some(last) = self.lock().get_mut(&key(request)) {
-            *last = Some(refusal);
+            *last = Some((side, said.clone()));
         }
     }
 }
@@ -97,19 +89,18 @@ impl MigratingWaiter {
     /// Subscribes where the last attempt was refused. Returns what to wait with, or none: an attempt has to follow a new
     /// subscription.
     async fn follow_refusal(&mut self, seen: &Contention) -> Option<Contention> {
-        let noted = self.desk.refusals.lock().entry(key(&self.request)).or_default().clone();
-        match noted {
-            Some(Refusal::Held(side, said)) if self.side() == Some(side) => return Some(said),
-            Some(Refusal::Held(side, _)) => {
-                // Without a subscription it polls, and the attempt tells what is wrong.
-                if self.subscribe(side).await.is_ok() && self.subscription.is_some() {
-                    return None;
-                }
-            }
-            Some(Refusal::Sealed) => self.subscription = None,
-            None => {}
+        if seen.is_sealed {
+            self.subscription = None;
+            return Some(seen.clone());
         }
-        Some(seen.clone())
+        let noted = self.desk.refusals.lock().entry(key(&self.request)).or_default().clone();
+        let Some((side, said)) = noted else { return Some(seen.clone()) };
+        if self.side() == Some(side) {
+            return Some(said);
+        }
+        // Without a subscription it polls, and the attempt tells what is wrong.
+        let is_subscribed = self.subscribe(side).await.is_ok() && self.subscription.is_some();
+        (!is_subscribed).then_some(said)
     }
 }
 
