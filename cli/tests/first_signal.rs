@@ -79,6 +79,7 @@ fn a_second_signal_kills_and_says_so() {
     bench.written("up");
     assert!(proc.signal(Signal::TERM));
     bench.written("got");
+    common::pause_before_insisting();
     assert!(proc.signal(Signal::TERM));
     let ran = finish_started(proc);
     assert_eq!(ran.signal, Some(9), "{ran:?}");

@@ -306,6 +306,7 @@ fn leftovers_that_a_second_signal_kills_are_named() {
     let (command, reader) = (pid("command"), pid("reader"));
     assert!(proc.signal(Signal::TERM));
     eventually(SOON, "the command is reaped", || stat_of(command).is_none().then_some(()));
+    common::pause_before_insisting();
     assert!(proc.signal(Signal::TERM));
     let ran = finish_started(proc);
     assert_eq!(ran.code, 3, "{ran:?}");

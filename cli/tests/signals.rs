@@ -113,6 +113,7 @@ fn a_second_term_kills_a_deaf_command() {
         // because the process sleeps again.
         settle(&proc);
         assert!(proc.process().is_alive(), "the danger: the command is deaf");
+        common::pause_before_insisting();
         assert!(proc.signal(signal));
         let ran = finish_started(proc);
         assert_eq!(ran.signal, Some(9), "{ran:?}");
@@ -156,6 +157,7 @@ fn a_second_term_does_not_wait_for_a_frozen_guardian() {
     assert!(guardian.freeze());
     assert!(proc.signal(Signal::TERM));
     settle(&proc);
+    common::pause_before_insisting();
     assert!(proc.signal(Signal::TERM));
     let status = proc.wait(SOON, "half a second is what the guardian gets");
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(9), "{status:?}");

@@ -178,14 +178,18 @@ fn pass(time: Duration) {
     eventually(time + SOON, "time passes", || (boot_now() > over).then_some(()));
 }
 
+fn has_signals_pending(pid: i32) -> Option<bool> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:\t"))?;
+    Some(pending.bytes().any(|digit| digit != b'0'))
+}
+
 /// Waits until a process has dealt with its signals, and sleeps again.
 #[track_caller]
 fn dealt_with(pid: i32) {
     let mut looks = 0;
     eventually(SOON, "it deals with its signals in microseconds", || {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:\t"))?;
-        let is_done = pending.bytes().all(|digit| digit == b'0') && stat_of(pid)?.state == 'S';
+        let is_done = !has_signals_pending(pid)? && stat_of(pid)?.state == 'S';
         looks = if is_done { looks + 1 } else { 0 };
         (looks >= 10).then_some(())
     });
@@ -306,9 +310,37 @@ fn a_second_signal_by_hand_kills_on_a_terminal_too() {
     let front = Process::open_same(&front).expect("it runs");
     assert!(front.signal(Signal::TERM));
     terminal.bench.written("got");
+    common::pause_before_insisting();
     assert!(front.signal(Signal::TERM));
     terminal.wait_for("it came a second time: the command is killed");
     terminal.assert_job_ends_with(137);
+}
+
+/// timeout(1) signals its child, and then its whole group. Done by hand here, so that the kernel cannot merge the two.
+#[test]
+fn a_signal_to_the_front_and_at_once_to_the_group_is_one() {
+    for _ in 0..5 {
+        let terminal = Terminal::new();
+        terminal.type_in(&format!("$L run j -- sh -c \"{}\" &\n", counting("TERM").replace('$', "\\$")));
+        let [front, ..] = terminal.above(terminal.pid("pid"));
+        let group = rustix::process::Pid::from_raw(front.pid).expect("the front leads it");
+        let began = boot_now();
+        assert!(Process::open_same(&front).expect("it runs").signal(Signal::TERM));
+        eventually(SOON, "the front takes it", || (!has_signals_pending(front.pid)?).then_some(()));
+        rustix::process::kill_process_group(group, Signal::TERM).expect("it is there");
+        // After 200 ms it would be somebody who insists.
+        if boot_now() - began > Duration::from_millis(100) {
+            continue;
+        }
+        terminal.bench.written("got");
+        // Until what came to the front alone has been judged.
+        pass(Duration::from_millis(500));
+        std::fs::write(terminal.bench.scratch.join("go"), "").expect("written");
+        terminal.assert_job_ends_with(4);
+        assert_eq!(terminal.bench.written("got"), "got");
+        return;
+    }
+    panic!("this machine never sent two signals within 100 ms");
 }
 
 #[test]
@@ -595,6 +627,7 @@ fn where_no_shell_could_continue_it_nothing_stays_stopped() {
     // It is stopped by the terminal, and goes on a moment later.
     pass(Duration::from_millis(700));
     state(pid, &['S', 'R']);
+    assert!(!terminal.shown().contains("fg or bg"), "{}", terminal.shown());
     std::fs::write(terminal.bench.scratch.join("go"), "").expect("written");
     eventually(SOON, "it ends", || stat_of(pid).is_none_or(|stat| stat.state == 'Z').then_some(()));
 }

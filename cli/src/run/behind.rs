@@ -67,8 +67,10 @@ impl Behind {
     pub(crate) fn listen(self, asking: u64) -> std::io::Result<FrontHandle> {
         let socket = UnixStream::from_std(self.socket)?;
         let proc = Proc::open().ok();
-        let had_shell = self.front.zip(proc.as_ref()).is_some_and(|(front, proc)| has_shell(proc, front));
-        Ok(FrontHandle { front: self.front, socket, proc, asking, had_shell: AtomicBool::new(had_shell) })
+        let mut front =
+            FrontHandle { front: self.front, socket, proc, asking, had_shell: AtomicBool::default() };
+        front.had_shell = front.has_shell().into();
+        Ok(front)
     }
 }
 
@@ -141,6 +143,11 @@ impl FrontHandle {
     /// Makes it stop by `signal`, as `job` did, unless that runs again by then.
     pub(crate) fn stop(&self, signal: i32, job: Option<Pid>) {
         let _ = self.socket.try_write(&stop_message(signal, job));
+    }
+
+    /// Whether a shell could continue the job.
+    pub(crate) fn has_shell(&self) -> bool {
+        self.front.zip(self.proc.as_ref()).is_some_and(|(front, proc)| has_shell(proc, front))
     }
 
     /// Tells it which process the command is.

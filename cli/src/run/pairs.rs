@@ -32,6 +32,8 @@ pub(crate) struct Heard {
     pub(crate) reached: bool,
     /// The terminal sent it, or the job itself: ^C is the command's, however often.
     pub(crate) by_terminal: bool,
+    /// When it was last heard of.
+    pub(crate) at: BootTime,
 }
 
 /// Half of a pair.
@@ -41,6 +43,8 @@ struct Half {
     side: Side,
     /// Only the front knows, and it may be the first or the second.
     by_terminal: bool,
+    heard_at: BootTime,
+    /// Since when the other half is waited for.
     since: BootTime,
 }
 
@@ -68,9 +72,9 @@ impl Pairs {
         if let Some(other) = other {
             let by_terminal = self.halves.remove(other).by_terminal || by_terminal;
             let reached = by_terminal || !self.was_beside(signal, now);
-            return Some(Heard { signal, reached, by_terminal });
+            return Some(Heard { signal, reached, by_terminal, at: now });
         }
-        self.halves.push(Half { signal, side, by_terminal, since: now });
+        self.halves.push(Half { signal, side, by_terminal, heard_at: now, since: now });
         None
     }
 
@@ -135,7 +139,12 @@ impl Pairs {
                 half.since = now;
                 return true;
             }
-            lonely.push(Heard { signal: half.signal, reached: false, by_terminal: half.by_terminal });
+            lonely.push(Heard {
+                signal: half.signal,
+                reached: false,
+                by_terminal: half.by_terminal,
+                at: half.heard_at,
+            });
             false
         });
         lonely
@@ -157,7 +166,7 @@ mod tests {
             assert_eq!(pairs.note(15, first, false, at(0)), None);
             assert_eq!(pairs.note(2, second, false, at(1)), None, "another signal");
             let heard = pairs.note(15, second, false, at(150)).expect("known now");
-            assert_eq!(heard, Heard { signal: 15, reached: true, by_terminal: false });
+            assert_eq!(heard, Heard { signal: 15, reached: true, by_terminal: false, at: at(150) });
             assert_eq!(pairs.due(), at(201), "the other one is still waited for");
         }
     }
@@ -182,7 +191,7 @@ mod tests {
             assert_eq!(pairs.note(15, side, false, at(0)), None);
             assert!(pairs.lonely(at(199), |_| false).is_empty());
             let lonely = pairs.lonely(at(200), |_| false);
-            assert_eq!(lonely, [Heard { signal: 15, reached: false, by_terminal: false }]);
+            assert_eq!(lonely, [Heard { signal: 15, reached: false, by_terminal: false, at: at(0) }]);
             assert_eq!(pairs.due(), BootTime::MAX);
         }
     }
@@ -194,7 +203,7 @@ mod tests {
         assert!(!pairs.note_beside(15, at(0)));
         assert_eq!(pairs.note(15, Side::Front, false, at(1)), None);
         let heard = pairs.note(15, Side::Wrapper, false, at(2));
-        assert_eq!(heard, Some(Heard { signal: 15, reached: false, by_terminal: false }));
+        assert_eq!(heard, Some(Heard { signal: 15, reached: false, by_terminal: false, at: at(2) }));
         let heard = |pairs: &mut Pairs, ms: u64| {
             assert_eq!(pairs.note(15, Side::Front, false, at(ms)), None);
             pairs.note(15, Side::Wrapper, false, at(ms)).is_some_and(|heard| heard.reached)

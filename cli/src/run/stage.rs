@@ -24,9 +24,12 @@ use crate::args::OnLost;
 pub(crate) const TIDY_LIMIT: Duration = Duration::from_millis(500);
 /// How long a guardian may take to notice that its command has ended.
 const REAP_LIMIT: Duration = Duration::from_secs(1);
+/// The same signal again within this time counts once: timeout(1) signals its child and then its process group, and the
+/// kernel merges the two only by chance.
+const ECHO_LIMIT: Duration = Duration::from_millis(200);
 /// How much later a run inside a run may get from the outer one what it has got itself: some milliseconds, and on a
 /// terminal the time after which the outer run knows that a signal was for it alone. The rest is for a busy machine.
-const ECHO_LIMIT: Duration = Duration::from_secs(1);
+const ECHO_LIMIT_NESTED: Duration = Duration::from_secs(1);
 
 /// Where the command stands.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +49,7 @@ pub(crate) enum Stage {
 pub(crate) enum Meaning {
     /// It is handed on to the command, and changes nothing else.
     HandOn,
-    /// The run around this one hands on what this one has got itself: one signal to both.
+    /// The one before, which came by a second way: by the process group, or by the run around this one.
     Echo,
     /// It came a second time: the command is killed.
     Kill,
@@ -156,17 +159,18 @@ impl Watch {
         self.unreaped_since = is_waited_for.then(|| self.unreaped_since.unwrap_or(now));
     }
 
-    /// A signal was caught.
-    pub(crate) fn signal(&mut self, signal: i32, now: BootTime) -> Meaning {
+    /// A signal that was caught at `caught_at` is judged at `now`. On a terminal they are not judged in their order.
+    pub(crate) fn signal(&mut self, signal: i32, caught_at: BootTime, now: BootTime) -> Meaning {
         if !signals::insists(signal) {
             return Meaning::HandOn;
         }
+        let echo_limit = if self.is_nested { ECHO_LIMIT_NESTED } else { ECHO_LIMIT };
         match self.asked {
             None => {
-                self.asked = Some((signal, now));
+                self.asked = Some((signal, caught_at));
                 Meaning::HandOn
             }
-            Some((first, at)) if self.is_nested && signal == first && now < at + ECHO_LIMIT => Meaning::Echo,
+            Some((first, at)) if signal == first && caught_at < at + echo_limit => Meaning::Echo,
             Some(_) => {
                 self.kill(now);
                 Meaning::Kill
@@ -296,13 +300,13 @@ mod tests {
     fn the_first_signal_changes_nothing_and_the_second_kills() {
         for signal in [INT, TERM, QUIT, HUP] {
             let mut watch = running(OnLost::Terminate);
-            assert_eq!(watch.signal(signal, at(100)), Meaning::HandOn);
+            assert_eq!(watch.signal(signal, at(100), at(100)), Meaning::HandOn);
             assert_eq!(watch.due(), at(2_850));
             // The lease goes on, and the moment to act with it.
             renewed(&mut watch, 4_000);
             renewed(&mut watch, 9_000);
             assert_eq!(watch.due(), at(8_850), "signal {signal}");
-            let second = watch.signal(signal, at(5_000));
+            let second = watch.signal(signal, at(5_000), at(5_000));
             if signal == INT || signal == TERM {
                 assert_eq!((second, watch.due()), (Meaning::Kill, at(5_500)));
                 assert_eq!(watch.overdue(at(5_500)), Overdue::Insisted);
@@ -318,20 +322,29 @@ mod tests {
     #[test]
     fn int_then_term_insists_too() {
         let mut watch = running(OnLost::Terminate);
-        assert_eq!(watch.signal(INT, at(0)), Meaning::HandOn);
-        assert_eq!(watch.signal(TERM, at(0)), Meaning::Kill);
+        assert_eq!(watch.signal(INT, at(0), at(0)), Meaning::HandOn);
+        assert_eq!(watch.signal(TERM, at(0), at(0)), Meaning::Kill);
+    }
+
+    #[test]
+    fn two_that_come_at_once_are_one_whenever_they_are_judged() {
+        let mut watch = running(OnLost::Terminate);
+        assert_eq!(watch.signal(TERM, at(1), at(2)), Meaning::HandOn);
+        assert_eq!(watch.signal(TERM, at(0), at(300)), Meaning::Echo);
+        assert_eq!(watch.signal(TERM, at(200), at(400)), Meaning::Echo);
+        assert_eq!(watch.signal(TERM, at(201), at(401)), Meaning::Kill);
     }
 
     #[test]
     fn what_the_run_around_it_hands_on_too_is_one_signal() {
         let mut watch = Watch::new(plan(OnLost::Terminate), at(3_000), true);
-        assert_eq!(watch.signal(TERM, at(0)), Meaning::HandOn);
-        assert_eq!(watch.signal(TERM, at(250)), Meaning::Echo);
+        assert_eq!(watch.signal(TERM, at(0), at(0)), Meaning::HandOn);
+        assert_eq!(watch.signal(TERM, at(250), at(250)), Meaning::Echo);
         assert_eq!(watch.due(), at(2_850), "nothing was ordered");
-        assert_eq!(watch.signal(TERM, at(1_000)), Meaning::Kill, "somebody insists");
+        assert_eq!(watch.signal(TERM, at(1_000), at(1_000)), Meaning::Kill, "somebody insists");
         let mut watch = Watch::new(plan(OnLost::Terminate), at(3_000), true);
-        assert_eq!(watch.signal(INT, at(0)), Meaning::HandOn);
-        assert_eq!(watch.signal(TERM, at(250)), Meaning::Kill, "another signal is no echo");
+        assert_eq!(watch.signal(INT, at(0), at(0)), Meaning::HandOn);
+        assert_eq!(watch.signal(TERM, at(250), at(250)), Meaning::Kill, "another signal is no echo");
     }
 
     #[test]
@@ -395,9 +408,9 @@ mod tests {
                 "insisted while it was being stopped",
                 OnLost::Terminate,
                 &[
-                    |w| assert_eq!(w.signal(TERM, at(10)), Meaning::HandOn),
+                    |w| assert_eq!(w.signal(TERM, at(10), at(10)), Meaning::HandOn),
                     |w| _ = w.lost(lost(), at(2_000)),
-                    |w| assert_eq!(w.signal(TERM, at(2_100)), Meaning::Kill),
+                    |w| assert_eq!(w.signal(TERM, at(2_100), at(2_100)), Meaning::Kill),
                 ],
                 at(2_600),
                 Overdue::Insisted,

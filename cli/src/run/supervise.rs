@@ -312,7 +312,10 @@ impl<'a> Supervisor<'a> {
             }
             Report::Stopped { signal } => {
                 if let Some(front) = self.senses.front {
-                    self.told.stopped(signal, self.guardian.job());
+                    // Without a shell the front continues the command at once.
+                    if front.has_shell() {
+                        self.told.stopped(signal, self.guardian.job());
+                    }
                     front.stop(signal, self.guardian.job());
                 }
             }
@@ -340,7 +343,7 @@ impl<'a> Supervisor<'a> {
         self.guardian.reap();
         for signal in self.senses.signals.take() {
             if self.senses.front.is_none() {
-                self.signal(Heard { signal, reached: false, by_terminal: false });
+                self.signal(Heard { signal, reached: false, by_terminal: false, at: self.context.now() });
             } else {
                 self.heard_by(signal, Side::Wrapper, false);
             }
@@ -372,10 +375,10 @@ impl<'a> Supervisor<'a> {
     }
 
     fn signal(&mut self, heard: Heard) {
-        let Heard { signal, reached, by_terminal } = heard;
+        let Heard { signal, reached, by_terminal, at } = heard;
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
-            if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, self.context.now()) };
+            if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, at, self.context.now()) };
         // A command that was just being started may have missed it, and so has one that left the group.
         let has_it = reached && self.guardian.job().is_some_and(|job| !has_left_the_group(job));
         match meaning {

@@ -268,3 +268,8 @@ pub fn wait_until_waiting(pid: i32) {
         (threads >= 3 && watching).then_some(())
     });
 }
+
+/// After a signal that was seen to arrive: the same one again within 200 ms would count as that one.
+pub(crate) fn pause_before_insisting() {
+    std::thread::sleep(Duration::from_millis(250));
+}
