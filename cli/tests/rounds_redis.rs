@@ -10,7 +10,8 @@
 mod campaign;
 
 use campaign::silence::Silence;
-use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, job};
+use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use fastrand::Rng;
 use leasehold_testkit::boot_now;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{Keep, Persistence, RedisOptions, RedisServer};
@@ -48,6 +49,9 @@ const BLOCK: &[Sabotage] = &[
     Silent(LongCut),
     Silent(LongFreeze),
 ];
+/// A restart without data is repeated so often in a block, until some holder has written late. That takes a successor who
+/// is faster than the holder's next renewal, and seven restarts in a row were seen without one.
+const RESTARTS_MORE_MAX: usize = 3;
 /// All of them.
 const EACH: [Sabotage; 7] = [
     Silent(ShortCut),
@@ -88,6 +92,27 @@ impl Redis {
     fn freeze(&self, still: bool) {
         if still { self.server.freeze() } else { self.server.thaw() }
     }
+
+    fn carry_out(&self, what: Sabotage, rng: &mut Rng) -> StoreFault {
+        let from = boot_now();
+        match what {
+            Silent(silence) => silence.keep(&self.link, |still| self.freeze(still), rng),
+            ScriptFlush => _ = self.server.must(["SCRIPT", "FLUSH", "SYNC"]),
+            RestartWithData => self.server.restart(Keep::Data).expect("restarted"),
+            RestartWithout => self.server.restart(Keep::Nothing).expect("restarted"),
+        }
+        let to = boot_now();
+        // A busy machine may take its time over what is short.
+        let is_long = StoreFault::is_too_long(from, to);
+        StoreFault {
+            what: what.name(),
+            from,
+            to,
+            ends_leases: is_long || matches!(what, Silent(LongCut | LongFreeze) | RestartWithout),
+            is_down: what != ScriptFlush,
+            forgets: what == RestartWithout,
+        }
+    }
 }
 
 impl Store for Redis {
@@ -105,24 +130,17 @@ impl Store for Redis {
 
     fn disturb(&self, campaign: &Campaign<'_>) {
         campaign.sabotage(&EACH, BLOCK, (60, 130), |what, rng| {
-            let from = boot_now();
-            match what {
-                Silent(silence) => silence.keep(&self.link, |still| self.freeze(still), rng),
-                ScriptFlush => _ = self.server.must(["SCRIPT", "FLUSH", "SYNC"]),
-                RestartWithData => self.server.restart(Keep::Data).expect("restarted"),
-                RestartWithout => self.server.restart(Keep::Nothing).expect("restarted"),
+            let mut fault = self.carry_out(what, rng);
+            let insists = what == RestartWithout && !campaign.is_short();
+            for _ in 0..if insists { RESTARTS_MORE_MAX } else { 0 } {
+                // Until every holder has been told.
+                std::thread::sleep(TTL);
+                if campaign.has_refused_a_write() || campaign.is_over() {
+                    break;
+                }
+                campaign.note(std::mem::replace(&mut fault, self.carry_out(what, rng)));
             }
-            let to = boot_now();
-            // A busy machine may take its time over what is short.
-            let is_long = StoreFault::is_too_long(from, to);
-            StoreFault {
-                what: what.name(),
-                from,
-                to,
-                ends_leases: is_long || matches!(what, Silent(LongCut | LongFreeze) | RestartWithout),
-                is_down: what != ScriptFlush,
-                forgets: what == RestartWithout,
-            }
+            fault
         });
     }
 

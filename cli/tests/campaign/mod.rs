@@ -154,6 +154,11 @@ impl<'a> Campaign<'a> {
         self.has_seen_enough.store(true, Ordering::Release);
     }
 
+    /// Whether the fence has refused a write so far.
+    pub(crate) fn has_refused_a_write(&self) -> bool {
+        self.scratch.read("log").contains(judge::REFUSED)
+    }
+
     /// Notes what was done to the store.
     pub(crate) fn note(&self, fault: StoreFault) {
         self.store_faults.lock().expect("nobody panics with it").push(fault);
