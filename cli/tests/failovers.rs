@@ -76,7 +76,7 @@ impl Store for RedisSentinels {
     }
 
     fn disturb(&self, campaign: &Campaign<'_>) {
-        campaign.sabotage(&WITH_SENTINELS, &WITH_SENTINELS, PAUSE, |what, _| {
+        let fail_over = |what: &'static str| {
             let old = self.primary();
             let replica =
                 self.servers().iter().find(|server| server.port() != old.port()).expect("a replica");
@@ -96,6 +96,10 @@ impl Store for RedisSentinels {
             // Until then there are two primaries.
             old.wait_linked();
             StoreFault { what, from, to: boot_now(), ends_leases: true, is_down: true, forgets: true }
+        };
+        campaign.sabotage(&WITH_SENTINELS, &WITH_SENTINELS, PAUSE, |what, _| match what {
+            LAGGING => campaign.until_a_late_write(|| fail_over(what)),
+            _ => fail_over(what),
         });
     }
 

@@ -10,7 +10,7 @@
 mod campaign;
 
 use campaign::silence::Silence;
-use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use campaign::{Campaign, Meetings, Outcome, Store, StoreFault, job};
 use fastrand::Rng;
 use leasehold_testkit::boot_now;
 use leasehold_testkit::proxy::Proxy;
@@ -49,9 +49,6 @@ const BLOCK: &[Sabotage] = &[
     Silent(LongCut),
     Silent(LongFreeze),
 ];
-/// A restart without data is repeated so often in a block, until some holder has written late. That takes a successor who
-/// is faster than the holder's next renewal, and seven restarts in a row were seen without one.
-const RESTARTS_MORE_MAX: usize = 3;
 /// All of them.
 const EACH: [Sabotage; 7] = [
     Silent(ShortCut),
@@ -129,18 +126,9 @@ impl Store for Redis {
     }
 
     fn disturb(&self, campaign: &Campaign<'_>) {
-        campaign.sabotage(&EACH, BLOCK, (60, 130), |what, rng| {
-            let mut fault = self.carry_out(what, rng);
-            let insists = what == RestartWithout && !campaign.is_short();
-            for _ in 0..if insists { RESTARTS_MORE_MAX } else { 0 } {
-                // Until every holder has been told.
-                std::thread::sleep(TTL);
-                if campaign.has_refused_a_write() || campaign.is_over() {
-                    break;
-                }
-                campaign.note(std::mem::replace(&mut fault, self.carry_out(what, rng)));
-            }
-            fault
+        campaign.sabotage(&EACH, BLOCK, (60, 130), |what, rng| match what {
+            RestartWithout => campaign.until_a_late_write(|| self.carry_out(what, rng)),
+            _ => self.carry_out(what, rng),
         });
     }
 

@@ -575,7 +575,7 @@ fn a_job_that_is_frozen_whole_ends_before_its_lease() {
     let terminal = Terminal::new();
     terminal.type_in("$L run --ttl 3s j -- sh -c 'echo $$ >pid; exec sleep 600' &\n");
     let pid = terminal.pid("pid");
-    let [_, wrapper, _] = terminal.above(pid);
+    let [front, wrapper, _] = terminal.above(pid);
     let command = Process::open(pid).expect("it runs");
     let end = ExitWatch::start(&command).expect("a thread");
     terminal.type_in("kill -STOP %1\n");
@@ -585,6 +585,10 @@ fn a_job_that_is_frozen_whole_ends_before_its_lease() {
     let deadline = terminal.bench.store_deadline("j");
     let ended = end.wait(SOON, "its guardian ends it before the lease is over");
     assert!(ended <= deadline, "{:?} after the lease", ended - deadline);
+    // A shell sends CONT only to a job that it knows to be stopped.
+    state(front.pid, &['T']);
+    terminal.type_in("/bin/true; jobs\n");
+    terminal.wait_for("Stopped");
     terminal.type_in("fg\n");
     terminal.wait_for("the lease \"j\" is over");
     terminal.assert_code(76);

@@ -192,6 +192,8 @@ impl Faulty {
     /// Notes a call and draws its fate.
     fn enter(&self, op: Op, names: impl Iterator<Item = LeaseName>) -> (Fate, Running) {
         let at = self.context.now();
+        // First, so that whoever has counted the call does not find the store idle before its answer.
+        let running = self.running();
         let mut control = self.control();
         control.log.extend(names.map(|name| LogEntry { op, name, at }));
         let fates = control.fates.entry(op).or_default();
@@ -203,7 +205,7 @@ impl Faulty {
             }
         }
         drop(control);
-        (fate, self.running())
+        (fate, running)
     }
 
     /// A call under way from now on.

@@ -18,6 +18,9 @@ use crate::{CASES, Case, Factory, Harness, Limits, run_case};
 /// defect from it. The search then goes on, so many times at most.
 const SEARCHES: &[&str] = &["history/contention_under_faults_breaks_no_property"];
 const SEARCHES_MAX: usize = 10;
+/// Runs of any other case or scene. In real time a stall can hide a defect: a waiter that nobody wakes queries by itself
+/// after a while. A run that found nothing is printed.
+const RUNS_MAX: usize = 3;
 /// How often the healthy build may spoil a scene of a store's own: those run in real time, on a machine that may stand still.
 const SPOILT_MAX: usize = 2;
 /// A case that a defect keeps from ending is stopped early.
@@ -73,7 +76,11 @@ impl Proof {
             self.errors.push(format!("the healthy build has it too: {what}"));
         }
         plant(Some(defect));
-        match breaks() {
+        let is_found = (1..=RUNS_MAX).any(|run| {
+            report_miss(run, defect, what);
+            breaks()
+        });
+        match is_found {
             true => println!("{} is found: {what}", defect.name()),
             false => self.errors.push(format!("{} is not found: {what}", defect.name())),
         }
@@ -87,8 +94,12 @@ impl Proof {
             self.errors.push(format!("the healthy build fails {}: {}", case.name, stop.why));
         }
         plant(Some(defect));
-        let runs = if SEARCHES.contains(&case.name) { SEARCHES_MAX } else { 1 };
-        match (0..runs).find_map(|_| run_case(case, &self.factory, SICK).err()) {
+        let runs = if SEARCHES.contains(&case.name) { SEARCHES_MAX } else { RUNS_MAX };
+        let found = (1..=runs).find_map(|run| {
+            report_miss(run, defect, case.name);
+            run_case(case, &self.factory, SICK).err()
+        });
+        match found {
             Some(why) => {
                 let why = why.lines().next().unwrap_or_default();
                 println!("{} is found by {}: {why}", defect.name(), case.name);
@@ -110,6 +121,13 @@ impl Proof {
         }
         println!("{} defects, {} errors", self.defects, self.errors.len());
         if self.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    }
+}
+
+/// Says before each run but the first that the one before it missed the defect.
+fn report_miss(run: usize, defect: Mutant, by: &str) {
+    if run > 1 {
+        println!("UNSTEADY {} needs run {run}: {by}", defect.name());
     }
 }
 

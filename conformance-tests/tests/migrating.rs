@@ -580,6 +580,33 @@ async fn a_loss_is_accepted_by_name_or_nothing_begins() {
     assert_eq!(migration.accepting(lost).step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
 }
 
+/// More names than are looked up at once, and the last one is what the target cannot keep.
+#[tokio::test]
+async fn a_dry_run_counts_names_and_waiters_and_finds_an_illegal_name() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    let request = |n: usize| {
+        AcquireRequest::new(name(&format!("job/{n:03}")), OwnerId::random(), TTL, stores.context.now())
+    };
+    for n in 0..100 {
+        assert!(matches!(stores.source.acquire(&request(n)).await, Ok(Attempt::Granted(_))));
+    }
+    let mut waiters = Vec::new();
+    for n in [0, 0, 99] {
+        waiters.push(stores.source.waiter(&request(n)).await.expect("subscribed"));
+    }
+    assert_eq!(put(&stores.source, "key", "value", 7).await, Fenced::Accepted);
+    let found = stores.migration().plan().await.expect("answered");
+    assert_eq!((found.names, found.waiting, found.fenced_names), (100, 3, 1));
+
+    let mut target = Mortal::new(&stores.target, &Life::of(usize::MAX));
+    target.illegal = Some(name("job/099"));
+    let migration = Migration::new(Arc::new(stores.source.clone()), Arc::new(target), stores.context.clone());
+    let refused = migration.expect("both can take part").plan().await.expect_err("a name cannot move");
+    assert!(refused.to_string().contains("job/099"), "{refused}");
+    assert_eq!(stores.migration().status().await.expect("answered").stage, Stage::Source);
+}
+
 /// A login that may take leases and raise no floor is found out before either store is changed.
 #[tokio::test]
 async fn a_right_that_is_missing_on_one_side_changes_nothing() {

@@ -27,8 +27,10 @@ pub(super) fn acquiring(
 /// Until the acquire of `node` was refused and waits.
 pub(super) async fn waits(bench: &Bench, node: &Node) -> Result<(), Failed> {
     let before = node.store.count(Op::Acquire);
-    // It is refused, subscribes, looks once more, and waits.
-    bench.until_true("the waiter waits", SOON, || node.store.count(Op::Acquire) >= before.max(2)).await?;
+    // It is refused, subscribes, looks once more, and waits. That look must be answered: a release that overtakes it
+    // would be seen without any wake-up.
+    let is_waiting = || node.store.count(Op::Acquire) >= before.max(2) && node.store.is_idle();
+    bench.until_true("the waiter waits", SOON, is_waiting).await?;
     bench.settle().await;
     Ok(())
 }

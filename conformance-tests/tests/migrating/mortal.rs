@@ -52,11 +52,13 @@ pub(crate) struct Mortal {
     life: Arc<Life>,
     /// Whether its login has the right to raise floors.
     pub(crate) may_raise: bool,
+    /// A name that this store cannot keep.
+    pub(crate) illegal: Option<LeaseName>,
 }
 
 impl Mortal {
     pub(crate) fn new(store: &MemoryBackend, life: &Arc<Life>) -> Self {
-        Mortal { store: store.clone(), life: Arc::clone(life), may_raise: true }
+        Mortal { store: store.clone(), life: Arc::clone(life), may_raise: true, illegal: None }
     }
 }
 
@@ -84,6 +86,13 @@ impl LeaseBackend for Mortal {
         passing!(self, self.store.release(request))
     }
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        if self.illegal.as_ref() == Some(name) {
+            // why: it was refused.
+            let (kind, store) = (ErrorKind::Unsupported, self.store.profile().name);
+            return Err(
+                BackendError::new(kind, Effect::None, store, "inspect", "no legal name").with_name(name)
+            );
+        }
         passing!(self, self.store.inspect(name))
     }
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
