@@ -22,6 +22,9 @@ fn wrong_migrations_are_refused() {
         assert_eq!(same.code, 78, "{same:?}");
         assert!(same.stderr.contains("same store"), "{same:?}");
     }
+    let fleeting =
+        bench.ran(&["migrate", "finish", "--from", &one, "--to", "memory://x", "--accept", "durability"]);
+    assert!(fleeting.code == 78 && fleeting.stderr.contains("ends with this command"), "{fleeting:?}");
     let half = bench.ran(&["--store", "migrate:?from=sqlite%3Aa.db", "list"]);
     assert_eq!(half.code, 78, "{half:?}");
     assert!(half.stderr.contains("from=URL&to=URL"), "{half:?}");
@@ -59,6 +62,7 @@ fn steps_out_of_order_move_nothing() {
         let early = migrate(&[action]);
         assert_eq!(early.code, 75, "{early:?}");
         assert!(early.stderr.contains("(j)"), "{early:?}");
+        assert_eq!(field(&early.stdout, "stage").as_deref(), Some("both"), "{early:?}");
         assert_eq!(stage().as_deref(), Some("both"));
     }
     std::fs::write(bench.path("stop"), "").expect("the directory is there");
@@ -171,6 +175,57 @@ fn an_abort_succeeds_beside_a_damaged_record_in_the_new_store() {
     let back = migrate("abort");
     assert_eq!((back.code, field(&back.stdout, "stage").as_deref()), (0, Some("source")), "{back:?}");
     assert!(back.stderr.contains("no record of a migration"), "{back:?}");
+}
+
+#[test]
+fn an_abort_with_a_mistyped_store_says_so() {
+    let bench = Bench::new();
+    let [old, new, other] = ["a.db", "b.db", "c.db"].map(|file| format!("sqlite://{}", bench.path(file)));
+    let migrate = |action, from: &str, to: &str| bench.ran(&["migrate", action, "--from", from, "--to", to]);
+    assert_eq!(bench.ran(&["--store", &old, "init"]).code, 0);
+    assert_eq!(migrate("start", &old, &new).code, 0);
+    let exchanged = migrate("abort", &new, &old);
+    assert!(exchanged.code == 78 && exchanged.stderr.contains("other direction"), "{exchanged:?}");
+    let mistyped = migrate("abort", &old, &other);
+    assert!(mistyped.code == 0 && mistyped.stderr.contains("no migration in common"), "{mistyped:?}");
+    let right = migrate("abort", &old, &new);
+    assert_eq!((right.code, right.stderr.as_str()), (0, ""), "{right:?}");
+}
+
+/// The store's own advice for a damaged key would reopen it.
+#[test]
+fn nobody_is_told_to_delete_a_damaged_record() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("apt-get install redis-server");
+    let (old, new) = (format!("{}?namespace=d", server.url()), format!("sqlite://{}", bench.path("b.db")));
+    let migrate = |action| bench.ran(&["migrate", action, "--from", &old, "--to", &new]);
+    assert_eq!(migrate("start").code, 0);
+    let key = "lh:d:{leasehold%3Amigration}:v";
+    for damage in [&["HSET", key, "out", "junk"][..], &["SET", key, "junk"]] {
+        server.must(damage.iter().copied());
+        for action in ["status", "finish", "abort"] {
+            let refused = migrate(action);
+            assert!(refused.code == 70 && refused.stderr.contains("Do not delete it"), "{refused:?}");
+            assert!(!refused.stderr.contains("epoch raise"), "{refused:?}");
+        }
+    }
+}
+
+/// Leases need none of these commands, and the copy of fenced values comes long after the start.
+#[test]
+fn a_dry_run_finds_the_rights_that_only_the_copy_needs() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("apt-get install redis-server");
+    let file = format!("sqlite://{}", bench.path("a.db"));
+    assert_eq!(bench.ran(&["--store", &file, "init"]).code, 0);
+    let limited = format!("redis://mover:secret@{}", server.addr());
+    for (right, code) in [("-hset", 77), ("-hkeys", 77), ("+hkeys", 0)] {
+        server.must(["ACL", "SETUSER", "mover", "on", ">secret", "~*", "&*", "+@all", right]);
+        for [from, to] in [[&file, &limited], [&limited, &file]] {
+            let planned = bench.ran(&["migrate", "plan", "--from", from, "--to", to]);
+            assert_eq!(planned.code, code, "{right}: {planned:?}");
+        }
+    }
 }
 
 /// At a terminal a bar is drawn over itself, with the clients of each phase.

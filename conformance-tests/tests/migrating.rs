@@ -17,8 +17,9 @@ use leasehold_core::migrate::{
 };
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, ErrorKind, Fenced,
-    FencedStore, HolderInfo, LeaseBackend, LeaseName, ManualClock, MemoryBackend, OwnerId, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Token, Watchdog,
+    FencedStore, HolderInfo, LeaseAdmin as _, LeaseBackend, LeaseClient, LeaseName, ManualClock,
+    MemoryBackend, OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, RevokeRequest, RevokeStanding,
+    Settings, Token, Wait, Watchdog,
 };
 use mortal::{Life, Mortal};
 
@@ -597,7 +598,7 @@ async fn a_dry_run_counts_names_and_waiters_and_finds_an_illegal_name() {
     }
     assert_eq!(put(&stores.source, "key", "value", 7).await, Fenced::Accepted);
     let found = stores.migration().plan().await.expect("answered");
-    assert_eq!((found.names, found.waiting, found.fenced_names), (100, 3, 1));
+    assert_eq!((found.names, found.waiting, found.fenced_names), (100, Some(3), 1));
 
     let mut target = Mortal::new(&stores.target, &Life::of(usize::MAX));
     target.illegal = Some(name("job/099"));
@@ -888,6 +889,70 @@ async fn a_former_target_does_not_pass_for_the_present_one() {
     }
 }
 
+/// The abort never reached it, and the fleet has gone elsewhere since.
+#[tokio::test]
+async fn an_abort_releases_a_former_target_and_leaves_the_present_migration() {
+    let watchdog = Watchdog::start().expect("threads");
+    let former = Stores::new(&watchdog);
+    let present = Stores { source: former.source.clone(), ..Stores::new(&watchdog) };
+    let next = Stores { target: former.target.clone(), ..Stores::new(&watchdog) };
+    go_until(&former.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    go(&present.migration(), Goal::Abort).await.expect("as if the target had lost its data");
+    go_until(&present.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    assert!(matches!(next.migration().status().await, Err(MigrationError::AnotherMigration)));
+    assert!(matches!(former.migration().step(Goal::Abort).await, Err(MigrationError::FormerTarget)));
+    assert_eq!(present.migration().status().await.expect("answered").stage, Stage::Both);
+    go(&next.migration(), FINISH).await.expect("the former target is free");
+}
+
+/// Such a client would lock the target alone, beside a holder that knows the source alone.
+#[tokio::test]
+async fn exchanged_stores_are_refused_while_a_migration_runs() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    let wrong = stores.exchanged();
+    for stage in [Stage::Both, Stage::Sealed] {
+        go_until(&stores.migration(), FINISH, Some(stage)).await.expect("moved");
+        let refused = wrong.token(&wrong.client()).await.expect_err("it would lock the target alone");
+        assert!(
+            refused.kind() == ErrorKind::ConfigInvalid && refused.message().contains("Exchange"),
+            "{refused}"
+        );
+        assert!(matches!(wrong.migration().status().await, Err(MigrationError::Exchanged)));
+        assert!(matches!(wrong.migration().step(Goal::Abort).await, Err(MigrationError::Exchanged)));
+    }
+    go(&stores.migration(), FINISH).await.expect("moved");
+    assert!(wrong.token_of_the_fleet().await.is_some(), "now it is the URL of the way back");
+}
+
+/// The target has a number of its own for a carried lease, which its holder does not know.
+#[tokio::test]
+async fn a_carried_lease_is_revoked_through_the_plain_target() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    let (fleet, plain) =
+        (LeaseClient::new(stores.client(), &watchdog), LeaseClient::new(stores.target.clone(), &watchdog));
+    let (job, settings) = (name("job"), Settings::new().ttl(Duration::from_secs(6)));
+    // So that the two numbers differ, however fast the machine is.
+    let ahead = stores.token(&stores.target).await.expect("answered").expect("free").get() + 60_000_000;
+    stores.target.raise_floor(Some(&job), Token::new(ahead).expect("legal")).await.expect("answered");
+    let lease = fleet.acquire(&job, &settings, Wait::Forever).await.expect("free");
+    let mut revokes = lease.revokes();
+    go(&stores.migration(), FINISH).await.expect("moved");
+
+    let shown = plain.inspect(&job).await.expect("answered").holder().expect("carried").token;
+    assert!(shown > lease.token(), "the danger is there");
+    for token in [shown, lease.token()] {
+        let request = RevokeRequest::new(job.clone(), token, TTL, "alice", "an update");
+        let pending = plain.request_revoke(&request).await.expect("asked");
+        // It looks once in a renewal interval of 2 s.
+        let asked = tokio::time::timeout(TTL, revokes.next()).await.expect("the holder hears it");
+        revokes.refuse(&asked, "not now").await.expect("its token is not stale");
+        assert!(matches!(pending.look().await, Ok(RevokeStanding::Refused { .. })));
+    }
+}
+
 #[tokio::test]
 async fn an_aborted_way_back_seals_the_old_store_again() {
     let watchdog = Watchdog::start().expect("threads");
@@ -934,7 +999,10 @@ async fn an_emptied_source_is_not_given_up_while_a_name_is_held_there() {
     assert!(matches!(stores.source.acquire(&held).await, Ok(Attempt::Granted(_))));
     for over_strangers in [false, true] {
         let refused = stores.migration().finish_without_source(Duration::ZERO, over_strangers).await;
-        assert!(matches!(refused, Err(MigrationError::SourceInUse { count: 1, .. })), "{refused:?}");
+        assert!(
+            matches!(refused, Err(MigrationError::SourceInUse { count: 1, is_sealed, .. }) if is_sealed == over_strangers),
+            "{refused:?}"
+        );
         assert_eq!(stores.token(&stores.source).await.is_err(), over_strangers, "sealed on request only");
         stores.token(&stores.client()).await.expect_err("the fleet was not switched");
     }

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::cell::LeaseCell;
+use crate::migrate::unmarked_holder;
 use crate::sync::{Arc, Mutex, lock};
 use crate::{
     BackendError, BootTime, Effect, ErrorKind, Facets, Fenced, FencedStore, ForceRelease, HolderView, Lease,
@@ -213,11 +214,15 @@ impl LeaseClient {
         check_text(reason)?;
         let notes = self.notes()?;
         let seen = self.inspect(name).await?;
-        // A token that nobody was granted would shut the holder out of its own values.
-        if !seen.holders.iter().any(|holder| holder.token == *token) {
+        // A token that nobody was granted would shut the holder out of its own values. So would the number that a store has
+        // for a lease that a migration carried there.
+        let mut tokens =
+            seen.holders.iter().map(|holder| (holder.token, unmarked_holder(holder.clone()).token));
+        let Some((stored, granted)) = tokens.find(|(stored, granted)| [stored, granted].contains(&token))
+        else {
             let by = seen.holder().cloned().map(Box::new);
             return Err(RevokeError::NotHeld { name: name.clone(), token: *token, by });
-        }
+        };
         let id = OwnerId::random().to_hex();
         let written = Written {
             format: FORMAT,
@@ -227,21 +232,22 @@ impl LeaseClient {
             within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
         };
         let text = serde_json::to_vec(&written).unwrap_or_default();
-        let put = notes.put(name, REQUEST, &text, *token);
+        let put = notes.put(name, REQUEST, &text, granted);
         if let Fenced::Stale(stale) = self.bounded("revoke", Effect::Unknown, put).await? {
             return Err(stale.into());
         }
         self.ring(&id).await?;
         // Counted from here: whoever hears it counts from before.
         let until = self.now() + *within;
-        Ok(PendingRevoke { client: self.clone(), request: request.clone(), id, until })
+        let request = RevokeRequest { token: stored, ..request.clone() };
+        Ok(PendingRevoke { client: self.clone(), request, granted, id, until })
     }
 
     /// The same where the holder [cannot be told](RevokeError::is_untold): its time runs all the same, and nothing is
     /// asked of the store yet.
     pub fn untold_revoke(&self, request: RevokeRequest) -> PendingRevoke {
         let until = self.now() + request.within;
-        PendingRevoke { client: self.clone(), request, id: String::new(), until }
+        PendingRevoke { client: self.clone(), granted: request.token, request, id: String::new(), until }
     }
 
     fn notes(&self) -> Result<&dyn FencedStore, BackendError> {
@@ -320,7 +326,10 @@ impl LeaseClient {
 #[derive(Clone, Debug)]
 pub struct PendingRevoke {
     client: LeaseClient,
+    /// With the token that the store shows.
     request: RevokeRequest,
+    /// The token that the holder has: another one only where a migration has carried its lease.
+    granted: Token,
     /// Empty where nobody was told.
     id: String,
     until: BootTime,
@@ -363,7 +372,7 @@ impl PendingRevoke {
             return Ok(RevokeStanding::Ended);
         }
         if !self.id.is_empty() {
-            let answer = self.client.note(name, *token, ANSWER).await?;
+            let answer = self.client.note(name, self.granted, ANSWER).await?;
             let refusal = answer.and_then(|text| serde_json::from_slice::<Refusal>(&text).ok());
             let refusal = refusal.filter(|refusal| refusal.id == self.id && check_text(&refusal.why).is_ok());
             if let Some(Refusal { why, .. }) = refusal {
@@ -417,7 +426,7 @@ impl PendingRevoke {
         request.keep_for = keep_for;
         let released = self.client.bounded(OP, Effect::Unknown, admin.force_release(&request)).await?;
         if let (Released::Released, Some(fenced), Ok(next)) =
-            (&released, fenced, Token::new(token.get().saturating_add(1)))
+            (&released, fenced, Token::new(self.granted.get().saturating_add(1)))
         {
             // No later token is smaller. Should it fail, the first write of the next holder does the same.
             let _ = self.client.bounded(OP, Effect::Unknown, fenced.advance(name, next)).await;

@@ -13,6 +13,7 @@ use leasehold::{BackendContext, LeaseClient, Watchdog};
 pub(crate) use args::MigrateArgs;
 use args::{Action, Job};
 
+use crate::args::Output;
 use crate::config::{Store, Surroundings};
 use crate::connect::Patience;
 use crate::exit::{Ending, Exit, Failure, of_kind};
@@ -34,6 +35,11 @@ fn moved(op_timeout: Duration, args: &MigrateArgs) -> Result<Ending, Failure> {
     let job = args.job()?;
     let around = Surroundings::of_process();
     let (from, to) = (around.store(Some(&args.from))?, around.store(Some(&args.to))?);
+    if [&from, &to].iter().any(|store| store.url.scheme() == "memory") {
+        return Err(Failure::config(
+            "a memory:// store ends with this command, so no fleet can use it; nothing was changed. Name another store",
+        ));
+    }
     // A mistyped source would be created and moved, while the real one goes on granting. A destroyed one is created to
     // be sealed.
     let stores = [if matches!(job, Job::GiveUpSource(_)) { from } else { from.existing() }, to];
@@ -128,7 +134,21 @@ async fn act(
         // Begun already: starting again changes nothing.
         return status(args, &migration).await;
     }
-    go(args, &migration, goal, until, &context).await?;
+    let is_foreign =
+        goal == Goal::Abort && matches!(migration.status().await, Err(MigrationError::AnotherMigration));
+    if let Err(failure) = go(args, &migration, goal, until, &context).await {
+        if failure.ending == Exit::Busy.into() && args.output == Output::Json {
+            // Where the fleet waits. The failure is what counts.
+            let _ = status(args, &migration).await;
+        }
+        return Err(failure);
+    }
+    if is_foreign {
+        write_line(
+            "leasehold: these two stores had no migration in common, and the fleet of --from uses that store alone now. That is right if the new store has lost its data. If a URL is mistyped, repeat the abort with the right ones",
+        );
+        return status(args, &migration_of(&[clients[0].clone(), None], context)?).await;
+    }
     let shown = match (status(args, &migration).await, goal) {
         // An abort needs the source alone.
         (Err(failure), Goal::Abort) => {
@@ -178,7 +198,10 @@ async fn go(
         }
         if let Some(waiting) = waiting {
             if give_up.is_some_and(|give_up| context.now() + PAUSE >= give_up) {
-                return Err(Failure::new(Exit::Busy, waiting_text(&waiting)));
+                return Err(Failure::new(
+                    Exit::Busy,
+                    format_args!("--wait is over; {}", waiting_text(&waiting)),
+                ));
             }
             if !view.is_live() {
                 view.say(&waiting_text(&waiting));

@@ -90,9 +90,10 @@ pub(super) fn status_json(status: &MigrationStatus) -> Value {
 }
 
 pub(super) fn plan_text(plan: &DryRun) -> String {
+    let waiting = plan.waiting.map_or_else(|| "an unknown number".to_owned(), |count| count.to_string());
     let mut text = format!(
-        "both stores can take part; {} names are taken in the old one, {} wait for one, {} have fenced values",
-        plan.names, plan.waiting, plan.fenced_names
+        "both stores can take part; {} names are taken in the old one, {waiting} wait for one, {} have fenced values",
+        plan.names, plan.fenced_names
     );
     for lost in &plan.lost {
         text.push_str(&format!("\nlost: {lost}"));

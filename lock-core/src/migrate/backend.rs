@@ -383,7 +383,7 @@ pub(super) fn marked(info: &HolderInfo, token: Token) -> HolderInfo {
 }
 
 /// A holder in the target with the token that it was granted.
-fn unmarked_holder(mut holder: HolderView) -> HolderView {
+pub(crate) fn unmarked_holder(mut holder: HolderView) -> HolderView {
     if let Some(token) = holder.info.take_note(TOKEN_KEY).and_then(|token| token.parse().ok()) {
         holder.token = token;
     }
@@ -402,7 +402,8 @@ pub(super) fn one_view(mut source: Inspection, target: Inspection) -> Inspection
         source.holders = target.holders.into_iter().map(unmarked_holder).collect();
     }
     source.free_in = source.free_in.max(target.free_in);
-    source.waiting = source.waiting.max(target.waiting);
+    // A waiter is in one store. Where either does not count its own, nobody knows how many there are.
+    source.waiting = source.waiting.zip(target.waiting).map(|(here, there)| here + there);
     source.token_floor = source.token_floor.max(target.token_floor);
     source
 }

@@ -16,7 +16,7 @@ use super::decide::{self, Goal, Move, Phase, Side, Situation, Stage};
 use super::movable::Movable;
 use super::plan::{Loss, Property};
 use super::presence::{place, presence_prefix, unsupported};
-use super::record::{Change, MigrationRecord, Part, Place, RESERVED};
+use super::record::{Change, MigrationRecord, Part, Place, RESERVED, is_exchanged};
 use super::values;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Effect, ErrorKind, FencedStore,
@@ -48,7 +48,7 @@ pub struct Migration {
     accepted: Vec<Property>,
 }
 
-/// Why a step was not taken. Nothing was changed, unless a [`MigrationError::Store`] says otherwise.
+/// Why a step was not taken. Nothing was changed, unless the error says otherwise.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
@@ -78,6 +78,14 @@ pub enum MigrationError {
         "one of these stores is part of another migration, or was and still says so: finish that one, or abort it, with the stores that it was started with. If the new store has lost its data, abort; if the old one has, see the page on migration"
     )]
     AnotherMigration,
+    /// A migration between these stores is under way in the other direction.
+    #[error("the migration between these two stores runs in the other direction: exchange source and target")]
+    Exchanged,
+    /// An abort named the target of an earlier start. That store was released, and the present migration was not touched.
+    #[error(
+        "the old store's fleet has been moved towards another store since, and that migration was not aborted. This new store is free for other migrations now"
+    )]
+    FormerTarget,
     /// The fleet would lose promises that nobody has accepted the loss of.
     #[error(
         "the new store does not promise all that the old one does ({}): accept each loss by its name, or choose another store",
@@ -108,13 +116,16 @@ pub enum MigrationError {
     SourceThere,
     /// The source has no record of the migration, and clients hold names there.
     #[error(
-        "the store that was given as the old one has no record of this migration, and {count} names are taken there, {first:?} among them; the fleet was not switched. Check that it is the right store. If it is, and has lost its data, stop those clients or wait until the names are free"
+        "the store that was given as the old one has no record of this migration, and {count} names are taken there, {first:?} among them; the fleet was not switched, and that store {}. Check that it is the right store. If it is, and has lost its data, stop those clients or wait until the names are free",
+        if *.is_sealed { "is sealed now" } else { "was not changed" }
     )]
     SourceInUse {
         /// How many names.
         count: usize,
         /// One of them.
         first: LeaseName,
+        /// This call has sealed it.
+        is_sealed: bool,
     },
     /// The step needs a store that was left out.
     #[error("this needs both stores")]
@@ -266,7 +277,8 @@ impl Migration {
     /// Where the migration is, and who follows it. Changes nothing.
     ///
     /// # Errors
-    /// What a store answers; [`MigrationError::AnotherMigration`] if the source's fleet moves to another target.
+    /// What a store answers; [`MigrationError::AnotherMigration`] if the source's fleet moves to another target, or another
+    /// fleet to this one; [`MigrationError::Exchanged`].
     ///
     /// # Cancel safety
     /// Dropped, nothing remains.
@@ -278,6 +290,14 @@ impl Migration {
             if let Some(here) = source.as_ref().filter(|here| here.stage != Stage::Source) {
                 let there = target.filter(|there| there.is_pair_of(here));
                 is_final = there.ok_or(MigrationError::AnotherMigration)?.stage == Stage::Target;
+            } else {
+                self.refuse_exchanged().await?;
+                // Read again: a start may have given the source its id meanwhile.
+                if let Some(there) = target.filter(|there| there.stage == Stage::Both)
+                    && self.place(Side::Source)?.read().await?.is_none_or(|here| here.id != there.id)
+                {
+                    return Err(MigrationError::AnotherMigration);
+                }
             }
             target_names = Some(self.count_names(Side::Target).await?);
         }
@@ -301,6 +321,9 @@ impl Migration {
         let forward = matches!(goal, Goal::Finish { .. });
         // From here on nobody who began earlier can write: what is seen below holds until the record is written.
         let (change, mut now) = self.begin(forward).await?;
+        if !forward {
+            self.refuse_wrong_abort(&change, &now).await?;
+        }
         self.refuse_other_move(&now, forward).await?;
         let (stage, epoch) = (now.stage, now.epoch);
         let source = self.admin(Side::Source)?;
@@ -396,8 +419,8 @@ impl Migration {
     /// store, and is sealed only with `over_strangers`. Either way the fleet is not switched before those names are free.
     ///
     /// # Errors
-    /// [`MigrationError::NotBegun`], [`MigrationError::SourceThere`], [`MigrationError::SourceInUse`] (the source may be
-    /// sealed by then), [`MigrationError::AnotherMigration`] if the source is the target of one, and what a store answers.
+    /// [`MigrationError::NotBegun`], [`MigrationError::SourceThere`], [`MigrationError::SourceInUse`],
+    /// [`MigrationError::AnotherMigration`] if the source is the target of one, and what a store answers.
     ///
     /// # Cancel safety
     /// Dropped, the fleet may have been told, or not: ask again, which waits again.
@@ -425,7 +448,7 @@ impl Migration {
         let mut emptied = None;
         if self.source.is_some() {
             if !over_strangers {
-                self.refuse_used_source().await?;
+                self.refuse_used_source(false).await?;
             }
             let epoch = self.movable(Side::Source)?.epoch().await?;
             self.admin(Side::Source)?.raise_floor(None, last_of(epoch)?).await?;
@@ -436,7 +459,7 @@ impl Migration {
             self.context.sleep_until(over).await;
             if emptied.is_some() {
                 // The seal stops no renewal, and the target knows nothing of those holders.
-                self.refuse_used_source().await?;
+                self.refuse_used_source(true).await?;
             }
             let change = place.begin().await?;
             let found = begun(change.record.clone())?;
@@ -452,9 +475,9 @@ impl Migration {
         Ok(())
     }
 
-    async fn refuse_used_source(&self) -> Result<(), MigrationError> {
+    async fn refuse_used_source(&self, is_sealed: bool) -> Result<(), MigrationError> {
         match self.taken(Side::Source).await? {
-            Some((first, count)) => Err(MigrationError::SourceInUse { count, first }),
+            Some((first, count)) => Err(MigrationError::SourceInUse { count, first, is_sealed }),
             None => Ok(()),
         }
     }
@@ -486,6 +509,29 @@ impl Migration {
                     place.commit(change, &MigrationRecord::new(stage, epoch, &id)).await?;
                 }
             }
+        }
+    }
+
+    async fn refuse_exchanged(&self) -> Result<(), MigrationError> {
+        match is_exchanged(self.place(Side::Source)?, self.place(Side::Target)?).await {
+            true => Err(MigrationError::Exchanged),
+            false => Ok(()),
+        }
+    }
+
+    /// Refuses an abort that would report success and leave the fleet as it is. A former target that the earlier abort did
+    /// not reach is released on the way: nothing else would, and it refuses every other migration.
+    async fn refuse_wrong_abort(&self, change: &Change, now: &MigrationRecord) -> Result<(), MigrationError> {
+        let Ok(target) = self.place(Side::Target) else { return Ok(()) };
+        if now.stage == Stage::Source {
+            return self.refuse_exchanged().await;
+        }
+        match target.read().await {
+            Ok(Some(there)) if there.id == now.id && !there.is_pair_of(now) && there.stage == Stage::Both => {
+                self.tell_target(change, &there.at(Stage::Source, there.epoch)).await?;
+                Err(MigrationError::FormerTarget)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -670,9 +716,16 @@ impl Migration {
     /// Asks both stores for what a migration needs of them and leases do not, so that neither is changed where the
     /// other one refuses.
     pub(super) async fn refuse_missing_rights(&self) -> Result<(), MigrationError> {
+        let trial = LeaseName::new(format!("{RESERVED}:trial:rights")).unwrap_or_else(|_| Place::name());
         for side in [Side::Source, Side::Target] {
             // Lower than every floor: only the right is asked for.
             self.admin(side)?.raise_floor(None, Token::FIRST).await?;
+            // What the copy of fenced values does, long after the start.
+            let values = self.values(side)?;
+            let _ = values.put(&trial, "trial", b"", Token::FIRST).await?;
+            values.list(&trial, "").await?;
+            let _ = values.purge(&trial, Token::FIRST).await?;
+            self.movable(side)?.fenced_names().try_next().await?;
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ mod values;
 mod waiter;
 
 pub use backend::MigratingBackend;
+pub(crate) use backend::unmarked_holder;
 pub use coordinator::{Migration, MigrationError, MigrationStatus, Moved, PresentClient, Waiting};
 pub use decide::{Goal, Phase, Stage};
 pub use movable::{Movable, NameStream, is_sealed, moves_seal, paged_names};

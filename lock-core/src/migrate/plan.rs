@@ -128,8 +128,8 @@ pub(super) fn losses(from: &Profile, to: &Profile) -> Vec<Loss> {
 pub struct DryRun {
     /// Names that are taken in the source.
     pub names: usize,
-    /// How many wait for one of them, as far as the source tells.
-    pub waiting: u64,
+    /// How many wait for one of them; none where the source does not count its waiters.
+    pub waiting: Option<u64>,
     /// Names that have fenced values, or a mark: they are copied.
     pub fenced_names: usize,
     /// What the fleet loses. Each has to be accepted.
@@ -157,7 +157,7 @@ impl Migration {
         self.refuse_missing_rights().await?;
         self.tell_apart().await?;
         let target = self.at(Side::Target)?;
-        let (mut names, mut waiting) = (0, 0);
+        let (mut names, mut waiting) = (0, Some(0));
         let mut walk = Walk::new(self.admin(Side::Source)?);
         loop {
             let mut piece = Vec::with_capacity(NAMES_AT_ONCE);
@@ -167,7 +167,7 @@ impl Migration {
                 piece.push(taken);
             }
             names += piece.len();
-            waiting += piece.iter().filter_map(|taken| taken.waiting).sum::<u64>();
+            waiting = piece.iter().map(|taken| taken.waiting).chain([waiting]).sum();
             let is_last = piece.len() < NAMES_AT_ONCE;
             let look_up = |taken: Inspection| async move { target.inspect(&taken.name).await.map(drop) };
             let looks = futures_util::stream::iter(piece).map(look_up);

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use super::decide::{Found, Phase, Side, Stage, Verdict, verdict};
-use super::record::{MigrationRecord, Part, Place, RESERVED};
+use super::record::{MigrationRecord, Part, Place, RESERVED, is_exchanged};
 use super::waiter::Refusals;
 use crate::deadline::valid_until;
 use crate::{
@@ -444,6 +444,9 @@ impl Desk {
                 self.retire().await;
                 return Ok(());
             }
+            if phase == Phase::Source {
+                self.refuse_exchanged().await?;
+            }
             let length = need.since(now);
             if let Some((id, in_phase, until)) = current
                 && in_phase == phase
@@ -460,6 +463,16 @@ impl Desk {
         let message = "the migration moves faster than this client can follow; nothing was asked. Ask again";
         // why: only presences were written.
         Err(BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "phase", message))
+    }
+
+    /// With source and target exchanged, a client would lock the real target alone, which does not exclude the source's clients.
+    async fn refuse_exchanged(&self) -> Result<(), BackendError> {
+        if !is_exchanged(self.stores.place(Side::Source)?, self.stores.place(Side::Target)?).await {
+            return Ok(());
+        }
+        let message = "the migration between these two stores runs in the other direction; nothing was granted. Exchange `from` and `to` in the URL";
+        // why: records were read only.
+        Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "migrate", "phase", message))
     }
 
     /// Notes what was read just now; none: what is known has to do for another while.

@@ -10,8 +10,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::decide::{Found, Stage};
-use crate::{BackendError, Effect, ErrorKind, Fenced, FencedStore, LeaseName, Token};
+use super::decide::{Found, Phase, Stage};
+use crate::{BackendError, Effect, ErrorKind, Fenced, FencedStore, FencedValue, LeaseName, Token};
 
 /// What every name begins with that a migration keeps for itself.
 pub(super) const RESERVED: &str = "leasehold:migration";
@@ -132,8 +132,15 @@ impl Place<'_> {
 
     /// The record as it is now.
     pub(super) async fn read(&self) -> Result<Option<MigrationRecord>, BackendError> {
-        let value = self.store.get(&Self::name(), self.part.key()).await?;
-        value.map(|value| MigrationRecord::parse(self.backend, &value.value)).transpose()
+        self.value().await?.map(|value| MigrationRecord::parse(self.backend, &value.value)).transpose()
+    }
+
+    async fn value(&self) -> Result<Option<FencedValue>, BackendError> {
+        self.store.get(&Self::name(), self.part.key()).await.map_err(without_advice)
+    }
+
+    async fn advance(&self, version: Token) -> Result<Fenced, BackendError> {
+        self.store.advance(&Self::name(), version).await.map_err(without_advice)
     }
 
     /// As [`Place::read`]; that a store does not answer is a finding too, with its error.
@@ -148,11 +155,10 @@ impl Place<'_> {
 
     /// Shuts out every coordinator that began earlier, and reads the record.
     pub(super) async fn begin(&self) -> Result<Change, BackendError> {
-        let name = Self::name();
-        let mut highest = self.store.get(&name, self.part.key()).await?.map(|value| value.token);
+        let mut highest = self.value().await?.map(|value| value.token);
         for _ in 0..TRIES_MAX {
             let version = self.after(highest)?;
-            match self.store.advance(&name, version).await? {
+            match self.advance(version).await? {
                 Fenced::Accepted => return Ok(Change { version, record: self.read().await? }),
                 Fenced::Stale(stale) => highest = Some(stale.highest),
             }
@@ -176,7 +182,7 @@ impl Place<'_> {
 
     /// Fails if somebody else has begun since `change` did.
     pub(super) async fn confirm(&self, change: &Change) -> Result<(), BackendError> {
-        match self.store.advance(&Self::name(), change.version).await? {
+        match self.advance(change.version).await? {
             Fenced::Accepted => Ok(()),
             Fenced::Stale(_) => Err(self.beaten()),
         }
@@ -185,7 +191,12 @@ impl Place<'_> {
     /// Writes the record, unless somebody else has begun meanwhile. One change writes once.
     pub(super) async fn commit(&self, change: Change, record: &MigrationRecord) -> Result<(), BackendError> {
         let text = serde_json::to_vec(record).unwrap_or_default();
-        match self.store.put(&Self::name(), self.part.key(), &text, change.version).await? {
+        match self
+            .store
+            .put(&Self::name(), self.part.key(), &text, change.version)
+            .await
+            .map_err(without_advice)?
+        {
             Fenced::Accepted => Ok(()),
             Fenced::Stale(_) => Err(self.beaten()),
         }
@@ -196,6 +207,29 @@ impl Place<'_> {
         // why: the store refused the write.
         BackendError::new(ErrorKind::Unavailable, Effect::None, self.backend, "migrate", message)
     }
+}
+
+/// A store advises to delete a damaged key and to raise the epoch. For this record that would reopen a sealed store, so only
+/// the first clause of its message is kept: what it found.
+fn without_advice(error: BackendError) -> BackendError {
+    if error.kind() != ErrorKind::Corrupt {
+        return error;
+    }
+    let found = error.message().split([':', ';']).next().unwrap_or_default();
+    let message = format!(
+        "the record of the migration cannot be read ({found}). Do not delete it or raise this store's epoch: that can reopen a sealed store, and give a name two holders. See the page on migration"
+    );
+    BackendError::new(ErrorKind::Corrupt, error.effect(), error.backend(), "migrate", message)
+        .with_source(error)
+}
+
+/// Whether a migration is under way between these stores in the other direction. `target` is asked only when `source` is the
+/// target of one. What cannot be read counts as no: while nothing has begun, nobody depends on those records.
+pub(super) async fn is_exchanged(source: Place<'_>, target: Place<'_>) -> bool {
+    let is_under_way = |record: &MigrationRecord| record.stage.phase() == Phase::Both;
+    let Ok(Some(here)) = (Place { part: Part::In, ..source }).read().await else { return false };
+    is_under_way(&here)
+        && matches!(Place { part: Part::Out, ..target }.read().await, Ok(Some(there)) if is_under_way(&there) && there.is_pair_of(&here))
 }
 
 impl fmt::Debug for Place<'_> {
