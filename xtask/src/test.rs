@@ -318,7 +318,7 @@ fn workspace(turn: &Turn<'_>) -> Result<Done, String> {
         let (more, failed) = run(heavy, 1)?;
         counts.add(more);
         failures.extend(failed);
-        alone(turn, &programs, counts, failures)
+        alone(turn, &programs, &[], counts, failures)
     });
     let documented = tests.args(["--doc", "--no-fail-fast"]).run(turn.mark, turn.until);
     match (ran, documented) {
@@ -355,6 +355,7 @@ const UNSTEADY_MAX: usize = 5;
 fn alone(
     turn: &Turn<'_>,
     programs: &[Program],
+    flags: &[&str],
     mut counts: Counts,
     failures: Vec<Failure>,
 ) -> Result<Counts, String> {
@@ -374,7 +375,7 @@ fn alone(
             runs.push(Vec::new());
         }
         for args in runs {
-            let job = vec![turn.options.job(program, &args)];
+            let job = vec![turn.options.job(program, &[&args, flags].concat())];
             let (_, again) = side_by_side::run_all(Shown::Whole, job, 1, turn.mark, turn.until)?;
             if !again.is_empty() {
                 return Err(lines(failures.iter().cloned().chain(again).collect()));
@@ -423,13 +424,16 @@ fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
 
 /// Two at a time: a cluster is three servers or more. Then what each of them promises, in one table.
 fn setups(turn: &Turn<'_>) -> Result<Done, String> {
-    let jobs = ignored(Cargo::new("test").args(ON_REQUEST).args(["--test", "setup_*"]), turn)?;
-    let names: Vec<String> = jobs.iter().map(|job| job.name.clone()).collect();
-    let ran = side_by_side::run(Shown::Whole, jobs, 2, turn.mark, turn.until);
-    if let Some(table) = promises::table(names.iter().map(|name| side_by_side::said_by(name))) {
+    let tests = turn.options.put_on(Cargo::new("test").args(ON_REQUEST).args(["--test", "setup_*"]));
+    let programs = tests.test_programs(turn.mark, turn.until)?;
+    let jobs = programs.iter().map(|program| turn.options.job(program, IGNORED)).collect();
+    let (counts, failures) = side_by_side::run_all(Shown::Whole, jobs, 2, turn.mark, turn.until)?;
+    if let Some(table) =
+        promises::table(programs.iter().map(|program| side_by_side::said_by(&program.name())))
+    {
         println!("\n{table}");
     }
-    ran.map(Done::Tests)
+    alone(turn, &programs, IGNORED, counts, failures).map(Done::Tests)
 }
 
 /// Whole campaigns, two clusters at a time.
@@ -441,10 +445,13 @@ fn failovers(turn: &Turn<'_>) -> Result<Done, String> {
     side_by_side::run(Shown::Whole, jobs, 2, turn.mark, turn.until).map(Done::Tests)
 }
 
+/// Has a test program run what plain `cargo test` shows as ignored.
+const IGNORED: &[&str] = &["--ignored", "--nocapture"];
+
 /// The programs that `tests` selects, each to run what plain `cargo test` shows as ignored.
 fn ignored(tests: Cargo, turn: &Turn<'_>) -> Result<Vec<Job>, String> {
     let programs = turn.options.put_on(tests).test_programs(turn.mark, turn.until)?;
-    Ok(programs.iter().map(|program| turn.options.job(program, &["--ignored", "--nocapture"])).collect())
+    Ok(programs.iter().map(|program| turn.options.job(program, IGNORED)).collect())
 }
 
 /// One build for all stores, on top of the workspace's dependencies.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Attempt, Expiry, Token, TryAcquire};
+use leasehold_core::{Attempt, Claim, Expiry, LeaseBackend, ReleaseRequest, Token, TryAcquire};
 
 use crate::case::{check, take};
 use crate::history::Recorder;
@@ -93,7 +93,16 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
             while rounds < ROUNDS && goes_on() {
                 // A release from here on is not missed.
                 released.mark_unchanged();
-                match node.attempt(&node.request(&name, node.long_ttl())).await? {
+                let request = node.request(&name, node.long_ttl());
+                let attempt = match node.store.acquire(&request).await {
+                    // So many tasks on a busy machine may outlast a call's time limit. It may have been granted.
+                    Err(error) if error.is_retryable() => {
+                        give_back(&node, &request.claim()).await?;
+                        continue;
+                    }
+                    attempt => attempt?,
+                };
+                match attempt {
                     Attempt::Held(_) => {
                         refusals.fetch_add(1, Ordering::Relaxed);
                         // Whether it came or not, it is time to ask again.
@@ -105,7 +114,7 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
                         tokens.lock().expect("no panic under it").push(grant.token);
                         tokio::task::yield_now().await;
                         check!(inside.swap(false, Ordering::SeqCst), "somebody else was inside");
-                        node.release(&grant.claim()).await?;
+                        give_back(&node, &grant.claim()).await?;
                         releases.send_replace(());
                         // The others were woken: they come first as often as not.
                         tokio::task::yield_now().await;
@@ -131,6 +140,18 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
     check!(refusals > 0, "nobody ever met anybody in {} grants", tokens.len());
     check!(tokens.len() >= GRANTS_MIN, "only {} grants within {TIME_MAX:?}", tokens.len());
     Ok(())
+}
+
+/// Releases a claim, a few times over where the store is too busy to answer.
+async fn give_back(node: &Node, claim: &Claim) -> Result<(), Failed> {
+    const TRIES: usize = 10;
+    for _ in 1..TRIES {
+        match node.store.release(&ReleaseRequest::new(claim.clone(), node.context().now())).await {
+            Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_millis(20)).await,
+            released => return Ok(released.map(drop)?),
+        }
+    }
+    node.release(claim).await.map(drop)
 }
 
 /// B72: how long a grant lasts is the record's business, not the rival's.

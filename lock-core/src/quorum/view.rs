@@ -193,10 +193,13 @@ pub(super) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Re
         })
         .collect();
     // Fewer than a majority, and what is left of somebody's attempt: nobody holds the name.
-    if others.len() + (nodes - answered) < majority(nodes) {
+    let is_majority = |votes: usize| votes + (nodes - answered) >= majority(nodes);
+    if !is_majority(others.len()) {
         return Released::AlreadyReleased;
     }
-    Released::NotHeld { by: holder(others.into_iter().flatten(), nodes, nodes).map(|(view, _)| view) }
+    // A majority may keep the name for nobody, while a slow node still has a vote.
+    let by = holder(others.into_iter().flatten(), nodes, nodes).filter(|(_, votes)| is_majority(*votes));
+    Released::NotHeld { by: by.map(|(view, _)| view) }
 }
 
 #[cfg(test)]
@@ -316,6 +319,9 @@ mod tests {
         let mut leftover = vec![Released::NotHeld { by: Some(view(&OwnerId::random(), 7, 9)) }; 2];
         leftover.push(Released::Released);
         assert!(matches!(released(leftover, true, 3), Released::NotHeld { .. }), "the lease was lost");
+        let mut kept = vec![Released::NotHeld { by: None }; 2];
+        kept.push(Released::NotHeld { by: Some(view(&OwnerId::random(), 7, 9)) });
+        assert!(matches!(released(kept, false, 3), Released::NotHeld { by: None }), "one vote is no holder");
     }
 
     #[test]
