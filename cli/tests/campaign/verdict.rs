@@ -69,7 +69,12 @@ pub(crate) fn judge(campaign: &Campaign<'_>, took: Duration) -> Outcome {
     println!("{} grants of {} rounds in {took:.1?}", outcome.grants.len(), outcome.rounds.len());
     println!("{}", judge::endings(&outcome.rounds));
     let found = judge::contradictions(&log, &outcome.store_faults);
-    assert!(found.is_empty(), "seed {seed}: {}", found.join("\n"));
+    assert!(
+        found.is_empty(),
+        "seed {seed}: {}\n{}",
+        found.join("\n"),
+        evidence(campaign, &outcome, &log, &found)
+    );
     // The same by the clock that all share: tokens in real time, and nobody believing at once.
     let history = judge::history(&outcome.grants, &outcome.rounds, &outcome.store_faults);
     let verdict = checker::judge(&history, checker::Bounds::default());
@@ -79,6 +84,19 @@ pub(crate) fn judge(campaign: &Campaign<'_>, took: Duration) -> Outcome {
     judge_endings(campaign, &outcome);
     assert_dangers(campaign, &outcome);
     outcome
+}
+
+/// What is known of the rounds that `found` names. An overlap seldom repeats, and the campaign's files are deleted.
+fn evidence(campaign: &Campaign<'_>, outcome: &Outcome, log: &str, found: &[String]) -> String {
+    let is_named = |round: &&Round| found.iter().any(|line| line.contains(&format!("round {} ", round.id)));
+    let describe = |round: &Round| {
+        let own = |line: &&str| line.split(' ').nth(2) == Some(&round.id.to_string());
+        let last_of_job = log.lines().filter(own).rfind(|line| !line.contains(" daemon "));
+        let said = campaign.scratch.read(format!("err-{}", round.id));
+        format!("{round:?}\nthe last line of its job: {last_of_job:?}\n{said}")
+    };
+    let rounds: Vec<String> = outcome.rounds.iter().filter(is_named).map(describe).collect();
+    format!("{}\n{:#?}", rounds.join("\n"), outcome.store_faults)
 }
 
 /// Every round ended as its fault allows, or the machine stood still, seldom.
