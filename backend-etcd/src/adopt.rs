@@ -1,17 +1,23 @@
 //! One's own record, put on an etcd lease of this process: by an owner that asks again, and by renewals that change the
 //! ttl or whose lease is not kept alive any more.
+//!
+//! A change of the leader retires every lease at once. Their keys are known, so many move in one transaction
+//! ([`Store::move_together`]); only what differs from what is known is read and moved by itself ([`Store::adopt`]).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{PutOptions, Txn, TxnOp};
-use leasehold_core::{BackendError, BootTime, Claim, LostCause, Token};
+use leasehold_core::{BackendError, BootTime, Claim, Effect, LostCause, Token};
 
-use crate::chunk::Fresh;
-use crate::core::{Found, Store, TRIES_MAX};
+use crate::chunk::{Fresh, KEYS_MAX};
+use crate::core::{Found, Store, TRIES_MAX, is_same};
 use crate::error::{Does, Failure, busy};
 use crate::record::KeyRecord;
-use crate::table::{Entry, Moving};
+use crate::table::{Entry, Held, Moving};
+
+/// Most keys that one transaction moves: each takes two compares.
+pub(crate) const MOVES_MAX: usize = KEYS_MAX / 2;
 
 /// What became of somebody's own record.
 pub(crate) enum Adopted {
@@ -69,7 +75,7 @@ impl Store {
                     let name = claim.name.clone();
                     let revisions = (mine.created, modified);
                     let entry = Entry::new(name, key, text.as_bytes(), revisions, seat, anchor + ttl);
-                    self.table.put(claim.owner, entry);
+                    self.table.put_moved(claim.owner, entry);
                     return Ok(Adopted::Kept { token, anchor, ttl });
                 }
                 // Somebody wrote it meanwhile: perhaps a first copy of this very request.
@@ -87,6 +93,58 @@ impl Store {
             }
         }
         Err(busy(op))
+    }
+
+    /// Puts up to [`MOVES_MAX`] grants on leases of their ttl that were kept alive `since` that moment, all or none. Returns
+    /// for each its anchor and ttl; none for a grant that is not as it was known.
+    ///
+    /// # Errors
+    /// Why nobody knows. The keys may have moved.
+    pub(crate) async fn move_together(
+        self: &Arc<Self>,
+        op: &'static str,
+        grants: &[(&Claim, &Held)],
+        since: BootTime,
+        give_up: BootTime,
+    ) -> Result<Vec<Option<(BootTime, Duration)>>, BackendError> {
+        let (mut compares, mut puts, mut moves) = (Vec::new(), Vec::new(), Vec::new());
+        for (claim, held) in grants {
+            let (ttl_s, probe) = (held.chunk.ttl_s, self.tokens.key());
+            let seat = self.pool.join(&self.link, op, ttl_s, Fresh::Since(since), probe, give_up).await?;
+            compares.extend(is_same(&held.key, held.modified, &held.value));
+            let on_lease = PutOptions::new().with_lease(seat.chunk.id);
+            puts.push(TxnOp::put(held.key.as_str(), &*held.value, Some(on_lease)));
+            moves.push(Moving::begin(&self.table, claim.owner, seat, self.link.now()));
+        }
+        let txn = Txn::new().when(compares).and_then(puts);
+        let may_come_again = match self.link.txn(op, Does::Guarded, give_up, txn).await {
+            Ok(answered) if answered.value.succeeded() => {
+                let modified = answered.value.header().map_or(0, |header| header.revision());
+                let arrive = |((claim, held), moving): (&(&Claim, &Held), Moving)| {
+                    let (anchor, ttl) = moving.promise()?;
+                    // The old expiry may have passed meanwhile, as in `adopt`.
+                    self.table.renewed(&claim.owner, held.modified, anchor + ttl).then_some(())?;
+                    let (name, key, revisions) =
+                        (claim.name.clone(), held.key.clone(), (held.created, modified));
+                    let entry =
+                        Entry::new(name, key, &held.value, revisions, moving.arrived()?, anchor + ttl);
+                    self.table.put_moved(claim.owner, entry);
+                    Some((anchor, ttl))
+                };
+                return Ok(grants.iter().zip(moves).map(arrive).collect());
+            }
+            Ok(answered) => answered.may_come_again,
+            // Which lease it was is found out one by one.
+            Err(Failure::LeaseGone) => false,
+            // One key must not fail its neighbours. etcd refuses to put a key twice, and a name has two grants here until the
+            // one that was deleted by hand is told.
+            Err(Failure::Error(error)) if !error.is_retryable() => error.effect() == Effect::Unknown,
+            Err(Failure::Error(error)) => return Err(error),
+        };
+        if !may_come_again {
+            moves.into_iter().for_each(|moving| drop(moving.failed()));
+        }
+        Ok(vec![None; grants.len()])
     }
 
     /// The claim's own record, if it is there and not over; otherwise nothing of it is kept in mind.

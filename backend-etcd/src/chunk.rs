@@ -5,9 +5,10 @@
 //! 2. The anchor of a chunk is the boot clock before the last *confirmed* keep-alive, or before the request that made
 //!    the lease: the server's countdown began later. A grant that joins a chunk takes the chunk's anchor, not the time
 //!    of its own request (I3).
-//! 3. A keep-alive is answered by whoever believes to be the leader. So its answer is confirmed by what a majority
-//!    answered afterwards, in the same term of the same leader ([`Chunk::confirm`]): a leader that was replaced and does
-//!    not know it extends what its successor lets run out.
+//! 3. A chunk lives for one raft term. A keep-alive is confirmed by what a majority answered afterwards, in the term that
+//!    made the lease ([`Chunk::confirm`]); any other term retires the chunk. A leader that was replaced and does not know
+//!    it yet extends what its successor lets expire, and revokes what its successor keeps alive (etcd's issue 15247). It
+//!    cannot revoke before its own countdown ends, nor a lease that was made after its term.
 //! 4. A chunk whose anchor is older than a quarter of its ttl is kept alive before anybody joins it; one that is older
 //!    than three quarters is left alone, and a new lease made.
 //! 5. A retired chunk is neither joined nor kept alive: whoever is on it moves to another with its next renewal.
@@ -51,6 +52,8 @@ pub(crate) struct Chunk {
     pub(crate) ttl_s: u64,
     /// The ttl that the server gave: never less.
     pub(crate) granted: Duration,
+    /// The last raft term that was seen before it was asked for. The answer's own term may be later than the grant's.
+    term: u64,
     state: Mutex<State>,
     stream: tokio::sync::Mutex<Option<Stream>>,
 }
@@ -157,6 +160,10 @@ impl Chunk {
     pub(crate) fn is_kept(&self) -> bool {
         let state = self.state();
         !state.is_retired && !state.is_gone
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.state().is_retired
     }
 
     /// Nobody joins it or keeps it alive any more.
@@ -303,14 +310,28 @@ impl Chunk {
         let term = answer.header().map_or(0, ResponseHeader::raft_term);
         let kept = Kept { sent, term };
         self.state().kept = kept;
+        self.retire_unless_of(term);
         kept
     }
 
-    /// Moves the anchor to an answered keep-alive, if it was the leader of the term in which a majority has answered
-    /// *afterwards*. Terms rise: nobody else was leader in between.
+    /// Retires it if `term` is not its own; returns whether it is.
+    fn retire_unless_of(&self, term: u64) -> bool {
+        // Defects for the tests.
+        let is_own = term == self.term
+            || leasehold_core::mutant!(EtcdLeaseOutlivesItsTerm)
+            || leasehold_core::mutant!(EtcdKeepAliveUnconfirmed);
+        if !is_own {
+            self.retire();
+        }
+        is_own
+    }
+
+    /// Moves the anchor to an answered keep-alive, if a majority has answered *afterwards* in the lease's own term. Terms
+    /// rise: one leader has known the lease so far, and that one answered.
     pub(crate) fn confirm(&self, kept: Kept, majority: Option<&ResponseHeader>) -> bool {
+        let is_own = self.retire_unless_of(majority.map_or(0, ResponseHeader::raft_term));
         // A defect for the tests.
-        let is_same = kept.is_of(majority) || leasehold_core::mutant!(EtcdKeepAliveUnconfirmed);
+        let is_same = is_own && (kept.is_of(majority) || leasehold_core::mutant!(EtcdKeepAliveUnconfirmed));
         if is_same {
             let mut state = self.state();
             state.anchor = state.anchor.max(kept.sent);
@@ -497,15 +518,16 @@ async fn make(
     ttl_s: u64,
     give_up: BootTime,
 ) -> Result<Arc<Chunk>, BackendError> {
-    let sent = link.now();
+    let (sent, term) = (link.now(), link.members.term());
     let (id, granted) = grant(link, op, ttl_s, give_up).await?;
     // Made by a majority: that needs no confirmation.
-    let kept = Kept { sent, term: 0 };
+    let kept = Kept { sent, term };
     let state = State { anchor: sent, kept, seats: 0, is_retired: false, is_gone: false, looked: sent };
     Ok(Arc::new(Chunk {
         id,
         ttl_s,
         granted,
+        term,
         state: Mutex::new(state),
         stream: tokio::sync::Mutex::new(None),
     }))

@@ -277,6 +277,10 @@ impl Store {
                     if let Err(Failure::LeaseGone) = chunk.keep_alive(&self.link, op, give_up).await {
                         return;
                     }
+                    if chunk.is_retired() {
+                        // The leader has changed, and the old one may revoke this lease: the place moves at once.
+                        continue;
+                    }
                 }
             } else if let Ok(false) = self.move_place(op, &request.owner, &place).await {
                 return;

@@ -102,6 +102,8 @@ pub(crate) struct Members {
     state: watch::Sender<State>,
     made: AtomicU64,
     cluster: OnceLock<u64>,
+    /// The raft term of the last answer. Not the highest: terms begin again when the data are lost.
+    term: AtomicU64,
     /// An endpoint that was silent at connect and belongs to another cluster, with the id of that cluster.
     foreign: OnceLock<(usize, u64)>,
 }
@@ -129,6 +131,7 @@ impl Members {
             state: watch::Sender::default(),
             made: AtomicU64::new(0),
             cluster: OnceLock::new(),
+            term: AtomicU64::new(0),
             foreign: OnceLock::new(),
         });
         let all = &members;
@@ -278,10 +281,19 @@ impl Members {
         self.state.send_modify(|state| state.current = None);
     }
 
-    /// Refuses the answer of another cluster.
+    /// Refuses the answer of another cluster; notes the term of any other.
     pub(crate) fn check(&self, header: Option<&ResponseHeader>) -> Result<(), (u64, u64)> {
         let (Some(header), Some(known)) = (header, self.cluster.get()) else { return Ok(()) };
-        if header.cluster_id() == *known { Ok(()) } else { Err((*known, header.cluster_id())) }
+        if header.cluster_id() != *known {
+            return Err((*known, header.cluster_id()));
+        }
+        self.term.store(header.raft_term(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// A raft term that the cluster has reached.
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::Relaxed)
     }
 
     /// Looks for another member, unless somebody does already, or did.

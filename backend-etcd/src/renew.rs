@@ -6,12 +6,14 @@
 //! 3. So the keys are read, from a majority and after the keep-alive was answered: a renewal is answered only for a key
 //!    that holds what its own grant wrote and that is still on this lease (I3). The same read confirms that whoever
 //!    answered the keep-alive was the leader then ([`Chunk::confirm`](crate::chunk::Chunk::confirm)).
-//! 4. Whatever is different (another ttl, a retired lease, another process's grant) is read and written anew by itself:
+//! 4. A lease that is retired, as every lease is by a change of the leader, renews nothing. Its keys move to a new one:
+//!    [`Store::move_together`].
+//! 5. Whatever else is different (another ttl, another process's grant) is read and written anew by itself:
 //!    [`Store::adopt`].
 //!
 //! What can go wrong, and where it is handled:
 //! * No answer to the keep-alive, or to the read: unknown for all names on that lease, and for no others.
-//! * The keep-alive was answered by a leader that had been replaced: it is asked for anew.
+//! * The keep-alive was answered by a leader that had been replaced: it moves no deadline, and the keys move.
 //! * The lease is gone, or a key is: a look tells why.
 //! * The grant ran out by its own time while others kept the lease alive: lost, whatever the key says.
 
@@ -23,15 +25,13 @@ use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
 use futures_util::future::join_all;
 use leasehold_core::{BackendError, BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
 
-use crate::adopt::Adopted;
+use crate::adopt::{Adopted, MOVES_MAX};
 use crate::chunk::{Chunk, KEYS_MAX, seconds};
 use crate::core::Store;
 use crate::error::{Does, Failure, refused};
 use crate::table::Held;
 
 pub(crate) const OP: &str = "renew";
-/// How often a keep-alive is asked for anew because the leader changed in between.
-const TERMS_MAX: usize = 4;
 
 type Answer = Result<RenewAnswer, BackendError>;
 
@@ -47,7 +47,7 @@ impl Store {
         let mut single = Vec::new();
         for (at, renewal) in renewals.iter().enumerate() {
             match self.table.held(&renewal.claim.owner, &renewal.claim.name) {
-                Some(held) if held.chunk.is_kept() && held.chunk.ttl_s == seconds(renewal.store_ttl) => {
+                Some(held) if held.chunk.ttl_s == seconds(renewal.store_ttl) => {
                     shared.entry(held.chunk.id).or_default().push((at, held));
                 }
                 _ => single.push(at),
@@ -77,14 +77,19 @@ impl Store {
         give_up: BootTime,
     ) -> Vec<(usize, Answer)> {
         let Some((_, first)) = held.first() else { return Vec::new() };
-        let chunk = Arc::clone(&first.chunk);
+        let (chunk, asked) = (Arc::clone(&first.chunk), self.link.now());
         let (anchor, seen) = match self.keep_and_look(&chunk, &held, give_up).await {
-            Ok(kept) => kept,
+            Ok(Some(kept)) => kept,
             Err(Failure::LeaseGone) => {
                 let ones = held
                     .into_iter()
                     .map(|(at, _)| async move { (at, self.renew_one(&renewals[at], give_up).await) });
                 return join_all(ones).await;
+            }
+            Ok(None) => {
+                let moves =
+                    held.chunks(MOVES_MAX).map(|some| self.renew_elsewhere(renewals, some, asked, give_up));
+                return join_all(moves).await.into_iter().flatten().collect();
             }
             Err(Failure::Error(error)) => {
                 // A keep-alive without an answer may have moved the end all the same.
@@ -108,34 +113,61 @@ impl Store {
         answers
     }
 
-    /// Keeps a lease alive, and looks for its keys; returns when the keep-alive was sent, and which keys are there.
+    /// Keeps a lease alive, and looks for its keys; returns when the keep-alive was sent, and which keys are there. None when
+    /// the keys have to move.
     async fn keep_and_look(
         self: &Arc<Self>,
         chunk: &Arc<Chunk>,
         held: &[(usize, Held)],
         give_up: BootTime,
-    ) -> Result<(BootTime, Vec<bool>), Failure> {
-        for _ in 0..TERMS_MAX {
-            let before = self.tokens.seen();
-            let kept = chunk.keep_alive(&self.link, OP, give_up).await?;
-            let (mut all, mut is_confirmed) = (Vec::with_capacity(held.len()), true);
-            for some in held.chunks(KEYS_MAX) {
-                let gets: Vec<TxnOp> =
-                    some.iter().map(|(_, held)| TxnOp::get(held.key.as_str(), None)).collect();
-                let read = self.link.txn(OP, Does::Read, give_up, Txn::new().and_then(gets)).await?.value;
-                is_confirmed &= chunk.confirm(kept, read.header());
-                self.stale.fetch_add(u64::from(!kept.is_of(read.header())), Ordering::Relaxed);
-                let revision = read.header().map_or(0, |header| header.revision());
-                // A restored copy is doubted, and the keys tell the rest.
-                let _ = self.tokens.saw(revision, before);
-                all.extend(there(some, &read));
-            }
-            if is_confirmed {
-                return Ok((kept.sent, all));
-            }
+    ) -> Result<Option<(BootTime, Vec<bool>)>, Failure> {
+        if chunk.is_retired() {
+            return Ok(None);
         }
-        let message = "the cluster's leader changes again and again: nobody can say how long the lease lives";
-        Err(refused(OP, ErrorKind::Unavailable, message).into())
+        let before = self.tokens.seen();
+        let kept = chunk.keep_alive(&self.link, OP, give_up).await?;
+        let mut all = Vec::with_capacity(held.len());
+        for some in held.chunks(KEYS_MAX) {
+            let gets: Vec<TxnOp> = some.iter().map(|(_, held)| TxnOp::get(held.key.as_str(), None)).collect();
+            let read = self.link.txn(OP, Does::Read, give_up, Txn::new().and_then(gets)).await?.value;
+            self.stale.fetch_add(u64::from(!kept.is_of(read.header())), Ordering::Relaxed);
+            let revision = read.header().map_or(0, |header| header.revision());
+            // A restored copy is doubted, and the keys tell the rest.
+            let _ = self.tokens.saw(revision, before);
+            if !chunk.confirm(kept, read.header()) {
+                return Ok(None);
+            }
+            all.extend(there(some, &read));
+        }
+        Ok(Some((kept.sent, all)))
+    }
+
+    /// Renews by moving the keys to a lease that was kept alive after they were `asked` for.
+    async fn renew_elsewhere(
+        self: &Arc<Self>,
+        renewals: &[Renewal],
+        held: &[(usize, Held)],
+        asked: BootTime,
+        give_up: BootTime,
+    ) -> Vec<(usize, Answer)> {
+        // A key that is being deleted is not written again.
+        let moved = if held.iter().any(|(_, held)| held.is_ending) {
+            Ok(vec![None; held.len()])
+        } else {
+            let grants: Vec<_> = held.iter().map(|(at, held)| (&renewals[*at].claim, held)).collect();
+            self.move_together(OP, &grants, asked, give_up).await
+        };
+        let moved = match moved {
+            Ok(moved) => moved,
+            Err(error) => return held.iter().map(|(at, _)| (*at, Err(unsettled(error.clone())))).collect(),
+        };
+        let answers = held.iter().zip(moved).map(|((at, _), moved)| async move {
+            match moved {
+                Some((anchor, ttl)) => (*at, Ok(RenewAnswer::Renewed { anchor, ttl, revoke: None })),
+                None => (*at, self.renew_one(&renewals[*at], give_up).await),
+            }
+        });
+        join_all(answers).await
     }
 
     /// One renewal by itself.
@@ -147,12 +179,17 @@ impl Store {
         match self.adopt(OP, claim, seconds(renewal.store_ttl), give_up).await {
             Ok(Adopted::Kept { anchor, ttl, .. }) => Ok(RenewAnswer::Renewed { anchor, ttl, revoke: None }),
             Ok(Adopted::Lost(cause)) => Ok(RenewAnswer::Lost(cause)),
-            // The keep-alive may have moved the end all the same, also when the backend was closed after it.
-            Err(error) if error.is_retryable() || error.kind() == ErrorKind::Closed => {
-                Err(error.with_unknown_effect())
-            }
-            Err(error) => Err(error),
+            Err(error) => Err(unsettled(error)),
         }
+    }
+}
+
+/// A keep-alive may have moved the end all the same, also when the backend was closed after it.
+fn unsettled(error: BackendError) -> BackendError {
+    if error.is_retryable() || error.kind() == ErrorKind::Closed {
+        error.with_unknown_effect()
+    } else {
+        error
     }
 }
 

@@ -133,7 +133,20 @@ impl Table {
 
     /// Takes a grant in, in the place of an earlier one of the same owner.
     pub(crate) fn put(&self, owner: OwnerId, entry: Entry) {
-        let mut inner = self.lock();
+        self.insert(self.lock(), owner, entry);
+    }
+
+    /// Takes in a grant that was written anew. A release that has begun meanwhile goes on.
+    pub(crate) fn put_moved(&self, owner: OwnerId, mut entry: Entry) {
+        let inner = self.lock();
+        if let Some(old) = inner.entries.get(&owner).filter(|old| old.name == entry.name) {
+            (entry.is_ending, entry.keep_for) = (old.is_ending, old.keep_for);
+            entry.expires = entry.expires.min(old.expires);
+        }
+        self.insert(inner, owner, entry);
+    }
+
+    fn insert(&self, mut inner: MutexGuard<'_, Inner>, owner: OwnerId, entry: Entry) {
         // Whatever ends later is seen in time: most acquires wake nobody.
         let is_soon = entry.expires < inner.next_look;
         let old = inner.entries.insert(owner, entry);
@@ -283,6 +296,11 @@ impl Moving {
     pub(crate) fn begin(table: &Arc<Table>, owner: OwnerId, seat: Seat, now: BootTime) -> Self {
         table.lock().moves.entry(owner).or_default().under_way += 1;
         Moving { table: Arc::clone(table), owner, started: now, seat: Some(seat) }
+    }
+
+    /// The anchor and ttl that hold once it is there.
+    pub(crate) fn promise(&self) -> Option<(BootTime, Duration)> {
+        self.seat.as_ref().map(|seat| (seat.anchor, seat.chunk.granted))
     }
 
     /// It is there. None is left only when it was taken before.

@@ -8,8 +8,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, ErrorKind, Lease, LeaseBackend, LeaseClient, RenewAnswer, Settings, Token, TryAcquire, Wait,
-    Watchdog,
+    Attempt, ErrorKind, Lease, LeaseBackend, LeaseClient, RenewAnswer, Renewal, Settings, Token, TryAcquire,
+    Wait, Watchdog,
 };
 use leasehold_etcd::EtcdBackend;
 use leasehold_etcd::etcd_client::{Client, GetOptions, KeyValue, KvClient};
@@ -326,4 +326,61 @@ async fn inspected(backend: EtcdBackend) -> Option<Token> {
 async fn a_replaced_leader_moves_no_deadline() {
     let _turn = TURN.lock().await;
     scenarios::replaced_leader().await;
+}
+
+/// I3: a leader that continues after a long freeze revokes the leases of its term. No name is on them any more.
+#[tokio::test]
+async fn a_thawed_leader_revokes_no_renewed_name() {
+    let _turn = TURN.lock().await;
+    scenarios::revoking_leader().await;
+}
+
+/// After a change of the leader 64 names move to a new etcd lease in one write. They keep their tokens.
+#[tokio::test]
+async fn a_new_leader_costs_one_write_for_many_names() {
+    const NAMES: usize = 256;
+    let _turn = TURN.lock().await;
+    let cluster = start();
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let at = cluster.follower();
+    let backend =
+        EtcdBackend::connect(config_of(&cluster, &[at]), watchdog.context()).await.expect("connect");
+    let mut plain = Client::connect([cluster.addrs()[at].to_string()], None).await.expect("connect");
+    let mut look = async || {
+        let read = plain.get(key(""), Some(GetOptions::new().with_prefix())).await.expect("read");
+        let keys: Vec<(i64, i64)> = read.kvs().iter().map(|kv| (kv.create_revision(), kv.lease())).collect();
+        (keys, read.header().expect("a header").revision())
+    };
+    let mut renewals = Vec::new();
+    for n in 0..NAMES {
+        renewals.push(Renewal::new(grant(&backend, &format!("held {n}"), TTL).await.claim(), TTL, now()));
+    }
+    let mut renew_all = async || {
+        let answers = backend.renew(&renewals).await;
+        assert!(
+            answers.iter().all(|answer| matches!(answer, Ok(RenewAnswer::Renewed { .. }))),
+            "{answers:?}"
+        );
+        look().await
+    };
+    let (before, revision) = renew_all().await;
+    cluster.move_leader(at);
+    let (after, moved) = renew_all().await;
+    assert_eq!((after.len(), moved - revision), (NAMES, 4), "keys and writes");
+    for (before, after) in before.iter().zip(&after) {
+        assert!(before.0 == after.0 && before.1 != after.1, "revision and lease: {before:?}, then {after:?}");
+    }
+    assert_eq!(renew_all().await, (after, moved), "the next renewal writes nothing");
+
+    // Deleted by hand and granted again, a name has two grants in one batch. Only the first is lost.
+    renewals.clear();
+    let ttl = TTL * 2;
+    for name in ["twice", "neighbour", "twice"] {
+        cluster.members()[at].must(["del", &key("twice")]);
+        renewals.push(Renewal::new(grant(&backend, name, ttl).await.claim(), ttl, now()));
+    }
+    cluster.move_leader(cluster.follower());
+    let is_renewed = |answer: Result<_, _>| matches!(answer.expect("answered"), RenewAnswer::Renewed { .. });
+    let renewed: Vec<bool> = backend.renew(&renewals).await.into_iter().map(is_renewed).collect();
+    assert_eq!(renewed, [false, true, true]);
 }

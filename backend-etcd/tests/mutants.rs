@@ -31,6 +31,9 @@ fn prove() -> std::process::ExitCode {
     native(Mutant::EtcdKeepAliveUnconfirmed, "a replaced leader moves a deadline", || {
         Box::pin(scenarios::replaced_leader())
     });
+    native(Mutant::EtcdLeaseOutlivesItsTerm, "a thawed leader revokes a name that was renewed", || {
+        Box::pin(scenarios::revoking_leader())
+    });
     native(
         Mutant::EtcdFloorNotWritten,
         "a grant lies below a raised floor",

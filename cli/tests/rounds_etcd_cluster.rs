@@ -1,9 +1,7 @@
 //! Many runs of the program contend for a few names on three etcd members. They are killed and frozen, and so are members,
 //! the leader among them; and the leader is moved.
 //!
-//! A majority knows every grant at any time, so nothing overlaps, with one exception that the guarantees page names. A leader
-//! that was frozen for longer than a ttl may revoke leases when it continues, though its successor kept them alive (etcd's
-//! issue 15247, seen with 3.4.23). Until such a holder's next renewal the fence at the resource is what excludes it.
+//! A majority knows every grant at any time: nothing overlaps, and no fence is needed.
 
 #![cfg(feature = "etcd")]
 
@@ -80,20 +78,8 @@ impl Store for EtcdCluster {
         6
     }
 
-    fn is_fenced(&self) -> bool {
-        true
-    }
-
     fn disturb(&self, campaign: &Campaign<'_>) {
-        campaign.sabotage(&BLOWS, &BLOWS, (80, 150), |what, rng| {
-            let fault = what.carry_out(self, rng);
-            if what == FreezeLeader {
-                // A fault of its own, so that nothing is excused while the leader is still frozen. It steps down at once.
-                let (from, to) = (fault.to, fault.to + TTL / 4);
-                campaign.note(StoreFault { what: "old leader continues", from, to, forgets: true, ..fault });
-            }
-            fault
-        });
+        campaign.sabotage(&BLOWS, &BLOWS, (80, 150), |what, rng| what.carry_out(self, rng));
     }
 
     fn assert_dangers(&self, outcome: &Outcome) {
@@ -106,7 +92,6 @@ impl Store for EtcdCluster {
             met += seen.met;
             lived += seen.lived;
         }
-        println!("  {} late writes after an old leader continued, all refused by the fence", outcome.refused);
         assert!(outcome.is_short || lived >= 1, "no lease outlived any of it");
         assert!(met > 0, "nothing met a holder");
     }

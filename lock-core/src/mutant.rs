@@ -349,6 +349,8 @@ mutants! {
     EtcdRenewIgnoresOwner,
     /// etcd: a keep-alive is believed whoever answered it.
     EtcdKeepAliveUnconfirmed,
+    /// etcd: a shared lease is kept alive beyond the term that made it, though the leader of that term can still revoke it.
+    EtcdLeaseOutlivesItsTerm,
     /// etcd: a released owner gets no tombstone, so that its late attempt is granted.
     EtcdNoTombstone,
     /// etcd: a raised floor does not lift the base of the tokens.

@@ -481,3 +481,55 @@ pub async fn replaced_leader() {
     println!("{stale} keep-alives were not believed");
     assert!(stale > 0, "the danger: no old leader has answered a keep-alive");
 }
+
+/// A leader is frozen until its own countdown of every lease has ended. When it continues it revokes them, though its
+/// successor kept them alive (etcd's issue 15247). No name that was renewed meanwhile may go with them.
+pub async fn revoking_leader() {
+    const HELD: Duration = Duration::from_secs(6);
+    // The server revokes 16 leases at a time. Those that it proposes while it still believes to lead time out after 7 s;
+    // the rest goes to its successor. So these expire first.
+    const AHEAD: usize = 16;
+    const REVOKED_WITHIN: Duration = Duration::from_secs(10);
+    let cluster = EtcdCluster::start(&EtcdOptions::new()).expect("apt-get install etcd-server etcd-client");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let old = cluster.leader();
+    let others = [(old + 1) % 3, (old + 2) % 3];
+    let backend =
+        EtcdBackend::connect(config_of(&cluster, &others), watchdog.context()).await.expect("connect");
+    let mut plain = Client::connect([cluster.addrs()[others[0]].to_string()], None).await.expect("connect");
+    let lease_of = async |plain: &mut Client| {
+        plain.get(key("n"), None).await.expect("read").kvs().first().map(|kv| kv.lease())
+    };
+    let held = grant(&backend, "n", HELD).await;
+    let first = lease_of(&mut plain).await.expect("granted");
+    for _ in 0..AHEAD {
+        plain.lease_grant(3, None).await.expect("granted");
+    }
+    // As any other client holds a lease: kept alive under whoever leads. It expires last.
+    let witness = plain.lease_grant(7, None).await.expect("granted").id();
+    renew(&backend, &held).await;
+    cluster.members()[old].freeze();
+    let frozen = now();
+    assert_ne!(cluster.leader(), old, "the danger: another one leads");
+
+    // Renews both for so long, or until the witness is revoked; returns whether it was.
+    let mut keep_until = async |end| {
+        while now() < end {
+            let answer = backend.renew(&[Renewal::new(held.claim(), HELD, now())]).await.remove(0);
+            assert!(!matches!(answer, Ok(RenewAnswer::Lost(_))), "a renewed name is lost: {answer:?}");
+            let kept = tokio::time::timeout(HELD / 6, plain.lease_keep_alive(witness)).await;
+            if matches!(kept, Ok(Err(error)) if error.to_string().contains("not found")) {
+                return true;
+            }
+            tokio::time::sleep(HELD / 12).await;
+        }
+        false
+    };
+    assert!(!keep_until(frozen + Duration::from_secs(8)).await, "the successor keeps the witness");
+    cluster.members()[old].thaw();
+    let is_revoked = keep_until(now() + REVOKED_WITHIN).await;
+    println!("the old leader revoked a lease that was kept alive: {is_revoked}");
+    // It is a race with stepping down: 3.4.23 revoked in 15 of 16 runs on a busy machine. So that the danger is always there:
+    let _ = plain.lease_revoke(first).await;
+    assert!(lease_of(&mut plain).await.is_some(), "the name is free before the deadline that was told");
+}
