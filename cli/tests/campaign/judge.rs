@@ -47,15 +47,16 @@ pub(crate) struct Grant {
     pub(crate) last: Duration,
 }
 
-struct LogLine<'a> {
+#[derive(Debug)]
+pub(crate) struct LogLine<'a> {
     name: &'a str,
     token: u64,
-    id: usize,
-    what: &'a str,
+    pub(crate) id: usize,
+    pub(crate) what: &'a str,
     at: Duration,
 }
 
-fn lines(log: &str) -> impl Iterator<Item = LogLine<'_>> {
+pub(crate) fn lines(log: &str) -> impl Iterator<Item = LogLine<'_>> {
     log.lines().map(|line| {
         let mut words = line.split(' ');
         let mut word = || words.next().unwrap_or_else(|| panic!("a whole line: {line:?}"));

@@ -90,8 +90,8 @@ pub(crate) fn judge(campaign: &Campaign<'_>, took: Duration) -> Outcome {
 fn evidence(campaign: &Campaign<'_>, outcome: &Outcome, log: &str, found: &[String]) -> String {
     let is_named = |round: &&Round| found.iter().any(|line| line.contains(&format!("round {} ", round.id)));
     let describe = |round: &Round| {
-        let own = |line: &&str| line.split(' ').nth(2) == Some(&round.id.to_string());
-        let last_of_job = log.lines().filter(own).rfind(|line| !line.contains(" daemon "));
+        let last_of_job =
+            judge::lines(log).filter(|line| line.id == round.id && line.what != "daemon").last();
         let said = campaign.scratch.read(format!("err-{}", round.id));
         format!("{round:?}\nthe last line of its job: {last_of_job:?}\n{said}")
     };
