@@ -28,6 +28,8 @@ fn wrong_migrations_are_refused() {
     let half = bench.ran(&["--store", "migrate:?from=sqlite%3Aa.db", "list"]);
     assert_eq!(half.code, 78, "{half:?}");
     assert!(half.stderr.contains("from=URL&to=URL"), "{half:?}");
+    let twice = bench.ran(&["--store", "migrate:?from=sqlite%3Aa.db&to=sqlite%3Aa.db", "list"]);
+    assert!(twice.code == 78 && twice.stderr.contains("two stores"), "{twice:?}");
     for (words, told) in [
         (&["finish", "--auto"][..], "migrate advance"),
         (&["abort", "--old-store-is-destroyed", "--longest-ttl", "1s"], "migrate finish"),
@@ -189,7 +191,26 @@ fn an_abort_with_a_mistyped_store_says_so() {
     let mistyped = migrate("abort", &old, &other);
     assert!(mistyped.code == 0 && mistyped.stderr.contains("no migration in common"), "{mistyped:?}");
     let right = migrate("abort", &old, &new);
+    assert!(right.code == 0 && right.stderr.contains("no migration was under way"), "{right:?}");
+    assert_eq!(migrate("start", &old, &new).code, 0);
+    let right = migrate("abort", &old, &new);
     assert_eq!((right.code, right.stderr.as_str()), (0, ""), "{right:?}");
+}
+
+/// B114: it would run beside a client that knows the old store alone.
+#[test]
+fn the_plain_new_url_is_refused_until_the_migration_has_ended() {
+    for end in ["abort", "finish"] {
+        let bench = Bench::new();
+        let [old, new] = ["a.db", "b.db"].map(|file| format!("sqlite://{}", bench.path(file)));
+        let migrate = |action| bench.ran(&["migrate", action, "--from", &old, "--to", &new]).code;
+        let run = || bench.ran(&["--store", &new, "run", "j", "-c", "echo ran"]);
+        assert_eq!((bench.ran(&["--store", &old, "init"]).code, migrate("start")), (0, 0));
+        let early = run();
+        assert_eq!((early.code, early.stdout.as_str()), (78, ""), "{early:?}");
+        assert!(early.stderr.contains("unfinished migration"), "{early:?}");
+        assert_eq!((migrate(end), run().code), (0, 0), "after {end}");
+    }
 }
 
 /// The store's own advice for a damaged key would reopen it.

@@ -920,6 +920,13 @@ async fn exchanged_stores_are_refused_while_a_migration_runs() {
         );
         assert!(matches!(wrong.migration().status().await, Err(MigrationError::Exchanged)));
         assert!(matches!(wrong.migration().step(Goal::Abort).await, Err(MigrationError::Exchanged)));
+
+        let mut silent = Mortal::new(&stores.source, &Life::of(usize::MAX));
+        silent.is_unreadable = true;
+        let blind =
+            MigratingBackend::new(Arc::new(stores.target.clone()), Arc::new(silent), watchdog.context());
+        let refused = wrong.token(&blind.expect("both can take part")).await.expect_err("it cannot tell");
+        assert_eq!(refused.kind(), ErrorKind::Unavailable, "{refused}");
     }
     go(&stores.migration(), FINISH).await.expect("moved");
     assert!(wrong.token_of_the_fleet().await.is_some(), "now it is the URL of the way back");

@@ -134,8 +134,7 @@ async fn act(
         // Begun already: starting again changes nothing.
         return status(args, &migration).await;
     }
-    let is_foreign =
-        goal == Goal::Abort && matches!(migration.status().await, Err(MigrationError::AnotherMigration));
+    let before = if goal == Goal::Abort { Some(migration.status().await) } else { None };
     if let Err(failure) = go(args, &migration, goal, until, &context).await {
         if failure.ending == Exit::Busy.into() && args.output == Output::Json {
             // Where the fleet waits. The failure is what counts.
@@ -143,7 +142,12 @@ async fn act(
         }
         return Err(failure);
     }
-    if is_foreign {
+    if matches!(&before, Some(Ok(before)) if before.stage == Stage::Source) {
+        write_line(
+            "leasehold: no migration was under way from the store at --from, so no fleet was moved back. If you expected one, check both URLs",
+        );
+    }
+    if matches!(before, Some(Err(MigrationError::AnotherMigration))) {
         write_line(
             "leasehold: these two stores had no migration in common, and the fleet of --from uses that store alone now. That is right if the new store has lost its data. If a URL is mistyped, repeat the abort with the right ones",
         );

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use leasehold::migrate::is_unfinished_target;
 use leasehold::{
     AcquireError, HolderInfo, Lease, LeaseClient, Settings, SettingsError, TryAcquire, Wait, Watchdog,
 };
@@ -62,11 +63,21 @@ impl Wrapper<'_> {
             }
             // A store that is silent now is told by the acquire, which has its own patience.
             let context = watchdog.context();
-            tokio::select! {
-                _ = client.handshake() => {}
-                () = context.sleep_until(context.now() + self.op_timeout / 4) => {}
+            let greeting = async {
+                let _ = client.handshake().await;
+                matches!(is_unfinished_target(&**client.backend()).await, Ok(true))
+            };
+            let is_too_early = tokio::select! {
+                is_too_early = greeting => is_too_early,
+                () = context.sleep_until(context.now() + self.op_timeout / 4) => false,
+            };
+            if is_too_early {
+                return Err(Failure::config(format_args!(
+                    "{} is the new store of an unfinished migration, and does not exclude the old store's clients yet; nothing was started. Use the migration's URL until `leasehold migrate finish` has succeeded. If the migration was aborted, repeat the abort with this store as --to",
+                    store.url
+                )));
             }
-            Ok::<_, Failure>(client)
+            Ok(client)
         };
         let connected = self.unless_interrupted(connecting).await;
         // Nothing was asked of the store yet.

@@ -54,11 +54,19 @@ pub(crate) struct Mortal {
     pub(crate) may_raise: bool,
     /// A name that this store cannot keep.
     pub(crate) illegal: Option<LeaseName>,
+    /// Whether reads of fenced values, the migration's record among them, get no answer.
+    pub(crate) is_unreadable: bool,
 }
 
 impl Mortal {
     pub(crate) fn new(store: &MemoryBackend, life: &Arc<Life>) -> Self {
-        Mortal { store: store.clone(), life: Arc::clone(life), may_raise: true, illegal: None }
+        Mortal {
+            store: store.clone(),
+            life: Arc::clone(life),
+            may_raise: true,
+            illegal: None,
+            is_unreadable: false,
+        }
     }
 }
 
@@ -152,6 +160,16 @@ impl FencedStore for Mortal {
         passing!(self, self.store.put(name, key, value, token))
     }
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        if self.is_unreadable {
+            // why: a read changes nothing.
+            return Err(BackendError::new(
+                ErrorKind::Unavailable,
+                Effect::None,
+                "memory",
+                "get",
+                "no answer",
+            ));
+        }
         passing!(self, self.store.get(name, key))
     }
     async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {

@@ -108,7 +108,7 @@ pub enum MigrationError {
     TooLate,
     /// The target knows of no fleet that locks both stores.
     #[error(
-        "the target knows of no migration under way: point the clients at it, and raise its epoch first (leasehold epoch raise)"
+        "the target knows of no migration under way; nothing was changed. If the old store is there, migrate in order. If it is lost, stop its clients, wait for their longest ttl, raise the new store's epoch above their tokens (leasehold epoch raise), and only then point them at it"
     )]
     NotBegun,
     /// The source was not left out.
@@ -513,7 +513,7 @@ impl Migration {
     }
 
     async fn refuse_exchanged(&self) -> Result<(), MigrationError> {
-        match is_exchanged(self.place(Side::Source)?, self.place(Side::Target)?).await {
+        match is_exchanged(self.place(Side::Source)?, self.place(Side::Target)?).await? {
             true => Err(MigrationError::Exchanged),
             false => Ok(()),
         }

@@ -45,5 +45,5 @@ pub use backend::MigratingBackend;
 pub(crate) use backend::unmarked_holder;
 pub use coordinator::{Migration, MigrationError, MigrationStatus, Moved, PresentClient, Waiting};
 pub use decide::{Goal, Phase, Stage};
-pub use movable::{Movable, NameStream, is_sealed, moves_seal, paged_names};
+pub use movable::{Movable, NameStream, is_sealed, is_unfinished_target, moves_seal, paged_names};
 pub use plan::{DryRun, Loss, Property};

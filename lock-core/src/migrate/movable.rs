@@ -75,10 +75,27 @@ where
 /// # Cancel safety
 /// Dropped, nothing remains.
 pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
+    Ok(matches!(stage_in(store, Part::Out).await?, Some(Stage::Sealed | Stage::Target)))
+}
+
+/// Whether a fleet is on its way to `store` and has not arrived. A client that uses it alone now does not exclude those that
+/// still use the old store alone. `leasehold run` asks this once, when it connects.
+///
+/// # Errors
+/// As [`LeaseBackend::inspect`]; the effect is always none.
+///
+/// # Cancel safety
+/// Dropped, nothing remains.
+pub async fn is_unfinished_target(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
+    Ok(stage_in(store, Part::In).await? == Some(Stage::Both))
+}
+
+/// What a part of the record says; none where there is no record, or the store cannot take part in a migration.
+async fn stage_in(store: &dyn LeaseBackend, part: Part) -> Result<Option<Stage>, BackendError> {
     let facets = store.facets();
-    let (Some(values), Some(_)) = (facets.fenced, facets.movable) else { return Ok(false) };
-    let record = Place { store: values, backend: store.profile().name, part: Part::Out }.read().await?;
-    Ok(record.is_some_and(|record| matches!(record.stage, Stage::Sealed | Stage::Target)))
+    let (Some(values), Some(_)) = (facets.fenced, facets.movable) else { return Ok(None) };
+    let record = Place { store: values, backend: store.profile().name, part }.read().await?;
+    Ok(record.map(|record| record.stage))
 }
 
 /// Whether raising the floor of all names to `floor` seals a store that is in `epoch`, or reopens it. For stores that

@@ -467,7 +467,7 @@ impl Desk {
 
     /// With source and target exchanged, a client would lock the real target alone, which does not exclude the source's clients.
     async fn refuse_exchanged(&self) -> Result<(), BackendError> {
-        if !is_exchanged(self.stores.place(Side::Source)?, self.stores.place(Side::Target)?).await {
+        if !is_exchanged(self.stores.place(Side::Source)?, self.stores.place(Side::Target)?).await? {
             return Ok(());
         }
         let message = "the migration between these two stores runs in the other direction; nothing was granted. Exchange `from` and `to` in the URL";

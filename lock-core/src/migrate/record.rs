@@ -224,12 +224,16 @@ fn without_advice(error: BackendError) -> BackendError {
 }
 
 /// Whether a migration is under way between these stores in the other direction. `target` is asked only when `source` is the
-/// target of one. What cannot be read counts as no: while nothing has begun, nobody depends on those records.
-pub(super) async fn is_exchanged(source: Place<'_>, target: Place<'_>) -> bool {
+/// target of one, so that a fleet which has not begun to move does not depend on it.
+///
+/// # Errors
+/// `source` is the target of a running migration, and `target` does not tell whether it is the source of that.
+pub(super) async fn is_exchanged(source: Place<'_>, target: Place<'_>) -> Result<bool, BackendError> {
     let is_under_way = |record: &MigrationRecord| record.stage.phase() == Phase::Both;
-    let Ok(Some(here)) = (Place { part: Part::In, ..source }).read().await else { return false };
-    is_under_way(&here)
-        && matches!(Place { part: Part::Out, ..target }.read().await, Ok(Some(there)) if is_under_way(&there) && there.is_pair_of(&here))
+    let here = Place { part: Part::In, ..source }.read().await.ok().flatten();
+    let Some(here) = here.filter(is_under_way) else { return Ok(false) };
+    let there = Place { part: Part::Out, ..target }.read().await?;
+    Ok(there.is_some_and(|there| is_under_way(&there) && there.is_pair_of(&here)))
 }
 
 impl fmt::Debug for Place<'_> {
