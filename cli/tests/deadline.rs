@@ -450,9 +450,34 @@ fn a_command_that_ended_beside_a_frozen_guardian_is_not_said_to_have_been_killed
 #[test]
 fn a_guardian_that_is_slow_to_start_costs_nothing() {
     // As on a machine that is busy beyond measure: it does not run for longer than the ttl.
+    starts_after_a_slow_guardian(&["--ttl", "2s"], |_, thaw| {
+        let over = boot_now() + Duration::from_secs(3);
+        eventually(SOON, "more than a ttl passes", || (boot_now() > over).then_some(()));
+        thaw();
+    });
+}
+
+/// When the guardian answers, less is left than a stop takes. The renewal that is under way is awaited.
+#[test]
+fn a_late_renewal_delays_the_start_and_does_not_fail_it() {
+    starts_after_a_slow_guardian(&["--ttl", "12s", "-k", "5s"], |bench, thaw| {
+        let (_lock, deadline) = (bench.lock_store(), bench.store_deadline("j"));
+        let until_left = |ms| {
+            let at = deadline - Duration::from_millis(ms);
+            eventually(SOON, "no renewal gets through", || (boot_now() > at).then_some(()));
+        };
+        until_left(4_900);
+        thaw();
+        // Time to hear the guardian. A machine that takes longer misses the danger, and passes.
+        until_left(4_400);
+    });
+}
+
+/// Freezes the guardian before it is ready. `meanwhile` thaws it; the command must run all the same.
+fn starts_after_a_slow_guardian(flags: &[&str], meanwhile: impl Fn(&Bench, &mut dyn FnMut())) {
     for _ in 0..20 {
         let bench = Bench::new();
-        let proc = bench.start(&["--json", "--ttl", "2s", "j", "--", "sh", "-c", "echo up >up"]);
+        let proc = bench.start(&[flags, &["--json", "j", "--", "sh", "-c", "echo up >up"]].concat());
         let guardian = eventually(SOON, "a child, or the job's end", || {
             let children = leasehold_testkit::children_of(proc.pid());
             let guardian = children.first().and_then(|stat| Process::open_same(stat).ok());
@@ -463,12 +488,19 @@ fn a_guardian_that_is_slow_to_start_costs_nothing() {
             println!("seen too late: {:?}", finish_started(proc));
             continue;
         };
-        let over = boot_now() + Duration::from_secs(3);
-        eventually(SOON, "more than a ttl passes", || (boot_now() > over).then_some(()));
-        let was_early = !bench.exists("up") && guardian.is_alive();
-        guardian.thaw();
+        let mut was_early = false;
+        let mut thaw = || {
+            was_early = !bench.exists("up") && guardian.is_alive();
+            guardian.thaw();
+        };
+        if bench.exists("up") {
+            thaw()
+        } else {
+            meanwhile(&bench, &mut thaw)
+        }
         let ran = finish_started(proc);
-        if was_early && !ran.stderr.contains("guardian_l") {
+        // Only a run that has ordered its command reports a loss.
+        if was_early && !ran.stderr.contains("guardian_l") && ran.code != 76 {
             assert_eq!(ran.code, 0, "{ran:?}");
             assert!(bench.exists("up"));
             return;

@@ -21,6 +21,8 @@ use crate::exit::{Exit, Failure};
 
 /// A guardian is started in milliseconds; a machine that takes longer than this runs nothing in time.
 const WAKE_LIMIT: Duration = Duration::from_secs(30);
+/// Between two checks whether an awaited renewal was acknowledged.
+const RENEWAL_POLL: Duration = Duration::from_millis(10);
 
 /// The words of the command.
 pub(super) fn argv(args: &RunArgs) -> Vec<OsString> {
@@ -62,6 +64,7 @@ impl Wrapper<'_> {
             guardian.dismiss();
             return Ok(Outcome { job: JobEnd::Unguarded(errno), loss: None, left: 0, unknown: 0 });
         }
+        self.await_renewal(lease, &context).await?;
         lease.ensure(self.plan.least()).map_err(|over| {
             Failure::new(
                 Exit::Unavailable,
@@ -108,6 +111,18 @@ impl Wrapper<'_> {
                 )),
             }
         }
+    }
+
+    /// Waits while the lease is too short to start under, and a renewal can still lengthen it. That renewal is under way:
+    /// the grant came late, or the guardian did.
+    async fn await_renewal(&self, lease: &Lease, context: &BackendContext) -> Result<(), Failure> {
+        let least = self.plan.least();
+        let is_limited = || lease.limit().is_some_and(|(end, _)| end < context.now() + least);
+        while lease.ensure(least).is_err() && lease.check().is_ok() && !is_limited() {
+            self.refuse_if_interrupted()?;
+            context.sleep_until(context.now() + RENEWAL_POLL).await;
+        }
+        Ok(())
     }
 
     /// What the command learns about its lease.
