@@ -552,3 +552,29 @@ async fn rare_and_short_clients_readmit_a_node() {
         cluster.clock.advance(Duration::from_secs(24 * 3600));
     }
 }
+
+/// A renewal that meets its own release finds the lease over. Its clean-up must not overtake the release, which would report
+/// a loss, and keep no name taken.
+#[tokio::test]
+async fn a_renewal_beside_its_release_releases_nothing() {
+    let cluster = Cluster::new(3);
+    let (quorum, links) = cluster.client().await;
+    let grant = cluster.try_for(&quorum, "job").await.expect("it is free");
+    // Nothing tells of a call that is not made. One that is takes microseconds.
+    let settle = || tokio::time::sleep(Duration::from_millis(100));
+    settle().await;
+    links.iter().for_each(|link| link.set_times(Op::Release, Fate::HoldRequest, 1));
+    let mut request = ReleaseRequest::new(grant.claim(), cluster.context.now());
+    request.keep_for = TTL;
+    let renewing = async {
+        settle().await;
+        let renewed = quorum.renew(&[Renewal::new(grant.claim(), TTL, cluster.context.now())]).await;
+        settle().await;
+        links.iter().for_each(Faulty::open);
+        renewed
+    };
+    let (released, renewed) = tokio::join!(quorum.release(&request), renewing);
+    assert!(matches!(renewed[..], [Ok(RenewAnswer::Lost(_))]), "the danger: {renewed:?}");
+    assert!(matches!(released, Ok(Released::Released)), "{released:?}");
+    assert!(cluster.try_for(&quorum, "job").await.is_none(), "the name was to stay taken");
+}

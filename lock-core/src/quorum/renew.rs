@@ -240,8 +240,10 @@ impl Nodes {
                 Ok(RenewAnswer::Renewed { anchor, ttl, revoke: lease.revoke })
             }
             Kept::Lost => {
-                // What is left of it keeps others out.
-                self.take_back(name, ballot, |node| lease.told[node] == Told::Gone);
+                // What is left of it keeps others out. A release that is under way sees to that, and must not be overtaken.
+                if !ballot.is_over() {
+                    self.take_back(name, ballot, |node| lease.told[node] == Told::Gone);
+                }
                 Ok(RenewAnswer::Lost(lease.cause.unwrap_or(LostCause::Expired)))
             }
             Kept::Await | Kept::Unclear => {
