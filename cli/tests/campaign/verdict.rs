@@ -7,7 +7,7 @@ use leasehold_conformance::checker;
 
 use super::faults::{Fault, Late};
 use super::judge::{self, Grant, Wrong};
-use super::{Campaign, Round, StoreFault, TTL, plan};
+use super::{CONTENDERS, Campaign, Round, StoreFault, TTL, plan};
 
 /// What the log and the rounds showed.
 pub(crate) struct Outcome {
@@ -22,6 +22,9 @@ pub(crate) struct Outcome {
 
 /// How long jobs may run beside their keepers when the whole machine goes on, as after a suspend.
 const INSTANT: Duration = Duration::from_millis(100);
+
+/// How long a run waits for a store that is down: the default of `--op-timeout`.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// What the machine may be blamed for, of so many rounds.
 struct Excused {
@@ -160,7 +163,20 @@ fn assert_dangers(campaign: &Campaign<'_>, outcome: &Outcome) {
     );
     let wanted = campaign.size.grants;
     assert!(grants.len() >= wanted, "only {} grants of {} rounds", grants.len(), rounds.len());
-    assert!(unreached <= rounds.len() / 8, "{unreached} rounds met a store that was down");
+    let outages: Vec<Duration> = outcome
+        .store_faults
+        .iter()
+        .filter(|fault| fault.is_down)
+        .map(|fault| fault.to - fault.from)
+        .collect();
+    // Servers restart slowly on a busy machine. Every contender gives up once for each `PATIENCE` that they are away.
+    let given_up: usize =
+        outages.iter().map(|outage| outage.div_duration_f64(PATIENCE) as usize * CONTENDERS).sum();
+    println!("{unreached} rounds met a store that was down; outages: {outages:.1?}");
+    assert!(
+        unreached <= rounds.len() / 8 + given_up,
+        "{unreached} rounds gave up, in outages of {outages:.1?}"
+    );
     assert!(contended >= wanted / 3, "only {contended} grants were waited for");
     assert!(taken_over >= wanted / 20, "only {taken_over} grants were taken over after a fault");
     assert!(beyond >= wanted / 20, "only {beyond} grants were held beyond the ttl");
