@@ -217,6 +217,10 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
             };
             (ErrorKind::ConfigInvalid, message.to_owned())
         }),
+        // sqlx takes the end of the stream for an answer of zero.
+        (sqlx::Error::Protocol(text), _) if text.contains("SSLRequest: 0x00") => {
+            (ErrorKind::Unavailable, "the server closed the connection before it answered; retry".to_owned())
+        }
         (sqlx::Error::Protocol(_), _) => (
             ErrorKind::ConfigInvalid,
             "what answers at this address does not speak PostgreSQL's protocol, or asks for a kind of login that is not supported (password, MD5 and SCRAM are)".to_owned(),

@@ -42,6 +42,23 @@ fn server(options: PostgresOptions) -> PostgresServer {
     options.start().expect("apt-get install postgresql-15")
 }
 
+/// A server that dies, or a proxy without one, closes the connection before it answers the request for TLS.
+#[tokio::test]
+async fn a_connection_that_ends_in_the_handshake_is_an_outage() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = listener.local_addr().expect("bound").port();
+    // Ends with the test program.
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            // The whole request: what is left unread makes the end a reset.
+            let _ = std::io::Read::read_exact(&mut stream, &mut [0; 8]);
+        }
+    });
+    let mut config = PostgresConfig::new(Host::Tcp { host: "127.0.0.1".to_owned(), port }, "d", "u");
+    config.ssl_mode = Some(SslMode::Require);
+    says(&refused(config).await, ErrorKind::Unavailable, "closed the connection");
+}
+
 /// What is not there, or is something else, says so.
 #[tokio::test]
 async fn addresses() {
