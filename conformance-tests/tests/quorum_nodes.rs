@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use leasehold_conformance::fixtures::until;
 use leasehold_conformance::{Fate, Faulty, Op};
 use leasehold_core::quorum::Member;
 use leasehold_core::{
@@ -560,16 +561,20 @@ async fn a_renewal_beside_its_release_releases_nothing() {
     let cluster = Cluster::new(3);
     let (quorum, links) = cluster.client().await;
     let grant = cluster.try_for(&quorum, "job").await.expect("it is free");
-    // Nothing tells of a call that is not made. One that is takes microseconds.
-    let settle = || tokio::time::sleep(Duration::from_millis(100));
-    settle().await;
+    for (node, link) in links.iter().enumerate() {
+        let has_voted = async || cluster.left_at(node, &grant.name).await.filter(|_| link.is_idle());
+        until("the node has voted", TTL, has_voted).await;
+    }
+    let before: Vec<usize> = links.iter().map(|link| link.count(Op::Release)).collect();
+    let is_held_up = || links.iter().zip(&before).all(|(link, before)| link.count(Op::Release) > *before);
     links.iter().for_each(|link| link.set_times(Op::Release, Fate::HoldRequest, 1));
     let mut request = ReleaseRequest::new(grant.claim(), cluster.context.now());
     request.keep_for = TTL;
     let renewing = async {
-        settle().await;
+        until("the release waits at every node", TTL, async || is_held_up().then_some(())).await;
         let renewed = quorum.renew(&[Renewal::new(grant.claim(), TTL, cluster.context.now())]).await;
-        settle().await;
+        // Nothing tells of a call that is not made. One that is takes microseconds.
+        tokio::time::sleep(Duration::from_millis(100)).await;
         links.iter().for_each(Faulty::open);
         renewed
     };
