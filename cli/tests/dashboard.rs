@@ -1,9 +1,10 @@
 //! Goal: every panel of the dashboard and every alert works on a real Prometheus.
 //!
-//! Method: it scrapes runs that lose their lease, reach a limit, cannot renew, and write late; then it is asked what
-//! each panel asks, and whether each alert has fired.
+//! Method: it scrapes runs that lose their lease, reach a limit, cannot renew, write late, follow each other as
+//! leaders, and have a wrong clock; then it is asked what each panel asks, and whether each alert was raised. Alerts that wait
+//! for minutes are only pending then: `every_alert_fires` lets their time pass.
 
-#![cfg(feature = "sqlite")]
+#![cfg(all(feature = "sqlite", feature = "redis"))]
 
 mod common;
 
@@ -13,7 +14,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use common::{Bench, SOON};
-use leasehold_testkit::{Port, Proc, eventually};
+use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::{Port, Proc, WallClock, eventually};
 use serde_json::Value;
 
 /// Serves a file as the node exporter does with those of its textfile collector. Ends with the test program.
@@ -86,7 +88,8 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
     leasehold_testkit::needs!(Prometheus);
     let (bench, locked) = (Bench::new(), Bench::new());
     let leasehold = env!("CARGO_BIN_EXE_leasehold");
-    let [revoked, limited, stalled] = [(); 3].map(|()| Port::pick().expect("a port"));
+    let [revoked, limited, stalled, skewed] = [(); 4].map(|()| Port::pick().expect("a port"));
+    let candidates = [(); 3].map(|()| Port::pick().expect("a port"));
     let late = serve(bench.scratch.join("late.prom"));
     let prometheus = Prometheus::start(
         &bench,
@@ -95,6 +98,10 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
             ("limited", limited.addr()),
             ("stalled", stalled.addr()),
             ("late", late),
+            ("skewed", skewed.addr()),
+            ("first", candidates[0].addr()),
+            ("second", candidates[1].addr()),
+            ("third", candidates[2].addr()),
         ],
     );
     // Each goes on without its lease, so that it can be scraped then.
@@ -112,14 +119,26 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
         format!("until [ -e go ]; do sleep 0.02; done; {leasehold} fence late --token 9223372036854775807");
     let job = ["--steps", "s", "--metrics-textfile", "late.prom", "late", "--", "sh", "-c", &script];
     let late = bench.start(&job);
+    let (redis, clock) = (RedisServer::plain().expect("a server"), WallClock::build().expect("a C compiler"));
+    clock.step_to(-600).expect("the offset file");
+    let mut command = bench.program();
+    command.args(["run", "--store", &redis.url(), "--metrics-listen", &skewed.addr().to_string()]);
+    clock.apply(command.args(["skewed", "--", "sleep", "60"]));
+    let _skewed = Proc::spawn(&mut command).expect("the program starts");
 
     // The danger: all of them are seen while they are well, and each fault after that.
     for job in ["revoked", "limited", "stalled", "late"] {
         prometheus.until(&format!("max_over_time(leasehold_held{{job=\"{job}\"}}[5m])"), |held| held == 1.0);
     }
     prometheus.until("rate(leasehold_renew_total{outcome=\"renewed\"}[5s])", |rate| rate > 0.0);
+    let standing = ["--metrics-election", "--ttl", "1s", "revoked", "--", "sleep", "60"];
+    let _candidates = candidates.each_ref().map(|port| start(&bench, port, &standing));
+    prometheus.until("sum(leasehold_waiters)", |waiters| waiters == 3.0);
     let _lock = locked.lock_store();
-    bench.force_release("revoked");
+    for leaders in 1..=4 {
+        prometheus.until("sum(leasehold_leader_transitions_total)", |seen| seen >= f64::from(leaders));
+        bench.force_release("revoked");
+    }
     std::fs::write(bench.scratch.join("go"), "").expect("written");
     let late = common::finish_started(late);
     assert_eq!(late.code, 70, "its log belongs to somebody else: {late:?}");
@@ -128,7 +147,7 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
     let alerts: Vec<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     for alert in &alerts {
         // It may have ended by now.
-        let fired = format!("count_over_time(ALERTS{{alertname=\"{alert}\",alertstate=\"firing\"}}[5m])");
+        let fired = format!("count_over_time(ALERTS{{alertname=\"{alert}\"}}[5m])");
         prometheus.until(&fired, |times| times > 0.0);
     }
     let dashboard: Value = serde_json::from_str(&bench.ran(&["explain", "dashboard"]).stdout).expect("JSON");
@@ -136,5 +155,5 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
     for panel in panels {
         prometheus.until(panel["targets"][0]["expr"].as_str().expect("an expression"), |_| true);
     }
-    assert!(alerts.len() >= 5 && panels.len() > 10, "{alerts:?}, {} panels", panels.len());
+    assert!(alerts.len() >= 8 && panels.len() > 10, "{alerts:?}, {} panels", panels.len());
 }

@@ -3,6 +3,7 @@ groups:
     rules:
       - alert: LeaseLost
         expr: 'sum by (backend, cause) (increase(leasehold_lost_total[10m])) > 0'
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -10,6 +11,7 @@ groups:
           description: 'Its work was stopped and may be half done. The event `lost` of the holder names the lease.'
       - alert: LeaseRenewalsFail
         expr: 'max by (backend) (leasehold_renew_consecutive_failures) >= 2'
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -17,6 +19,7 @@ groups:
           description: 'The lease is lost when its ttl is over. Look at the store: `leasehold doctor` asks it.'
       - alert: LeaseMarginLow
         expr: 'histogram_quantile(0.01, sum by (backend, le) (rate(leasehold_margin_seconds_bucket[10m]))) < 1'
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -24,6 +27,7 @@ groups:
           description: 'The store or the holder''s machine is too slow for the ttl: use a longer one.'
       - alert: LeaseLimitReached
         expr: 'sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m])) > 0'
+        for: 0s
         labels:
           severity: warning
         annotations:
@@ -31,8 +35,33 @@ groups:
           description: 'It takes longer than was planned, or hangs.'
       - alert: LateWriteRefused
         expr: 'sum by (site) (increase(leasehold_fencing_rejected_total[10m])) > 0'
+        for: 0s
         labels:
           severity: warning
         annotations:
           summary: 'A resource refused a write that came after its lease ({{ $labels.site }}).'
           description: 'Nothing was damaged. A writer was frozen, or goes on after a loss: find out which.'
+      - alert: NoLeader
+        expr: 'sum by (election) (leasehold_leader_status) == 0'
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'No candidate leads {{ $labels.election }}.'
+          description: 'Its work is not done. `leasehold inspect` shows who holds the name, `leasehold doctor` whether the store works.'
+      - alert: LeaderFlapping
+        expr: 'sum by (election) (increase(leasehold_leader_transitions_total[10m])) >= 3'
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The leader of {{ $labels.election }} changed three times or more in ten minutes.'
+          description: 'Leaders crash or lose their lease. Look at the losses by cause, and at the renewals'' margin.'
+      - alert: ClockOffset
+        expr: 'max by (backend) (abs(leasehold_clock_offset_seconds)) > 1'
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The clocks of a holder and of its {{ $labels.backend }} server differ by more than a second.'
+          description: 'A server whose clock is stepped forward ends leases early. Check time synchronisation on both machines.'

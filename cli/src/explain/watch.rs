@@ -17,6 +17,8 @@ struct Panel {
 struct Alert {
     name: &'static str,
     expr: &'static str,
+    /// How long the expression must hold before the alert fires.
+    lasting: &'static str,
     severity: &'static str,
     summary: &'static str,
     advice: &'static str,
@@ -129,6 +131,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "LeaseLost",
         expr: "sum by (backend, cause) (increase(leasehold_lost_total[10m])) > 0",
+        lasting: "0s",
         severity: "warning",
         summary: "A lease on {{ $labels.backend }} was lost ({{ $labels.cause }}).",
         advice: "Its work was stopped and may be half done. The event `lost` of the holder names the lease.",
@@ -137,6 +140,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "LeaseRenewalsFail",
         expr: "max by (backend) (leasehold_renew_consecutive_failures) >= 2",
+        lasting: "0s",
         severity: "warning",
         summary: "Renewals on {{ $labels.backend }} fail one after another.",
         advice: "The lease is lost when its ttl is over. Look at the store: `leasehold doctor` asks it.",
@@ -145,6 +149,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "LeaseMarginLow",
         expr: "histogram_quantile(0.01, sum by (backend, le) (rate(leasehold_margin_seconds_bucket[10m]))) < 1",
+        lasting: "0s",
         severity: "warning",
         summary: "Renewals on {{ $labels.backend }} come with less than a second to spare.",
         advice: "The store or the holder's machine is too slow for the ttl: use a longer one.",
@@ -153,6 +158,7 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "LeaseLimitReached",
         expr: "sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m])) > 0",
+        lasting: "0s",
         severity: "warning",
         summary: "Work under a lease on {{ $labels.backend }} was stopped by its own limit ({{ $labels.limit }}).",
         advice: "It takes longer than was planned, or hangs.",
@@ -161,10 +167,40 @@ const ALERTS: &[Alert] = &[
     Alert {
         name: "LateWriteRefused",
         expr: "sum by (site) (increase(leasehold_fencing_rejected_total[10m])) > 0",
+        lasting: "0s",
         severity: "warning",
         summary: "A resource refused a write that came after its lease ({{ $labels.site }}).",
         advice: "Nothing was damaged. A writer was frozen, or goes on after a loss: find out which.",
         fires_by: ("leasehold_fencing_rejected_total{site=\"file\"}", "0 0 1 1"),
+    },
+    Alert {
+        name: "NoLeader",
+        expr: "sum by (election) (leasehold_leader_status) == 0",
+        // A hand-over after a crash takes a ttl.
+        lasting: "2m",
+        severity: "critical",
+        summary: "No candidate leads {{ $labels.election }}.",
+        advice: "Its work is not done. `leasehold inspect` shows who holds the name, `leasehold doctor` whether the store works.",
+        fires_by: ("leasehold_leader_status{election=\"scheduler\"}", "1 0 0 0"),
+    },
+    Alert {
+        name: "LeaderFlapping",
+        expr: "sum by (election) (increase(leasehold_leader_transitions_total[10m])) >= 3",
+        lasting: "0s",
+        severity: "warning",
+        summary: "The leader of {{ $labels.election }} changed three times or more in ten minutes.",
+        advice: "Leaders crash or lose their lease. Look at the losses by cause, and at the renewals' margin.",
+        fires_by: ("leasehold_leader_transitions_total{election=\"scheduler\"}", "0 1 2 3"),
+    },
+    Alert {
+        name: "ClockOffset",
+        expr: "max by (backend) (abs(leasehold_clock_offset_seconds)) > 1",
+        // A slow reply looks like an offset, once.
+        lasting: "2m",
+        severity: "warning",
+        summary: "The clocks of a holder and of its {{ $labels.backend }} server differ by more than a second.",
+        advice: "A server whose clock is stepped forward ends leases early. Check time synchronisation on both machines.",
+        fires_by: ("leasehold_clock_offset_seconds{backend=\"redis\"}", "0 -5 -5 -5"),
     },
 ];
 
@@ -197,11 +233,11 @@ pub(super) fn dashboard() -> String {
 /// The rules, for Prometheus to load.
 pub(super) fn alerts() -> String {
     let mut rules = String::from("groups:\n  - name: leasehold\n    rules:\n");
-    for Alert { name, expr, severity, summary, advice, .. } in ALERTS {
+    for Alert { name, expr, lasting, severity, summary, advice, .. } in ALERTS {
         // In single quotes nothing is special but themselves.
         let [expr, summary, advice] = [expr, summary, advice].map(|text| text.replace('\'', "''"));
         rules.push_str(&format!(
-            "      - alert: {name}\n        expr: '{expr}'\n        labels:\n          severity: {severity}\n        annotations:\n          summary: '{summary}'\n          description: '{advice}'\n"
+            "      - alert: {name}\n        expr: '{expr}'\n        for: {lasting}\n        labels:\n          severity: {severity}\n        annotations:\n          summary: '{summary}'\n          description: '{advice}'\n"
         ));
     }
     rules
