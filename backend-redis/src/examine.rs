@@ -1,4 +1,4 @@
-//! What is wrong with a server's settings: eviction, persistence, replicas, memory, clock.
+//! What is wrong with a server's settings: eviction, persistence, replicas, memory, clock, optional rights.
 //!
 //! Asked on a connection of its own. What connecting refuses anyway (a replica, a server that evicts) is not looked for
 //! again.
@@ -16,6 +16,8 @@ use crate::backend::RedisBackend;
 use crate::core::Store;
 use crate::error::{Does, native, stopped, timed_out};
 use crate::link::Purpose;
+use crate::rights::failed_calls;
+use crate::scripts;
 use crate::server::Look;
 use crate::wire::{Unanswered, Wire, micros};
 
@@ -23,7 +25,7 @@ const OP: &str = "examine";
 
 /// Everything that can be found here.
 pub const DIAGNOSES: &[&Diagnosis] =
-    &[&EVICTS, &FORGETS, &LAST_SECOND, &HAS_REPLICAS, &MEMORY_IS_FULL, &CANNOT_SAVE];
+    &[&EVICTS, &FORGETS, &LAST_SECOND, &HAS_REPLICAS, &MEMORY_IS_FULL, &CANNOT_SAVE, &NO_FENCED_VALUES];
 
 const EVICTS: Diagnosis = Diagnosis::new(
     "LH201",
@@ -61,6 +63,12 @@ const CANNOT_SAVE: Diagnosis = Diagnosis::new(
     "The server could not write its data to disk the last time, and refuses writes by default then: nothing is granted or renewed.",
     "Look at its disk and its log.",
 );
+const NO_FENCED_VALUES: Diagnosis = Diagnosis::new(
+    "LH207",
+    Severity::Note,
+    "Leases work; this login may not use fenced values, which steps, revocation and migration need.",
+    "Grant what the message names, if this login is to use them.",
+);
 
 #[async_trait]
 impl Examine for RedisBackend {
@@ -87,6 +95,14 @@ impl RedisBackend {
         let fsync = self.told(&wire, redis::cmd("CONFIG").arg("GET").arg("appendfsync").take()).await?;
         let (save, fsync) = (save.as_ref().and_then(setting), fsync.as_ref().and_then(setting));
         let mut found = judge(&info, save, fsync, store.config.wait_replicas);
+        // In a cluster only the node that has the key answers.
+        let (key, channel) = store.keys.probe();
+        let probe =
+            redis::cmd("EVAL").arg(&scripts::RIGHTS.text).arg(1).arg(key).arg(channel).arg("fenced").take();
+        let missing = self.told(&wire, probe).await?.map(failed_calls).unwrap_or_default();
+        if !missing.is_empty() {
+            found.push(NO_FENCED_VALUES.found(format!("it lacks {}", missing.join(" "))));
+        }
         let asked = SystemTime::now();
         let time = self.told(&wire, redis::cmd("TIME")).await?;
         if let Some(us) = time.as_ref().and_then(micros) {

@@ -6,7 +6,8 @@
 //! 3. `WAIT`, where replicas are waited for.
 //! 4. `SUBSCRIBE` and `UNSUBSCRIBE`, on a connection of RESP2, where they have ordinary answers.
 //!
-//! All that is missing is named at once. What only lists, fenced values and `leasehold init` need is told by them.
+//! All that is missing is named at once. What only lists, fenced values and `leasehold init` need is told by them, and
+//! by `leasehold doctor`.
 //! Rights that are taken away later are told by the call that misses them.
 
 use std::collections::BTreeSet;
@@ -120,7 +121,7 @@ impl Store {
 }
 
 /// The rights whose lack the script met. Other errors (a full memory, a disk that fails) are no matter of rights.
-fn failed_calls(answer: Value) -> Vec<String> {
+pub(crate) fn failed_calls(answer: Value) -> Vec<String> {
     let Value::Array(lines) = answer else { return Vec::new() };
     let texts = lines.into_iter().filter_map(|line| match line {
         Value::BulkString(text) => String::from_utf8(text).ok(),

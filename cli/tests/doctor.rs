@@ -99,6 +99,57 @@ fn what_is_wrong_with_a_login_has_its_id() {
 }
 
 #[test]
+fn each_right_of_the_shipped_redis_user_is_named() {
+    let bench = Bench::new();
+    let server = sound().start().expect("a server");
+    let shipped = include_str!("../../setups/redis/users.acl").replace("NAMESPACE", "default");
+    // `user leasehold on >PASSWORD …`
+    let rules: Vec<&str> = shipped.split_whitespace().skip(2).collect();
+    let url = format!("{}/1", server.url_as("leasehold", "PASSWORD").trim_end_matches("/0"));
+    let without = |right: &str| {
+        let rest = rules.iter().copied().filter(|rule| *rule != right);
+        server.must(["ACL", "SETUSER", "leasehold", "reset"].into_iter().chain(rest));
+        doctor(&bench, &url, &[])
+    };
+    assert_eq!(without("").ids, [""; 0], "the shipped rights are enough");
+    // Only `leasehold init` loads scripts, and says so itself.
+    let rights = rules.iter().filter(|rule| rule.starts_with(['+', '~', '&']) && **rule != "+script|load");
+    let mut named = 0;
+    for right in rights {
+        let (id, code) = match *right {
+            "+scan" => ("LH016", 0),
+            "+type" | "+hget" | "+hset" | "+hkeys" => ("LH207", 0),
+            _ => ("LH012", 2),
+        };
+        let found = without(right);
+        found.assert(right, id, code);
+        // As the access list has it, or in the server's own words.
+        let words = [right.replace("default", "NAMESPACE"), format!("'{}'", &right[1..])];
+        assert!(words.iter().any(|word| found.ran.stdout.contains(word)), "{right}: {found:?}");
+        named += 1;
+    }
+    assert_eq!(named, 22);
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn each_right_of_the_shipped_etcd_role_is_named() {
+    use leasehold_testkit::etcd::EtcdServer;
+    let bench = Bench::new();
+    let server = EtcdServer::plain().expect("a server");
+    server.add_user("app", "pw", "leasehold/");
+    server.enable_auth();
+    let url = format!("etcd://app:pw@{}/leasehold", server.addr());
+    assert!(!doctor(&bench, &url, &[]).ids.contains(&"LH012".to_owned()), "readwrite is enough");
+    for (left, missing) in [("read", "write leasehold/lease/"), ("write", "read leasehold/")] {
+        server.must(["role", "grant-permission", "app", "--prefix=true", left, "leasehold/"]);
+        let found = doctor(&bench, &url, &[]);
+        found.assert(missing, "LH012", 2);
+        assert!(found.ran.stdout.contains(missing), "{found:?}");
+    }
+}
+
+#[test]
 fn what_is_wrong_with_a_redis_server_has_its_id() {
     let bench = Bench::new();
     let primary = sound().start().expect("a server");
@@ -183,6 +234,29 @@ fn what_is_wrong_with_an_ensemble_has_its_id() {
     let found = doctor(&bench, &format!("zk://{}", server.addr()), &["--ttl", "5s"]);
     assert_eq!(found.ran.code, 1, "{found:?}");
     assert_eq!(found.ids, ["LH501", "LH503"], "{found:?}");
+}
+
+#[cfg(feature = "zk")]
+#[test]
+fn each_right_that_zookeeper_needs_is_named() {
+    let bench = Bench::new();
+    let server = leasehold_testkit::zk::ZkServer::plain().expect("a server");
+    let (addr, url) = (server.addr().to_string(), format!("zk://{}/app", server.addr()));
+    assert_eq!(finish(bench.program().args(["--store", &url, "init"])).code, 0);
+    // One more is taken away each time, and all that are missing are named.
+    for (path, left, missing) in [
+        ("/app/lease", "cra", "delete nodes in /app/lease (d)"),
+        ("/app/lease", "ra", "create nodes in /app/lease (c)"),
+        ("/app/meta", "ra", "write /app/meta (w)"),
+        ("/app/meta", "a", "read /app/meta (r)"),
+    ] {
+        let mut operator = bench.program_around(&["/usr/share/zookeeper/bin/zkCli.sh", "-server", &addr]);
+        let changed = finish(operator.args(["setAcl", path, &format!("world:anyone:{left}")]));
+        assert_eq!(changed.code, 0, "{changed:?}");
+        let found = doctor(&bench, &url, &[]);
+        found.assert(missing, "LH012", 2);
+        assert!(found.ran.stdout.contains(missing), "{found:?}");
+    }
 }
 
 #[cfg(feature = "postgres")]

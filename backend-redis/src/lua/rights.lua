@@ -1,7 +1,13 @@
--- Makes every call of the other scripts once, so that nothing is changed: the key never exists.
--- KEYS: probe key. ARGV: probe channel.
+-- Makes every call that leases need once, so that nothing is changed: the key never exists outside this script.
+-- KEYS: probe key. ARGV: probe channel; a second one asks for the calls of fenced values instead.
 -- Answers a line for each call that failed: the command and the error.
-local calls = {
+local calls = ARGV[2] and {
+  {'TYPE', KEYS[1]},
+  {'HGET', KEYS[1], ''},
+  {'HKEYS', KEYS[1]},
+  {'HSET', KEYS[1], '', ''},
+  {'DEL', KEYS[1]},
+} or {
   {'TIME'},
   {'GET', KEYS[1]},
   {'GETRANGE', KEYS[1], '0', '0'},
