@@ -23,11 +23,7 @@ impl Pair {
         let standby = PostgresOptions::new().standby_of(&primary).start().expect("a standby");
         let pair = Pair { primary, standby };
         if is_synchronous {
-            pair.primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'");
-            pair.primary.sql("SELECT pg_reload_conf()");
-            let waits = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'";
-            until("it waits for its standby", SOON, async || (pair.primary.sql(waits) == "1").then_some(()))
-                .await;
+            pair.primary.wait_for_standby_at_commit();
         }
         pair
     }

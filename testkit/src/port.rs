@@ -107,20 +107,31 @@ pub fn listeners(port: u16) -> Vec<i32> {
     process_ids().into_iter().filter(|&pid| has_one_of(pid, &sockets)).collect()
 }
 
-/// The link texts of the sockets in state LISTEN on `port`, as `/proc/PID/fd` shows them.
+/// The TCP ports that the process `pid` listens on.
+pub(crate) fn ports_of(pid: i32) -> Vec<u16> {
+    let is_its = |(_, socket): &(u16, String)| has_one_of(pid, std::slice::from_ref(socket));
+    all_listening().into_iter().filter(is_its).map(|(port, _)| port).collect()
+}
+
+/// The link texts of the sockets in state LISTEN on `port`.
 fn listening_sockets(port: u16) -> Vec<String> {
+    all_listening().into_iter().filter(|(local, _)| *local == port).map(|(_, socket)| socket).collect()
+}
+
+/// The sockets in state LISTEN: the port, and the link text as `/proc/PID/fd` shows it.
+fn all_listening() -> Vec<(u16, String)> {
     let read = |file| std::fs::read_to_string(file).unwrap_or_default();
     let tables = [read("/proc/net/tcp"), read("/proc/net/tcp6")];
-    tables.iter().flat_map(|t| t.lines()).filter_map(|line| listening_inode(line, port)).collect()
+    tables.iter().flat_map(|t| t.lines()).filter_map(listening).collect()
 }
 
 /// Reads one line of `/proc/net/tcp`: `sl local_address rem_address st … uid timeout inode …`.
-fn listening_inode(line: &str, port: u16) -> Option<String> {
+fn listening(line: &str) -> Option<(u16, String)> {
     const LISTEN: &str = "0A";
     let fields: Vec<&str> = line.split_ascii_whitespace().collect();
     let (_, local) = fields.get(1)?.rsplit_once(':')?;
-    let mine = u16::from_str_radix(local, 16).ok()? == port && *fields.get(3)? == LISTEN;
-    mine.then(|| fields.get(9).map(|inode| format!("socket:[{inode}]"))).flatten()
+    let (port, inode) = (u16::from_str_radix(local, 16).ok()?, fields.get(9)?);
+    (*fields.get(3)? == LISTEN).then(|| (port, format!("socket:[{inode}]")))
 }
 
 fn has_one_of(pid: i32, sockets: &[String]) -> bool {
@@ -146,6 +157,7 @@ mod tests {
 
         let listener = TcpListener::bind(port.addr()).expect("free");
         assert!(listens(me, port.number()) && listeners(port.number()).contains(&me));
+        assert!(ports_of(me).contains(&port.number()));
         assert!(!listens(1, port.number()), "pid 1 has nothing to do with it");
         let error = port.check_free().expect_err("somebody listens");
         assert!(error.to_string().contains(&me.to_string()), "{error}");
@@ -156,9 +168,8 @@ mod tests {
     #[test]
     fn a_line_of_the_kernels_table_is_read() {
         let line = "   0: 0100007F:4E8F 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 2871031 1 0 100 0 0 10 0";
-        assert_eq!(listening_inode(line, 0x4E8F).as_deref(), Some("socket:[2871031]"));
-        assert_eq!(listening_inode(line, 20112), None);
-        assert_eq!(listening_inode(&line.replace(" 0A ", " 01 "), 0x4E8F), None);
-        assert_eq!(listening_inode("  sl  local_address rem_address   st", 0x4E8F), None);
+        assert_eq!(listening(line), Some((0x4E8F, "socket:[2871031]".to_owned())));
+        assert_eq!(listening(&line.replace(" 0A ", " 01 ")), None);
+        assert_eq!(listening("  sl  local_address rem_address   st"), None);
     }
 }

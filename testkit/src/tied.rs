@@ -13,6 +13,9 @@ type Job = (Command, Sender<io::Result<Child>>);
 /// `setpriv` asks the kernel for that and then becomes the program, so that the pid is the program's own.
 pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
+    if let Some(group) = crate::network::next_group() {
+        command.args(["--keep-groups", "--regid", &group.to_string()]);
+    }
     command.args(["--pdeathsig", "KILL", "--"]).arg(program);
     command
 }

@@ -9,6 +9,7 @@ const NEEDS: &[(&str, &str)] = &[
     ("setpriv", "util-linux"),
     ("taskset", "util-linux"),
     ("ps", "procps"),
+    ("ip", "iproute2"),
     ("bash", "bash"),
     ("curl", "curl"),
     ("redis-server", "redis-server"),
@@ -29,6 +30,7 @@ const FILES: &[(&str, &str)] = &[
     // Its programs are in no folder of PATH.
     ("/usr/lib/postgresql/15/bin/postgres", "postgresql-15"),
     ("/usr/sbin/pgbouncer", "pgbouncer"),
+    ("/usr/sbin/nft", "nftables"),
     ("/usr/share/java/zookeeper.jar", "zookeeper"),
     ("/usr/share/java/slf4j-simple.jar", "libslf4j-java"),
     // Its encrypted connections.

@@ -115,6 +115,14 @@ const PARTS: &[Part] = &[
         run: failovers,
     },
     Part {
+        name: "partitions",
+        what: "on each clustered set-up, 500 runs of the program while the network fails; needs root",
+        budget_secs: 1200,
+        limit_secs: 2400,
+        when: When::AllSetups,
+        run: partitions,
+    },
+    Part {
         name: "mutants",
         what: "planted defects, each of which its case must find",
         budget_secs: 300,
@@ -443,6 +451,13 @@ fn failovers(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = ignored(Cargo::new("test").args(ON_REQUEST).args(tests), turn)?;
     jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=1"));
     side_by_side::run(Shown::Whole, jobs, 2, turn.mark, turn.until).map(Done::Tests)
+}
+
+/// Whole campaigns, each in a network of its own, two at a time.
+fn partitions(turn: &Turn<'_>) -> Result<Done, String> {
+    let mut jobs = ignored(Cargo::new("test").args(ON_REQUEST).args(["--test", "partitions"]), turn)?;
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=2"));
+    side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until).map(Done::Tests)
 }
 
 /// Has a test program run what plain `cargo test` shows as ignored.

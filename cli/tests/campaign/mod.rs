@@ -144,6 +144,11 @@ impl<'a> Campaign<'a> {
         self.over.load(Ordering::Acquire)
     }
 
+    /// How many rounds are over that had their grant.
+    pub(crate) fn granted(&self) -> usize {
+        self.granted.load(Ordering::Acquire)
+    }
+
     /// Whether it is so short that each danger can be there only once.
     pub(crate) fn is_short(&self) -> bool {
         self.size.is_short()
@@ -189,8 +194,7 @@ impl<'a> Campaign<'a> {
     /// Runs the program again and again for one name, until there were grants enough.
     fn contend(&self, name: usize) {
         loop {
-            let enough = self.granted.load(Ordering::Acquire) >= self.size.grants
-                && self.has_seen_enough.load(Ordering::Acquire);
+            let enough = self.granted() >= self.size.grants && self.has_seen_enough.load(Ordering::Acquire);
             let id = self.next.fetch_add(1, Ordering::Relaxed);
             if enough || id >= self.size.rounds_max() {
                 return;

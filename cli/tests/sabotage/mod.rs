@@ -6,12 +6,11 @@
 //! fence is needed.
 
 use std::sync::Mutex;
-use std::time::Duration;
 
 use fastrand::Rng;
+use leasehold_testkit::boot_now;
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Framing, Proxy};
-use leasehold_testkit::{boot_now, eventually};
 
 use crate::campaign::silence::Silence;
 use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault};
@@ -57,8 +56,6 @@ const EACH: [Sabotage; 7] = [
     Restart,
     Failover,
 ];
-/// A copy is made, started and caught up within a second on an idle machine.
-const STANDBY_WITHIN: Duration = Duration::from_secs(60);
 
 impl Sabotage {
     /// One name for all reports.
@@ -84,14 +81,7 @@ fn options() -> PostgresOptions {
 /// A standby without which `server` answers no commit any more.
 fn standby_of(server: &PostgresServer) -> PostgresServer {
     let standby = options().standby_of(server).start().expect("a standby");
-    let is = |state: &str| {
-        let follows = format!("SELECT count(*) FROM pg_stat_replication WHERE {state}");
-        eventually(STANDBY_WITHIN, state, || (server.try_sql(&follows).ok()? == "1").then_some(()));
-    };
-    is("state = 'streaming'");
-    server.sql("ALTER SYSTEM SET synchronous_standby_names = '*'");
-    server.sql("SELECT pg_reload_conf()");
-    is("sync_state = 'sync'");
+    server.wait_for_standby_at_commit();
     standby
 }
 

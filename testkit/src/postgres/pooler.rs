@@ -22,7 +22,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct PgBouncer {
     // Before its directory goes.
-    _proc: Proc,
+    proc: Proc,
     _dir: Scratch,
     port: Port,
 }
@@ -65,7 +65,7 @@ impl PgBouncer {
                 return Err(StartError::Ended { status, log: dir.read("pgbouncer.log") });
             }
             if listens(proc.pid(), port.number()) {
-                return Ok(PgBouncer { _proc: proc, _dir: dir, port });
+                return Ok(PgBouncer { proc, _dir: dir, port });
             }
             if started.elapsed() >= START_WITHIN {
                 let (waited, last) = (START_WITHIN, "it does not listen".to_owned());
@@ -73,6 +73,11 @@ impl PgBouncer {
             }
             std::thread::sleep(LOOK_EVERY);
         }
+    }
+
+    /// Its process.
+    pub fn pid(&self) -> i32 {
+        self.proc.pid()
     }
 
     /// The address that it listens on.

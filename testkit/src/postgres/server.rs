@@ -17,6 +17,8 @@ use crate::{Port, Proc, Process, Scratch, Stat, children_of, eventually, listene
 
 /// A start takes a tenth of a second; a machine whose processors are all busy needs its time.
 const START_WITHIN: Duration = Duration::from_secs(60);
+/// A standby has caught up within a second on an idle machine.
+const STANDBY_WITHIN: Duration = Duration::from_secs(60);
 /// What was killed is gone at once; what was asked to end writes a checkpoint first.
 const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 /// Between two looks whether it is ready.
@@ -292,6 +294,22 @@ impl PostgresServer {
     #[track_caller]
     pub fn promote(&self) {
         assert_eq!(self.sql("SELECT pg_promote(true, 60)"), "t", "it is promoted");
+    }
+
+    /// Makes its standby a synchronous one: from now on no commit is answered without it.
+    ///
+    /// # Panics
+    /// When no standby follows after a minute.
+    #[track_caller]
+    pub fn wait_for_standby_at_commit(&self) {
+        let until = |state: &str| {
+            let follows = format!("SELECT count(*) FROM pg_stat_replication WHERE {state}");
+            crate::eventually(STANDBY_WITHIN, state, || (self.try_sql(&follows).ok()? == "1").then_some(()));
+        };
+        until("state = 'streaming'");
+        self.sql("ALTER SYSTEM SET synchronous_standby_names = '*'");
+        self.sql("SELECT pg_reload_conf()");
+        until("sync_state = 'sync'");
     }
 
     /// Stops it and all its backends where they stand (SIGSTOP). The kernel goes on accepting connections for it, and

@@ -49,6 +49,7 @@ impl User {
         match self {
             User::AsIs => Vec::new(),
             User::Postgres { uid, gid } => {
+                let gid = crate::network::next_group().unwrap_or(gid);
                 vec![format!("--reuid={uid}"), format!("--regid={gid}"), "--clear-groups".to_owned()]
             }
         }

@@ -19,6 +19,8 @@ pub enum Persistence {
     /// Nothing: every restart starts empty.
     #[default]
     Off,
+    /// What the last `SAVE` wrote.
+    Snapshot,
     /// Every write, before it is acknowledged (`appendfsync always`): a kill loses nothing that was
     /// acknowledged.
     AppendAlways,
@@ -238,7 +240,7 @@ impl RedisOptions {
             line("tls-cluster", "yes");
         }
         match self.persistence {
-            Persistence::Off => line("appendonly", "no"),
+            Persistence::Off | Persistence::Snapshot => line("appendonly", "no"),
             Persistence::AppendAlways | Persistence::AppendEverySecond => {
                 line("appendonly", "yes");
                 let always = self.persistence == Persistence::AppendAlways;

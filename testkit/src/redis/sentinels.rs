@@ -88,6 +88,11 @@ impl RedisSentinels {
         &self.servers
     }
 
+    /// The Sentinels.
+    pub fn sentinels(&self) -> &[RedisServer] {
+        &self.sentinels
+    }
+
     /// Where the Sentinels listen.
     pub fn addrs(&self) -> Vec<SocketAddr> {
         self.sentinels.iter().map(RedisServer::addr).collect()
