@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold::{
-    BackendError, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease, LeaseAdmin, LeaseClient,
-    LeaseName, Page, Released, Token, Watchdog,
+    BackendContext, BackendError, BootTime, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease,
+    LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token, Watchdog,
 };
 use serde_json::Value;
 
@@ -20,6 +20,9 @@ use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::run::report::write_line;
 use crate::show::{Columns, card, describe, held, inspection_json, table, to_json_text, who};
+
+/// Between two attempts to advance a fence.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Runs one of these commands.
 pub(crate) fn run(store: Option<&str>, op_timeout: Duration, command: Command) -> Ending {
@@ -51,9 +54,10 @@ fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> R
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
         let client = crate::connect::client(&store, &watchdog, op_timeout, Patience::None).await?;
         let context = watchdog.context();
+        let give_up = context.now() + op_timeout;
         let answer = tokio::select! {
-            answer = question.ask(&client) => answer,
-            () = context.sleep_until(context.now() + op_timeout) => Err(Failure::new(
+            answer = question.ask(&client, &context, give_up) => answer,
+            () = context.sleep_until(give_up) => Err(Failure::new(
                 Exit::Unavailable,
                 format_args!("{} did not answer within {}", store.url, show(op_timeout)),
             )),
@@ -111,13 +115,20 @@ impl Question {
         })
     }
 
-    async fn ask(&self, client: &LeaseClient) -> Result<Ending, Failure> {
+    async fn ask(
+        &self,
+        client: &LeaseClient,
+        context: &BackendContext,
+        give_up: BootTime,
+    ) -> Result<Ending, Failure> {
         match self {
             Question::List(args) => list(client, args).await,
             Question::Inspect(args) => inspect(client, args).await,
             Question::ForceRelease(args) => force_release(client, args).await,
             Question::Check { name, token, quiet } => check(client, name, *token, *quiet).await,
-            Question::Fence { name, token, quiet } => fence(client, name, *token, *quiet).await,
+            Question::Fence { name, token, quiet } => {
+                fence(client, name, *token, *quiet, context, give_up).await
+            }
             Question::Init(_) => init(client).await,
             Question::RaiseEpoch => raise_epoch(client).await,
             Question::Gc => gc(client).await,
@@ -290,13 +301,29 @@ async fn check(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool
     )
 }
 
-async fn fence(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
+async fn fence(
+    client: &LeaseClient,
+    name: &LeaseName,
+    token: Token,
+    quiet: bool,
+    context: &BackendContext,
+    give_up: BootTime,
+) -> Result<Ending, Failure> {
     let fenced = client
         .backend()
         .facets()
         .fenced
         .ok_or_else(|| Failure::config(format_args!("{} stores keep no fence", client.profile().name)))?;
-    match fenced.advance(name, token).await.map_err(failed)? {
+    // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
+    let answer = loop {
+        match fenced.advance(name, token).await {
+            Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
+                context.sleep_until(context.now() + RETRY_AFTER).await;
+            }
+            answer => break answer,
+        }
+    };
+    match answer.map_err(failed)? {
         Fenced::Accepted => Ok(Exit::Ok.into()),
         Fenced::Stale(e) => {
             crate::trail::refused(name, &e, name.as_str());

@@ -4,8 +4,10 @@
 
 mod common;
 
-use common::{Bench, field, finish, finish_started};
-use leasehold_testkit::redis::RedisServer;
+use common::{Bench, SOON, field, finish, finish_started};
+use leasehold_testkit::proxy::{Action, When};
+use leasehold_testkit::redis::{Keep, Persistence, RedisOptions, RedisServer};
+use leasehold_testkit::{Proc, eventually};
 
 #[test]
 fn wrong_migrations_are_refused() {
@@ -211,6 +213,71 @@ fn the_plain_new_url_is_refused_until_the_migration_has_ended() {
         assert!(early.stderr.contains("unfinished migration"), "{early:?}");
         assert_eq!((migrate(end), run().code), (0, 0), "after {end}");
     }
+}
+
+/// Silence is not taken for "no migration".
+#[test]
+fn the_plain_new_url_is_refused_by_a_slow_store_too() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("apt-get install redis-server");
+    let link = server.proxy().expect("a proxy");
+    let (old, new) = (format!("sqlite://{}", bench.path("a.db")), server.url_at(link.addr(), None));
+    assert_eq!(bench.ran(&["--store", &old, "init"]).code, 0);
+    let begun = bench.ran(&["migrate", "start", "--from", &old, "--to", &new, "--accept", "durability"]);
+    assert_eq!(begun.code, 0, "{begun:?}");
+    // Longer than a run waits at connect (a quarter of 5 s), and shorter than the store's timeout of 2 s.
+    let slow = Action::Delay(std::time::Duration::from_millis(1_500));
+    let delayed = link.once(When::request().containing("HGET\r\n"), slow);
+    let early = bench.ran(&["--store", &new, "run", "j", "-c", "echo ran"]);
+    assert_eq!((early.code, early.stdout.as_str(), delayed.hits()), (78, "", 1), "{early:?}");
+    assert_eq!(bench.ran(&["--store", &new, "list", "-o", "json"]).stdout.trim(), "[]", "it was released");
+}
+
+#[test]
+fn a_seal_that_a_restart_lost_is_reported() {
+    let bench = Bench::new();
+    let server = RedisOptions::new().persistence(Persistence::Snapshot).start().expect("a server");
+    let (old, new) = (server.url(), format!("sqlite://{}", bench.path("b.db")));
+    let migrate = |action| bench.ran(&["migrate", action, "--from", &old, "--to", &new]);
+    let stranger = || bench.ran(&["--store", &old, "run", "j", "true"]).code;
+    assert_eq!(migrate("start").code, 0);
+    server.must(["SAVE"]);
+    let finished = migrate("finish");
+    assert!(finished.code == 0 && !finished.stdout.contains("NOT SEALED"), "{finished:?}");
+    server.restart(Keep::Data).expect("restarted");
+    assert_eq!(stranger(), 0, "the danger: the snapshot has no seal");
+    let status = migrate("status");
+    assert!(status.stdout.contains("NOT SEALED") && status.stdout.contains("repeat `finish`"), "{status:?}");
+    let finished = migrate("finish");
+    assert!(finished.code == 0 && !finished.stdout.contains("NOT SEALED"), "{finished:?}");
+    assert_eq!(stranger(), 78);
+}
+
+#[test]
+fn a_fence_waits_for_the_switch() {
+    let bench = Bench::new();
+    let server = RedisServer::plain().expect("apt-get install redis-server");
+    let link = server.proxy().expect("a proxy");
+    let (old, new) = (server.url(), format!("sqlite://{}", bench.path("b.db")));
+    let migrate = |args: &[&str]| bench.ran(&[&["migrate", "--from", &old, "--to", &new], args].concat());
+    let script = "echo held > held; until [ -e go ]; do sleep 0.02; done";
+    let stranger = bench.start(&["--store", &old, "other", "-c", script]);
+    bench.written("held");
+    let sealed = migrate(&["finish", "--over-strangers", "--wait", "100ms"]);
+    assert!(sealed.code == 75 && migrate(&["status"]).stdout.contains("sealed"), "{sealed:?}");
+
+    // Each attempt asks for a presence in the old store, and the seal refuses it.
+    let attempts = link.always(When::request().containing("EVALSHA"), Action::Watch);
+    let url = format!("migrate:?from={}&to={new}", server.url_at(link.addr(), None));
+    let args = ["--store", &url, "--op-timeout", "60s", "fence", "j", "--token", "7"];
+    let mut fence = Proc::spawn(bench.program().args(args)).expect("the program starts");
+    eventually(SOON, "it retries ten times a second", || {
+        assert_eq!(fence.try_wait().expect("a child"), None, "it gave up");
+        (attempts.hits() >= 12).then_some(())
+    });
+    std::fs::write(bench.path("go"), "").expect("written");
+    assert_eq!((finish_started(stranger).code, migrate(&["finish"]).code), (0, 0));
+    assert_eq!(finish_started(fence).code, 0);
 }
 
 /// The store's own advice for a damaged key would reopen it.

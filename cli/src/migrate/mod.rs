@@ -125,7 +125,7 @@ async fn act(
                 }
             });
             return Ok(crate::admin::print_line(
-                "the fleet goes on with the new store alone; give its clients the new URL. Fenced values and marks that were last written before the migration started are lost with the old store",
+                "the fleet goes on with the new store alone; give its clients the new URL. Fenced values and marks that were last written before the migration started, or by clients of the plain old URL, are lost with the old store",
             ));
         }
         Job::Step { goal, until } => (goal, until),
@@ -135,7 +135,14 @@ async fn act(
         return status(args, &migration).await;
     }
     let before = if goal == Goal::Abort { Some(migration.status().await) } else { None };
-    if let Err(failure) = go(args, &migration, goal, until, &context).await {
+    if let Err(mut failure) = go(args, &migration, goal, until, &context).await {
+        if failure.ending == Exit::Config.into()
+            && matches!(before, Some(Err(MigrationError::AnotherMigration)))
+        {
+            failure.message.push_str(
+                ". If the new store lost its data after the switch, its tokens are too low now: stop its clients, and see \"When a store fails\" on the page on migration",
+            );
+        }
         if failure.ending == Exit::Busy.into() && args.output == Output::Json {
             // Where the fleet waits. The failure is what counts.
             let _ = status(args, &migration).await;

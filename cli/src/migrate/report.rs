@@ -42,6 +42,11 @@ pub(super) fn stage_word(status: &MigrationStatus) -> &'static str {
     if status.is_final { "final" } else { status.stage.word() }
 }
 
+/// The old store is behind the new one: it restarted from older data, or came back after it was given up.
+fn is_seal_lost(status: &MigrationStatus) -> bool {
+    status.is_final && !matches!(status.stage, Stage::Sealed | Stage::Target)
+}
+
 /// How many clients are present in a phase.
 pub(super) fn count(status: &MigrationStatus, phase: Phase) -> usize {
     status.clients.iter().filter(|client| client.phase == phase).count()
@@ -49,6 +54,9 @@ pub(super) fn count(status: &MigrationStatus, phase: Phase) -> usize {
 
 pub(super) fn status_text(status: &MigrationStatus) -> String {
     let what = match (status.stage, status.is_final) {
+        _ if is_seal_lost(status) => {
+            "the fleet is on the new store, but the old one is NOT SEALED and grants the same names to clients of its plain URL; repeat `finish`"
+        }
         (_, true) => "the fleet is on the new store; give its clients the new URL when it suits you",
         (Stage::Source, _) => "clients use the old store alone",
         (Stage::Both, _) => "clients lock both stores",
@@ -81,6 +89,7 @@ pub(super) fn status_json(status: &MigrationStatus) -> Value {
     };
     json!({
         "stage": stage_word(status),
+        "seal_lost": is_seal_lost(status),
         "source_names": status.source_names,
         "target_names": status.target_names,
         "clients_in_source": count(status, Phase::Source),

@@ -23,6 +23,28 @@ use crate::exit::{Ending, Exit, Failure, of_kind};
 /// is always that slow is told.
 const LATE_GRANTS_MAX: u32 = 3;
 
+/// Between two reads of a migration's record that fail at once.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+/// Whether the store has said that no migration to it is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cleared {
+    Yes,
+    NotYet,
+}
+
+async fn refuse_unfinished_target(client: &LeaseClient, store: &Store) -> Result<Cleared, Failure> {
+    match is_unfinished_target(&**client.backend()).await {
+        Ok(true) => Err(Failure::config(format_args!(
+            "{} is the new store of an unfinished migration, and does not exclude the old store's clients yet; nothing was started. Use the migration's URL until `leasehold migrate finish` has succeeded. If the migration was aborted, repeat the abort with this store as --to",
+            store.url
+        ))),
+        Err(e) if e.is_retryable() => Ok(Cleared::NotYet),
+        // A login with the rights for leases alone may not read the record, and must still work.
+        Ok(false) | Err(_) => Ok(Cleared::Yes),
+    }
+}
+
 /// The lease's settings, as the command line has them.
 pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings, Failure> {
     let owner = args.owner.clone().unwrap_or_else(crate::show::who);
@@ -48,7 +70,11 @@ pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
 }
 
 impl Wrapper<'_> {
-    pub(super) async fn connect(&self, store: &Store, watchdog: &Watchdog) -> Result<LeaseClient, Failure> {
+    pub(super) async fn connect(
+        &self,
+        store: &Store,
+        watchdog: &Watchdog,
+    ) -> Result<(LeaseClient, Cleared), Failure> {
         let patience = if self.wait().is_zero() { Patience::None } else { Patience::Retry };
         let connecting = async {
             let client = crate::connect::client(store, watchdog, self.op_timeout, patience).await?;
@@ -65,23 +91,47 @@ impl Wrapper<'_> {
             let context = watchdog.context();
             let greeting = async {
                 let _ = client.handshake().await;
-                matches!(is_unfinished_target(&**client.backend()).await, Ok(true))
+                refuse_unfinished_target(&client, store).await
             };
-            let is_too_early = tokio::select! {
-                is_too_early = greeting => is_too_early,
-                () = context.sleep_until(context.now() + self.op_timeout / 4) => false,
+            let cleared = tokio::select! {
+                cleared = greeting => cleared?,
+                () = context.sleep_until(context.now() + self.op_timeout / 4) => Cleared::NotYet,
             };
-            if is_too_early {
-                return Err(Failure::config(format_args!(
-                    "{} is the new store of an unfinished migration, and does not exclude the old store's clients yet; nothing was started. Use the migration's URL until `leasehold migrate finish` has succeeded. If the migration was aborted, repeat the abort with this store as --to",
-                    store.url
-                )));
-            }
-            Ok(client)
+            Ok((client, cleared))
         };
         let connected = self.unless_interrupted(connecting).await;
         // Nothing was asked of the store yet.
         connected.map_err(|failure| self.with_what_is_held(failure, true))?
+    }
+
+    /// Asks a store that has granted the lease what it did not answer at connect. No answer starts no command.
+    pub(super) async fn clear(
+        &self,
+        client: &LeaseClient,
+        store: &Store,
+        watchdog: &Watchdog,
+    ) -> Result<(), Failure> {
+        let context = watchdog.context();
+        let asking = async {
+            while refuse_unfinished_target(client, store).await? == Cleared::NotYet {
+                context.sleep_until(context.now() + ASK_AGAIN_AFTER).await;
+            }
+            Ok(())
+        };
+        let in_time = async {
+            tokio::select! {
+                answer = asking => answer,
+                () = context.sleep_until(context.now() + self.op_timeout) => Err(Failure::new(
+                    Exit::Unavailable,
+                    format_args!(
+                        "{} did not say within {} whether a migration to it is under way; nothing was started. Retry when the store answers",
+                        store.url,
+                        show(self.op_timeout)
+                    ),
+                )),
+            }
+        };
+        self.unless_interrupted(in_time).await?
     }
 
     /// Refuses what this store cannot do, before it is asked for anything.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use leasehold::{Lease, LeaseClient, Settings, Watchdog};
 use serde_json::json;
 
+use super::acquire::Cleared;
 use super::behind::{FrontHandle, FrontSays};
 use super::caller::Caller;
 use super::figures::Figures;
@@ -101,11 +102,18 @@ impl Wrapper<'_> {
         store: &Store,
         settings: Settings,
     ) -> Result<Ending, Failure> {
-        let client = self.connect(store, watchdog).await?;
+        let (client, cleared) = self.connect(store, watchdog).await?;
         let acquiring = async {
             self.refuse_what_the_store_cannot_do(&client, store)?;
             self.observers.subscribe(self.args, &client).await?;
-            self.acquired(&client, watchdog, &settings).await
+            let lease = self.acquired(&client, watchdog, &settings).await?;
+            if cleared == Cleared::NotYet
+                && let Err(failure) = self.clear(&client, store, watchdog).await
+            {
+                self.release(lease, false).await;
+                return Err(failure);
+            }
+            Ok(lease)
         };
         let lease = match acquiring.await {
             Ok(lease) => lease,
