@@ -50,6 +50,7 @@ pub(crate) struct EtcdWaiter {
     request: AcquireRequest,
     watch: Option<Watch>,
     poll: PollWaiter,
+    was_notified: bool,
 }
 
 /// A watch on the key before ours, and on our own place.
@@ -69,7 +70,13 @@ impl EtcdWaiter {
         store.link.refuse_closed(OP)?;
         store.stand(OP, request, store.link.give_up(Duration::MAX)).await?;
         let poll = PollWaiter::new(store.link.context.clone());
-        Ok(EtcdWaiter { store: Arc::clone(store), request: request.clone(), watch: None, poll })
+        Ok(EtcdWaiter {
+            store: Arc::clone(store),
+            request: request.clone(),
+            watch: None,
+            poll,
+            was_notified: false,
+        })
     }
 
     /// Stands in line, and watches the key before its place. False when asking makes sense at once.
@@ -169,6 +176,7 @@ impl Waiter for EtcdWaiter {
     async fn wait(&mut self, seen: &Contention) {
         let store = Arc::clone(&self.store);
         let link = &store.link;
+        self.was_notified = false;
         match self.watches().await {
             Ok(true) => {}
             Ok(false) => return,
@@ -189,7 +197,13 @@ impl Waiter for EtcdWaiter {
             return;
         };
         self.watch = None;
+        // A stream that broke leaves the place behind the same key.
+        self.was_notified = matches!(position, Ok(Position::Front | Position::Unknown));
         store.places.set_position(&self.request.owner, position.unwrap_or(Position::Unknown));
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
     }
 }
 

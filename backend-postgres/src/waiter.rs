@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use leasehold_core::{Contention, LeaseName, PollWaiter, Waiter, async_trait};
 
 use crate::core::Store;
@@ -30,19 +30,21 @@ pub(crate) struct PostgresWaiter {
     name: LeaseName,
     /// For a row that cannot be marked.
     poll: PollWaiter,
+    was_notified: bool,
 }
 
 impl PostgresWaiter {
     pub(crate) fn new(store: &Arc<Store>, subscription: Subscription, name: LeaseName) -> Self {
         let poll = PollWaiter::new(store.context.clone());
-        PostgresWaiter { store: Arc::clone(store), subscription, name, poll }
+        PostgresWaiter { store: Arc::clone(store), subscription, name, poll, was_notified: false }
     }
 }
 
 #[async_trait]
 impl Waiter for PostgresWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        if self.subscription.has_rung() {
+        self.was_notified = self.subscription.has_rung();
+        if self.was_notified {
             return;
         }
         match self.store.mark(&self.name, seen).await {
@@ -59,6 +61,10 @@ impl Waiter for PostgresWaiter {
         let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
         let left = left.min(self.store.jittered(LOOK_EVERY));
         let end = self.store.context.sleep_until(self.store.now() + left);
-        select(pin!(self.subscription.rung()), end).await;
+        self.was_notified = matches!(select(pin!(self.subscription.rung()), end).await, Either::Left(_));
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
     }
 }

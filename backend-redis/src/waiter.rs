@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use leasehold_core::{Contention, PollWaiter, Waiter, async_trait};
 
 use crate::core::Store;
@@ -24,11 +24,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 pub(crate) struct RedisWaiter {
     store: Arc<Store>,
     seat: Seat,
+    was_notified: bool,
 }
 
 impl RedisWaiter {
     pub(crate) fn new(store: &Arc<Store>, seat: Seat) -> Self {
-        RedisWaiter { store: Arc::clone(store), seat }
+        RedisWaiter { store: Arc::clone(store), seat, was_notified: false }
     }
 }
 
@@ -38,6 +39,10 @@ impl Waiter for RedisWaiter {
         let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
         let left = left.min(Store::jittered(LOOK_EVERY));
         let end = self.store.context.sleep_until(self.store.now() + left);
-        select(pin!(self.seat.rung()), end).await;
+        self.was_notified = matches!(select(pin!(self.seat.rung()), end).await, Either::Left(_));
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
     }
 }

@@ -46,6 +46,8 @@ pub(crate) struct SqliteWaiter {
     /// No look before this.
     next_look: BootTime,
     spacing: Duration,
+    /// The last nap, if no release or commit ended it.
+    lag: Duration,
 }
 
 /// What ended a nap.
@@ -64,6 +66,7 @@ impl SqliteWaiter {
             follow_up: None,
             next_look: store.now(),
             spacing: LOOK_EVERY_MIN,
+            lag: Duration::ZERO,
             name: name.clone(),
             store: Arc::clone(store),
             file,
@@ -119,11 +122,13 @@ impl Waiter for SqliteWaiter {
         let end = started + seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
         let holder = seen.holder.as_ref().map(|holder| holder.token);
         loop {
+            self.lag = Duration::ZERO;
             let pause = self.follow_up.unwrap_or_else(|| self.poll.next_pause(seen));
             match self.nap((self.store.now() + pause).min(end)).await {
                 Woken::Release => return,
                 Woken::Commit => self.follow_up = Some(FOLLOW_UP_MIN),
                 Woken::Time => {
+                    self.lag = pause;
                     self.follow_up = self.follow_up.map(|d| d * 2).filter(|d| *d <= FOLLOW_UP_MAX);
                 }
             }
@@ -148,6 +153,10 @@ impl Waiter for SqliteWaiter {
                 Either::Left((true, _)) | Either::Right(_) => return,
             }
         }
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        Some(self.lag)
     }
 }
 

@@ -15,6 +15,7 @@
 use std::fmt;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::{Either, OptionFuture, select};
 use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
@@ -41,6 +42,7 @@ pub(crate) struct ZkWaiter {
     /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
     own: Option<(Place, Watch)>,
     poll: PollWaiter,
+    was_notified: bool,
 }
 
 impl ZkWaiter {
@@ -50,8 +52,15 @@ impl ZkWaiter {
         let poll = PollWaiter::new(store.link.context.clone());
         let mut request = request.clone();
         request.admission = Admission::Queue;
-        let mut waiter =
-            ZkWaiter { store: Arc::clone(store), request, place: None, watching: None, own: None, poll };
+        let mut waiter = ZkWaiter {
+            store: Arc::clone(store),
+            request,
+            place: None,
+            watching: None,
+            own: None,
+            poll,
+            was_notified: false,
+        };
         waiter.stand().await?;
         Ok(waiter)
     }
@@ -118,16 +127,21 @@ impl Waiter for ZkWaiter {
         let mut closing = store.closing.subscribe();
         let waiting = async {
             if self.stand().await.is_ok() && self.turn().await.is_ok() {
-                return;
+                return true;
             }
             // As those do who have no place: a pause, and a look.
             let until = link.now() + self.poll.next_pause(seen);
             link.context.sleep_until(until).await;
+            false
         };
         let is_closing = pin!(closing.wait_for(|is_closing| *is_closing));
-        match select(pin!(waiting), select(link.context.sleep_until(until), is_closing)).await {
-            Either::Left(_) | Either::Right(_) => {}
-        }
+        let over = select(link.context.sleep_until(until), is_closing);
+        let was_notified = matches!(select(pin!(waiting), over).await, Either::Left((true, _)));
+        self.was_notified = was_notified;
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
     }
 }
 

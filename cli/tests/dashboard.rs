@@ -144,10 +144,12 @@ fn every_panel_and_every_alert_sees_a_workload_with_faults() {
     assert_eq!(late.code, 70, "its log belongs to somebody else: {late:?}");
 
     let alerts = bench.ran(&["explain", "alerts"]).stdout;
-    let alerts: Vec<&str> = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-    for alert in &alerts {
+    let alerts: Vec<&str> = alerts.split("- alert: ").skip(1).collect();
+    for rule in &alerts {
+        let alert = rule.lines().next().expect("its name");
+        let state = if rule.contains("for: 0s") { "firing" } else { "pending" };
         // It may have ended by now.
-        let fired = format!("count_over_time(ALERTS{{alertname=\"{alert}\"}}[5m])");
+        let fired = format!("count_over_time(ALERTS{{alertname=\"{alert}\",alertstate=\"{state}\"}}[5m])");
         prometheus.until(&fired, |times| times > 0.0);
     }
     let dashboard: Value = serde_json::from_str(&bench.ran(&["explain", "dashboard"]).stdout).expect("JSON");

@@ -213,6 +213,10 @@ impl Waiter for Waiting {
     async fn wait(&mut self, seen: &Contention) {
         self.inner.wait(seen).await;
     }
+
+    fn lag(&self) -> Option<std::time::Duration> {
+        self.inner.lag()
+    }
 }
 
 impl Drop for Waiting {

@@ -6,6 +6,7 @@
 #![cfg(feature = "metrics")]
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use leasehold::{
@@ -164,5 +165,27 @@ async fn every_figure_is_what_happened() {
         ("leasehold_requests_total", "op=\"renew\"", store.batches().len() as f64),
     ] {
         world.until(name, label, value, still);
+    }
+
+    // A hand-over that the store notifies, and one that the waiter finds by its timer.
+    assert!(world.figure("leasehold_watch_lag_seconds", "").is_nan());
+    for is_notified in [true, false] {
+        let lease = world.lease("e", &world.settings).await;
+        let name = lease.name().clone();
+        let refusals = AtomicUsize::new(0);
+        let count = |_: &leasehold::Contention| _ = refusals.fetch_add(1, Ordering::Relaxed);
+        let mut waiting =
+            Box::pin(world.client.acquire_observed(&name, &world.settings, leasehold::Wait::Forever, count));
+        // It may yield first, and is refused once more after it has subscribed.
+        while refusals.load(Ordering::Relaxed) < 2 {
+            clock.advance(STEP);
+            assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
+        }
+        lease.release().await.expect("answers");
+        let late = if is_notified { Duration::ZERO } else { Duration::from_secs(10) };
+        clock.advance(late.max(STEP));
+        waiting.await.expect("it is free").release().await.expect("answers");
+        world.until("leasehold_watch_lag_seconds", "", late.as_secs_f64(), still);
+        store.lose_wakes();
     }
 }

@@ -145,6 +145,12 @@ pub trait Waiter: Debug + Send {
     /// # Cancel safety
     /// Dropped, no wake-up is lost: the next `wait` returns at once.
     async fn wait(&mut self, seen: &Contention);
+
+    /// How late the last `wait` can have returned after the name became free: zero if the store notified it. None where
+    /// it ended by its own timer, which stands for all of its length. For `leasehold_watch_lag_seconds`.
+    fn lag(&self) -> Option<std::time::Duration> {
+        None
+    }
 }
 
 /// What a store can do beyond leases. Non-exhaustive: fields will be added.

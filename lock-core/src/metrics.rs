@@ -132,6 +132,8 @@ metrics! {
         "How long a call took that the store answered.";
     WAITERS Gauge "leasehold_waiters" [BACKEND] &[],
         "Acquires of this process that wait for a name.";
+    WATCH_LAG Gauge "leasehold_watch_lag_seconds" [BACKEND] &[],
+        "How late the last waiter that was granted can have woken: 0 if the store notified it, else the time since its last look; NaN before the first.";
     CLOCK_OFFSET Gauge "leasehold_clock_offset_seconds" [BACKEND] &[],
         "How far the store's clock was ahead when its last reading arrived; NaN except on Redis and PostgreSQL.";
     LEADER Gauge "leasehold_leader_status" [("election", &[])] &[],
@@ -196,6 +198,9 @@ mod off {
             None
         }
         pub(crate) fn clock_offset(&self, _: f64) {
+            match *self {}
+        }
+        pub(crate) fn watch_lag(&self, _: Duration) {
             match *self {}
         }
         pub(crate) fn waiters(&self, _: isize) {
@@ -290,8 +295,9 @@ mod live {
         held: Histogram,
         requested: Vec<(Vec<Counter>, Histogram)>,
         waiters: AtomicIsize,
-        /// The bits of an `f64`.
+        /// The bits of an `f64`, as the next one.
         clock_offset: AtomicU64,
+        watch_lag: AtomicU64,
     }
 
     impl Meters {
@@ -336,12 +342,18 @@ mod live {
                 requested: requested.collect(),
                 waiters: AtomicIsize::new(0),
                 clock_offset: AtomicU64::new(f64::NAN.to_bits()),
+                watch_lag: AtomicU64::new(f64::NAN.to_bits()),
             }
         }
 
         /// The store's clock is so many seconds ahead.
         pub(crate) fn clock_offset(&self, seconds: f64) {
             self.clock_offset.store(seconds.to_bits(), Ordering::Relaxed);
+        }
+
+        /// A waiter was granted, and woke so late at most.
+        pub(crate) fn watch_lag(&self, lag: Duration) {
+            self.watch_lag.store(lag.as_secs_f64().to_bits(), Ordering::Relaxed);
         }
 
         /// So many waits have begun, or ended.
@@ -430,8 +442,9 @@ mod live {
         let known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (backend, meters) in known {
             gauge!(WAITERS.name, "backend" => backend).set(meters.waiters.load(Ordering::Relaxed) as f64);
-            gauge!(CLOCK_OFFSET.name, "backend" => backend)
-                .set(f64::from_bits(meters.clock_offset.load(Ordering::Relaxed)));
+            for (metric, bits) in [(CLOCK_OFFSET, &meters.clock_offset), (WATCH_LAG, &meters.watch_lag)] {
+                gauge!(metric.name, "backend" => backend).set(f64::from_bits(bits.load(Ordering::Relaxed)));
+            }
             let Standing { held, least_remaining, failures } =
                 standing.get(backend).copied().unwrap_or_default();
             gauge!(HELD.name, "backend" => backend).set(f64::from(held));

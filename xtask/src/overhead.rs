@@ -18,6 +18,7 @@ const CASES: &[(&str, &[&str], f64)] = &[
     ("nobody", &[], 1.0),
     ("a subscriber at WARN", &["warn"], 5.0),
     ("a subscriber at INFO", &["info"], 5.0),
+    ("a recorder that discards", &["discard"], 5.0),
     ("a Prometheus recorder", &["metrics"], 5.0),
     ("both, at INFO", &["metrics", "info"], 5.0),
 ];

@@ -47,11 +47,15 @@ fn repeat(what: &str, times: u32) -> Result<(), Box<dyn Error>> {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut args = std::env::args().skip(1);
-    let pairs: u32 = args.next().ok_or("usage: leasehold-overhead PAIRS [metrics] [LEVEL]")?.parse()?;
+    let pairs: u32 =
+        args.next().ok_or("usage: leasehold-overhead PAIRS [metrics|discard] [LEVEL]")?.parse()?;
     for listener in args {
         match listener.as_str() {
             #[cfg(feature = "metrics")]
             "metrics" => record_metrics()?,
+            // Without a recorder all is measured, and discarded.
+            #[cfg(feature = "metrics")]
+            "discard" => leasehold_core::metrics::enable(),
             "check" | "clock" => return repeat(&listener, pairs),
             level => subscribe(level.parse()?)?,
         }

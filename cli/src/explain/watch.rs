@@ -112,6 +112,12 @@ const PANELS: &[Panel] = &[
     ),
     panel("Waiters", "short", "{{backend}}", "sum by (backend) (leasehold_waiters)"),
     panel(
+        "Delay of a waiter's wake-up",
+        "s",
+        "{{backend}}",
+        "max by (backend) (leasehold_watch_lag_seconds)",
+    ),
+    panel(
         "Distance to the store's clock",
         "s",
         "{{backend}}",

@@ -157,9 +157,16 @@ impl LeaseClient {
         let mut answered = self.now();
         let mut pause = RETRY_PAUSE_MIN;
         let mut jitter = Jitter::seeded();
+        let mut last_lag = None;
         loop {
+            let lag = last_lag.take();
             let error = match pursuit.attempt().await {
-                Ok(TryAcquire::Granted(lease)) => return Ok(lease),
+                Ok(TryAcquire::Granted(lease)) => {
+                    if let (Some(meters), Some(lag)) = (self.0.lanes.meters, lag) {
+                        meters.watch_lag(lag);
+                    }
+                    return Ok(lease);
+                }
                 Ok(TryAcquire::Held(seen)) => {
                     answered = self.now();
                     pause = RETRY_PAUSE_MIN;
@@ -179,8 +186,10 @@ impl LeaseClient {
                         },
                         Some((_, waiter)) => match self.by(until, waiter.wait(&seen)).await {
                             Some(()) => {
+                                let now = self.now();
+                                last_lag = waiter.lag().or(Some(now.since(answered)));
                                 // Nobody has asked meanwhile: an outage begins with the first question after it.
-                                answered = self.now();
+                                answered = now;
                                 continue;
                             }
                             None => return Err(timed_out(seen)),

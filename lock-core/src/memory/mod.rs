@@ -195,7 +195,7 @@ impl LeaseBackend for MemoryBackend {
         self.profile.refuse(request)?;
         self.open("waiter").map(drop)?;
         let woken = self.store.wakeups.subscribe(&request.name);
-        Ok(Box::new(MemoryWaiter { woken, context: self.context.clone() }))
+        Ok(Box::new(MemoryWaiter { woken, context: self.context.clone(), was_notified: false }))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -232,6 +232,7 @@ impl fmt::Debug for MemoryBackend {
 struct MemoryWaiter {
     woken: Wakeup,
     context: BackendContext,
+    was_notified: bool,
 }
 
 impl MemoryWaiter {
@@ -244,6 +245,11 @@ impl Waiter for MemoryWaiter {
     async fn wait(&mut self, seen: &Contention) {
         let end = self.context.now() + seen.remaining.unwrap_or(Self::LOOK_AGAIN);
         let woken = std::pin::pin!(self.woken.woken());
-        futures_util::future::select(woken, self.context.sleep_until(end)).await;
+        let first = futures_util::future::select(woken, self.context.sleep_until(end)).await;
+        self.was_notified = matches!(first, futures_util::future::Either::Left(_));
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
     }
 }

@@ -210,4 +210,8 @@ impl Waiter for Woken {
             std::future::pending::<()>().await;
         }
     }
+
+    fn lag(&self) -> Option<Duration> {
+        self.0.lag()
+    }
 }
