@@ -17,6 +17,15 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
         .map_err(|e| Failure::new(Exit::Internal, format_args!("no runtime could be started ({e}): nothing was started. Descriptors or threads may be exhausted (ulimit -n, ulimit -u)")))
 }
 
+/// The future's output, unless the time is over first.
+pub(crate) async fn within<F: Future>(watchdog: &Watchdog, limit: Duration, future: F) -> Option<F::Output> {
+    let context = watchdog.context();
+    tokio::select! {
+        output = future => Some(output),
+        () = context.sleep_until(context.now() + limit) => None,
+    }
+}
+
 /// A whole command that may take as long as it likes: connects to the chosen store, does `work`, closes the store,
 /// and says what has failed.
 pub(crate) fn session(

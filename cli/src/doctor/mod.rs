@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 use crate::admin::print;
 use crate::args::DoctorArgs;
 use crate::config::{Store, Surroundings};
+use crate::connect::within;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
@@ -82,15 +83,6 @@ async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> 
         Some(Ok(backend)) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout)),
         Some(Err(error)) => Err(refused(&error)),
         None => Err(silent("connect", op_timeout)),
-    }
-}
-
-/// The future's output, unless the time is over first.
-async fn within<F: Future>(watchdog: &Watchdog, limit: Duration, future: F) -> Option<F::Output> {
-    let context = watchdog.context();
-    tokio::select! {
-        output = future => Some(output),
-        () = context.sleep_until(context.now() + limit) => None,
     }
 }
 

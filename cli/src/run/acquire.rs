@@ -40,7 +40,8 @@ async fn refuse_unfinished_target(client: &LeaseClient, store: &Store) -> Result
             store.url
         ))),
         Err(e) if e.is_retryable() => Ok(Cleared::NotYet),
-        // A login with the rights for leases alone may not read the record, and must still work.
+        // A login with the rights for leases alone may not read the record, and must still work. Nor may a damaged
+        // record, which no command repairs, stop a fleet that has arrived long ago.
         Ok(false) | Err(_) => Ok(Cleared::Yes),
     }
 }
@@ -119,17 +120,14 @@ impl Wrapper<'_> {
             Ok(())
         };
         let in_time = async {
-            tokio::select! {
-                answer = asking => answer,
-                () = context.sleep_until(context.now() + self.op_timeout) => Err(Failure::new(
-                    Exit::Unavailable,
-                    format_args!(
-                        "{} did not say within {} whether a migration to it is under way; nothing was started. Retry when the store answers",
-                        store.url,
-                        show(self.op_timeout)
-                    ),
-                )),
-            }
+            crate::connect::within(watchdog, self.op_timeout, asking).await.unwrap_or_else(|| Err(Failure::new(
+                Exit::Unavailable,
+                format_args!(
+                    "{} did not say within {} whether a migration to it is under way; nothing was started. Retry when the store answers",
+                    store.url,
+                    show(self.op_timeout)
+                ),
+            )))
         };
         self.unless_interrupted(in_time).await?
     }
