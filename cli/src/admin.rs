@@ -360,7 +360,7 @@ fn stale(quiet: bool, message: std::fmt::Arguments<'_>) -> Result<Ending, Failur
 async fn raise_epoch(client: &LeaseClient) -> Result<Ending, Failure> {
     if leasehold::migrate::is_sealed(&**client.backend()).await.map_err(failed)? {
         return Err(Failure::config(
-            "a migration has sealed this store, and a new epoch would reopen it beside the new one; nothing was changed. Use the new store, abort the migration, or migrate back",
+            "a migration has sealed this store, and a new epoch would reopen it beside the new one; nothing was changed. Finish the migration and use the new store, or migrate back then",
         ));
     }
     let epoch = admin(client)?.raise_epoch().await.map_err(failed)?;

@@ -144,7 +144,8 @@ impl Moving {
         command.args(["migrate", action, "--from", &from.url, "--to", &to.url, "--wait", "30s"]);
         command
             .args(["--accept", "durability,short-ttl,long-ttl,ttl-change,min-hold,lock-delay,order,notify"]);
-        if action == "finish" {
+        // The way there drains, and the way back seals first.
+        if action == "finish" && self.is_back.load(Ordering::Acquire) {
             command.arg("--over-strangers");
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());

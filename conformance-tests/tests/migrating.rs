@@ -13,17 +13,19 @@ use std::time::Duration;
 
 use leasehold_conformance::{Fate, Faulty, Op};
 use leasehold_core::migrate::{
-    Goal, MigratingBackend, Migration, MigrationError, Moved, Property, Stage, Waiting,
+    Goal, MigratingBackend, Migration, MigrationError, Movable, Moved, Property, Stage, Waiting, decide,
 };
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, ErrorKind, Fenced,
     FencedStore, HolderInfo, LeaseAdmin as _, LeaseBackend, LeaseClient, LeaseName, ManualClock,
-    MemoryBackend, OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, RevokeRequest, RevokeStanding,
-    Settings, Token, Wait, Watchdog,
+    MemoryBackend, OwnerId, Page, ReleaseRequest, Released, RenewAnswer, Renewal, RevokeRequest,
+    RevokeStanding, Settings, Token, Wait, Watchdog,
 };
 use mortal::{Life, Mortal};
 
 const FINISH: Goal = Goal::Finish { over_strangers: false };
+/// Seals first, so that there is a stage at which nobody is granted a name, and an abort is still possible.
+const FORCE: Goal = Goal::Finish { over_strangers: true };
 const TTL: Duration = Duration::from_secs(30);
 
 fn name(text: &str) -> LeaseName {
@@ -57,6 +59,12 @@ impl Stores {
         let [source, target] =
             [&self.source, &self.target].map(|store| Arc::new(store.shared_with(self.context.clone())) as _);
         MigratingBackend::new(source, target, self.context.clone()).expect("both can take part")
+    }
+
+    /// What a coordinator does first when the record says `draining`.
+    async fn seal(&self) {
+        let seal = decide::seal(self.source.epoch().await.expect("answered")).expect("epochs are left");
+        self.source.raise_floor(None, seal).await.expect("answered");
     }
 
     /// Takes a name and gives it back.
@@ -127,7 +135,10 @@ async fn dies_at(point: usize, first: &[Way], then: Goal) -> bool {
             last = token;
         }
     };
-    rises(stores.token_of_the_fleet().await, "a client beside a dead coordinator");
+    let beside = stores.token_of_the_fleet().await;
+    let has_sealed_first = first.iter().any(|(goal, _)| *goal == FORCE);
+    assert!(beside.is_some() || has_sealed_first, "at point {point} of a drain the fleet pauses");
+    rises(beside, "a client beside a dead coordinator");
     let successor = stores.migration();
     let gone = match go(&successor, then).await {
         Ok(()) => then != Goal::Abort,
@@ -165,19 +176,23 @@ async fn dies_everywhere(first: &[Way], then: Goal) {
 
 #[tokio::test]
 async fn a_migration_is_finished_wherever_its_coordinator_died() {
-    dies_everywhere(&[(FINISH, None)], FINISH).await;
+    for goal in [FINISH, FORCE] {
+        dies_everywhere(&[(goal, None)], FINISH).await;
+    }
 }
 
 #[tokio::test]
 async fn a_migration_is_taken_back_wherever_its_coordinator_died() {
-    dies_everywhere(&[(FINISH, None)], Goal::Abort).await;
+    for goal in [FINISH, FORCE] {
+        dies_everywhere(&[(goal, None)], Goal::Abort).await;
+    }
 }
 
 /// Whoever takes a migration back after the seal may die as well.
 #[tokio::test]
 async fn an_abort_is_finished_or_reversed_wherever_its_coordinator_died() {
     for then in [Goal::Abort, FINISH] {
-        dies_everywhere(&[(FINISH, Some(Stage::Sealed)), (Goal::Abort, None)], then).await;
+        dies_everywhere(&[(FORCE, Some(Stage::Sealed)), (Goal::Abort, None)], then).await;
     }
 }
 
@@ -192,17 +207,16 @@ async fn a_held_lease_follows_the_fleet() {
     let Attempt::Granted(grant) = client.acquire(&request).await.expect("answered") else {
         panic!("it is free")
     };
-    let force = Goal::Finish { over_strangers: true };
     for (goal, stage, here, there) in [
         (FINISH, Stage::Both, true, true),
         (Goal::Abort, Stage::Source, true, false),
         (FINISH, Stage::Both, true, true),
-        (FINISH, Stage::Sealed, true, true),
+        (FORCE, Stage::Sealed, true, true),
         (Goal::Abort, Stage::Opening, true, true),
         (Goal::Abort, Stage::Both, true, true),
-        (force, Stage::Sealed, true, true),
-        (force, Stage::Target, false, true),
-        (force, Stage::Target, false, true),
+        (FINISH, Stage::Draining, true, true),
+        (FINISH, Stage::Target, false, true),
+        (FINISH, Stage::Target, false, true),
     ] {
         assert_eq!(migration.step(goal).await.expect("answered"), Moved::To(stage));
         // Twice: a lease is carried by a renewal, and needs what it was carried to for the next one.
@@ -314,7 +328,7 @@ async fn a_sealed_store_is_asked_ever_more_seldom() {
     let (client, migration) = (stores.client(), stores.migration());
     assert_eq!(migration.step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
     assert!(stores.token(&client).await.expect("answered").is_some(), "it follows");
-    assert_eq!(migration.step(FINISH).await.expect("answered"), Moved::To(Stage::Sealed));
+    assert_eq!(migration.step(FORCE).await.expect("answered"), Moved::To(Stage::Sealed));
     for (later, pause) in [(ms(0), ms(5)), (ms(400), ms(200)), (ms(800), ms(500)), (ms(2_000), ms(5))] {
         clock.advance(later);
         let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
@@ -441,6 +455,180 @@ async fn strangers_are_waited_for_and_named() {
     assert_eq!(migration.step(FINISH).await.expect("answered"), waiting);
 }
 
+/// A stranger takes a name between the coordinator's look and the seal. That name waits for him, and no other.
+#[tokio::test]
+async fn a_stranger_who_slips_in_before_the_seal_holds_up_his_own_name_only() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    let (client, migration) = (stores.client(), stores.migration());
+    go_until(&migration, FINISH, Some(Stage::Draining)).await.expect("nobody is there to wait for");
+    let request = |text| AcquireRequest::new(name(text), OwnerId::random(), TTL, stores.context.now());
+    let Ok(Attempt::Granted(his)) = stores.source.acquire(&request("job")).await else {
+        panic!("not sealed yet")
+    };
+    assert_eq!(put(&stores.source, "step", "his", his.token.get()).await, Fenced::Accepted);
+    let waiting = Moved::Waiting(Waiting::Strangers { count: 1, names: vec![name("job")] });
+    assert_eq!(migration.step(FINISH).await.expect("answered"), waiting);
+    assert!(matches!(migration.step(Goal::Abort).await, Err(MigrationError::TooLate)));
+
+    let Ok(Attempt::Held(seen)) = client.acquire(&request("job")).await else { panic!("it is his") };
+    assert_eq!(seen.holder.map(|holder| holder.token), Some(his.token));
+    let Ok(Attempt::Granted(other)) = client.acquire(&request("other")).await else { panic!("it is free") };
+    let listed = leasehold_core::LeaseAdmin::list(&client, "", &Page::first()).await.expect("answered");
+    let tokens: Vec<_> = listed.iter().filter_map(|seen| Some(seen.holder()?.token)).collect();
+    assert_eq!(tokens, [his.token, other.token], "one in each store");
+
+    stores.source.release(&ReleaseRequest::new(his.claim(), stores.context.now())).await.expect("answered");
+    let next = stores.token(&client).await.expect("answered").expect("he has left");
+    assert!(next > his.token);
+    assert_eq!(got(&client, "step").await, Some(("his".to_owned(), his.token.get())), "before it was copied");
+    assert_eq!(put(&client, "step", "next", next.get()).await, Fenced::Accepted);
+    go(&migration, FINISH).await.expect("finished");
+    assert_eq!(got(&stores.target, "step").await, Some(("next".to_owned(), next.get())));
+}
+
+/// The seal has not reached this name, and the target is in its own epoch already. A token of that epoch in the source
+/// could be above the target's next one.
+#[tokio::test]
+async fn a_source_that_drains_is_not_lifted_into_the_targets_epoch() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Draining)).await.expect("nobody is there to wait for");
+    let epoch = stores.target.raise_epoch().await.expect("as a grant of another name does on etcd");
+    let mut asking = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
+    asking.token_floor = Token::from_parts(epoch, 0).ok();
+    assert!(matches!(stores.client().acquire(&asking).await, Ok(Attempt::Held(seen)) if seen.is_sealed));
+    let ours = stores.token_of_the_fleet().await.expect("free");
+    let strangers = stores.token(&stores.source).await.expect("not sealed yet").expect("free");
+    assert!(ours < strangers && strangers.epoch() < epoch, "{ours}, then {strangers}");
+    // A floor has to bind every later grant, so it seals the source first.
+    let floor = Token::from_parts(epoch, 7).expect("legal");
+    stores.client().raise_floor(None, floor).await.expect("answered");
+    stores.token(&stores.source).await.expect_err("sealed");
+    assert!(matches!(stores.client().acquire(&asking).await, Ok(Attempt::Granted(_))));
+}
+
+/// Finish and abort are both impossible then.
+#[tokio::test]
+async fn a_drain_into_a_store_that_lost_its_data_is_migrated_back() {
+    let watchdog = Watchdog::start().expect("threads");
+    let mut stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Draining)).await.expect("nobody is there to wait for");
+    stores.seal().await;
+    let client = stores.client();
+    let last = stores.token(&client).await.expect("answered").expect("free");
+    assert_eq!(put(&client, "kept", "1", last.get()).await, Fenced::Accepted);
+    let early = stores.exchanged().migration().step(FINISH).await;
+    assert!(matches!(early, Err(MigrationError::AnotherMigration)), "it still has its data: {early:?}");
+
+    stores.target = MemoryBackend::new(watchdog.context());
+    for goal in [FINISH, Goal::Abort] {
+        stores.migration().step(goal).await.expect_err("the danger is there");
+    }
+    go(&stores.exchanged().migration(), FINISH).await.expect("moved back");
+    assert!(stores.token(&stores.source).await.expect("open") > Some(last));
+    assert_eq!(got(&stores.source, "kept").await, Some(("1".to_owned(), last.get())));
+}
+
+/// The source restarts with the record of an earlier stage, and without its seal.
+#[tokio::test]
+async fn a_source_that_restarts_from_older_data_while_it_drains_is_reported_and_not_returned_to() {
+    let watchdog = Watchdog::start().expect("threads");
+    for stage in [Stage::Both, Stage::Draining] {
+        let mut stores = Stores::new(&watchdog);
+        go_until(&stores.migration(), FINISH, Some(stage)).await.expect("moved");
+        let (place, older) = (name("leasehold:migration"), MemoryBackend::new(watchdog.context()));
+        let record = stores.source.get(&place, "out").await.expect("answered").expect("it is there");
+        older.put(&place, "out", &record.value, record.token).await.expect("answered");
+        let floor = Token::from_parts(stores.source.epoch().await.expect("answered"), 0).expect("legal");
+        older.raise_floor(None, floor).await.expect("answered");
+        go_until(&stores.migration(), FINISH, Some(Stage::Target)).await.expect("moved");
+        let last = stores.token_of_the_fleet().await;
+        assert!(!stores.migration().status().await.expect("answered").is_seal_lost);
+
+        stores.source = older;
+        let migration = stores.migration();
+        assert!(migration.status().await.expect("answered").is_seal_lost, "{stage:?}");
+        assert!(matches!(migration.step(Goal::Abort).await, Err(MigrationError::TooLate)), "{stage:?}");
+        go(&migration, FINISH).await.expect("finished");
+        assert!(!migration.status().await.expect("answered").is_seal_lost);
+        assert!(stores.token_of_the_fleet().await > last);
+    }
+}
+
+#[tokio::test]
+async fn a_lease_of_the_target_alone_is_renewed_without_a_call_to_the_source() {
+    let clock = ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+    let stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Draining)).await.expect("nobody is there to wait for");
+    stores.seal().await;
+    let life = Life::of(usize::MAX);
+    let (source, target) = (Arc::new(Mortal::new(&stores.source, &life)), Arc::new(stores.target.clone()));
+    let client = MigratingBackend::new(source, target, watchdog.context()).expect("both can take part");
+    let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
+    assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))));
+    // The last look at the record is too old then.
+    clock.advance(Duration::from_secs(2));
+    let before = life.calls();
+    let renewed = client.renew(&[Renewal::new(request.claim(), TTL, stores.context.now())]).await;
+    assert!(matches!(renewed[..], [Ok(RenewAnswer::Renewed { .. })]), "{renewed:?}");
+    assert_eq!(life.calls(), before);
+}
+
+/// The pause of a name is counted in calls: none of them is the coordinator's, so the number of names does not matter.
+#[tokio::test]
+async fn a_sealed_name_costs_one_call_more() {
+    // A clock that stands still: the record is read only when the client has a reason.
+    let watchdog = Watchdog::with_clock(Arc::new(ManualClock::new())).expect("threads");
+    let stores = Stores::new(&watchdog);
+    let life = Life::of(usize::MAX);
+    let [source, target] =
+        [&stores.source, &stores.target].map(|store| Arc::new(Mortal::new(store, &life)) as _);
+    let client = MigratingBackend::new(source, target, stores.context.clone()).expect("both can take part");
+    let calls = async |text| {
+        let before = life.calls();
+        let request = AcquireRequest::new(name(text), OwnerId::random(), TTL, stores.context.now());
+        assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))), "{text}");
+        life.calls() - before
+    };
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    calls("present").await;
+    let both = calls("both").await;
+    go_until(&stores.migration(), FINISH, Some(Stage::Draining)).await.expect("it has followed");
+    stores.seal().await;
+    // The first one is refused, reads the record, and asks again.
+    assert_eq!([both, calls("first").await, calls("second").await], [2, 5, 3]);
+}
+
+/// The fleet may have left a store because it hangs: renewals and releases do not wait for that one.
+#[tokio::test]
+async fn a_held_lease_outlives_the_store_that_the_fleet_has_left() {
+    for goal in [Goal::Abort, FINISH] {
+        let clock = ManualClock::new();
+        let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+        let stores = Stores::new(&watchdog);
+        let sides = [&stores.source, &stores.target]
+            .map(|store| Faulty::new(Arc::new(store.clone()), watchdog.context()));
+        let [source, target] = sides.clone().map(|store| Arc::new(store) as _);
+        let client = MigratingBackend::new(source, target, watchdog.context()).expect("both can take part");
+        go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+        let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
+        assert!(matches!(client.acquire(&request).await, Ok(Attempt::Granted(_))));
+        let left = &sides[usize::from(goal == Goal::Abort)];
+        left.set(Op::Renew, Fate::Refuse);
+        left.set(Op::Release, Fate::Refuse);
+        let renew = async || client.renew(&[Renewal::new(request.claim(), TTL, stores.context.now())]).await;
+        assert!(matches!(renew().await[..], [Err(_)]), "the danger: it needs both stores");
+        go(&stores.migration(), goal).await.expect("moved");
+        clock.advance(Duration::from_secs(2));
+        assert!(matches!(renew().await[..], [Ok(RenewAnswer::Renewed { .. })]), "{goal:?}");
+        let released = client.release(&ReleaseRequest::new(request.claim(), stores.context.now())).await;
+        assert!(goal == FINISH || matches!(released, Ok(Released::Released)), "{released:?}");
+        assert!(stores.token_of_the_fleet().await.is_some(), "{goal:?}");
+    }
+}
+
 /// An owner whose attempt locked the target while clients locked both, and who heard nothing of it, asks again after the
 /// switch. The token that the target has for him was nobody's, and may be an old one.
 #[tokio::test]
@@ -454,7 +642,7 @@ async fn an_attempt_that_is_repeated_after_the_switch_has_a_token_of_its_own() {
     let request = AcquireRequest::new(name("job"), OwnerId::random(), TTL, stores.context.now());
     let Ok(Attempt::Granted(unheard)) = client.acquire(&request).await else { panic!("it is free") };
     client.close().await;
-    for stage in [Stage::Sealed, Stage::Target] {
+    for stage in [Stage::Draining, Stage::Target] {
         assert_eq!(migration.step(FINISH).await.expect("answered"), Moved::To(stage));
     }
     let Ok(Attempt::Granted(grant)) = stores.client().acquire(&request).await else {
@@ -495,7 +683,7 @@ async fn a_lost_source_is_given_up_by_the_operators_word_alone() {
     assert_eq!(migration.step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
     let mut last = stores.token_of_the_fleet().await;
     // Taken back after the seal, so that the source is in a later epoch than the target has seen.
-    assert_eq!(migration.step(FINISH).await.expect("answered"), Moved::To(Stage::Sealed));
+    assert_eq!(migration.step(FORCE).await.expect("answered"), Moved::To(Stage::Sealed));
     for stage in [Stage::Opening, Stage::Both] {
         assert_eq!(migration.step(Goal::Abort).await.expect("answered"), Moved::To(stage));
     }
@@ -741,7 +929,7 @@ async fn freeze_at(
 /// The frozen coordinator seals, aborts and finishes. Others abort, finish, or finish and move back before it continues.
 #[tokio::test]
 async fn late_calls_of_a_frozen_coordinator_undo_nothing() {
-    const WAYS: &[Way] = &[(FINISH, Some(Stage::Sealed)), (Goal::Abort, None), (FINISH, None)];
+    const WAYS: &[Way] = &[(FORCE, Some(Stage::Sealed)), (Goal::Abort, None), (FINISH, None)];
     let watchdog = Watchdog::start().expect("threads");
     let mut late = 0;
     for (goal, moves_back) in [(Goal::Abort, false), (FINISH, false), (FINISH, true)] {
@@ -812,16 +1000,23 @@ async fn a_late_copy_overwrites_no_value_of_the_fleet() {
 #[tokio::test]
 async fn a_seal_that_was_broken_by_hand_is_set_again_before_the_switch() {
     let watchdog = Watchdog::start().expect("threads");
-    let stores = Stores::new(&watchdog);
-    go_until(&stores.migration(), FINISH, Some(Stage::Sealed)).await.expect("sealed");
-    let refused = stores.exchanged().migration().step(FINISH).await;
-    assert!(matches!(refused, Err(MigrationError::AnotherMigration)), "{refused:?}");
-    leasehold_core::LeaseAdmin::raise_epoch(&stores.client()).await.expect_err("it would reopen the source");
-    leasehold_core::LeaseAdmin::raise_epoch(&stores.source).await.expect("raised");
-    let before = stores.token(&stores.source).await.expect("it grants again");
-    go(&stores.migration(), FINISH).await.expect("finished");
-    assert!(stores.token_of_the_fleet().await > before);
-    stores.token(&stores.source).await.expect_err("sealed");
+    for (goal, stage) in [(FORCE, Stage::Sealed), (FINISH, Stage::Draining)] {
+        let stores = Stores::new(&watchdog);
+        go_until(&stores.migration(), goal, Some(stage)).await.expect("sealed");
+        if stage == Stage::Draining {
+            stores.seal().await;
+        }
+        let refused = stores.exchanged().migration().step(FINISH).await;
+        assert!(matches!(refused, Err(MigrationError::AnotherMigration)), "{refused:?}");
+        let raised = leasehold_core::LeaseAdmin::raise_epoch(&stores.client()).await;
+        assert_eq!(raised.is_ok(), stage == Stage::Draining, "the target is enough there: {raised:?}");
+        stores.token(&stores.source).await.expect_err("it was not reopened");
+        leasehold_core::LeaseAdmin::raise_epoch(&stores.source).await.expect("raised");
+        let before = stores.token(&stores.source).await.expect("it grants again");
+        go(&stores.migration(), FINISH).await.expect("finished");
+        assert!(stores.token_of_the_fleet().await > before);
+        stores.token(&stores.source).await.expect_err("sealed");
+    }
 }
 
 /// Two coordinators freeze on their way to the seal, at every pair of points. The first one continues first.
@@ -833,10 +1028,10 @@ async fn an_overtaken_coordinator_never_lifts_the_source_into_the_targets_epoch(
         for second in 0.. {
             let stores = Stores::new(&watchdog);
             go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
-            let Some(overtaken) = freeze_at(&stores, first, &[(FINISH, Some(Stage::Sealed))]).await else {
+            let Some(overtaken) = freeze_at(&stores, first, &[(FORCE, Some(Stage::Sealed))]).await else {
                 break 'all;
             };
-            let Some(later) = freeze_at(&stores, second, &[(FINISH, Some(Stage::Sealed))]).await else {
+            let Some(later) = freeze_at(&stores, second, &[(FORCE, Some(Stage::Sealed))]).await else {
                 break;
             };
             overtaken.await;
@@ -911,7 +1106,7 @@ async fn exchanged_stores_are_refused_while_a_migration_runs() {
     let watchdog = Watchdog::start().expect("threads");
     let stores = Stores::new(&watchdog);
     let wrong = stores.exchanged();
-    for stage in [Stage::Both, Stage::Sealed] {
+    for stage in [Stage::Both, Stage::Draining] {
         go_until(&stores.migration(), FINISH, Some(stage)).await.expect("moved");
         let refused = wrong.token(&wrong.client()).await.expect_err("it would lock the target alone");
         assert!(

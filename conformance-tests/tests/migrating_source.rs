@@ -4,6 +4,6 @@
 mod harness;
 
 use leasehold_conformance::conformance_main;
-use leasehold_core::migrate::Phase;
+use leasehold_core::migrate::Stage;
 
-conformance_main!(|| harness::Migrating::new(Phase::Source));
+conformance_main!(|| harness::Migrating::new(Stage::Source));

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use leasehold::migrate::{Goal, MigratingBackend, Migration, Moved, Property, Stage};
+use leasehold::migrate::{Goal, MigratingBackend, Migration, Moved, Property, Stage, Waiting, decide};
 use leasehold::{
     Attempt, Effect, ErrorKind, LeaseBackend, MemoryBackend, Page, Released, RenewAnswer, Token, Watchdog,
     connect,
@@ -71,7 +71,7 @@ async fn every_store_is_sealed_and_opened_again() {
         assert_eq!(seen.epoch().await.expect("answered"), 0, "{url}");
 
         let floor = |epoch| Token::from_parts(epoch, 0).expect("legal");
-        let seal = leasehold::migrate::decide::seal(1).expect("legal");
+        let seal = decide::seal(1).expect("legal");
         for floor in [seal, floor(1), floor(seal.epoch())] {
             admin.raise_floor(None, floor).await.expect("answered");
         }
@@ -155,7 +155,7 @@ async fn garbage_collection_lowers_no_token_and_ends_no_lease() {
 /// On ZooKeeper a place in the queue takes a token, so a sealed store refuses it. That must not end the wait.
 #[tokio::test]
 async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
-    const FINISH: Goal = Goal::Finish { over_strangers: false };
+    const FINISH: Goal = Goal::Finish { over_strangers: true };
     let servers = Servers::start();
     let watchdog = Watchdog::start().expect("threads");
     for url in servers.urls("waiting") {
@@ -183,7 +183,7 @@ async fn a_wait_that_begins_while_the_source_is_sealed_ends_with_a_grant() {
 /// seal, it would retry without a pause, and a few such clients take the time that renewals need.
 #[tokio::test]
 async fn a_waiter_does_not_spin_in_any_stage() {
-    const FINISH: Goal = Goal::Finish { over_strangers: false };
+    const FINISH: Goal = Goal::Finish { over_strangers: true };
     const WINDOW: Duration = Duration::from_millis(800);
     /// The pauses of a sealed store grow by a half from 5 ms, so 14 fit into the window. A slow machine makes fewer.
     const ATTEMPTS_MAX: usize = 16;
@@ -250,4 +250,104 @@ async fn an_acquire_that_spans_the_switch_is_granted() {
     assert_eq!(migration.step(finish).await.expect("answered"), Moved::To(Stage::Sealed));
     let epoch = target.facets().admin.expect("for people").raise_epoch().await.expect("raised");
     assert_eq!(granted(&client, &asked).await.token.epoch(), epoch);
+}
+
+/// Each store as the source of a drain. A stranger holds one name, and another one waits in line for it.
+#[tokio::test]
+async fn the_fleet_works_while_every_store_drains() {
+    const FINISH: Goal = Goal::Finish { over_strangers: false };
+    const SOON: Duration = Duration::from_secs(20);
+    let servers = Servers::start();
+    let watchdog = Watchdog::start().expect("threads");
+    let ttl = Duration::from_secs(10);
+    for url in servers.urls("draining") {
+        let source = connect(&url, &watchdog).await.expect("it answers");
+        let plain = connect(&url, &watchdog).await.expect("it answers");
+        let target = Arc::new(MemoryBackend::new(watchdog.context()));
+        let migration = Migration::new(Arc::clone(&source), Arc::clone(&target) as _, watchdog.context());
+        let migration = migration.expect("both take part").accepting(Property::ALL);
+        let client = MigratingBackend::new(source, target, watchdog.context()).expect("both take part");
+        for stage in [Stage::Both, Stage::Draining] {
+            assert_eq!(migration.step(FINISH).await.expect(&url), Moved::To(stage));
+        }
+        let both = grant(&client, "both", ttl).await;
+        let his = grant(&*plain, "job", ttl).await;
+        let mut queued = request("job", ttl);
+        let place = plain.waiter(&queued).await.expect(&url);
+        let moved = migration.step(FINISH).await.expect(&url);
+        assert!(matches!(moved, Moved::Waiting(Waiting::Strangers { count: 1, .. })), "{url}: {moved:?}");
+
+        let alone = grant(&client, "alone", ttl).await;
+        assert!(alone.token.epoch() > his.token.epoch(), "{url}");
+        for text in ["both", "job", "alone"] {
+            let refused = client.acquire(&request(text, ttl)).await.expect(&url);
+            assert!(matches!(refused, Attempt::Held(seen) if seen.holder.is_some()), "{url}: {text}");
+        }
+        let mut asking = request("job", ttl);
+        let mut waiter = client.waiter(&asking).await.expect(&url);
+        release(&*plain, &his).await;
+        queued.sent_at = watchdog.context().now();
+        let late = plain.acquire(&queued).await;
+        assert!(!matches!(late, Ok(Attempt::Granted(_))), "{url}: a place in line got past the seal");
+        drop(place);
+        let waiting = async {
+            loop {
+                asking.sent_at = watchdog.context().now();
+                match client.acquire(&asking).await.expect(&url) {
+                    Attempt::Granted(grant) => return grant,
+                    Attempt::Held(seen) => waiter.wait(&seen).await,
+                }
+            }
+        };
+        let next = tokio::time::timeout(SOON, waiting).await.expect(&url);
+        assert!(next.token > his.token, "{url}");
+        for held in [both, alone, next] {
+            assert!(matches!(renew(&client, &held).await, RenewAnswer::Renewed { .. }), "{url}: {held:?}");
+            assert!(matches!(release(&client, &held).await, Released::Released), "{url}: {held:?}");
+        }
+    }
+}
+
+/// Redis is sealed name by name, and an ordinary grant reads its name's floor only. A client that does not know the epoch
+/// reads the namespace's too, and is refused earlier. From then on everybody has to be.
+#[tokio::test]
+async fn a_name_that_redis_refused_once_stays_refused() {
+    let redis = leasehold_testkit::redis::RedisServer::plain().expect("apt-get install redis-server");
+    let watchdog = Watchdog::start().expect("threads");
+    let ttl = Duration::from_secs(10);
+    let knowing = connect(&redis.url(), &watchdog).await.expect("it answers");
+    let newcomer = connect(&redis.url(), &watchdog).await.expect("it answers");
+    knowing.facets().admin.expect("for people").raise_epoch().await.expect("raised");
+    for text in ["job", "other"] {
+        release(&*knowing, &grant(&*knowing, text, ttl).await).await;
+    }
+    // As a coordinator that has died before it came to the names.
+    let keys = redis.must(["KEYS", "*:m"]);
+    let namespace = keys.items()[0].text().expect("the namespace's floor");
+    redis.must(["SET", &namespace, &format!("0002{}", Token::NATIVE_MAX)]);
+    grant(&*knowing, "other", ttl).await;
+    for client in [&newcomer, &knowing] {
+        let refused = client.acquire(&request("job", ttl)).await.expect_err("sealed");
+        assert_eq!(refused.kind(), ErrorKind::TokenRegression, "{refused}");
+    }
+}
+
+/// What `leasehold_watch_lag_seconds` is made of.
+#[tokio::test]
+async fn a_waiter_that_every_store_notifies_has_no_lag() {
+    let (servers, watchdog) = (Servers::start(), Watchdog::start().expect("threads"));
+    let ttl = Duration::from_secs(10);
+    for url in servers.urls("lag") {
+        let store = connect(&url, &watchdog).await.expect("it answers");
+        let (held, asking) = (grant(&*store, "job", ttl).await, request("job", ttl));
+        let mut waiter = store.waiter(&asking).await.expect(&url);
+        let Attempt::Held(seen) = store.acquire(&asking).await.expect(&url) else { panic!("{url}: held") };
+        // Long enough to open its watch. Then the release is the only thing that ends its wait within seconds.
+        while tokio::time::timeout(Duration::from_millis(500), waiter.wait(&seen)).await.is_ok() {}
+        tokio::join!(waiter.wait(&seen), async {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            release(&*store, &held).await
+        });
+        assert_eq!(waiter.lag(), Some(Duration::ZERO), "{url}");
+    }
 }

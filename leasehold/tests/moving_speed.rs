@@ -24,8 +24,10 @@ const BUSY: usize = 20;
 
 /// An acquire in both stores takes no longer than this part of what it takes in each of them.
 const BOTH_MAX: f64 = 1.2;
-/// No busy name is without a grant for longer, when few names are held.
+/// No busy name is without a grant for longer when its tokens change their epoch, however many names are held.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Nor at any other time, while the coordinator takes its share of the processors to compare names.
+const GAP_MAX: Duration = Duration::from_millis(200);
 /// What the coordinator does to switch with all those names.
 const SWITCH_MAX: Duration = Duration::from_secs(10);
 
@@ -77,24 +79,32 @@ impl Stores {
         })
     }
 
-    /// Switches the fleet while names are taken again and again: the time that it took, and the longest pause of each.
-    async fn switch(&self, migration: &Migration) -> (Duration, Vec<Duration>) {
+    /// Switches the fleet while names are taken again and again: the time that it took, the longest pause of a name at a
+    /// change of its epoch, and the longest gap between any two of its grants.
+    async fn switch(&self, migration: &Migration) -> [Duration; 3] {
         let is_over = Arc::new(AtomicBool::new(false));
         let workers: Vec<_> = (0..BUSY)
             .map(|n| {
                 let (client, is_over) = (self.client(), Arc::clone(&is_over));
                 tokio::spawn(async move {
-                    let (name, mut last, mut longest) = (format!("busy/{n}"), None, Duration::ZERO);
+                    let (name, mut last) = (format!("busy/{n}"), None::<(Instant, u64)>);
+                    let (mut pause, mut gap) = (Duration::ZERO, Duration::ZERO);
                     while !is_over.load(Ordering::Relaxed) {
                         if let Ok(Attempt::Granted(held)) = try_attempt(&*client, &request(&name, TTL)).await
                         {
-                            longest = longest.max(last.as_ref().map_or(Duration::ZERO, Instant::elapsed));
+                            if let Some((at, epoch)) = last {
+                                gap = gap.max(at.elapsed());
+                                if epoch != held.token.epoch() {
+                                    pause = pause.max(at.elapsed());
+                                }
+                            }
                             release(&*client, &held).await;
-                            last = Some(Instant::now());
+                            last = Some((Instant::now(), held.token.epoch()));
                         }
                         tokio::time::sleep(Duration::from_millis(2)).await;
                     }
-                    longest
+                    assert!(!pause.is_zero(), "{name} was busy through the switch");
+                    (pause, gap)
                 })
             })
             .collect();
@@ -102,12 +112,12 @@ impl Stores {
         let took = step_to(migration, Stage::Target).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
         is_over.store(true, Ordering::Relaxed);
-        let mut pauses = Vec::new();
+        let (mut pause, mut gap) = (Duration::ZERO, Duration::ZERO);
         for worker in workers {
-            pauses.push(worker.await.expect("it stopped"));
+            let own = worker.await.expect("it stopped");
+            (pause, gap) = (pause.max(own.0), gap.max(own.1));
         }
-        pauses.sort_unstable();
-        (took, pauses)
+        [took, pause, gap]
     }
 }
 
@@ -141,9 +151,10 @@ async fn what_a_migration_costs() {
     let [source, target, both] = few.acquire_times().await;
     let part = both.as_secs_f64() / (source + target).as_secs_f64();
     println!("acquire: Redis {source:.0?}, etcd {target:.0?}, both {both:.0?}: {part:.2} of the sum");
-    let (switched, pauses) = few.switch(&migration).await;
-    println!("few names: switched in {switched:.2?}; longest pause of each busy one: {pauses:.0?}");
-    let longest = pauses.last().copied();
+    let [switched, few_pause, few_gap] = few.switch(&migration).await;
+    println!(
+        "few names: switched in {switched:.2?}; longest pause {few_pause:.0?}, longest gap {few_gap:.0?}"
+    );
 
     let many = Stores::connect(&redis, &etcd, "many").await;
     let (client, migration) = (many.client(), many.migration());
@@ -166,12 +177,13 @@ async fn what_a_migration_costs() {
     // The last look at the record is too old then.
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     let carried = renew().await;
-    let (switched, pauses) = many.switch(&migration).await;
+    let [switched, pause, gap] = many.switch(&migration).await;
     let left = renew().await;
     println!("{HELD} held names: carried in {carried:.2?}, switched in {switched:.2?}, left in {left:.2?}");
-    println!("longest pause of each busy name beside them: {pauses:.0?}");
+    println!("busy names beside them: longest pause {pause:.0?}, longest gap {gap:.0?}");
 
     assert!(part <= BOTH_MAX, "an acquire in both took {part:.2} of the sum");
-    assert!(longest <= Some(PAUSE_MAX), "a name paused for {longest:?} at the switch");
+    let (pause, gap) = (pause.max(few_pause), gap.max(few_gap));
+    assert!(pause <= PAUSE_MAX && gap <= GAP_MAX, "a name paused for {pause:?}, and had a gap of {gap:?}");
     assert!(switched <= SWITCH_MAX, "{HELD} names were switched in {switched:?}");
 }

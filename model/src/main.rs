@@ -10,7 +10,7 @@ fn main() -> ExitCode {
     for argument in std::env::args().skip(1) {
         if let Err(why) = set(&mut scope, &argument) {
             eprintln!(
-                "{argument}: {why}. Write clients=, strangers=, attempts=, steps=, aborts=, coordinators=, repeats=, lossy= or without="
+                "{argument}: {why}. Write clients=, strangers=, attempts=, steps=, aborts=, coordinators=, repeats=, lossy=, drain= or without="
             );
             return ExitCode::from(64);
         }
@@ -37,6 +37,15 @@ fn set(scope: &mut Scope, argument: &str) -> Result<(), String> {
     }
     if name == "lossy" {
         scope.is_lossy = value.parse().map_err(|_| "true or false belongs here")?;
+        return Ok(());
+    }
+    if name == "drain" {
+        scope.over_strangers = match value {
+            "never" => &[true],
+            "always" => &[false],
+            "maybe" => &[true, false],
+            _ => return Err("never, always or maybe belongs here".to_owned()),
+        };
         return Ok(());
     }
     let number = value.parse().map_err(|_| "a small number belongs here")?;

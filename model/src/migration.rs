@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use leasehold_core::Token;
 use leasehold_core::migrate::decide::{
-    AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Side, Situation, Stage, Verdict,
+    AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Seal, Side, Situation, Stage, Verdict,
     carry, epoch_without_source, floor_after_switch, next_move, next_step, seal, verdict,
 };
 use stateright::{Model, Property};
@@ -57,6 +57,14 @@ pub enum Mutant {
     EpochChosenLate,
     /// The seal is the last token there is, and an abort lowers it.
     SealLowered,
+    /// A sealed name is taken in the target without a look at who has it in the source.
+    SourceNotInspected,
+    /// A client passes a seal that an abort can still lift.
+    AnySealPassed,
+    /// The target's token is written back to a source that is not sealed yet.
+    WrittenBackWhileDraining,
+    /// An abort reopens a source that drains.
+    DrainTakenBack,
 }
 
 /// Without the seal: presences alone keep clients apart.
@@ -64,7 +72,7 @@ pub const NO_SEAL: [Mutant; 2] = [Mutant::NotSealed, Mutant::StrangersNotAwaited
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 16] = [
+    pub const ALL: [Mutant; 20] = [
         Mutant::ClientsNotAwaited,
         Mutant::NoSecondLook,
         Mutant::GrantOutlivesPresence,
@@ -81,6 +89,10 @@ impl Mutant {
         Mutant::OppositeOrder,
         Mutant::EpochChosenLate,
         Mutant::SealLowered,
+        Mutant::SourceNotInspected,
+        Mutant::AnySealPassed,
+        Mutant::WrittenBackWhileDraining,
+        Mutant::DrainTakenBack,
     ];
 }
 
@@ -103,6 +115,8 @@ pub struct Scope {
     pub repeats: u8,
     /// The source may be lost for good, and given up then.
     pub is_lossy: bool,
+    /// How coordinators may finish: by sealing first (true), or by a drain (false).
+    pub over_strangers: &'static [bool],
     /// Rules that are left out.
     pub without: &'static [Mutant],
 }
@@ -173,6 +187,8 @@ pub struct Client {
     attempt: u8,
     /// The phase it acted in last.
     last: Option<Phase>,
+    /// It has read that the source drains, and the epoch of the target's own grants.
+    draining: Option<u64>,
     is_stranger: bool,
 }
 
@@ -269,6 +285,8 @@ pub enum Action {
     Prepare(u8),
     /// It writes.
     Commit(u8),
+    /// While the source drains, a grant of another name lifts all of the target.
+    Spill,
     /// The source is lost for good.
     Lose,
     /// An operator says so, and the target goes on alone.
@@ -289,6 +307,7 @@ impl Scope {
         coordinators: 1,
         repeats: 0,
         is_lossy: false,
+        over_strangers: &[true],
         without: &[],
     };
 
@@ -307,6 +326,7 @@ impl Scope {
     /// One step of an acquire.
     fn step(&self, state: &mut State, c: usize, phase: Phase, mut locks: Locks) {
         let owner = (c as u8, state.clients[c].attempt);
+        let draining = state.clients[c].draining;
         let is_opposite = self.lacks(Mutant::OppositeOrder) && c == 0 && phase == Phase::Both;
         let step = match next_step(phase, &locks) {
             _ if is_opposite && locks.target.is_none() => AcquireStep::Lock(Side::Target),
@@ -316,13 +336,38 @@ impl Scope {
             step => step,
         };
         match step {
-            AcquireStep::Lock(Side::Source) | AcquireStep::WriteBack { .. } if state.is_lost => return,
+            AcquireStep::Lock(Side::Source)
+            | AcquireStep::WriteBack { .. }
+            | AcquireStep::InspectSource
+            | AcquireStep::ReadRecord
+                if state.is_lost =>
+            {
+                return;
+            }
+            // Some stores tell of their seal before they look at the name.
+            AcquireStep::Lock(Side::Source) if draining.is_some() && state.source.is_sealed() => {
+                locks.seal = Seal::Met
+            }
             AcquireStep::Lock(Side::Source) => match state.source.acquire(owner, None) {
                 None => return,
                 token => locks.source = token,
             },
+            AcquireStep::InspectSource => {
+                let is_taken = state.source.lock.is_some_and(|(holder, _)| holder != owner);
+                if is_taken && !self.lacks(Mutant::SourceNotInspected) {
+                    return;
+                }
+                locks.seal = Seal::Passed;
+            }
+            AcquireStep::ReadRecord => {
+                let is_draining = state.stage == Stage::Draining;
+                locks.is_still_draining = Some(is_draining && !self.lacks(Mutant::WrittenBackWhileDraining));
+            }
             AcquireStep::Lock(Side::Target) => {
-                let lifted = Token::from_parts(state.epoch, 0).ok().filter(|_| phase == Phase::Target);
+                let phase = locks.seal.phase(phase);
+                let lifted = Token::from_parts(draining.unwrap_or(state.epoch), 0)
+                    .ok()
+                    .filter(|_| phase == Phase::Target);
                 // Without an epoch of its own the target has no such floor either.
                 let is_told = !self.lacks(Mutant::OldTokenKept) && !self.lacks(Mutant::EpochNotRaised);
                 let floor = floor_after_switch(phase, lifted).filter(|_| is_told);
@@ -340,7 +385,7 @@ impl Scope {
             AcquireStep::Grant(token) => {
                 state.went_back |= Some(token) <= state.highest;
                 state.highest = state.highest.max(Some(token));
-                state.clients[c].at = At::Holding(phase, token);
+                state.clients[c].at = At::Holding(locks.seal.phase(phase), token);
                 return;
             }
         }
@@ -350,7 +395,7 @@ impl Scope {
     /// The first phase in which the client believes something, and those in which it is present.
     fn presences(state: &State) -> Vec<Phase> {
         let mut present = Vec::new();
-        for client in state.clients.iter().filter(|client| !client.is_stranger) {
+        for client in state.clients.iter().filter(|client| !client.is_stranger && client.draining.is_none()) {
             match client.at {
                 At::Registered(phase) | At::Acting(phase, _) | At::Holding(phase, _) => present.push(phase),
                 At::Carrying(phase, _, next) => present.extend([phase, next]),
@@ -369,6 +414,9 @@ impl Scope {
         let mut present = Self::presences(state);
         if self.lacks(Mutant::ClientsNotAwaited) {
             present.clear();
+        }
+        if self.lacks(Mutant::DrainTakenBack) && (goal, stage) == (Goal::Abort, Stage::Draining) {
+            return Move::Open;
         }
         let holder = |store: &Store| store.lock.map(|(owner, _)| owner);
         let is_stranger = state.source.lock.is_some() && holder(&state.source) != holder(&state.target);
@@ -390,15 +438,16 @@ impl Scope {
                 (Stage::Both, epoch)
             }
             Move::BackToSource => (Stage::Source, epoch),
-            Move::Seal => {
+            Move::Seal | Move::Drain => {
+                let to = if next == Move::Seal { Stage::Sealed } else { Stage::Draining };
                 if self.steps == Self::ENDLESS {
                     // Each coordinator that dies here would lift them once more, and the states had no end.
-                    return Some((Stage::Sealed, epoch));
+                    return Some((to, epoch));
                 }
                 let epoch = if self.lacks(Mutant::EpochChosenLate) { state.unused_epoch()? } else { epoch };
                 state.source.lift(epoch);
                 state.target.lift(epoch);
-                (Stage::Sealed, epoch)
+                (to, epoch)
             }
             Move::Switch => {
                 if !self.lacks(Mutant::EpochNotRaised) {
@@ -434,7 +483,8 @@ impl Model for Scope {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let client = |is_stranger| Client { at: At::Away, attempt: 0, last: None, is_stranger };
+        let client =
+            |is_stranger| Client { at: At::Away, attempt: 0, last: None, draining: None, is_stranger };
         let mut clients = vec![client(false); usize::from(self.clients)];
         clients.extend(vec![client(true); usize::from(self.strangers)]);
         vec![State {
@@ -469,7 +519,7 @@ impl Model for Scope {
                     if may_try {
                         actions.push(Action::Step(c));
                     }
-                    if locks != Locks::default() {
+                    if locks.is_any() {
                         actions.extend([Action::End(c, true), Action::End(c, false)]);
                         actions.extend((state.repeats < self.repeats).then_some(Action::Repeat(c)));
                     } else {
@@ -478,7 +528,7 @@ impl Model for Scope {
                 }
                 At::Holding(phase, _) => {
                     actions.extend([Action::End(c, true), Action::End(c, false)]);
-                    if !client.is_stranger && phase != state.stage.phase() {
+                    if !client.is_stranger && phase != state.stage.phase() && phase != Phase::Target {
                         actions.push(Action::Follow(c));
                     }
                     if self.lacks(Mutant::GrantOutlivesPresence) && phase != Phase::Target {
@@ -514,11 +564,12 @@ impl Model for Scope {
                 .filter(|(_, is_there)| *is_there)
                 .map(|(phase, _)| Action::Vanish(phase)),
         );
+        actions.extend((state.stage == Stage::Draining).then_some(Action::Spill));
         if self.is_lossy {
             // Leases that are held in the source alone are over by then.
             let is_alone = |client: &Client| match client.at {
                 At::Holding(phase, _) | At::Carrying(phase, _, _) => phase == Phase::Source,
-                At::Acting(phase, locks) => phase == Phase::Source && locks != Locks::default(),
+                At::Acting(phase, locks) => phase == Phase::Source && locks.is_any(),
                 At::Away | At::Read(_) | At::Registered(_) => false,
             };
             let is_over = self.lacks(Mutant::GivenUpAtOnce) || !state.clients.iter().any(is_alone);
@@ -530,7 +581,8 @@ impl Model for Scope {
         }
         for (k, coordinator) in (0u8..).zip(&state.coordinators).filter(|_| !state.is_lost) {
             if state.begun < self.steps {
-                actions.push(Action::Begin(k, Goal::Finish { over_strangers: self.strangers > 0 }));
+                let finish = |&over_strangers: &bool| Action::Begin(k, Goal::Finish { over_strangers });
+                actions.extend(self.over_strangers.iter().map(finish));
                 if state.aborts < self.aborts {
                     actions.push(Action::Begin(k, Goal::Abort));
                 }
@@ -549,7 +601,12 @@ impl Model for Scope {
         match action {
             Action::Read(c, source_answers) => {
                 let client = &mut state.clients[usize::from(c)];
-                client.at = match self.read(before, source_answers) {
+                let phase = self.read(before, source_answers);
+                let is_passed = before.stage == Stage::Draining
+                    || (before.stage == Stage::Sealed && self.lacks(Mutant::AnySealPassed));
+                client.draining = (is_passed && phase == Some(Phase::Both)).then_some(before.epoch + 1);
+                client.at = match phase {
+                    Some(phase) if client.draining.is_some() => At::Acting(phase, Locks::default()),
                     Some(Phase::Target) => At::Acting(Phase::Target, Locks::default()),
                     Some(phase) => At::Read(phase),
                     None if self.lacks(Mutant::FailsOpen) => At::Acting(client.last?, Locks::default()),
@@ -591,6 +648,7 @@ impl Model for Scope {
                 client.attempt += 1;
                 client.at = match client.at {
                     _ if client.is_stranger => At::Away,
+                    _ if client.draining.is_some() => At::Acting(Phase::Both, Locks::default()),
                     At::Acting(phase, _) | At::Holding(phase, _) => At::Acting(phase, Locks::default()),
                     _ => return None,
                 };
@@ -604,14 +662,15 @@ impl Model for Scope {
                 let At::Acting(phase, _) = client.at else { return None };
                 client.at = At::Away;
                 state.repeats += 1;
-                state.ghosts[phase as usize] |= phase != Phase::Target;
+                state.ghosts[phase as usize] |= client.draining.take().is_none() && phase != Phase::Target;
             }
             Action::Leave(c) => {
                 let client = &mut state.clients[usize::from(c)];
                 match client.at {
                     At::Acting(phase, _) => {
                         client.at = At::Away;
-                        state.ghosts[phase as usize] |= phase != Phase::Target;
+                        state.ghosts[phase as usize] |=
+                            client.draining.take().is_none() && phase != Phase::Target;
                     }
                     // The mutant: still believing, and not seen any more.
                     At::Holding(_, token) => client.at = At::Holding(Phase::Target, token),
@@ -625,7 +684,7 @@ impl Model for Scope {
                 if next != Phase::Target && (before.is_lost || before.source.is_sealed()) {
                     return None;
                 }
-                client.at = At::Carrying(phase, token, next);
+                (client.at, client.draining) = (At::Carrying(phase, token, next), None);
             }
             Action::Carry(c) => {
                 let client = state.clients[usize::from(c)];
@@ -662,6 +721,7 @@ impl Model for Scope {
                 store.lock = None;
             }
             Action::Vanish(phase) => state.ghosts[usize::from(phase)] = false,
+            Action::Spill => state.target.lift(state.epoch + 1),
             Action::Lose => state.is_lost = true,
             Action::GiveUp => {
                 state.epoch = epoch_without_source(state.target.epoch() + 1);
@@ -679,12 +739,12 @@ impl Model for Scope {
                 let Coordinator::Began(may_write, read, goal) = before.coordinators[usize::from(k)] else {
                     return None;
                 };
-                if matches!((goal, read.0), (Goal::Finish { .. }, Stage::Sealed)) {
+                if matches!((goal, read.0), (Goal::Finish { .. }, Stage::Sealed | Stage::Draining)) {
                     self.seal(&mut state, read.1);
                 }
                 let next = self.decide(&state, read.0, goal);
                 let mut read = read;
-                if next == Move::Seal {
+                if matches!(next, Move::Seal | Move::Drain) {
                     // The epoch is chosen now, and confirmed by the record's version. It may reach the stores at any time.
                     let epoch = state.unused_epoch().filter(|_| may_write)?;
                     if self.steps != Self::ENDLESS && !self.lacks(Mutant::EpochRaisedAtStart) {

@@ -8,6 +8,8 @@ use leasehold_model::migration::{Mutant, NO_SEAL, Scope, can_always_finish, chec
 const MIXED: Scope = Scope { clients: 1, strangers: 1, ..Scope::SMALL };
 /// The same with two coordinators that both go forward.
 const RIVALS: Scope = Scope { coordinators: 2, ..MIXED };
+/// The fleet goes on while the source is being sealed.
+const DRAINED: Scope = Scope { over_strangers: &[false], ..MIXED };
 
 fn holds(scope: Scope) {
     match check(scope) {
@@ -35,6 +37,24 @@ fn a_migration_can_always_be_finished() {
     println!("{states} states lead on: {ENDLESS:?}");
     // Without its steps a coordinator gets nowhere: the walk sees that.
     assert!(can_always_finish(Scope { steps: 2, ..MIXED }).is_err());
+}
+
+#[test]
+fn a_fleet_is_safe_while_the_source_drains() {
+    holds(Scope { attempts: 2, ..DRAINED });
+    holds(Scope { repeats: 1, ..DRAINED });
+    holds(Scope { is_lossy: true, ..DRAINED });
+    holds(Scope { clients: 2, strangers: 0, ..DRAINED });
+    can_always_finish(Scope { steps: Scope::ENDLESS, ..DRAINED }).unwrap_or_else(|told| panic!("{told}"));
+}
+
+#[test]
+fn each_rule_of_the_drain_is_needed() {
+    fails(Scope { without: &[Mutant::SourceNotInspected], ..DRAINED });
+    fails(Scope { without: &[Mutant::StrangersNotAwaited], ..DRAINED });
+    fails(Scope { without: &[Mutant::WrittenBackWhileDraining], attempts: 2, ..DRAINED });
+    fails(Scope { without: &[Mutant::DrainTakenBack], steps: 5, aborts: 1, ..DRAINED });
+    fails(Scope { without: &[Mutant::AnySealPassed], aborts: 1, ..MIXED });
 }
 
 #[test]
@@ -129,4 +149,11 @@ fn a_late_seal_changes_nothing() {
 #[ignore = "minutes: `cargo test -p leasehold-model -- --ignored`"]
 fn a_client_is_safe_beside_coordinators_that_finish_and_abort() {
     holds(Scope { strangers: 0, attempts: 2, steps: 6, aborts: 1, ..RIVALS });
+}
+
+/// One of them seals first and takes that back, the other one drains.
+#[test]
+#[ignore = "minutes: `cargo test -p leasehold-model -- --ignored`"]
+fn a_drain_is_safe_beside_a_coordinator_that_seals_and_aborts() {
+    holds(Scope { over_strangers: &[true, false], steps: 6, aborts: 1, ..RIVALS });
 }

@@ -65,6 +65,11 @@ if granted then
   namespace = namespace or ''
   -- A seal binds whatever epoch the client remembers.
   if namespace ~= '' and not after(namespace, stamp) then
+    -- It may not have reached this name's floor yet, which is all that an ordinary grant reads. Refused once, the name
+    -- is taken in another store: nobody may get it here afterwards.
+    if last and last < namespace then
+      last = namespace
+    end
     return refuse('exhausted', now)
   end
   local high = last or namespace

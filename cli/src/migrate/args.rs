@@ -45,7 +45,7 @@ pub(crate) struct MigrateArgs {
     #[arg(long)]
     pub(super) auto: bool,
     /// Seal the old store although clients that do not know of the migration hold names there: nobody gets a new
-    /// lease until those have ended
+    /// lease until those have ended, and all names were compared
     #[arg(long)]
     pub(super) over_strangers: bool,
     /// With `finish`: the old store is lost and does not come back. You say so. A store that still has the migration's
@@ -96,9 +96,10 @@ impl MigrateArgs {
         Ok(match self.action {
             Action::Plan => Job::Plan,
             Action::Status => Job::Status,
-            Action::Start => {
-                Job::Step { goal, until: &[Stage::Both, Stage::Sealed, Stage::Opening, Stage::Target] }
-            }
+            Action::Start => Job::Step {
+                goal,
+                until: &[Stage::Both, Stage::Sealed, Stage::Opening, Stage::Draining, Stage::Target],
+            },
             Action::Advance if !self.auto => {
                 // Not at `sealed`: nobody is granted a name until somebody goes on.
                 Job::Step { goal, until: &[Stage::Source, Stage::Both, Stage::Opening, Stage::Target] }

@@ -79,7 +79,7 @@ async fn connect(
     };
     let target = match client(to).await {
         Err(failure) if matches!(job, Job::Step { goal: Goal::Abort, .. }) && is_silent(&failure) => {
-            write_line(&format!("leasehold: {}; the old store is enough to go back to it", failure.message));
+            write_line(&format!("leasehold: {}; only the old store is asked", failure.message));
             None
         }
         target => Some(target?),

@@ -29,7 +29,7 @@ pub(super) fn waiting_text(waiting: &Waiting) -> String {
         Waiting::Strangers { count, names } => {
             let names: Vec<&str> = names.iter().map(leasehold::LeaseName::as_str).collect();
             format!(
-                "names held in the old store by clients that do not know of the migration: {count} ({}). Give those clients the migrate: URL, or wait until they end. If the old store is sealed, nobody gets a new lease meanwhile",
+                "names held in the old store by clients that do not know of the migration: {count} ({}). Give those clients the migrate: URL, or wait until they end. After --over-strangers nobody gets a new lease meanwhile",
                 names.join(", ")
             )
         }
@@ -42,11 +42,6 @@ pub(super) fn stage_word(status: &MigrationStatus) -> &'static str {
     if status.is_final { "final" } else { status.stage.word() }
 }
 
-/// The old store is behind the new one: it restarted from older data, or came back after it was given up.
-fn is_seal_lost(status: &MigrationStatus) -> bool {
-    status.is_final && !matches!(status.stage, Stage::Sealed | Stage::Target)
-}
-
 /// How many clients are present in a phase.
 pub(super) fn count(status: &MigrationStatus, phase: Phase) -> usize {
     status.clients.iter().filter(|client| client.phase == phase).count()
@@ -54,14 +49,17 @@ pub(super) fn count(status: &MigrationStatus, phase: Phase) -> usize {
 
 pub(super) fn status_text(status: &MigrationStatus) -> String {
     let what = match (status.stage, status.is_final) {
-        _ if is_seal_lost(status) => {
-            "the fleet is on the new store, but the old one is NOT SEALED and grants the same names to clients of its plain URL; repeat `finish`"
+        _ if status.is_seal_lost => {
+            "the fleet uses the new store, but the old one is NOT SEALED and grants the same names to clients of its plain URL; repeat `finish`"
         }
         (_, true) => "the fleet is on the new store; give its clients the new URL when it suits you",
         (Stage::Source, _) => "clients use the old store alone",
         (Stage::Both, _) => "clients lock both stores",
         (Stage::Sealed, _) => "the old store grants nothing more; `finish` or `abort` goes on",
         (Stage::Opening, _) => "the old store is being opened again; `abort` or `finish` goes on",
+        (Stage::Draining, _) => {
+            "clients use the new store alone for each name that has left the old one; `finish` goes on, and it is too late to abort"
+        }
         (Stage::Target, _) => "clients use the new store; `finish` ends the migration",
     };
     let there = status.target_names.map_or_else(|| "?".to_owned(), |count| count.to_string());
@@ -89,7 +87,7 @@ pub(super) fn status_json(status: &MigrationStatus) -> Value {
     };
     json!({
         "stage": stage_word(status),
-        "seal_lost": is_seal_lost(status),
+        "seal_lost": status.is_seal_lost,
         "source_names": status.source_names,
         "target_names": status.target_names,
         "clients_in_source": count(status, Phase::Source),

@@ -8,7 +8,7 @@ use leasehold::migrate::{MigrationStatus, Phase, Stage, Waiting};
 use super::report::{count, stage_word, waiting_text};
 use crate::run::report::write_line;
 
-/// Cells of the bar: ten for each of the steps both, sealed, target, final.
+/// Cells of the bar: ten for each of the steps both, draining or sealed, target, final.
 const CELLS: usize = 40;
 /// Clients that are named in a row.
 const NAMED_MAX: usize = 3;
@@ -58,7 +58,7 @@ fn picture(status: &MigrationStatus, waiting: Option<&Waiting>) -> Vec<String> {
     let full = match (status.stage, status.is_final) {
         (_, true) => CELLS,
         (Stage::Target, _) => quarter * 3,
-        (Stage::Sealed, _) => quarter * 2,
+        (Stage::Sealed | Stage::Draining, _) => quarter * 2,
         // Filled by those who follow.
         (Stage::Both | Stage::Opening, _) => quarter + quarter * followed / clients.max(1) * 9 / 10,
         (Stage::Source, _) => 0,

@@ -1,10 +1,12 @@
-//! Two memory stores with a fleet between them, in one phase of its migration, as one store to be judged.
+//! Two memory stores with a fleet between them, at one stage of its migration, as one store to be judged.
 
 use std::sync::Arc;
 
 use leasehold_conformance::{Fault, FaultInjector, Harness};
-use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Moved, Phase, Stage};
-use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, async_trait};
+use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Movable, Moved, Stage, decide};
+use leasehold_core::{
+    BackendContext, BackendError, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, async_trait,
+};
 use tokio::sync::Mutex;
 
 #[path = "../memory/faults.rs"]
@@ -13,31 +15,36 @@ mod faults;
 use faults::{Breakable, Faults};
 
 pub(crate) struct Migrating {
-    phase: Phase,
+    stage: Stage,
     faults: [Faults; 2],
     stores: Mutex<Option<[MemoryBackend; 2]>>,
 }
 
 impl Migrating {
-    pub(crate) fn new(phase: Phase) -> Self {
-        Migrating { phase, faults: Default::default(), stores: Mutex::default() }
+    pub(crate) fn new(stage: Stage) -> Self {
+        Migrating { stage, faults: Default::default(), stores: Mutex::default() }
     }
 }
 
 /// Moves a fleet that has no clients yet.
 async fn move_to(
-    phase: Phase,
+    stage: Stage,
     stores: &[MemoryBackend; 2],
     context: &BackendContext,
 ) -> Result<(), BackendError> {
     let [source, target] = stores.clone().map(|store| Arc::new(store) as Arc<dyn LeaseBackend>);
     let migration = Migration::new(source, target, context.clone())?;
     let goal = Goal::Finish { over_strangers: false };
-    while migration.status().await.expect("both stores answer").stage.phase() != phase {
+    while migration.status().await.expect("both stores answer").stage != stage {
         let moved = migration.step(goal).await.expect("both stores answer");
         assert!(matches!(moved, Moved::To(_)), "nobody is there to wait for: {moved:?}");
     }
-    if phase == Phase::Target {
+    if stage == Stage::Draining {
+        // As the next step does first.
+        let seal = decide::seal(stores[0].epoch().await?).expect("epochs are left");
+        stores[0].raise_floor(None, seal).await?;
+    }
+    if stage == Stage::Target {
         assert_eq!(migration.step(goal).await.expect("answered"), Moved::To(Stage::Target));
         assert_eq!(migration.step(goal).await.expect("answered"), Moved::Done);
     }
@@ -47,10 +54,11 @@ async fn move_to(
 #[async_trait]
 impl Harness for Migrating {
     fn name(&self) -> &'static str {
-        match self.phase {
-            Phase::Source => "migrating-source",
-            Phase::Both => "migrating-both",
-            Phase::Target => "migrating-target",
+        match self.stage {
+            Stage::Source => "migrating-source",
+            Stage::Draining => "migrating-draining",
+            Stage::Target => "migrating-target",
+            _ => "migrating-both",
         }
     }
 
@@ -58,7 +66,7 @@ impl Harness for Migrating {
         let mut stores = self.stores.lock().await;
         if stores.is_none() {
             let made = [MemoryBackend::new(context.clone()), MemoryBackend::new(context.clone())];
-            move_to(self.phase, &made, &context).await?;
+            move_to(self.stage, &made, &context).await?;
             *stores = Some(made);
         }
         let made = stores.as_ref().expect("made above");
@@ -96,7 +104,7 @@ impl FaultInjector for Migrating {
         let stores = self.stores.lock().await;
         let [source, target] = stores.as_ref().ok_or("nobody has connected")?;
         // The last store that answers: in `both`, what the first one has granted is there already.
-        let last = usize::from(self.phase != Phase::Source);
+        let last = usize::from(self.stage != Stage::Source);
         match fault {
             Fault::LoseNextReply => self.faults[last].lose_next_reply(name),
             Fault::CorruptRecord => self.faults.iter().for_each(|faults| faults.corrupt_record(name)),

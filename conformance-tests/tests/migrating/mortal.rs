@@ -31,6 +31,11 @@ impl Life {
         self.frozen.close();
     }
 
+    /// The calls so far of a client with `usize::MAX` points.
+    pub(crate) fn calls(&self) -> usize {
+        (usize::MAX - self.left.load(Ordering::Relaxed)) / 2
+    }
+
     pub(crate) fn was_thawed(&self) -> bool {
         self.frozen.is_closed()
     }

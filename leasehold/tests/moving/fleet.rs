@@ -434,7 +434,8 @@ pub(crate) async fn there_and_back(urls: [String; 2]) {
     }
     back.until(finish, Stage::Both).await;
     world.works().await;
-    back.until(finish, Stage::Target).await;
+    // No stranger is left, so this one drains.
+    back.until(Goal::Finish { over_strangers: false }, Stage::Target).await;
     world.works().await;
     new.store(true, Ordering::Relaxed);
     for worker in successors {

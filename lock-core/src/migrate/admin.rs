@@ -1,15 +1,14 @@
 //! Operations for people on a fleet that moves: in the store that counts, or in both.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::future::try_join;
 
 use super::backend::{MigratingBackend, one_view, released, unmarked};
-use super::decide::{Phase, Side};
+use super::decide::{self, Phase, Side};
 use super::record::RESERVED;
 use crate::{BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token};
-
-/// Names that are looked up in the target at the same time.
-const NAMES_AT_ONCE: usize = 32;
 
 impl MigratingBackend {
     fn admin(&self, side: Side) -> Result<&dyn LeaseAdmin, BackendError> {
@@ -24,8 +23,23 @@ impl MigratingBackend {
     /// The stores that a phase locks, the source first.
     async fn locked(&self) -> Result<impl Iterator<Item = Side>, BackendError> {
         let phase = self.desk.phase().await?;
-        Ok([Side::Source, Side::Target].into_iter().filter(move |side| phase.locks(*side)))
+        Ok(sides(phase))
     }
+
+    /// The stores that grant from now on. A floor must not lift a source that drains, and would not bind it otherwise: so
+    /// its seal is completed first.
+    async fn granting(&self) -> Result<impl Iterator<Item = Side>, BackendError> {
+        let told = self.desk.told().await?;
+        let epoch =
+            told.lifted.filter(|_| told.is_draining()).and_then(|lifted| lifted.epoch().checked_sub(1));
+        let Some(seal) = epoch.and_then(decide::seal) else { return Ok(sides(told.phase)) };
+        self.admin(Side::Source)?.raise_floor(None, seal).await?;
+        Ok(sides(Phase::Target))
+    }
+}
+
+fn sides(phase: Phase) -> impl Iterator<Item = Side> {
+    [Side::Source, Side::Target].into_iter().filter(move |side| phase.locks(*side))
 }
 
 /// Names that are taken, without those that migrations keep for themselves. Fewer than the page may have: no more are
@@ -53,31 +67,34 @@ pub(super) async fn names(
 impl LeaseAdmin for MigratingBackend {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         let phase = self.desk.phase().await?;
-        let side = if phase == Phase::Target { Side::Target } else { Side::Source };
-        let mut found = names(self.admin(side)?, prefix, page).await?;
-        if phase == Phase::Target {
-            found = found.into_iter().map(unmarked).collect();
-        }
-        if phase == Phase::Both {
-            let target = self.at(Side::Target);
-            let beside = |here: Inspection| async move {
-                let there = target.inspect(&here.name).await?;
-                Ok::<_, BackendError>(one_view(here, there))
+        let listed = async |side| match phase.locks(side) {
+            true => names(self.admin(side)?, prefix, page).await,
+            false => Ok(Vec::new()),
+        };
+        let (here, there) = try_join(listed(Side::Source), listed(Side::Target)).await?;
+        let mut found: BTreeMap<_, _> = here.into_iter().map(|here| (here.name.clone(), here)).collect();
+        for there in there {
+            let seen = match found.remove(&there.name) {
+                Some(here) => one_view(here, there),
+                None => unmarked(there),
             };
-            let both = futures_util::stream::iter(found).map(beside);
-            found = both.buffered(NAMES_AT_ONCE).try_collect().await?;
+            found.insert(seen.name.clone(), seen);
         }
-        Ok(found)
+        // Whatever is on the first page of both is on the first page of each.
+        Ok(found.into_values().take(page.limit.min(Page::LIMIT_MAX)).collect())
     }
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
-        let phase = self.desk.phase().await?;
-        let (mut source, mut fingerprint) = (None, None);
-        if phase.locks(Side::Source) {
-            if phase.locks(Side::Target) {
-                let here = self.at(Side::Source).inspect(&request.name).await?;
-                fingerprint = here.holder().map(|holder| holder.fingerprint.clone());
+        let told = self.desk.told().await?;
+        let (mut phase, mut source, mut fingerprint) = (told.phase, None, None);
+        if phase == Phase::Both {
+            let here = self.at(Side::Source).inspect(&request.name).await?;
+            fingerprint = here.holder().map(|holder| holder.fingerprint.clone());
+            if told.is_draining() && here.free_in.is_none() {
+                phase = Phase::Target;
             }
+        }
+        if phase.locks(Side::Source) {
             source = Some(self.admin(Side::Source)?.force_release(request).await?);
         }
         if !phase.locks(Side::Target) || matches!(source, Some(Released::NotHeld { .. })) {
@@ -100,16 +117,17 @@ impl LeaseAdmin for MigratingBackend {
     }
 
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
-        for side in self.locked().await? {
+        for side in self.granting().await? {
             self.admin(side)?.raise_floor(name, token).await?;
         }
         Ok(())
     }
 
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
-        for side in self.locked().await? {
+        let sides: Vec<Side> = self.granting().await?.collect();
+        for &side in &sides {
             if super::is_sealed(self.at(side)).await? {
-                let message = "a migration has sealed one of the stores, and a new epoch would reopen it; nothing was changed. Finish the migration, or abort it";
+                let message = "a migration has sealed one of the stores, and a new epoch would reopen it; nothing was changed. Finish the migration first";
                 // why: records were read only.
                 return Err(BackendError::new(
                     crate::ErrorKind::ConfigInvalid,
@@ -121,7 +139,7 @@ impl LeaseAdmin for MigratingBackend {
             }
         }
         let mut epoch = 0;
-        for side in self.locked().await? {
+        for side in sides {
             epoch = epoch.max(self.admin(side)?.raise_epoch().await?);
         }
         if let Ok(floor) = Token::from_parts(epoch, 0) {

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use futures_util::future::join;
 
 use super::coordinator::refuse_unfit;
-use super::decide::{self, AcquireStep, Locks, Phase, Side};
+use super::decide::{self, AcquireStep, Locks, Phase, Seal, Side};
 use super::presence::{Acting, Desk, Stores};
 use super::record::RESERVED;
 use super::waiter::MigratingWaiter;
@@ -29,7 +29,9 @@ use crate::{
 ///   on the target. In between it costs both, one after the other.
 /// * A client that cannot read the record holds what it has as long as its presence lasts, and gets nothing new
 ///   after that.
-/// * A store that is sealed for the last step refuses as if the name were taken: whoever waits goes on waiting.
+/// * While the source [drains](super::Stage::Draining), an acquire of a sealed name costs one more call, and a client's first
+///   one three. At [`Stage::Sealed`](super::Stage::Sealed) it is refused as if the name were taken: whoever waits goes on
+///   waiting.
 /// * Names that begin with `leasehold:migration` are refused.
 ///
 /// Fenced values move with the fleet: while clients lock both stores they are written to both, and copied before the
@@ -85,19 +87,20 @@ impl MigratingBackend {
         let mut sent_at = request.sent_at;
         // A store has changed as soon as the first lock is there.
         let unclear = |e: BackendError, locks: &Locks| {
-            if *locks == Locks::default() { e } else { e.with_unknown_effect() }
+            if locks.is_any() { e.with_unknown_effect() } else { e }
         };
         loop {
             match decide::next_step(acting.phase, &locks) {
                 AcquireStep::Lock(side) => {
                     let mut ask = request.clone();
                     ask.sent_at = sent_at;
-                    // Beside the source's, the target's token is nobody's.
-                    ask.token_floor = match locks.source {
-                        Some(_) => None,
-                        None => {
-                            request.token_floor.max(decide::floor_after_switch(acting.phase, acting.lifted))
-                        }
+                    let drains = side == Side::Source && acting.is_draining();
+                    // Beside the source's, the target's token is nobody's. And a floor could lift a source that drains.
+                    ask.token_floor = if locks.source.is_some() || drains {
+                        None
+                    } else {
+                        let phase = locks.seal.phase(acting.phase);
+                        request.token_floor.max(decide::floor_after_switch(phase, acting.lifted))
                     };
                     if let (Side::Target, Some(token)) = (side, locks.source) {
                         ask.holder_info = marked(&ask.holder_info, token);
@@ -110,11 +113,15 @@ impl MigratingBackend {
                             if contention.holder.as_ref().is_none_or(|holder| holder.fingerprint != owner) {
                                 self.undo(request, &locks).await?;
                             }
-                            self.desk.refusals.note(request, side, &contention);
+                            self.desk.refusals.note(request, Some(side), &contention);
                             if let Some(holder) = contention.holder.take_if(|_| side == Side::Target) {
                                 contention.holder = Some(unmarked_holder(holder));
                             }
                             return Ok(Tried::Answered(Attempt::Held(contention)));
+                        }
+                        Err(e) if drains && is_sealed(&e, &ask) => {
+                            (locks.seal, sent_at) = (Seal::Met, self.now());
+                            continue;
                         }
                         Err(e) if is_sealed(&e, request) => {
                             self.undo(request, &locks).await?;
@@ -127,6 +134,19 @@ impl MigratingBackend {
                         Side::Target => (&mut locks.target, &mut countdowns[1]),
                     };
                     (*slot, *countdown) = (Some(grant.token), Some((grant.anchor, grant.ttl)));
+                    if drains && Some(grant.token) <= request.token_floor {
+                        // The target meets that floor, once the name is sealed.
+                        self.undo(request, &locks).await?;
+                        return Ok(Tried::Sealed);
+                    }
+                }
+                AcquireStep::InspectSource => match self.left_in_source(request).await? {
+                    Some(contention) => return Ok(Tried::Answered(Attempt::Held(contention))),
+                    None => locks.seal = Seal::Passed,
+                },
+                AcquireStep::ReadRecord => {
+                    let told = self.desk.read(false).await.map_err(|e| unclear(e, &locks))?;
+                    locks.is_still_draining = Some(told.is_draining());
                 }
                 AcquireStep::WriteBack { side, token } => {
                     let told = self.write_back(request, side, token).await;
@@ -135,11 +155,28 @@ impl MigratingBackend {
                 }
                 AcquireStep::Grant(token) => {
                     let grant = self.granted(request, token, acting.until, countdowns)?;
+                    self.desk.update(&request.claim(), |held| held.phase = locks.seal.phase(acting.phase));
                     return Ok(Tried::Answered(Attempt::Granted(grant)));
                 }
             }
             sent_at = self.now();
         }
+    }
+
+    /// Who else still has a sealed name in the source.
+    async fn left_in_source(&self, request: &AcquireRequest) -> Result<Option<Contention>, BackendError> {
+        let seen = self.at(Side::Source).inspect(&request.name).await?;
+        let holder = seen.holder();
+        if holder.is_some_and(|holder| holder.fingerprint == request.owner.fingerprint()) {
+            return Ok(None);
+        }
+        if holder.is_none() && seen.free_in.is_none() {
+            self.desk.update(&request.claim(), |held| held.touch(Side::Source, false));
+            return Ok(None);
+        }
+        // A sealed store may have no place in its queue.
+        self.desk.refusals.note(request, None, &Contention::new(None, Some(self.desk.pause_while_sealed())));
+        Ok(Some(Contention::new(holder.cloned(), seen.free_in)))
     }
 
     /// The grant, if there is time left after the last answer.
@@ -213,8 +250,18 @@ impl MigratingBackend {
         if let Some(held) = self.desk.held(claim) {
             return Ok((held.phase, [held.touches(Side::Source), held.touches(Side::Target)]));
         }
-        let phase = self.desk.phase().await?;
+        let told = self.desk.told().await?;
+        let is_alone = told.is_draining() && self.is_in_target_alone(claim).await?;
+        let phase = if is_alone { Phase::Target } else { told.phase };
         Ok((phase, [phase.locks(Side::Source), phase.locks(Side::Target)]))
+    }
+
+    /// Whether another client's lease was granted by the target alone: one of both stores tells the source's token there.
+    pub(super) async fn is_in_target_alone(&self, claim: &Claim) -> Result<bool, BackendError> {
+        let mut there = self.at(Side::Target).inspect(&claim.name).await?;
+        Ok(there.holders.first_mut().is_some_and(|holder| {
+            holder.fingerprint == claim.owner.fingerprint() && holder.info.take_note(TOKEN_KEY).is_none()
+        }))
     }
 }
 
@@ -270,9 +317,9 @@ impl LeaseBackend for MigratingBackend {
             let entered = self.desk.enter(&request.claim(), need, &request.holder_info).await;
             let tried = match entered {
                 // The store that has refused it is still the one to ask.
-                Ok(acting) if refused_in == Some(acting.phase) => break,
+                Ok(acting) if refused_in == Some((acting.phase, acting.lifted)) => break,
                 Ok(acting) => {
-                    refused_in = Some(acting.phase);
+                    refused_in = Some((acting.phase, acting.lifted));
                     self.lock(request, acting).await?
                 }
                 // Presences are leases of the source, which takes no new ones.
@@ -404,7 +451,9 @@ pub(super) fn one_view(mut source: Inspection, target: Inspection) -> Inspection
     source.free_in = source.free_in.max(target.free_in);
     // A waiter is in one store. Where either does not count its own, nobody knows how many there are.
     source.waiting = source.waiting.zip(target.waiting).map(|(here, there)| here + there);
-    source.token_floor = source.token_floor.max(target.token_floor);
+    // A seal is no token of this name.
+    let floor = source.token_floor.filter(|floor| floor.native() != Token::NATIVE_MAX);
+    source.token_floor = floor.max(target.token_floor);
     source
 }
 

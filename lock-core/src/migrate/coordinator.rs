@@ -25,7 +25,7 @@ use crate::{
 
 /// A client that locks both stores has a name in the source alone for a moment, before it has the target's and after it
 /// has given that back. So whoever looks like a stranger is looked at again, after each of these pauses: most are gone
-/// at once, and while the source is sealed everybody waits for this.
+/// at once, and at [`Stage::Sealed`] everybody waits for this.
 const LOOKS_AFTER: [Duration; 3] = [Duration::ZERO, Duration::from_millis(10), Duration::from_millis(40)];
 /// Time to live of the leases by which a store is tried out.
 const TRIAL_TTL: Duration = Duration::from_secs(5);
@@ -75,7 +75,7 @@ pub enum MigrationError {
     },
     /// One of the stores is part of another migration.
     #[error(
-        "one of these stores is part of another migration, or was and still says so: finish that one, or abort it, with the stores that it was started with. If the new store has lost its data, abort; if the old one has, see the page on migration"
+        "one of these stores is part of another migration, or was and still says so: finish that one, or abort it, with the stores that it was started with. If the new store has lost its data, abort, or migrate back where that is too late; if the old one has, see the page on migration"
     )]
     AnotherMigration,
     /// A migration between these stores is under way in the other direction.
@@ -103,8 +103,10 @@ pub enum MigrationError {
         /// How far.
         apart: Duration,
     },
-    /// The fleet is on the target.
-    #[error("the fleet is on the target already: start a migration back instead")]
+    /// The fleet is on the target, wholly or in part.
+    #[error(
+        "it is too late for that: clients may hold names in the new store alone. Finish if you have not, and start a migration back instead"
+    )]
     TooLate,
     /// The target knows of no fleet that locks both stores.
     #[error(
@@ -188,6 +190,10 @@ pub struct MigrationStatus {
     pub stage: Stage,
     /// The target has been told that it is final.
     pub is_final: bool,
+    /// The target knows that the source was sealed, and the source does not: it restarted from older data, or came back
+    /// after it was given up. It grants the same names again; finish once more. A seal that is lost together with the
+    /// whole record is not seen.
+    pub is_seal_lost: bool,
     /// Clients that are present.
     pub clients: Vec<PresentClient>,
     /// Names that are taken in the source.
@@ -284,16 +290,18 @@ impl Migration {
     /// Dropped, nothing remains.
     pub async fn status(&self) -> Result<MigrationStatus, MigrationError> {
         let source = self.place(Side::Source)?.read().await?;
-        let (mut is_final, mut target_names) = (false, None);
+        let (mut is_final, mut is_seal_lost, mut target_names) = (false, false, None);
         if self.target.is_some() {
             let target = self.place(Side::Target)?.read().await?;
             if let Some(here) = source.as_ref().filter(|here| here.stage != Stage::Source) {
                 let there = target.filter(|there| there.is_pair_of(here));
-                is_final = there.ok_or(MigrationError::AnotherMigration)?.stage == Stage::Target;
+                let there = there.ok_or(MigrationError::AnotherMigration)?;
+                is_final = there.stage == Stage::Target;
+                is_seal_lost = self.is_seal_lost(&there).await?;
             } else {
                 self.refuse_exchanged().await?;
                 // Read again: a start may have given the source its id meanwhile.
-                if let Some(there) = target.filter(|there| there.stage == Stage::Both)
+                if let Some(there) = target.filter(|there| there.stage.phase() == Phase::Both)
                     && self.place(Side::Source)?.read().await?.is_none_or(|here| here.id != there.id)
                 {
                     return Err(MigrationError::AnotherMigration);
@@ -304,9 +312,24 @@ impl Migration {
         Ok(MigrationStatus {
             stage: source.map_or(Stage::Source, |record| record.stage),
             is_final,
+            is_seal_lost,
             clients: self.clients().await?,
             source_names: self.count_names(Side::Source).await?,
             target_names,
+        })
+    }
+
+    /// Asked after the target's record was read: a coordinator tells the target last.
+    async fn is_seal_lost(&self, there: &MigrationRecord) -> Result<bool, MigrationError> {
+        if !matches!(there.stage, Stage::Draining | Stage::Target) {
+            return Ok(false);
+        }
+        Ok(match self.place(Side::Source)?.read().await?.map(|here| here.stage) {
+            Some(Stage::Sealed | Stage::Target) => false,
+            Some(Stage::Draining) => {
+                there.stage == Stage::Target || self.movable(Side::Source)?.epoch().await? <= there.epoch
+            }
+            _ => true,
         })
     }
 
@@ -327,12 +350,19 @@ impl Migration {
         self.refuse_other_move(&now, forward).await?;
         let (stage, epoch) = (now.stage, now.epoch);
         let source = self.admin(Side::Source)?;
-        let is_sealed = forward && stage == Stage::Sealed;
+        let is_sealed = forward && matches!(stage, Stage::Sealed | Stage::Draining);
         if is_sealed {
-            // Whoever wrote the record may have died before this.
+            // A drain seals here. At `Sealed`, whoever wrote the record may have died before it did.
             source.raise_floor(None, seal(epoch)?).await?;
         }
-        // Together: while the source is sealed nobody is granted a name.
+        if forward && stage == Stage::Draining {
+            // So that a source which restarts from older data is noticed, and not returned to.
+            let there = self.place(Side::Target)?.read().await?;
+            if there.is_some_and(|there| there.stage != Stage::Target && there != now) {
+                self.tell_target(&change, &now).await?;
+            }
+        }
+        // Together: at `Sealed` nobody is granted a name.
         let is_seal_broken = async {
             Ok::<_, MigrationError>(
                 is_sealed && self.movable(Side::Source)?.epoch().await? > seal(epoch)?.epoch(),
@@ -340,7 +370,7 @@ impl Migration {
         };
         let strangers = async {
             match stage {
-                Stage::Both | Stage::Sealed if forward => self.strangers().await,
+                Stage::Both | Stage::Sealed | Stage::Draining if forward => self.strangers().await,
                 _ => Ok(Strangers::default()),
             }
         };
@@ -364,10 +394,11 @@ impl Migration {
                 self.withdraw(&change, &now).await;
                 (Stage::Source, epoch)
             }
-            Move::Seal => {
+            next @ (Move::Seal | Move::Drain) => {
                 self.copy_values(&change).await?;
+                let to = if next == Move::Seal { Stage::Sealed } else { Stage::Draining };
                 // Fresh each time: in an attempt that was taken back the source has gone beyond the one before.
-                (Stage::Sealed, self.one_epoch(&change).await?)
+                (to, self.one_epoch(&change).await?)
             }
             Move::Switch => {
                 // Once more: strangers have written to the source alone, as long as they held a name.
@@ -545,8 +576,8 @@ impl Migration {
             return Ok(());
         }
         match self.place(Side::Target)?.read().await {
-            // Final by an operator's word, though the source is there.
-            Ok(Some(there)) if !forward && there.is_pair_of(now) && there.stage == Stage::Target => {
+            // Final by an operator's word, though the source is there. Or the source has restarted from older data.
+            Ok(Some(there)) if !forward && there.is_pair_of(now) && there.floor().is_some() => {
                 Err(MigrationError::TooLate)
             }
             Ok(Some(there)) if there.is_pair_of(now) => Ok(()),
@@ -646,7 +677,7 @@ impl Migration {
         now: &MigrationRecord,
     ) -> Result<MigrationRecord, MigrationError> {
         let there = self.refuse_taken_target(&now.id).await?;
-        self.refuse_unfinished().await?;
+        let is_stranded = self.refuse_unfinished().await?;
         let mut lost = self.losses()?;
         lost.retain(|loss| !self.accepted.contains(&loss.property));
         if !lost.is_empty() {
@@ -654,6 +685,9 @@ impl Migration {
         }
         self.refuse_missing_rights().await?;
         self.refuse_used_target().await?;
+        if is_stranded {
+            self.end_stranded_drain().await?;
+        }
         let was_sealed = self.tell_apart().await?;
         // This also reopens a target that an earlier migration has left.
         let epoch = self.one_epoch(change).await?;
@@ -672,14 +706,33 @@ impl Migration {
 
     /// Refuses while a fleet is on its way into the source, or out of the target. A start raises both epochs, which would
     /// break that migration's seal.
-    pub(super) async fn refuse_unfinished(&self) -> Result<(), MigrationError> {
-        for (side, part) in [(Side::Source, Part::In), (Side::Target, Part::Out)] {
+    ///
+    /// Returns whether the target drains into a store that has lost the record of it. That migration can be neither finished
+    /// nor aborted, and this one is the way back.
+    pub(super) async fn refuse_unfinished(&self) -> Result<bool, MigrationError> {
+        let stage = async |side, part| {
             let record = Place { part, ..self.place(side)? }.read().await?;
-            if record.is_some_and(|record| record.stage.phase() == Phase::Both) {
-                return Err(MigrationError::AnotherMigration);
+            Ok::<_, MigrationError>(record.map(|record| record.stage))
+        };
+        match [stage(Side::Source, Part::In).await?, stage(Side::Target, Part::Out).await?] {
+            [None, Some(Stage::Draining)] => Ok(true),
+            stages if stages.into_iter().flatten().any(|stage| stage.phase() == Phase::Both) => {
+                Err(MigrationError::AnotherMigration)
             }
+            _ => Ok(false),
         }
-        Ok(())
+    }
+
+    /// Leaves the target as the end of its drain would have. No name is taken there.
+    async fn end_stranded_drain(&self) -> Result<(), MigrationError> {
+        let place = Place { part: Part::Out, ..self.place(Side::Target)? };
+        let change = place.begin().await?;
+        let Some(found) = change.record.clone().filter(|found| found.stage == Stage::Draining) else {
+            return Ok(());
+        };
+        self.admin(Side::Target)?.raise_floor(None, seal(found.epoch)?).await?;
+        self.refuse_used_target().await?;
+        Ok(place.commit(change, &found.at(Stage::Target, found.epoch + 1)).await?)
     }
 
     /// Lifts both stores to one epoch that neither has granted in. Tokens are the source's while clients lock both, and it

@@ -69,19 +69,23 @@ pub enum Stage {
     Sealed,
     /// As [`Stage::Both`], and the source is being opened again.
     Opening,
+    /// The source is being sealed, and the fleet does not wait for that. Clients lock both stores, and the target alone
+    /// for each name that is sealed and free in the source. There is no way back.
+    Draining,
     /// Clients lock the target alone. There is no way back.
     Target,
 }
 
 impl Stage {
     /// All of them.
-    pub const ALL: [Stage; 5] = [Stage::Source, Stage::Both, Stage::Sealed, Stage::Opening, Stage::Target];
+    pub const ALL: [Stage; 6] =
+        [Stage::Source, Stage::Both, Stage::Sealed, Stage::Opening, Stage::Draining, Stage::Target];
 
     /// The phase in which clients act.
     pub const fn phase(self) -> Phase {
         match self {
             Stage::Source => Phase::Source,
-            Stage::Both | Stage::Sealed | Stage::Opening => Phase::Both,
+            Stage::Both | Stage::Sealed | Stage::Opening | Stage::Draining => Phase::Both,
             Stage::Target => Phase::Target,
         }
     }
@@ -93,6 +97,7 @@ impl Stage {
             Stage::Both => "both",
             Stage::Sealed => "sealed",
             Stage::Opening => "opening",
+            Stage::Draining => "draining",
             Stage::Target => "target",
         }
     }
@@ -145,6 +150,40 @@ pub struct Locks {
     pub target: Option<Token>,
     /// The source has been told of the target's token.
     pub written_back: bool,
+    /// What is known of the source's seal.
+    pub seal: Seal,
+    /// Whether the record said [`Stage::Draining`] when both stores were locked; none while it was not read.
+    pub is_still_draining: Option<bool>,
+}
+
+impl Locks {
+    /// Whether a store has granted something.
+    pub const fn is_any(&self) -> bool {
+        self.source.is_some() || self.target.is_some()
+    }
+}
+
+/// What a client has learned of one name in the source, after it read [`Stage::Draining`]. An earlier seal tells nothing:
+/// an abort may have lifted it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Seal {
+    /// Nothing.
+    #[default]
+    NotMet,
+    /// The source grants the name to nobody any more.
+    Met,
+    /// And nobody else still has it there.
+    Passed,
+}
+
+impl Seal {
+    /// The phase in which the name is held by a client of `phase`.
+    pub const fn phase(self, phase: Phase) -> Phase {
+        match self {
+            Seal::Passed => Phase::Target,
+            Seal::NotMet | Seal::Met => phase,
+        }
+    }
 }
 
 /// The next step of an acquire.
@@ -152,6 +191,10 @@ pub struct Locks {
 pub enum AcquireStep {
     /// Lock the name here.
     Lock(Side),
+    /// Look whether somebody else still has the name in the source.
+    InspectSource,
+    /// Read the record again.
+    ReadRecord,
     /// Renew here by owner, so that later tokens are above this one.
     WriteBack {
         /// Where.
@@ -170,14 +213,21 @@ pub enum AcquireStep {
 ///   switch raises in the target, orders them against those after it. The target's token is nobody's.
 /// * Unless it is of a later epoch: then somebody may have been granted the name there alone. So it is returned, and
 ///   the source learns it first: otherwise the next client, who may lock the source alone, gets a smaller one.
+/// * But not while the source drains: the name may not be sealed there yet, and the source would go on granting in the
+///   target's epoch. The source's token is in order then, since nobody passes a name that is locked there.
+/// * A name that is sealed and free in the source stays so. Only then is the target enough.
 ///
 /// So the target need not be told the source's token: where tokens are the store's own, that would cost a write of what
 /// all its grants compare. An attempt that is repeated after the switch needs [`floor_after_switch`] instead.
 pub fn next_step(phase: Phase, locks: &Locks) -> AcquireStep {
+    let phase = locks.seal.phase(phase);
     match (locks.source, locks.target) {
+        _ if locks.seal == Seal::Met => AcquireStep::InspectSource,
         (None, _) if phase.locks(Side::Source) => AcquireStep::Lock(Side::Source),
         (_, None) if phase.locks(Side::Target) => AcquireStep::Lock(Side::Target),
         (Some(source), Some(target)) if source.epoch() >= target.epoch() => AcquireStep::Grant(source),
+        (Some(_), Some(_)) if locks.is_still_draining.is_none() => AcquireStep::ReadRecord,
+        (Some(source), Some(_)) if locks.is_still_draining == Some(true) => AcquireStep::Grant(source),
         (Some(_), Some(token)) if !locks.written_back => AcquireStep::WriteBack { side: Side::Source, token },
         (Some(_), Some(token)) => AcquireStep::Grant(token),
         (Some(token), None) | (None, Some(token)) => AcquireStep::Grant(token),
@@ -258,8 +308,9 @@ pub fn epoch_without_source(raised: u64) -> u64 {
 pub enum Goal {
     /// All clients on the target.
     Finish {
-        /// Refuse new grants in the source although clients that know of no migration hold names there: the fleet
-        /// then waits for them.
+        /// Seal the source first, although clients that know of no migration may hold names there. Nobody is granted a
+        /// name until they have ended and all names were compared; an abort is possible until then. Otherwise the
+        /// coordinator waits for a moment without such clients, and the fleet does not pause ([`Stage::Draining`]).
         over_strangers: bool,
     },
     /// All clients on the source.
@@ -274,9 +325,9 @@ pub struct Situation<'a> {
     /// Where clients are present.
     pub present: &'a [Phase],
     /// Names that are taken in the source and not by the same holder in the target: those of clients that know of
-    /// no migration. At [`Stage::Sealed`] they are counted after the source was sealed.
+    /// no migration. At [`Stage::Sealed`] and [`Stage::Draining`] they are counted after the source was sealed.
     pub strangers: usize,
-    /// At [`Stage::Sealed`]: somebody has raised the source's epoch above its seal, so it grants again.
+    /// At those stages: somebody has raised the source's epoch above its seal, so it grants again.
     pub is_seal_broken: bool,
 }
 
@@ -289,6 +340,8 @@ pub enum Move {
     ToBoth,
     /// Ask both stores for a fresh epoch, and write [`Stage::Sealed`]; the source is sealed after that.
     Seal,
+    /// Ask both stores for a fresh epoch, and write [`Stage::Draining`]; the next step seals the source.
+    Drain,
     /// Lift the target above that epoch, then write [`Stage::Target`].
     Switch,
     /// Write [`Stage::Opening`], with an epoch above all that either store has.
@@ -301,7 +354,7 @@ pub enum Move {
     WaitForClients,
     /// Clients that know of no migration hold names in the source.
     WaitForStrangers,
-    /// The fleet is on the target.
+    /// Names may be held in the target alone.
     TooLate,
     /// Nothing is left to do.
     Done,
@@ -315,17 +368,20 @@ pub fn next_move(goal: Goal, seen: &Situation<'_>) -> Move {
     match (goal, seen.stage) {
         (_, Stage::Opening) => Move::Opened,
         (_, Stage::Sealed) if seen.is_seal_broken => Move::Open,
+        (Goal::Finish { .. }, Stage::Draining) if seen.is_seal_broken => Move::Drain,
         (Goal::Finish { .. }, Stage::Source) if free(Phase::Both) => Move::ToBoth,
         (Goal::Finish { .. }, Stage::Both | Stage::Sealed) if !free(Phase::Target) => Move::WaitForClients,
         (Goal::Finish { over_strangers: true }, Stage::Both) => Move::Seal,
-        (Goal::Finish { .. }, Stage::Both | Stage::Sealed) if seen.strangers > 0 => Move::WaitForStrangers,
-        (Goal::Finish { .. }, Stage::Both) => Move::Seal,
-        (Goal::Finish { .. }, Stage::Sealed) => Move::Switch,
+        (Goal::Finish { .. }, Stage::Both | Stage::Sealed | Stage::Draining) if seen.strangers > 0 => {
+            Move::WaitForStrangers
+        }
+        (Goal::Finish { .. }, Stage::Both) => Move::Drain,
+        (Goal::Finish { .. }, Stage::Sealed | Stage::Draining) => Move::Switch,
         (Goal::Finish { .. }, Stage::Target) => Move::Final,
         (Goal::Abort, Stage::Source) => Move::Done,
         (Goal::Abort, Stage::Both) if free(Phase::Source) => Move::BackToSource,
         (Goal::Abort, Stage::Sealed) => Move::Open,
-        (Goal::Abort, Stage::Target) => Move::TooLate,
+        (Goal::Abort, Stage::Draining | Stage::Target) => Move::TooLate,
         (Goal::Abort, Stage::Both) | (Goal::Finish { .. }, Stage::Source) => Move::WaitForClients,
     }
 }
@@ -385,6 +441,10 @@ mod tests {
         assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Grant(token(5)));
         let later = Token::from_parts(1, 3).expect("legal");
         locks.target = Some(later);
+        assert_eq!(next_step(Phase::Both, &locks), AcquireStep::ReadRecord);
+        locks.is_still_draining = Some(true);
+        assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Grant(token(5)));
+        locks.is_still_draining = Some(false);
         assert_eq!(
             next_step(Phase::Both, &locks),
             AcquireStep::WriteBack { side: Side::Source, token: later }
@@ -395,6 +455,17 @@ mod tests {
         assert_eq!(next_step(Phase::Target, &alone), AcquireStep::Grant(token(9)));
         assert_eq!(floor_after_switch(Phase::Target, Some(later)), Some(later));
         assert_eq!(floor_after_switch(Phase::Both, Some(later)), None);
+    }
+
+    #[test]
+    fn a_sealed_name_is_inspected_before_the_target_is_locked_alone() {
+        for (seal, target, step) in [
+            (Seal::Met, None, AcquireStep::InspectSource),
+            (Seal::Passed, None, AcquireStep::Lock(Side::Target)),
+            (Seal::Passed, Some(token(9)), AcquireStep::Grant(token(9))),
+        ] {
+            assert_eq!(next_step(Phase::Both, &Locks { seal, target, ..Locks::default() }), step);
+        }
     }
 
     #[test]
@@ -434,7 +505,10 @@ mod tests {
             (finish, Stage::Both, &[Both, Source], 0, Move::WaitForClients),
             (finish, Stage::Both, &[Both], 1, Move::WaitForStrangers),
             (force, Stage::Both, &[Both], 1, Move::Seal),
-            (finish, Stage::Both, &[Both], 0, Move::Seal),
+            (finish, Stage::Both, &[Both], 0, Move::Drain),
+            (force, Stage::Draining, &[Both], 1, Move::WaitForStrangers),
+            (finish, Stage::Draining, &[Both], 0, Move::Switch),
+            (Goal::Abort, Stage::Draining, &[], 0, Move::TooLate),
             (finish, sealed, &[Both], 1, Move::WaitForStrangers),
             (force, sealed, &[Both], 1, Move::WaitForStrangers),
             (force, sealed, &[Source], 0, Move::WaitForClients),
@@ -453,5 +527,7 @@ mod tests {
         }
         let seen = Situation { stage: sealed, present: &[Both], strangers: 0, is_seal_broken: true };
         assert_eq!((next_move(finish, &seen), next_move(Goal::Abort, &seen)), (Move::Open, Move::Open));
+        let seen = Situation { stage: Stage::Draining, ..seen };
+        assert_eq!((next_move(finish, &seen), next_move(Goal::Abort, &seen)), (Move::Drain, Move::TooLate));
     }
 }

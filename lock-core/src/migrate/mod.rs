@@ -12,6 +12,9 @@
 //! * The coordinator ([`Migration`]) moves the record to a neighbour of every phase that somebody is present in. Its last
 //!   step seals the source: its own acquire refuses everybody, who never heard of a migration too. Then the target is
 //!   lifted above every token of the source, and the record says `target`.
+//! * Sealing a store and comparing its names takes the longer the more there are. So the fleet need not wait for it: the
+//!   record says `draining` first, and a name that is sealed and free in the source is locked in the target alone
+//!   ([`Stage::Draining`]). Only a finish over strangers seals first, and pauses the fleet ([`Stage::Sealed`]).
 //!
 //! # What can go wrong, and where it is handled
 //! * The coordinator dies: every step may be repeated, by anybody, and until the last one all can be taken back.

@@ -23,7 +23,9 @@ pub type NameStream<'a> = BoxStream<'a, Result<LeaseName, BackendError>>;
 ///
 /// # Contract
 /// After [`raise_floor`](crate::LeaseAdmin::raise_floor) of all names to the last token of an epoch, acquires fail with
-/// [`TokenRegression`](crate::ErrorKind::TokenRegression), until the floor is raised into a later epoch.
+/// [`TokenRegression`](crate::ErrorKind::TokenRegression), until the floor is raised into a later epoch. The raise may
+/// reach one name after the other. But a name that was refused once is refused to everybody from then on, and a grant that
+/// got past the seal is shown by every later [`inspect`](LeaseBackend::inspect): clients take such a name in the target alone.
 #[async_trait]
 pub trait Movable: Debug + Send + Sync {
     /// The highest epoch of any token that the store has granted, and of any floor. Read from the store, never cached.
@@ -75,7 +77,7 @@ where
 /// # Cancel safety
 /// Dropped, nothing remains.
 pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
-    Ok(matches!(stage_in(store, Part::Out).await?, Some(Stage::Sealed | Stage::Target)))
+    Ok(matches!(stage_in(store, Part::Out).await?, Some(Stage::Sealed | Stage::Draining | Stage::Target)))
 }
 
 /// Whether a fleet is on its way to `store` and has not arrived. A client that uses it alone now does not exclude those that
@@ -87,7 +89,7 @@ pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
 /// # Cancel safety
 /// Dropped, nothing remains.
 pub async fn is_unfinished_target(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
-    Ok(stage_in(store, Part::In).await? == Some(Stage::Both))
+    Ok(matches!(stage_in(store, Part::In).await?, Some(Stage::Both | Stage::Draining)))
 }
 
 /// What a part of the record says; none where there is no record, or the store cannot take part in a migration.

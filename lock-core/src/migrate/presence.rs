@@ -7,6 +7,8 @@
 //!
 //! Nothing runs in the background. An acquire or a renewal renews the presence when that would end before the lease
 //! does, and looks at the record once a second; a client that does neither is gone when its presence has run out.
+//!
+//! Presences only hold back an abort and the last step. So from [`Stage::Draining`] on nobody needs one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -122,7 +124,7 @@ pub(super) fn presence_prefix(phase: Option<Phase>) -> String {
 pub(super) struct Held {
     /// The phase that it is held in.
     pub(super) phase: Phase,
-    /// The presence that it may not outlive; none in the target.
+    /// The presence that it may not outlive; none once there is no way back.
     pub(super) presence: Option<u64>,
     /// Where something may have been left for it.
     pub(super) touched: (bool, bool),
@@ -164,7 +166,7 @@ struct State {
     phase: Option<(Phase, BootTime)>,
     /// The target said that it is final: nothing changes any more.
     is_final: bool,
-    /// After the switch: the floor of all grants.
+    /// Once there is no way back: the floor of grants in the target alone.
     lifted: Option<Token>,
     /// A record of the source, as soon as it has one: it names both stores.
     pair: Option<MigrationRecord>,
@@ -195,7 +197,7 @@ pub(super) struct Acting {
     pub(super) phase: Phase,
     pub(super) presence: Option<u64>,
     pub(super) until: BootTime,
-    /// After the switch: the floor of all grants.
+    /// Once there is no way back: the floor of grants in the target alone.
     pub(super) lifted: Option<Token>,
 }
 
@@ -205,14 +207,26 @@ pub(super) struct Told {
     pub(super) phase: Phase,
     /// The target says so too.
     is_final: bool,
-    lifted: Option<Token>,
+    pub(super) lifted: Option<Token>,
+}
+
+impl Acting {
+    pub(super) fn is_draining(&self) -> bool {
+        self.phase == Phase::Both && self.lifted.is_some()
+    }
+}
+
+impl Told {
+    pub(super) fn is_draining(&self) -> bool {
+        self.phase == Phase::Both && self.lifted.is_some()
+    }
 }
 
 impl State {
     /// The phase, if a grant until `need` may be made in it.
     fn acting(&self, need: BootTime, oldest: BootTime) -> Option<Acting> {
         let (phase, _) = self.phase.filter(|(_, at)| *at >= oldest || self.is_final)?;
-        if phase == Phase::Target {
+        if phase == Phase::Target || self.lifted.is_some() {
             return Some(Acting { phase, presence: None, until: BootTime::MAX, lifted: self.lifted });
         }
         let id = self.current?;
@@ -301,18 +315,24 @@ impl Desk {
 
     /// The phase as it was last read, or is read now: enough to look at names, not to take one.
     pub(super) async fn phase(&self) -> Result<Phase, BackendError> {
+        Ok(self.told().await?.phase)
+    }
+
+    /// As [`Desk::phase`], with all that the record says.
+    pub(super) async fn told(&self) -> Result<Told, BackendError> {
         let known = self.known();
         match known {
-            Some(phase) => Ok(phase),
-            None => Ok(self.read(true).await?.phase),
+            Some(told) => Ok(told),
+            None => self.read(true).await,
         }
     }
 
-    /// The phase, if it was read within the last second.
-    pub(super) fn known(&self) -> Option<Phase> {
+    /// What the record says, if it was read within the last second.
+    pub(super) fn known(&self) -> Option<Told> {
         let oldest = self.stores.context.now().before(LOOK_EVERY);
         let state = self.state();
-        state.phase.filter(|(_, at)| *at >= oldest || state.is_final).map(|(phase, _)| phase)
+        let (phase, _) = state.phase.filter(|(_, at)| *at >= oldest || state.is_final)?;
+        Some(Told { phase, is_final: state.is_final, lifted: state.lifted })
     }
 
     /// Reads the record again before the next step.
@@ -353,10 +373,14 @@ impl Desk {
             (state.pair.as_ref().map(|pair| pair.id.clone()).unwrap_or_default(), state.is_joined)
         };
         let has_forgotten = stage == Found::Missing && !id.is_empty();
+        let floor = |found: &Found<MigrationRecord>| match found {
+            Found::Is(record) => record.floor(),
+            Found::Nothing | Found::Missing => None,
+        };
         let first = verdict(stage, if ask_target || has_forgotten { None } else { Some(Found::Missing) });
         match first {
             Verdict::Act(phase) if phase == Phase::Source || (phase == Phase::Both && is_joined) => {
-                return Ok(Told { phase, is_final: false, lifted: None });
+                return Ok(Told { phase, is_final: false, lifted: floor(&source) });
             }
             _ => {}
         }
@@ -381,11 +405,7 @@ impl Desk {
             Found::Missing => Found::Missing,
             Found::Nothing => Found::Nothing,
         };
-        let lifted = [&source, &target].into_iter().filter_map(|found| match found {
-            Found::Is(record) => record.floor(),
-            _ => None,
-        });
-        let lifted = lifted.max();
+        let lifted = floor(&source).max(floor(&target).filter(|_| final_there == Found::Is(true)));
         match verdict(stage, Some(final_there)) {
             // Whether the target belongs to it could not be seen.
             Verdict::Act(Phase::Both) if final_there == Found::Nothing => Err(closed("goes to", trouble)),
@@ -438,7 +458,7 @@ impl Desk {
                 Err(e) => return Err(e),
             };
             let phase = told.phase;
-            if phase == Phase::Target {
+            if phase == Phase::Target || told.is_draining() {
                 self.state().current = None;
                 self.found(Some(told));
                 self.retire().await;
@@ -484,7 +504,8 @@ impl Desk {
         }
         if let Some(told) = told {
             state.is_final |= told.is_final;
-            state.lifted = state.lifted.max(told.lifted);
+            // A source that was restored from older data has a way back again, and that needs presences.
+            state.lifted = told.lifted.max(state.lifted.filter(|_| told.lifted.is_some()));
         }
     }
 
@@ -516,7 +537,7 @@ impl Desk {
         state.next += 1;
         state.present.insert(id, Present { phase, claim: request.claim(), ttl, until });
         state.current = Some(id);
-        state.phase = Some((phase, context.now()));
+        (state.phase, state.lifted) = (Some((phase, context.now())), None);
         Ok(true)
     }
 

@@ -39,7 +39,8 @@ impl Part {
 pub(super) struct MigrationRecord {
     /// Of this layout. A larger one is a newer version's and is refused.
     pub(super) format: u32,
-    /// How far the move is; in the target, [`Stage::Target`] says that it is final.
+    /// How far the move is; in the target, [`Stage::Draining`] says that the source was sealed, and
+    /// [`Stage::Target`] that it is final.
     pub(super) stage: Stage,
     /// When it was written, no store had granted a token of a later epoch since the source was last sealed; 0 when it
     /// never was. At [`Stage::Target`] the target grants tokens of this epoch, or of a later one.
@@ -70,9 +71,14 @@ impl MigrationRecord {
         (&self.id, &self.target) == (&other.id, &other.target)
     }
 
-    /// The floor of all grants after the switch; none before it.
+    /// The floor of grants in the target alone; none while there is a way back.
     pub(super) fn floor(&self) -> Option<Token> {
-        Token::from_parts(self.epoch, 0).ok().filter(|_| self.stage == Stage::Target)
+        let epoch = match self.stage {
+            Stage::Draining => self.epoch.saturating_add(1),
+            Stage::Target => self.epoch,
+            Stage::Source | Stage::Both | Stage::Sealed | Stage::Opening => return None,
+        };
+        Token::from_parts(epoch, 0).ok()
     }
 
     /// The stage of what was found.
@@ -258,6 +264,7 @@ mod tests {
             (r#"{"format":1,"stage":"both","epoch":9,"id":"a1"}"#, Stage::Both, 9),
             (r#"{"format":1,"stage":"sealed","epoch":7,"id":"a1"}"#, Stage::Sealed, 7),
             (r#"{"format":1,"stage":"opening","epoch":9,"id":"a1"}"#, Stage::Opening, 9),
+            (r#"{"format":1,"stage":"draining","epoch":7,"id":"a1"}"#, Stage::Draining, 7),
             (r#"{"format":1,"stage":"target","epoch":8,"id":"a1"}"#, Stage::Target, 8),
         ] {
             let record = MigrationRecord::new(stage, epoch, "a1");

@@ -3,7 +3,8 @@
 //! A lease is renewed wherever its phase locks it, in both stores at once, and lost if either says so. When its holder
 //! has arrived in another phase it is carried there by its next renewal: locked in the target too, or released in the
 //! store that does not count any more. Until that has worked it stays where it was, and so does its holder's presence,
-//! which the coordinator waits for. The holder keeps its token.
+//! which the coordinator waits for. The holder keeps its token. A store that does not count any more is not asked to renew:
+//! it may have been left because it is down.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -32,14 +33,29 @@ type Answer = Result<RenewAnswer, BackendError>;
 impl MigratingBackend {
     pub(super) async fn renew_in_phases(&self, renewals: &[Renewal]) -> Vec<Answer> {
         let Some(need) = renewals.iter().map(|r| r.sent_at + r.store_ttl).max() else { return Vec::new() };
+        // These have arrived. A look at the record would wait for a source that hangs.
+        let has_arrived =
+            |r: &Renewal| self.desk.held(&r.claim).is_some_and(|held| held.phase == Phase::Target);
         let info = renewals.iter().find_map(|r| self.desk.held(&r.claim)).map(|held| held.info);
-        let acting = self.desk.acting(need, &info.unwrap_or_default()).await;
+        let acting = match renewals.iter().all(has_arrived) {
+            true => Ok(Acting { phase: Phase::Target, presence: None, until: BootTime::MAX, lifted: None }),
+            false => self.desk.acting(need, &info.unwrap_or_default()).await,
+        };
         let mut leases = Vec::with_capacity(renewals.len());
         for renewal in renewals {
             leases.push(match (self.desk.held(&renewal.claim), &acting) {
                 // A newer presence of the same phase takes over what was made under the one before.
                 (Some(held), Ok(acting)) if held.phase == acting.phase => Ok((acting.phase, acting.presence)),
+                (Some(held), Ok(acting)) if is_dropped(&held, acting.phase) => {
+                    // It lives by this presence from now on, also if there is no time left to carry it.
+                    self.desk.update(&renewal.claim, |held| held.presence = acting.presence);
+                    Ok((acting.phase, acting.presence))
+                }
                 (Some(held), _) => Ok((held.phase, held.presence)),
+                (None, Ok(acting)) if acting.is_draining() => {
+                    let is_alone = self.is_in_target_alone(&renewal.claim).await;
+                    is_alone.map(|is_alone| (if is_alone { Phase::Target } else { Phase::Both }, None))
+                }
                 // Another client's, or one from after the end of the migration.
                 (None, Ok(acting)) => Ok((acting.phase, acting.presence)),
                 (None, Err(e)) => Err(e.clone().with_name(&renewal.claim.name)),
@@ -195,6 +211,10 @@ impl MigratingBackend {
             if phase == acting.phase {
                 held.presence = acting.presence;
             }
+            // A release asks the target first, and must not wait for one that was given up.
+            if carry == Carry::Drop(Side::Target) {
+                held.touch(Side::Target, false);
+            }
         });
         if is_carried && let Carry::Drop(side) = carry {
             // The other store has it, and is asked alone from now on, whatever becomes of this: what is left here ends by
@@ -203,6 +223,11 @@ impl MigratingBackend {
         }
         countdown
     }
+}
+
+/// Whether carrying a lease to `phase` releases one of its halves.
+fn is_dropped(held: &Held, phase: Phase) -> bool {
+    !held.is_releasing && matches!(decide::carry(held.phase, phase), Carry::Drop(_))
 }
 
 /// What both stores say of one lease, which may not outlive a presence.

@@ -5,7 +5,7 @@
 //!    subscribes there instead. So it stands in one queue at most.
 //! 3. It waits with that store's own answer. A store's waiter returns at once when the name is not as it was seen, so
 //!    it must not be told of the other store's holder, or of a seal.
-//! 4. Refused by a seal, it leaves the queue and polls.
+//! 4. Refused by a seal, or by a holder behind one, it leaves the queue and polls.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 
 use super::backend::is_sealed;
 use super::decide::{Phase, Side};
@@ -26,8 +26,8 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 /// While clients lock both stores, a waiter tries no more often than that: the stores may refuse it in turns.
 const TRY_EVERY: Duration = Duration::from_millis(5);
 
-/// The store that refused, and what it said.
-type Refused = HashMap<(LeaseName, OwnerId), Option<(Side, Contention)>>;
+/// The store that refused, unless it cannot be waited on, and what it said.
+type Refused = HashMap<(LeaseName, OwnerId), Option<(Option<Side>, Contention)>>;
 
 /// The last refusal of each owner who has a waiter.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Refusals {
     }
 
     /// Keeps it for the request's waiter, if there is one.
-    pub(super) fn note(&self, request: &AcquireRequest, side: Side, said: &Contention) {
+    pub(super) fn note(&self, request: &AcquireRequest, side: Option<Side>, said: &Contention) {
         if let Some(last) = self.lock().get_mut(&key(request)) {
             *last = Some((side, said.clone()));
         }
@@ -58,6 +58,7 @@ pub(super) struct MigratingWaiter {
     subscription: Option<(Side, Box<dyn Waiter>)>,
     /// When it was woken last.
     woken_at: BootTime,
+    lag: Option<Duration>,
 }
 
 impl MigratingWaiter {
@@ -67,7 +68,8 @@ impl MigratingWaiter {
         phase: Phase,
     ) -> Result<Self, BackendError> {
         desk.refusals.lock().insert(key(&request), None);
-        let mut waiter = MigratingWaiter { desk, request, subscription: None, woken_at: BootTime::ZERO };
+        let mut waiter =
+            MigratingWaiter { desk, request, subscription: None, woken_at: BootTime::ZERO, lag: None };
         waiter.subscribe(if phase.locks(Side::Source) { Side::Source } else { Side::Target }).await?;
         Ok(waiter)
     }
@@ -95,6 +97,10 @@ impl MigratingWaiter {
         }
         let noted = self.desk.refusals.lock().entry(key(&self.request)).or_default().clone();
         let Some((side, said)) = noted else { return Some(seen.clone()) };
+        let Some(side) = side else {
+            self.subscription = None;
+            return Some(said);
+        };
         if self.side() == Some(side) {
             return Some(said);
         }
@@ -113,10 +119,11 @@ impl Drop for MigratingWaiter {
 #[async_trait]
 impl Waiter for MigratingWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        let (context, phase) = (self.desk.stores.context.clone(), self.desk.known());
+        let (context, phase) = (self.desk.stores.context.clone(), self.desk.known().map(|told| told.phase));
         if phase == Some(Phase::Both) && context.now() < self.woken_at + TRY_EVERY {
             context.sleep_until(self.woken_at + TRY_EVERY).await;
         }
+        self.lag = None;
         if let Some(said) = self.follow_refusal(seen).await {
             let mut pause = said.remaining.unwrap_or(LOOK_AGAIN);
             // In the target nothing is left but the store's own waiter.
@@ -125,10 +132,17 @@ impl Waiter for MigratingWaiter {
             }
             let over = pin!(context.sleep_until(context.now() + pause));
             match &mut self.subscription {
-                Some((_, waiter)) => drop(select(waiter.wait(&said), over).await),
+                Some((_, waiter)) => {
+                    let has_returned = matches!(select(waiter.wait(&said), over).await, Either::Left(_));
+                    self.lag = waiter.lag().filter(|_| has_returned);
+                }
                 None => over.await,
             }
         }
         self.woken_at = context.now();
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.lag
     }
 }
