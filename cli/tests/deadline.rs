@@ -531,3 +531,25 @@ fn a_guardian_that_was_only_slow_costs_nothing() {
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(!ran.stderr.contains("guardian_lost") && !ran.stderr.contains("\"lost\""), "{}", ran.stderr);
 }
+
+/// The guardian's death orphans the command's process group, and the kernel continues an orphaned group that is stopped.
+/// Whoever ignores the HUP that comes with it, as under `nohup`, would work beyond the lease.
+#[test]
+fn a_frozen_command_is_not_woken_by_the_end_of_its_frozen_guardian() {
+    let bench = Bench::new();
+    let script =
+        "trap '' HUP; (while :; do read up rest </proc/uptime; echo $up >beat; done) & echo $! >worker; wait";
+    let wrapper = bench.start(&["--ttl", "1s", "j", "--", "sh", "-c", script]);
+    bench.written("worker");
+    assert!(wrapper.process().freeze_outside_a_commit());
+    for stat in wrapper.living().iter().filter(|stat| stat.pid != wrapper.pid()) {
+        assert!(Process::open_same(stat).expect("it lives").freeze(), "{stat:?}");
+    }
+    std::fs::remove_file(bench.path("beat")).ok();
+    // The lease is over when a rival has it.
+    assert_eq!(bench.ran(&["run", "-w", "60s", "j", "--", "true"]).code, 0);
+    wrapper.thaw();
+    let ran = finish_started(wrapper);
+    assert!(ran.code == 76 && ran.stderr.contains("killed both"), "the danger was there: {ran:?}");
+    assert!(!bench.scratch.join("beat").exists(), "it worked after the next holder");
+}

@@ -179,7 +179,7 @@ impl GuardianHandle {
         self.tree.hurry(false);
         self.reap();
         if self.ended.is_none() {
-            self.tree.remember_all(self.pid);
+            self.tree.inherit_from(self.pid);
         }
         self.dismiss();
         let pinned = self.tree.pin_down();

@@ -84,12 +84,18 @@ impl Tree {
         self.remember_below(guardian, false);
     }
 
-    /// Remembers everybody below `guardian`, which is to be killed.
-    pub(crate) fn remember_all(&mut self, guardian: Pid) {
-        self.remember_below(guardian, true);
+    /// Remembers everybody below `guardian`, which is to be killed, and kills those who are stopped. Its death orphans their
+    /// process group, and the kernel would continue them, maybe long after the lease.
+    pub(crate) fn inherit_from(&mut self, guardian: Pid) {
+        for id in self.remember_below(guardian, true) {
+            if self.proc.stat(id.pid).is_some_and(|stat| stat.stopped) {
+                let _ = self.send(id, Signal::KILL);
+            }
+        }
     }
 
-    fn remember_below(&mut self, guardian: Pid, deep: bool) {
+    /// Returns those below it.
+    fn remember_below(&mut self, guardian: Pid, deep: bool) -> Vec<Id> {
         let id = |pid: i32| Some(Id { pid, started: self.proc.stat(pid)?.started });
         let guardian = guardian.as_raw_pid();
         let beside: Vec<Id> =
@@ -104,8 +110,9 @@ impl Tree {
             && child_has_ended(guardian) == Some(false)
         {
             kin.strangers.extend(beside.into_iter().filter(|id| !kin.known.contains(id)));
-            kin.known.extend(below);
+            kin.known.extend(&below);
         }
+        below
     }
 
     /// Stops everybody whose descent is known, until nobody new is found: who is stopped forks no more, and whoever loses
