@@ -1049,6 +1049,17 @@ async fn an_overtaken_coordinator_never_lifts_the_source_into_the_targets_epoch(
     assert!(granted > 100, "the source granted only {granted} times");
 }
 
+/// Two operators start at once, or one whose command was frozen.
+#[tokio::test]
+async fn a_second_start_takes_no_step_that_cannot_be_taken_back() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    for moved in [Moved::To(Stage::Both), Moved::Done] {
+        assert_eq!(stores.migration().step(Goal::Start).await.expect("answered"), moved);
+    }
+    go(&stores.migration(), Goal::Abort).await.expect("it is not too late");
+}
+
 /// The names in the target are the fleet's own then, and no stranger's.
 #[tokio::test]
 async fn a_start_right_after_an_abort_waits_for_the_fleet() {

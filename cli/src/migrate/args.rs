@@ -96,10 +96,7 @@ impl MigrateArgs {
         Ok(match self.action {
             Action::Plan => Job::Plan,
             Action::Status => Job::Status,
-            Action::Start => Job::Step {
-                goal,
-                until: &[Stage::Both, Stage::Sealed, Stage::Opening, Stage::Draining, Stage::Target],
-            },
+            Action::Start => Job::Step { goal: Goal::Start, until: &[Stage::Both] },
             Action::Advance if !self.auto => {
                 // Not at `sealed`: nobody is granted a name until somebody goes on.
                 Job::Step { goal, until: &[Stage::Source, Stage::Both, Stage::Opening, Stage::Target] }

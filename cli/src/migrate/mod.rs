@@ -10,8 +10,8 @@ use std::time::Duration;
 use leasehold::migrate::{Goal, Migration, MigrationError, Moved, Stage};
 use leasehold::{BackendContext, LeaseClient, Watchdog};
 
+use args::Job;
 pub(crate) use args::MigrateArgs;
-use args::{Action, Job};
 
 use crate::args::Output;
 use crate::config::{Store, Surroundings};
@@ -130,8 +130,8 @@ async fn act(
         }
         Job::Step { goal, until } => (goal, until),
     };
-    if args.action == Action::Start && until.contains(&migration.status().await.map_err(failed)?.stage) {
-        // Begun already: starting again changes nothing.
+    if goal == Goal::Start && migration.status().await.map_err(failed)?.stage != Stage::Source {
+        // Begun already. A step would shut out a coordinator that is at work.
         return status(args, &migration).await;
     }
     let before = if goal == Goal::Abort { Some(migration.status().await) } else { None };

@@ -341,7 +341,7 @@ impl Migration {
     /// # Cancel safety
     /// A dropped future is a coordinator that died: ask again, for either goal.
     pub async fn step(&self, goal: Goal) -> Result<Moved, MigrationError> {
-        let forward = matches!(goal, Goal::Finish { .. });
+        let forward = goal != Goal::Abort;
         // From here on nobody who began earlier can write: what is seen below holds until the record is written.
         let (change, mut now) = self.begin(forward).await?;
         if !forward {
@@ -349,6 +349,9 @@ impl Migration {
         }
         self.refuse_other_move(&now, forward).await?;
         let (stage, epoch) = (now.stage, now.epoch);
+        if goal == Goal::Start && stage != Stage::Source {
+            return Ok(Moved::Done);
+        }
         let source = self.admin(Side::Source)?;
         let is_sealed = forward && matches!(stage, Stage::Sealed | Stage::Draining);
         if is_sealed {

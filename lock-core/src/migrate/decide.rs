@@ -306,6 +306,9 @@ pub fn epoch_without_source(raised: u64) -> u64 {
 /// What an operator wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Goal {
+    /// Clients lock both stores, or have got further. Nothing that cannot be taken back is done for it, whoever else has
+    /// started meanwhile.
+    Start,
     /// All clients on the target.
     Finish {
         /// Seal the source first, although clients that know of no migration may hold names there. Nobody is granted a
@@ -366,6 +369,8 @@ pub enum Move {
 pub fn next_move(goal: Goal, seen: &Situation<'_>) -> Move {
     let free = |to: Phase| may_move(to, seen.present.iter().copied());
     match (goal, seen.stage) {
+        (Goal::Start, Stage::Source) => next_move(Goal::Finish { over_strangers: false }, seen),
+        (Goal::Start, _) => Move::Done,
         (_, Stage::Opening) => Move::Opened,
         (_, Stage::Sealed) if seen.is_seal_broken => Move::Open,
         (Goal::Finish { .. }, Stage::Draining) if seen.is_seal_broken => Move::Drain,
@@ -502,6 +507,8 @@ mod tests {
         use Phase::{Both, Source, Target};
         for (goal, stage, present, strangers, next) in [
             (finish, Stage::Source, &[Source, Source][..], 9, Move::ToBoth),
+            (Goal::Start, Stage::Source, &[Source], 0, Move::ToBoth),
+            (Goal::Start, Stage::Both, &[Both], 0, Move::Done),
             (finish, Stage::Both, &[Both, Source], 0, Move::WaitForClients),
             (finish, Stage::Both, &[Both], 1, Move::WaitForStrangers),
             (force, Stage::Both, &[Both], 1, Move::Seal),
