@@ -1,11 +1,28 @@
 //! Directories that go away with the test.
 
+use std::ffi::OsStr;
 use std::fs::Permissions;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
+
+use crate::RUN_MARK;
+
+const MEMORY: &str = "/dev/shm";
+
+/// Short, since the paths of sockets begin with it.
+fn prefix(mark: Option<&OsStr>) -> String {
+    let mut hasher = DefaultHasher::new();
+    mark.hash(&mut hasher);
+    format!("leasehold-test-{:08x}", hasher.finish() >> 32)
+}
+
+fn own_prefix() -> String {
+    prefix(std::env::var_os(RUN_MARK).as_deref())
+}
 
 /// An empty directory on a local file system, removed on drop.
 #[derive(Debug)]
@@ -17,7 +34,7 @@ impl Scratch {
     /// # Panics
     /// When the temporary directory is full or read-only: no test can run then.
     pub fn new() -> Self {
-        Scratch(tempfile::Builder::new().prefix("leasehold-test-").tempdir().expect("a temporary directory"))
+        Scratch(tempfile::Builder::new().prefix(&own_prefix()).tempdir().expect("a temporary directory"))
     }
 
     /// Makes one in memory where the machine has such a place (`/dev/shm`), for what a process writes
@@ -26,7 +43,7 @@ impl Scratch {
     /// # Panics
     /// As [`Scratch::new`].
     pub fn in_memory() -> Self {
-        let made = tempfile::Builder::new().prefix("leasehold-test-").tempdir_in("/dev/shm");
+        let made = tempfile::Builder::new().prefix(&own_prefix()).tempdir_in(MEMORY);
         made.map_or_else(|_| Self::new(), Scratch)
     }
 
@@ -38,6 +55,17 @@ impl Scratch {
         let scratch = Self::new();
         set_mode(scratch.path(), 0o755).expect("own directory");
         scratch
+    }
+
+    /// Removes the directories of the run with this [`RUN_MARK`]. What a `static` keeps, or a killed process, is never dropped.
+    pub fn remove_all_of(mark: &OsStr) {
+        let prefix = prefix(Some(mark));
+        let places = [std::env::temp_dir(), PathBuf::from(MEMORY)];
+        for entry in places.iter().filter_map(|place| place.read_dir().ok()).flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(&prefix) {
+                let _ = std::fs::remove_dir_all(entry.path());
+            }
+        }
     }
 
     /// The directory.

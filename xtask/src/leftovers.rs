@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use leasehold_testkit::{Process, RUN_MARK, Stat, processes_marked};
+use leasehold_testkit::{Process, RUN_MARK, Scratch, Stat, processes_marked};
 
 /// How long a process may take to end after the part that started it: a guardian kills with a grace
 /// of at most 5 s.
@@ -58,12 +58,14 @@ impl Marked {
         }
     }
 
-    /// Fails when somebody is left, and ends them.
+    /// Fails when somebody is left, and ends them. Removes the directories that the part has left.
     ///
     /// # Errors
     /// Who is left.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.check_after(SETTLE_MAX)
+        let checked = self.check_after(SETTLE_MAX);
+        Scratch::remove_all_of(&self.0);
+        checked
     }
 
     fn check_after(&self, settle: Duration) -> Result<(), String> {
