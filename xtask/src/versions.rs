@@ -60,7 +60,9 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
                 let plain = own.find(|suite| suite.target == "conformance").ok_or("it has no suite")?;
                 return is_refused(mark.put_on(&mut job(plain).command), words);
             }
-            let counts = side_by_side::run(Shown::Line, own.map(job).collect(), 2, mark, until)?;
+            // PostgreSQL forks for each connection: beside another suite it misses the 100 ms of the shortest ttl.
+            let at_once = if server == "postgresql" { 1 } else { 2 };
+            let counts = side_by_side::run(Shown::Line, own.map(job).collect(), at_once, mark, until)?;
             total.add(counts);
             Ok(format!("{} passed, {} ignored", counts.passed, counts.ignored))
         });
