@@ -236,11 +236,14 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
 /// and tell it again.
 fn judge_login(error: &PgDatabaseError) -> (ErrorKind, String) {
     use ErrorKind::{ConfigInvalid, PermissionDenied, Unavailable};
+    const WRONG_PASSWORD: (ErrorKind, &str) = (
+        PermissionDenied,
+        "the server refuses role and password: check both (user and password in the store URL, or password_file)",
+    );
     let (kind, message) = match error.code() {
-        "28P01" => (
-            PermissionDenied,
-            "the server refuses role and password: check both (user and password in the store URL, or password_file)",
-        ),
+        "28P01" => WRONG_PASSWORD,
+        // PgBouncer has one code for all that it refuses.
+        "08P01" if error.message().contains("authentication failed") => WRONG_PASSWORD,
         "28000" => (
             PermissionDenied,
             "the server does not let this role in from here, or there is no such role: look at its pg_hba.conf, at sslmode, and at the client certificate",

@@ -38,6 +38,22 @@ async fn an_undeclared_pooler_is_found() {
     }
 }
 
+/// The pooler checks the password itself, and refuses it with another code than the server.
+#[tokio::test]
+async fn a_wrong_password_is_no_outage_behind_a_pooler() {
+    let (server, files) = (server(), leasehold_testkit::Scratch::readable_by_all());
+    std::fs::write(files.join("users"), "\"postgres\" \"right\"\n").expect("own directory");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    for method in ["scram-sha-256", "md5"] {
+        let settings = format!("auth_type = {method}\nauth_file = {}", files.join("users").display());
+        let pooler = PgBouncer::start(&server, 2, &settings).expect("apt-get install pgbouncer");
+        let mut config = pooled(&pooler);
+        config.password = Some(leasehold_postgres::Secret::new("wrong"));
+        let error = PostgresBackend::connect(config, watchdog.context()).await.expect_err("refused");
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied, "{method}: {error}");
+    }
+}
+
 /// Declared, it serves: many clients on two server connections, no statement of one meets another's session.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_declared_pooler_serves() {
