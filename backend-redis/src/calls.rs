@@ -59,9 +59,12 @@ impl Store {
         if let Some(until) = self.handover.until(&request.name, self.now()) {
             self.context.sleep_until(until.min(give_up)).await;
         }
-        if !self.clock.is_known() {
-            // A node of a cluster that nobody has asked yet: without its clock the attempt could be granted at any time.
-            self.wire(OP, Purpose::Calls, give_up).await?;
+        if !self.clock.is_known() || !self.renewals.was_connected() {
+            // The first attempt on a node of a cluster. Without its clock it could be granted at any time; and by the first
+            // renewal the node may take no more connections.
+            let [calls, renewals] =
+                [Purpose::Calls, Purpose::Renewals].map(|of| Box::pin(self.wire(OP, of, give_up)));
+            futures_util::future::try_join(calls, renewals).await?;
         }
         let keys = self.keys.of(&request.name);
         let namespace_key = self.keys.namespace_in(self.keys.slot_of(&request.name));

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::{ConfigError, WithoutSecret as _};
@@ -34,6 +35,9 @@ use crate::{Address, RedisConfig};
 
 /// The least time between two questions for the places.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How many primaries a connect tries, and how long each has before the next is tried beside it.
+const PRIMARIES_TRIED: usize = 3;
+const NEXT_PRIMARY_AFTER: Duration = Duration::from_millis(250);
 /// A slot that nobody has.
 const NOBODY: u16 = u16::MAX;
 
@@ -93,11 +97,35 @@ impl Cluster {
         let guides = Guides::Cluster(Arc::clone(&cluster));
         let common = Store::new(config.clone(), context.clone(), Some(guides))?;
         // One of them stands for all: settings and access lists are each node's own, and are to be alike.
-        let one = cluster.store(OP, common.keys.slot_of_probe()).await?;
-        one.begin().await?;
+        cluster.look(OP).await?;
+        let one = cluster.begin_with_any(OP).await?;
         let has_all = config.wait_replicas >= cluster.places().replicas;
         common.set_replicated(one.is_replicated() && has_all);
         Ok(Some((common, cluster)))
+    }
+
+    /// Connects to one primary. The next one is tried beside it when it is slow or away: others have names of their own.
+    async fn begin_with_any(self: &Arc<Self>, op: &'static str) -> Result<Arc<Store>, BackendError> {
+        let places = self.places();
+        let mut seen = BTreeSet::from([NOBODY]);
+        let slots = (0..SLOTS).filter(|slot| seen.insert(places.owner(*slot))).take(PRIMARIES_TRIED);
+        let began = self.context.now();
+        let mut tries: FuturesUnordered<_> = (0..)
+            .zip(slots)
+            .map(|(turn, slot)| async move {
+                self.context.sleep_until(began + NEXT_PRIMARY_AFTER * turn).await;
+                let store = self.store(op, slot).await?;
+                store.begin(slot).await.map(|()| store)
+            })
+            .collect();
+        let mut trouble = None;
+        while let Some(tried) = tries.next().await {
+            match tried {
+                Err(error) if error.is_retryable() => _ = trouble.get_or_insert(error),
+                ended => return ended,
+            }
+        }
+        Err(trouble.unwrap_or_else(|| without_owner(op)))
     }
 
     fn places(&self) -> Arc<Places> {
@@ -356,7 +384,7 @@ async fn ask(
     config: &RedisConfig,
 ) -> Result<Told<Places>, BackendError> {
     let question = redis::cmd("CLUSTER").arg("NODES").take();
-    let answer = Wire::ask(op, way, config, &[question]).await?.pop();
+    let answer = Wire::connect(op, way).await?.ask(op, way, config, &[question]).await?.pop();
     let text: Option<String> = answer.and_then(|answer| redis::from_redis_value(answer).ok());
     let places = text.and_then(|text| Places::read(&text, host, config.is_encrypted()));
     places.ok_or_else(|| strange(op, Does::Read))

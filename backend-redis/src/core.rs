@@ -43,7 +43,7 @@ use crate::hub::Hub;
 use crate::keys::Keys;
 use crate::link::{Link, Purpose};
 use crate::scripts::Script;
-use crate::sentinel::Sentinels;
+use crate::sentinel::{Sentinels, Watched};
 use crate::server::{Look, ServerClock};
 use crate::wire::{Unanswered, Wire};
 
@@ -108,7 +108,10 @@ impl Store {
         let sentinels = Sentinels::of(&config)?;
         let guides = sentinels.map(|sentinels| Guides::Sentinels(Box::new(sentinels)));
         let store = Store::new(config, context, guides)?;
-        store.begin().await?;
+        store.begin(0).await?;
+        if let Some(Guides::Sentinels(sentinels)) = &store.guides {
+            sentinels.follow_failovers(&store);
+        }
         Ok(store)
     }
 
@@ -138,8 +141,8 @@ impl Store {
         }))
     }
 
-    /// Connects, and looks at the server and at what its user may do.
-    pub(crate) async fn begin(self: &Arc<Self>) -> Result<(), BackendError> {
+    /// Connects, and looks at the server and at what its user may do. In a cluster `slot` is one of this node.
+    pub(crate) async fn begin(self: &Arc<Self>, slot: u16) -> Result<(), BackendError> {
         const OP: &str = "connect";
         let allow_eviction = self.config.allow_eviction;
         // A replica where others say that the primary is: a failover is under way.
@@ -147,7 +150,7 @@ impl Store {
         let look = if is_told { Look::Later { allow_eviction } } else { Look::First { allow_eviction } };
         let wire = self.open_looking(OP, Purpose::Calls, look).await?;
         let give_up = self.now() + self.config.connect_timeout;
-        let rights = self.ask_for_rights(&wire, look, give_up).await;
+        let rights = self.ask_for_rights(&wire, look, slot, give_up).await;
         rights.without_secret(self.config.password.as_ref())?;
         // A replica that was just synchronised acknowledges nothing for up to a second. What is left is for the rest.
         let patience = self.config.connect_timeout * 3 / 4;
@@ -165,11 +168,11 @@ impl Store {
     }
 
     /// The way to the server: where Sentinels watch it, to the primary of this moment; to a cluster's next node.
-    pub(crate) async fn way(&self, op: &'static str) -> Result<Transport, BackendError> {
+    pub(crate) async fn way(&self, op: &'static str) -> Result<(Transport, Watched), BackendError> {
         let way = match &self.guides {
-            None => Ok(self.transport.clone()),
+            None => Ok((self.transport.clone(), Watched::default())),
             Some(Guides::Sentinels(sentinels)) => sentinels.way(op, &self.config, &self.context).await,
-            Some(Guides::Cluster(cluster)) => cluster.any(),
+            Some(Guides::Cluster(cluster)) => cluster.any().map(|way| (way, Watched::default())),
         };
         way.without_secret(self.config.password.as_ref())
     }
@@ -188,7 +191,7 @@ impl Store {
     /// 2. A primary that is back before it was missed goes on with what its disk has, and the replicas follow it.
     async fn forgets_nothing(&self, wire: &Wire, give_up: BootTime) -> bool {
         let wanted = self.config.wait_replicas;
-        if wanted == 0 || wanted < wire.server.replicas || !wire.server.appends {
+        if wanted == 0 || wanted < wire.server.replicas.max(wire.watched.replicas) || !wire.server.appends {
             return false;
         }
         // A user who may not know is promised nothing.
@@ -371,9 +374,21 @@ impl Store {
         }
     }
 
+    /// Closes the connections that were opened before the Sentinels' failover of this `epoch`.
+    pub(crate) fn leave_primaries_before(&self, epoch: u64) {
+        let links = self.links();
+        let all = links.iter().map(|(_, link)| &**link).chain([&*self.shared, &self.renewals]);
+        all.filter_map(Link::open_wire)
+            .filter(|wire| wire.watched.epoch < epoch)
+            .for_each(|wire| wire.close());
+    }
+
     /// Ends all connections.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
+        if let Some(Guides::Sentinels(sentinels)) = &self.guides {
+            sentinels.close();
+        }
         self.hub.close();
         self.renewals.close();
         self.shared.close();

@@ -96,7 +96,7 @@ impl RedisBackend {
         let (save, fsync) = (save.as_ref().and_then(setting), fsync.as_ref().and_then(setting));
         let mut found = judge(&info, save, fsync, store.config.wait_replicas);
         // In a cluster only the node that has the key answers.
-        let (key, channel) = store.keys.probe();
+        let (key, channel) = store.keys.probe(0);
         let probe =
             redis::cmd("EVAL").arg(&scripts::RIGHTS.text).arg(1).arg(key).arg(channel).arg("fenced").take();
         let missing = self.told(&wire, probe).await?.map(failed_calls).unwrap_or_default();

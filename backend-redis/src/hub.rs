@@ -319,7 +319,7 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
 async fn connect(store: &Arc<Store>) -> Result<(PubSubSink, PubSubStream), BackendError> {
     const OP: &str = "waiter";
     let opening = std::pin::pin!(async {
-        let stream = store.way(OP).await?.connect(OP).await?;
+        let stream = store.way(OP).await?.0.connect(OP).await?;
         PubSub::new(&login(&store.config), stream).await.map_err(|e| match e.code() {
             // An error of the handshake may be one of the login, and repeat it: nothing of it is kept.
             Some(_) => login_refused(OP, &e),

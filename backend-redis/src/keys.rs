@@ -109,14 +109,11 @@ impl Keys {
         format!("{}m", self.prefix)
     }
 
-    /// A key and a channel that no name has, since no encoded name has a question mark.
-    pub(crate) fn probe(&self) -> (String, String) {
-        (format!("{}{{?}}:l", self.prefix), format!("{}{{?}}:c", self.prefix))
-    }
-
-    /// The slot of that key.
-    pub(crate) fn slot_of_probe(&self) -> u16 {
-        if self.in_cluster { slot(b"?") } else { 0 }
+    /// A key of this slot and a channel that no name has, since no encoded name has a question mark.
+    pub(crate) fn probe(&self, slot: u16) -> (String, String) {
+        let tag =
+            if self.in_cluster { format!("{{{}}}?", NUMBERS[usize::from(slot)]) } else { "{?}".to_owned() };
+        (format!("{}{tag}:l", self.prefix), format!("{}{tag}:c", self.prefix))
     }
 
     pub(crate) fn of(&self, name: &LeaseName) -> NameKeys {
@@ -200,7 +197,7 @@ mod tests {
         }
         assert_eq!(keys.slots().len(), 16_384);
         assert_eq!([keys.namespace_in(0), keys.namespace_in(12739)], ["lh:app:{3560}:m", "lh:app:{26349}:m"]);
-        assert_eq!(slot_of_key(&keys.probe().0), keys.slot_of_probe());
+        assert_eq!(slot_of_key(&keys.probe(12739).0), 12739);
     }
 
     #[test]

@@ -115,6 +115,11 @@ impl Link {
         current.as_ref().filter(|wire| wire.is_open()).cloned()
     }
 
+    /// Whether it has a connection, open or broken.
+    pub(crate) fn was_connected(&self) -> bool {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
     /// Ends the connection.
     pub(crate) fn close(&self) {
         if let Some(wire) = self.open_wire() {
@@ -200,8 +205,7 @@ impl Link {
             Ok(wire) => {
                 *making = Making::default();
                 let wire = Arc::new(wire);
-                // What is left of the one before tells that there was one.
-                let is_again = self.current.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+                let is_again = self.was_connected();
                 self.put(Some(Arc::clone(&wire)));
                 drop(making);
                 if is_again {
@@ -278,8 +282,10 @@ impl Store {
     ) -> Result<Wire, Unopened> {
         let store = Arc::clone(self);
         let opening = handle.spawn(async move {
-            let way = store.way(op).await?;
-            Wire::open(op, &way, &store.config, look, &store.clock, &store.context).await
+            let (way, watched) = store.way(op).await?;
+            let mut wire = Wire::open(op, &way, &store.config, look, &store.clock, &store.context).await?;
+            wire.watched = watched;
+            Ok(wire)
         });
         let stop = Aborted(opening.abort_handle());
         let opened = match select(opening, self.context.sleep_until(limit)).await {

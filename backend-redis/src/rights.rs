@@ -26,15 +26,16 @@ use crate::wire::{Unanswered, Wire};
 const OP: &str = "connect";
 
 impl Store {
-    /// Refuses a user who lacks a right that leases need.
+    /// Refuses a user who lacks a right that leases need. In a cluster `slot` is one of this node.
     pub(crate) async fn ask_for_rights(
         self: &Arc<Self>,
         wire: &Wire,
         look: Look,
+        slot: u16,
         give_up: BootTime,
     ) -> Result<(), BackendError> {
         let script = &scripts::RIGHTS;
-        let (key, channel) = self.keys.probe();
+        let (key, channel) = self.keys.probe(slot);
         let run = |how: &str, what: &str| {
             let mut command = redis::cmd(how);
             command.arg(what).arg(1).arg(&key).arg(&channel).take()
@@ -79,7 +80,7 @@ impl Store {
         let wire = if self.config.protocol == Protocol::Resp3 {
             let mut config = self.config.clone();
             config.protocol = Protocol::Resp2;
-            let way = self.way(OP).await?;
+            let (way, _) = self.way(OP).await?;
             opened = Wire::open(OP, &way, &config, look, &self.clock, &self.context).await?;
             &opened
         } else {

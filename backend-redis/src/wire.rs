@@ -21,6 +21,7 @@ use tokio::task::AbortHandle;
 
 use crate::config::SCHEMES;
 use crate::error::{self, Does, login_refused, native};
+use crate::sentinel::Watched;
 use crate::server::{Look, Server, ServerClock};
 use crate::{Protocol, RedisConfig};
 
@@ -37,6 +38,8 @@ pub(crate) struct Wire {
     /// Set before the driver has noticed.
     closed: AtomicBool,
     pub(crate) server: Server,
+    /// What Sentinels said when they named this server.
+    pub(crate) watched: Watched,
     waiting: Arc<AtomicUsize>,
     /// Since when nothing has come, on the boot clock in µs, while something is waited for.
     quiet_since: AtomicU64,
@@ -80,23 +83,23 @@ impl Wire {
     /// The answers of somebody who only tells where servers are, on a connection for these questions alone. The login
     /// is for whoever wants one.
     pub(crate) async fn ask(
+        &self,
         op: &'static str,
         transport: &Transport,
         config: &RedisConfig,
         questions: &[Cmd],
     ) -> Result<Vec<Value>, BackendError> {
         let broken = |e| handshake_error(op, transport, e);
-        let wire = Wire::connect(op, transport).await?;
         let mut login = login(config, Protocol::Resp2);
         let mut answers = Vec::with_capacity(questions.len());
         for question in questions {
-            let mut answer = wire.plain(question.clone()).await.map_err(broken)?.extract_error();
+            let mut answer = self.plain(question.clone()).await.map_err(broken)?.extract_error();
             if answer.as_ref().is_err_and(|e| matches!(e.code(), Some("NOAUTH" | "NOPERM")))
                 && let Some(login) = login.take()
             {
-                let told = wire.plain(login).await.map_err(broken)?;
+                let told = self.plain(login).await.map_err(broken)?;
                 told.extract_error().map_err(|e| login_refused(op, &e))?;
-                answer = wire.plain(question.clone()).await.map_err(broken)?.extract_error();
+                answer = self.plain(question.clone()).await.map_err(broken)?.extract_error();
             }
             answers.push(answer.map_err(|e| native(op, Does::Read, "", e))?);
         }
@@ -104,7 +107,7 @@ impl Wire {
     }
 
     /// Connects, and asks nothing.
-    async fn connect(op: &'static str, transport: &Transport) -> Result<Self, BackendError> {
+    pub(crate) async fn connect(op: &'static str, transport: &Transport) -> Result<Self, BackendError> {
         let stream = transport.connect(op).await?;
         // Without an answer timeout: calls are bounded on the watchdog's clock. Without a login: an answer to that is
         // worth more than the two words that the library makes of it.
@@ -123,6 +126,7 @@ impl Wire {
             driver,
             closed: AtomicBool::new(false),
             server: Server::default(),
+            watched: Watched::default(),
             waiting,
             quiet_since: AtomicU64::new(0),
             in_vain: AtomicU64::new(0),

@@ -5,8 +5,8 @@ mod support;
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, Effect, ErrorKind, LeaseAdmin, LeaseClient, LostCause, Page, RenewAnswer, Settings, TryAcquire,
-    Watchdog,
+    Attempt, Durability, Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, Page,
+    RenewAnswer, Settings, TryAcquire, Watchdog,
 };
 use leasehold_redis::{Address, RedisBackend, RedisConfig};
 use leasehold_testkit::redis::{Keep, Persistence, RedisCluster, RedisOptions, RedisSentinels, RedisServer};
@@ -84,6 +84,58 @@ async fn leases_outlive_failovers() {
         let token = lease.token();
         lease.release().await.expect("released");
         assert!(grant(&rival, "n", TTL).await.token > token);
+    }
+}
+
+/// `SENTINEL FAILOVER` leaves the old primary running, and its connections open, until the Sentinels demote it.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn a_replaced_primary_that_still_answers_is_left() {
+    let (all, watchdog) = (start(), Watchdog::start().expect("a watchdog"));
+    let backend = connect(&all, &watchdog, 0).await;
+    let old = all.primary();
+    // So that they never do.
+    old.must(["ACL", "SETUSER", "default", "-replicaof", "-slaveof"]);
+    all.fail_over();
+    let new = all.primary();
+    let mut tries = 0;
+    let reaches_the_new_one = async || {
+        tries += 1;
+        try_attempt(&backend, &request(&tries.to_string(), TTL)).await.ok()?;
+        new.must(["GET", &key(&tries.to_string(), 'l')]).text()
+    };
+    until("a grant by the new primary", FOLLOWED_WITHIN, reaches_the_new_one).await;
+    assert_eq!(old.info("replication")["role"], "master", "the danger: two primaries");
+}
+
+/// A replica that is away may be back in time to take over, without the grants that it missed.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn a_replica_that_is_away_counts_against_surviving_a_failover() {
+    let options = RedisOptions::new().persistence(Persistence::AppendAlways);
+    let all = RedisSentinels::start(&options, 2, DOWN_AFTER).expect("apt-get install redis-server");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    assert_eq!(connect(&all, &watchdog, 2).await.profile().durability, Durability::Replicated);
+    all.servers()[2].kill();
+    let is_missed = async || (all.primary().info("replication")["connected_slaves"] == "1").then_some(());
+    until("the primary misses it", SOON, is_missed).await;
+    assert!(connect(&all, &watchdog, 1).await.profile().durability < Durability::Replicated);
+}
+
+/// Whichever primary hangs, a new client is granted the names of the others.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn no_single_node_keeps_new_clients_out() {
+    // Nobody takes over meanwhile.
+    let cluster =
+        RedisCluster::start(&RedisOptions::new(), 3, SOON * 6).expect("apt-get install redis-server");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    for (at, hung) in cluster.nodes()[..3].iter().enumerate() {
+        let mut names = (0..).map(|n| format!("{at}-{n}"));
+        let elsewhere = names.find(|name| cluster.primary_of(&format!("{{{name}}}")).port() != hung.port());
+        hung.freeze();
+        grant(&connect_to(&cluster, &watchdog).await, &elsewhere.expect("a name"), TTL).await;
+        hung.thaw();
     }
 }
 

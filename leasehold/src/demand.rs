@@ -60,6 +60,10 @@ impl Demand {
             Demand::SurvivesRestart => {
                 (profile.durability >= Durability::Disk, "may forget its leases when it is restarted")
             }
+            Demand::SurvivesFailover if profile.name == "redis" => (
+                profile.durability >= Durability::Replicated,
+                "may forget its last grants when a replica takes over, unless wait_replicas counts every replica, the servers have appendonly yes and appendfsync always, and the user has +config|get to see that",
+            ),
             Demand::SurvivesFailover => (
                 profile.durability >= Durability::Replicated,
                 "is on one machine, or may forget its last grants when another machine takes over",
