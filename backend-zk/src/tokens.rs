@@ -4,7 +4,7 @@
 //!    larger than all before it, in the whole ensemble, whatever becomes of directories and their sequences.
 //! 2. Every grant looks at the stat of `meta` after its node was made: if it was changed since what the record says, the
 //!    place is taken back and made anew. So nobody holds under an epoch or base that is not the present one.
-//! 3. The first base is the servers' wall clock in microseconds: tokens go on rising when the data of the ensemble were
+//! 3. The first base is the servers' wall clock in microseconds: tokens go on rising when the data of a single server were
 //!    lost. It is not the client's: one that is far ahead would make a base that nobody else could read.
 //! 4. A floor is imposed by lifting the base, for all names at once. The base and the epoch never sink.
 //!
@@ -13,6 +13,8 @@
 //! * The node holds something else: *corrupt*, and nothing is granted.
 //! * The endpoints lead to two ensembles, where every name would have two holders: a session that does not see the node
 //!   which the others see is refused a grant ([`Store::outdated`]).
+//! * An ensemble lost its data: each election had added 2³² to the zxids, so the tokens were ahead of the clock. Run
+//!   `leasehold epoch raise`.
 //! * The data were restored from a copy: zxids begin again and the base is that of the copy. Run
 //!   `leasehold epoch raise`.
 

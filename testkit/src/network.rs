@@ -9,6 +9,7 @@
 //! 3. A fault marks the connections from some groups to some listening ports, and drops their packets on arrival.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -41,6 +42,10 @@ pub enum Packets {
     Lossy(u8),
     /// Each is answered with a reset.
     Reset,
+    /// Two a second arrive, of all connections together.
+    Throttled,
+    /// New connections are refused, and those that stand go on.
+    NewRefused,
 }
 
 /// The loopback network of one test. It has one fault at a time. Needs root and `nft`.
@@ -103,8 +108,28 @@ impl Network {
             Packets::RepliesDropped => "ct direction reply counter drop".to_owned(),
             Packets::Lossy(percent) => format!("numgen random mod 100 < {percent} counter drop"),
             Packets::Reset => "tcp flags != rst counter reject with tcp reset".to_owned(),
+            Packets::Throttled => "limit rate over 2/second burst 1 packets counter drop".to_owned(),
+            Packets::NewRefused => "tcp flags == syn counter reject with tcp reset".to_owned(),
         };
         self.apply(&[(&[std::process::id() as i32], servers)], &verdict);
+    }
+
+    /// From now on this process and its children reach the second address of a pair when they connect to the first, as when a
+    /// DNS record or a load balancer is changed. Their connections to the first are reset. It is never healed.
+    ///
+    /// # Panics
+    /// When `nft` fails.
+    pub fn redirect_clients(&self, pairs: impl IntoIterator<Item = (SocketAddr, SocketAddr)>) {
+        let clients = format!("meta skgid {}", group(std::process::id() as i32));
+        for (from, to) in pairs {
+            let (from, to) = (from.port(), to.port());
+            // The filter comes after the translation, and sees the old port only on old connections.
+            nft(&format!(
+                "table ip redirected {{ \
+                 chain new {{ type nat hook output priority -100; {clients} tcp dport {from} redirect to :{to}; }}; \
+                 chain old {{ type filter hook output priority 0; {clients} tcp dport {from} reject with tcp reset; }}; }}"
+            ));
+        }
     }
 
     /// Ends the fault, and returns how many packets it has hit.
@@ -123,8 +148,7 @@ impl Network {
         let mark = self.faults.fetch_add(1, Ordering::Relaxed) + 1;
         let mut rules = String::from("table inet fault { chain sent { type filter hook output priority 0; ");
         for (from, to) in pairs {
-            let group = |pid: &i32| std::fs::metadata(format!("/proc/{pid}")).expect("it runs").gid();
-            let (groups, ports) = (set(from.iter().map(group)), ports(to));
+            let (groups, ports) = (set(from.iter().copied().map(group)), ports(to));
             // Writing to a string does not fail.
             let _ = write!(rules, "meta skgid {groups} tcp dport {ports} ct mark set {mark}; ");
         }
@@ -133,6 +157,10 @@ impl Network {
             format!("chain arrived {{ type filter hook input priority 0; ct mark {mark} {verdict}; }}");
         nft(&format!("{rules} }}; {arrived}; }}"));
     }
+}
+
+fn group(pid: i32) -> u32 {
+    std::fs::metadata(format!("/proc/{pid}")).expect("it runs").gid()
 }
 
 fn ports(servers: &[i32]) -> String {

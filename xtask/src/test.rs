@@ -116,7 +116,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "partitions",
-        what: "on each clustered set-up, 500 runs of the program while the network fails; needs root",
+        what: "on each clustered set-up, 500 runs of the program while network and servers fail; needs root",
         budget_secs: 1200,
         limit_secs: 2400,
         when: When::AllSetups,

@@ -1,4 +1,4 @@
-//! PostgreSQL servers as stores to be judged, behind a proxy that loses replies: plain, and with a pooler in between.
+//! PostgreSQL servers as stores to be judged, behind a proxy that loses replies: plain, with a standby, and with a pooler in between.
 #![allow(dead_code, unreachable_pub)] // each test binary uses a part of it
 
 use std::net::SocketAddr;
@@ -18,6 +18,8 @@ pub struct Place {
     server: PostgresServer,
     /// Between the clients and the server.
     pooler: Option<PgBouncer>,
+    /// Every commit waits for it.
+    _standby: Option<PostgresServer>,
     proxy: Proxy,
 }
 
@@ -35,7 +37,17 @@ static PLAIN: LazyLock<Result<Place, String>> = LazyLock::new(|| {
     // Many cases at once, each with clients of its own.
     let server = prepared(400)?;
     let proxy = Proxy::start(server.addr(), Framing::Reads).map_err(|e| e.to_string())?;
-    Ok(Place { server, pooler: None, proxy })
+    Ok(Place { server, pooler: None, _standby: None, proxy })
+});
+
+static REPLICATED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
+    let server = prepared(400)?;
+    // A standby refuses to start with fewer than its primary.
+    let standby = PostgresOptions::new().set("max_connections", "400").standby_of(&server).start();
+    let standby = standby.map_err(|e| e.to_string())?;
+    server.wait_for_standby_at_commit();
+    let proxy = Proxy::start(server.addr(), Framing::Reads).map_err(|e| e.to_string())?;
+    Ok(Place { server, pooler: None, _standby: Some(standby), proxy })
 });
 
 /// Far fewer server connections than clients, so that a transaction finds another one than that before it.
@@ -43,7 +55,7 @@ static POOLED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
     let server = prepared(60)?;
     let pooler = PgBouncer::start(&server, 16, "max_client_conn = 1000").map_err(|e| e.to_string())?;
     let proxy = Proxy::start(pooler.addr(), Framing::Reads).map_err(|e| e.to_string())?;
-    Ok(Place { server, pooler: Some(pooler), proxy })
+    Ok(Place { server, pooler: Some(pooler), _standby: None, proxy })
 });
 
 /// A server with the tables, and the role with the rights that are printed for it.
@@ -88,6 +100,11 @@ pub fn pooled() -> Postgres {
     let place = POOLED.as_ref().ok();
     let own_link = place.and_then(|place| Proxy::start(place.addr(), Framing::Reads).ok());
     Postgres { name: "postgres-pooler", mode: Mode::Rows, place: &POOLED, own_link, ignored }
+}
+
+/// Leases in rows, on a primary whose commits wait for a standby.
+pub fn replicated() -> Postgres {
+    Postgres { name: "postgres-standby", place: &REPLICATED, ..rows() }
 }
 
 impl Postgres {

@@ -85,15 +85,19 @@ pub(crate) fn contradictions(log: &str, store_faults: &[StoreFault]) -> Vec<Stri
             highest.insert(name, (token, id, at));
             continue;
         };
+        let was_not_told = || store_faults.iter().any(|fault| fault.was_not_told(since_begun, at));
         if what == "begin" {
+            // The job of a forgotten grant may start more slowly than its successor's. The fence refuses all that it writes.
+            if token < newest && was_not_told() {
+                continue;
+            }
             if token <= newest {
                 found
                     .push(format!("{name}: round {id} began with {token}, not above {newest} of round {by}"));
             }
             highest.insert(name, (token.max(newest), id, at));
         } else if token < newest {
-            let was_not_told = |fault: &StoreFault| fault.was_not_told(since_begun, at);
-            if what == REFUSED && store_faults.iter().any(was_not_told) {
+            if what == REFUSED && was_not_told() {
                 continue;
             }
             found.push(format!(
@@ -149,9 +153,20 @@ pub(crate) fn grants(log: &str) -> Vec<Grant> {
     grants
 }
 
+/// Without those whose job began after its successor's: [`contradictions`] judges them.
+pub(crate) fn not_overtaken(grants: &[Grant]) -> Vec<&Grant> {
+    let mut highest: HashMap<&str, u64> = HashMap::new();
+    let newest = grants.iter().filter(|grant| {
+        let newest = highest.entry(&grant.name).or_default();
+        *newest = grant.token.max(*newest);
+        grant.token == *newest
+    });
+    newest.collect()
+}
+
 /// The grants as a history: asked for when the program was started, granted when the job began, and
 /// believed in until the last sign of life of the job or of what it left behind, or until the store forgot it.
-pub(crate) fn history(grants: &[Grant], rounds: &[Round], store_faults: &[StoreFault]) -> History {
+pub(crate) fn history(grants: &[&Grant], rounds: &[Round], store_faults: &[StoreFault]) -> History {
     let events = grants.iter().flat_map(|grant| {
         let asked = round(rounds, grant.id).map_or(grant.begun, |round| round.spawned);
         let event = |kind, at: Duration| {
@@ -298,4 +313,12 @@ fn a_refused_write_is_excused_by_a_store_that_forgot_only() {
     let later = StoreFault { from: ms(70), to: ms(70), ..forgot };
     assert_eq!(contradictions(&line(REFUSED), &[later]).len(), 1);
     assert_eq!(refused(&line(REFUSED)), 1);
+    let overtaken = |token: u64, at: u64| {
+        format!("n 6 2 begin {}\nn {token} 1 begin {}\n", ms(50).as_nanos(), ms(at).as_nanos())
+    };
+    assert_eq!(contradictions(&overtaken(5, 60), &[forgot]), Vec::<String>::new());
+    assert_eq!(not_overtaken(&grants(&overtaken(5, 60))).len(), 1);
+    for (token, at) in [(6, 60), (5, 1_000)] {
+        assert_eq!(contradictions(&overtaken(token, at), &[forgot]).len(), 1, "token {token} at {at} ms");
+    }
 }

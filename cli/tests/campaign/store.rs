@@ -19,6 +19,11 @@ pub(crate) trait Store: Sync {
         3
     }
 
+    /// How often a whole campaign does each block of [`Campaign::sabotage`], at least.
+    fn blocks(&self) -> usize {
+        3
+    }
+
     /// The jobs write through a fence that refuses a stale token.
     fn is_fenced(&self) -> bool {
         false
@@ -39,8 +44,6 @@ pub(crate) trait Store: Sync {
     fn assert_dangers(&self, outcome: &Outcome);
 }
 
-/// How often a whole campaign does each block of what it does to its store, at least.
-const BLOCKS: usize = 3;
 /// How long one look at the clock takes a pause.
 const STEP: Duration = Duration::from_millis(10);
 
@@ -56,7 +59,7 @@ impl Campaign<'_> {
         mut carry_out: impl FnMut(T, &mut Rng) -> StoreFault,
     ) {
         let mut rng = Rng::with_seed(self.seed ^ 0x5EED);
-        let (block, blocks) = if self.is_short() { (each, 1) } else { (block, BLOCKS) };
+        let (block, blocks) = if self.is_short() { (each, 1) } else { (block, self.store.blocks()) };
         for n in 0.. {
             if n == blocks {
                 self.has_seen_enough();
@@ -79,6 +82,9 @@ impl Campaign<'_> {
 
 /// A keeper kills with a grace of a sixth of the ttl; the rest is for a loaded machine.
 const AFTERMATH: Duration = Duration::from_millis(1_000);
+
+/// From a grant to the first line of its job, on a loaded machine.
+const JOB_STARTS_WITHIN: Duration = Duration::from_millis(500);
 
 /// One fault of the store or of the way to it.
 #[derive(Clone, Copy, Debug)]
@@ -119,7 +125,10 @@ impl StoreFault {
     /// Whether a holder of a grant that was begun then could believe in it at `at`, though the store
     /// had forgotten it: until its next renewal, and until its job was ended.
     pub(crate) fn was_not_told(&self, begun: Duration, at: Duration) -> bool {
-        self.forgets && begun <= self.to && self.from <= at && at <= self.to + TTL + AFTERMATH
+        self.forgets
+            && begun <= self.to + JOB_STARTS_WITHIN
+            && self.from <= at
+            && at <= self.to + TTL + AFTERMATH
     }
 }
 

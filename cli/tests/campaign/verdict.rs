@@ -79,10 +79,14 @@ pub(crate) fn judge(campaign: &Campaign<'_>, took: Duration) -> Outcome {
         evidence(campaign, &outcome, &log, &found)
     );
     // The same by the clock that all share: tokens in real time, and nobody believing at once.
-    let history = judge::history(&outcome.grants, &outcome.rounds, &outcome.store_faults);
+    let in_order = judge::not_overtaken(&outcome.grants);
+    let history = judge::history(&in_order, &outcome.rounds, &outcome.store_faults);
     let verdict = checker::judge(&history, checker::Bounds::default());
     assert_eq!(verdict.violations, [], "seed {seed}");
-    assert_eq!(verdict.grants, outcome.grants.len());
+    assert_eq!(verdict.grants, in_order.len());
+    // It takes a grant in the instant before a loss of data. Tokens that fell would overtake nearly every time.
+    let forgetting = outcome.store_faults.iter().filter(|fault| fault.forgets).count();
+    assert!(outcome.grants.len() - in_order.len() <= forgetting.div_ceil(2), "seed {seed}: tokens fell");
     assert!(wakings <= wakings_max, "seed {seed}: this machine cannot tell");
     judge_endings(campaign, &outcome);
     assert_dangers(campaign, &outcome);

@@ -25,15 +25,45 @@ impl EtcdCluster {
             ["n0", "n1", "n2"].iter().map(|name| EtcdServer::prepare(options.clone(), name)).collect();
         let members = prepared?;
         let cluster: Vec<String> = members.iter().map(EtcdServer::in_cluster).collect();
-        for member in &members {
-            member.join(cluster.join(","));
-            // None is ready before a majority is.
-            member.begin()?;
-        }
-        for member in &members {
-            member.until_ready()?;
-        }
-        Ok(EtcdCluster { members })
+        members.iter().for_each(|member| member.join(cluster.join(",")));
+        let cluster = EtcdCluster { members };
+        cluster.restart()?;
+        Ok(cluster)
+    }
+
+    /// Kills all and starts them with their data; all of them answer when this returns.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn restart(&self) -> Result<(), StartError> {
+        self.restart_after(|_| Ok(()))
+    }
+
+    /// As [`EtcdCluster::restart`], without their data.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn restart_empty(&self) -> Result<(), StartError> {
+        self.restart_after(EtcdServer::wipe)
+    }
+
+    /// As [`EtcdCluster::restart`], each with the data of the first member's [copy](EtcdServer::copy).
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn restart_from_copy(&self) -> Result<(), StartError> {
+        self.restart_after(|member| member.restore_copy_of(&self.members[0]))
+    }
+
+    fn restart_after(
+        &self,
+        change: impl Fn(&EtcdServer) -> Result<(), StartError>,
+    ) -> Result<(), StartError> {
+        self.members.iter().for_each(EtcdServer::kill);
+        self.members.iter().try_for_each(change)?;
+        // All at once: none is ready before a majority is.
+        self.members.iter().try_for_each(EtcdServer::begin)?;
+        self.members.iter().try_for_each(EtcdServer::until_ready)
     }
 
     /// All members.

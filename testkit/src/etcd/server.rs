@@ -385,12 +385,16 @@ impl EtcdServer {
     /// When the copy cannot be restored.
     #[track_caller]
     pub fn restart_from_copy(&self) -> Result<(), StartError> {
-        self.kill();
-        let program = self.options.program.clone();
-        fs::remove_dir_all(self.dir.join("data"))
-            .map_err(|source| StartError::Program { program, source })?;
+        self.restore_copy_of(self)?;
+        self.restart()
+    }
+
+    /// Kills it, and replaces its data by the copy that `source` has made.
+    #[track_caller]
+    pub(super) fn restore_copy_of(&self, source: &EtcdServer) -> Result<(), StartError> {
+        self.wipe()?;
         let peers = format!("http://{}", self.peers.addr());
-        let (copy, data) = (self.dir.join("copy"), self.dir.join("data"));
+        let (copy, data) = (source.dir.join("copy"), self.dir.join("data"));
         self.must([
             OsStr::new("snapshot"),
             OsStr::new("restore"),
@@ -404,7 +408,7 @@ impl EtcdServer {
             OsStr::new("--initial-advertise-peer-urls"),
             OsStr::new(&peers),
         ]);
-        self.restart()
+        Ok(())
     }
 
     /// As [`EtcdServer::restart`], on an empty directory: it has forgotten everything.
@@ -416,10 +420,15 @@ impl EtcdServer {
     /// As [`EtcdServer::kill`].
     #[track_caller]
     pub fn restart_empty(&self) -> Result<(), StartError> {
+        self.wipe()?;
+        self.restart()
+    }
+
+    /// Kills it, and deletes its data.
+    #[track_caller]
+    pub(super) fn wipe(&self) -> Result<(), StartError> {
         self.kill();
         let program = self.options.program.clone();
-        fs::remove_dir_all(self.dir.join("data"))
-            .map_err(|source| StartError::Program { program, source })?;
-        self.restart()
+        fs::remove_dir_all(self.dir.join("data")).map_err(|source| StartError::Program { program, source })
     }
 }

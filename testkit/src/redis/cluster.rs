@@ -32,6 +32,8 @@ impl RedisCluster {
         let options = options
             .clone()
             .config("cluster-enabled", "yes")
+            // Beside the data: a node that starts without them is still a member.
+            .config("cluster-config-file", "../nodes.conf")
             .config("cluster-node-timeout", MEETING_MS)
             // Whoever is there serves what he has, and a replica takes over however long it was cut off.
             .config("cluster-require-full-coverage", "no")

@@ -50,6 +50,15 @@ impl ZkEnsemble {
         self.launch()
     }
 
+    /// As [`ZkEnsemble::restart`], without their data.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn restart_empty(&self) -> Result<(), StartError> {
+        self.servers.iter().try_for_each(ZkServer::wipe)?;
+        self.launch()
+    }
+
     fn launch(&self) -> Result<(), StartError> {
         // All at once: none is ready before there is a majority.
         self.servers.iter().try_for_each(ZkServer::launch)?;

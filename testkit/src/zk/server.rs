@@ -1,11 +1,12 @@
 //! One running server.
 
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{self, Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,10 @@ const ARCHIVES: &str =
     "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar:/usr/share/java/netty-codec.jar";
 /// Names the class path of another version.
 const CLASS_PATH: &str = "LEASEHOLD_TEST_ZOOKEEPER";
+
+fn class_path() -> OsString {
+    std::env::var_os(CLASS_PATH).unwrap_or_else(|| ARCHIVES.into())
+}
 
 /// A server that was started for a test. Dropped, it is killed and its directory removed.
 #[derive(Debug)]
@@ -108,7 +113,7 @@ impl ZkServer {
                 .arg("-Dzookeeper.preAllocSize=1024")
                 .arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
                 .arg("-cp")
-                .arg(std::env::var_os(CLASS_PATH).unwrap_or_else(|| ARCHIVES.into()))
+                .arg(class_path())
                 .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
                 .arg(self.dir.join("zoo.cfg"))
                 .stdin(Stdio::null())
@@ -330,8 +335,26 @@ impl ZkServer {
     /// As [`ZkServer::kill`].
     #[track_caller]
     pub fn restart_empty(&self) -> Result<(), StartError> {
-        self.kill();
-        fs::remove_dir_all(self.dir.join("data")).map_err(Self::program_failed)?;
+        self.wipe()?;
         self.restart()
+    }
+
+    /// Kills it, and deletes its data.
+    #[track_caller]
+    pub(super) fn wipe(&self) -> Result<(), StartError> {
+        self.kill();
+        fs::remove_dir_all(self.dir.join("data")).map_err(Self::program_failed)
+    }
+
+    /// Runs one command of ZooKeeper's own shell, such as `deleteall /root`, and returns whether it succeeded.
+    ///
+    /// # Errors
+    /// When `java` cannot be started.
+    pub fn shell(&self, words: &[&str]) -> io::Result<bool> {
+        let mut java = Command::new("java");
+        java.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp"])
+            .arg(class_path());
+        java.args(["org.apache.zookeeper.ZooKeeperMain", "-server", &self.addr().to_string()]).args(words);
+        Ok(java.stdin(Stdio::null()).output()?.status.success())
     }
 }
