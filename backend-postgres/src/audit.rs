@@ -10,7 +10,7 @@ use crate::session::Purpose;
 
 impl PostgresBackend {
     /// Whether this role may write the table; none if it is missing.
-    async fn may_write_history(&self, op: &'static str) -> Result<Option<bool>, BackendError> {
+    pub(crate) async fn may_write_history(&self, op: &'static str) -> Result<Option<bool>, BackendError> {
         let store = &self.store;
         let query = || store.statements.history_found.query();
         let rows = store.run(op, Does::Read, Purpose::Calls, store.give_up(), query).await?;

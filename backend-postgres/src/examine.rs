@@ -17,7 +17,7 @@ const OP: &str = "examine";
 const SETTINGS: &str = include_str!("sql/examine.sql");
 
 /// Everything that can be found here.
-pub const DIAGNOSES: &[&Diagnosis] = &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED];
+pub const DIAGNOSES: &[&Diagnosis] = &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY];
 
 const NO_FSYNC: Diagnosis = Diagnosis::new(
     "LH301",
@@ -42,6 +42,12 @@ const POOLED: Diagnosis = Diagnosis::new(
     Severity::Note,
     "Behind a pooler in transaction mode each call takes four round trips, and waiters look again and again.",
     "Connect past the pooler where many wait.",
+);
+const NO_HISTORY: Diagnosis = Diagnosis::new(
+    "LH305",
+    Severity::Note,
+    "Leases work; this role may not keep the audit trail.",
+    "Grant what the message names, if this role is to keep it.",
 );
 
 /// What the server tells.
@@ -74,6 +80,9 @@ impl Examine for PostgresBackend {
         let mut found = judge(settings);
         if store.config.pooler == Pooler::Transaction {
             found.push(POOLED.found("pooler=transaction"));
+        }
+        if self.may_write_history(OP).await? == Some(false) {
+            found.push(NO_HISTORY.found("it needs SELECT, INSERT and DELETE on the table history"));
         }
         let server = Duration::from_micros(u64::try_from(server_us).unwrap_or(0));
         found.extend(clock_offset(server, asked, answered));

@@ -358,7 +358,12 @@ mod postgres {
         assert_eq!(printed.code, 0, "{printed:?}");
         server.sql(&printed.stdout);
         let mut rights = 0;
-        // Leases need no rights on the audit trail: `history.rs` tests those.
+        // Leases need no rights on the audit trail.
+        for right in ["SELECT", "INSERT", "DELETE"] {
+            server.sql(&format!("REVOKE {right} ON leasehold.history FROM app"));
+            doctor(&bench, &url, &[]).assert(right, "LH305", 0);
+            server.sql(&format!("GRANT {right} ON leasehold.history TO app"));
+        }
         for line in printed.stdout.lines().filter(|line| !line.contains(".history")) {
             // GRANT SELECT, UPDATE ON "leasehold".meta TO "app";
             let Some((granted, on)) = line.strip_prefix("GRANT ").and_then(|rest| rest.split_once(" ON "))
