@@ -34,19 +34,31 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<(), String> {
         features.extend(features_of(&text));
         for feature in &features {
             let one = ["-p", package, "--no-default-features", "--features", feature];
-            // Without any feature the facade has the memory store; the program has no store to run on.
-            if !(feature.is_empty() && *package == "leasehold-cli") {
-                // The facade's examples run on any store: so they compile with any one.
-                let targets: &[&str] = if *package == "leasehold" { &["--lib", "--examples"] } else { &[] };
-                Cargo::new("check")
-                    .args(["--quiet"])
-                    .args(targets.iter().copied())
-                    .args(one)
-                    .run(mark, until)?;
+            let is_checked = match *package {
+                // Without a feature it has no store to run on.
+                "leasehold-cli" => !feature.is_empty(),
+                // With a store it is compiled for the program, and by `examples`.
+                "leasehold" => CLIENTS.iter().all(|(store, _)| store != feature),
+                _ => true,
+            };
+            if is_checked {
+                Cargo::new("check").args(["--quiet"]).args(one).run(mark, until)?;
             }
             let tree = Cargo::new("tree").args(one).args(["-e", "normal,build", "--prefix", "none"]);
             refuse_banned(&tree.output()?, feature)?;
         }
+    }
+    Ok(())
+}
+
+/// Checks the facade and its examples, which run on any store, with each store alone.
+///
+/// # Errors
+/// What does not compile.
+pub(crate) fn examples(mark: &Marked, until: Instant) -> Result<(), String> {
+    for feature in [""].into_iter().chain(CLIENTS.iter().map(|(store, _)| *store)) {
+        let one = ["-p", "leasehold", "--no-default-features", "--features", feature];
+        Cargo::new("check").args(["--quiet", "--lib", "--examples"]).args(one).run(mark, until)?;
     }
     Ok(())
 }

@@ -53,8 +53,8 @@ enum Done {
     Note(String),
 }
 
-/// What all parts of an ordinary run may take together. Cold, they take half an hour on two fast processors, and an hour on
-/// two slow ones.
+/// What all parts of an ordinary run may take together. Cold, they take half an hour on two fast processors, and fifty
+/// minutes on two slow ones.
 const RUN_LIMIT: Duration = Duration::from_secs(75 * 60);
 
 const PARTS: &[Part] = &[
@@ -69,7 +69,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "workspace",
         what: "unit, integration and documentation tests, and the conformance suite on every backend",
-        budget_secs: 1300,
+        budget_secs: 1650,
         limit_secs: 2400,
         when: When::Always,
         run: workspace,
@@ -125,7 +125,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "mutants",
         what: "planted defects, each of which its case must find",
-        budget_secs: 300,
+        budget_secs: 380,
         limit_secs: 900,
         when: When::Whole,
         run: mutants,
@@ -141,7 +141,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "shuttle",
         what: "the core's races under a scheduler that tries many orders",
-        budget_secs: 60,
+        budget_secs: 100,
         limit_secs: 240,
         when: When::Whole,
         run: shuttle,
@@ -149,18 +149,18 @@ const PARTS: &[Part] = &[
     Part {
         name: "features",
         what: "each feature alone compiles, and none brings OpenSSL",
-        budget_secs: 200,
+        budget_secs: 330,
         limit_secs: 800,
         when: When::Whole,
         run: |t| features::run(t.mark, t.until).map(|()| Done::Note("compiled".to_owned())),
     },
     Part {
         name: "tls",
-        what: "a lease over TLS with each store, in a build that has no other",
-        budget_secs: 400,
-        limit_secs: 900,
+        what: "the examples and a lease over TLS with each store, in a build that has no other; the suite on ZooKeeper with TLS",
+        budget_secs: 800,
+        limit_secs: 1600,
         when: When::AllSetups,
-        run: |t| features::over_tls(t.mark, t.until).map(Done::Tests),
+        run: tls,
     },
     Part {
         name: "pages",
@@ -408,9 +408,9 @@ fn speed(turn: &Turn<'_>) -> Result<Done, String> {
     side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until).map(Done::Tests)
 }
 
-/// Two thousand seeds, optimised.
+/// Two thousand seeds, with debug assertions.
 fn sim(turn: &Turn<'_>) -> Result<Done, String> {
-    let cargo = Cargo::new("run").args(["--release", "--quiet", "-p", "leasehold-sim"]);
+    let cargo = Cargo::new("run").args(["--profile", "sim", "--quiet", "-p", "leasehold-sim"]);
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("2000 seeds".to_owned()))
 }
 
@@ -460,6 +460,16 @@ fn partitions(turn: &Turn<'_>) -> Result<Done, String> {
     side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until).map(Done::Tests)
 }
 
+/// The suite runs by itself: ZooKeeper's handshakes need both processors.
+fn tls(turn: &Turn<'_>) -> Result<Done, String> {
+    features::examples(turn.mark, turn.until)?;
+    let mut counts = features::over_tls(turn.mark, turn.until)?;
+    let mut jobs = ignored(Cargo::new("test").args(ON_REQUEST).args(["--test", "conformance_tls"]), turn)?;
+    jobs.retain(|job| job.name.starts_with("backend-zk/"));
+    counts.add(side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until)?);
+    Ok(Done::Tests(counts))
+}
+
 /// Has a test program run what plain `cargo test` shows as ignored.
 const IGNORED: &[&str] = &["--ignored", "--nocapture"];
 
@@ -497,7 +507,8 @@ mod tests {
     fn the_whole_run_fits_its_time() {
         let ordinary = || PARTS.iter().filter(|part| Options::default().wants(part));
         let budget: u64 = ordinary().map(|p| p.budget_secs).sum();
-        assert!(budget <= 45 * 60, "{budget} s");
+        // The checks before it take up to ten minutes, and no run uses up every budget.
+        assert!(budget <= 54 * 60, "{budget} s");
         assert!(PARTS.iter().all(|p| p.budget_secs < p.limit_secs));
     }
 
