@@ -133,7 +133,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "sim",
         what: "simulated runs of client and watchdog, each with faults of its own",
-        budget_secs: 200,
+        budget_secs: 240,
         limit_secs: 700,
         when: When::Whole,
         run: sim,
@@ -149,7 +149,7 @@ const PARTS: &[Part] = &[
     Part {
         name: "features",
         what: "each feature alone compiles, and none brings OpenSSL",
-        budget_secs: 330,
+        budget_secs: 300,
         limit_secs: 800,
         when: When::Whole,
         run: |t| features::run(t.mark, t.until).map(|()| Done::Note("compiled".to_owned())),
