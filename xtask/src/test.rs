@@ -466,7 +466,11 @@ fn tls(turn: &Turn<'_>) -> Result<Done, String> {
     let mut counts = features::over_tls(turn.mark, turn.until)?;
     let mut jobs = ignored(Cargo::new("test").args(ON_REQUEST).args(["--test", "conformance_tls"]), turn)?;
     jobs.retain(|job| job.name.starts_with("backend-zk/"));
-    counts.add(side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until)?);
+    let suite = side_by_side::run(Shown::Whole, jobs, 1, turn.mark, turn.until)?;
+    if suite.passed == 0 {
+        return Err("not one case of the suite was run on ZooKeeper".to_owned());
+    }
+    counts.add(suite);
     Ok(Done::Tests(counts))
 }
 
