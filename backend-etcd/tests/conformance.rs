@@ -1,7 +1,16 @@
-//! The suite on a single etcd server.
+//! The conformance suite on etcd.
 
 mod harness;
 
-use leasehold_conformance::conformance_main;
+use std::process::ExitCode;
 
-conformance_main!(harness::plain);
+use leasehold_conformance::main as suite;
+use leasehold_testkit::{Deployments, Tier};
+
+fn main() -> ExitCode {
+    Deployments::default()
+        .with("etcd", Tier::Default, || suite(|| Box::new(harness::plain())))
+        .with("etcd-tls", Tier::Full, || suite(|| Box::new(harness::tls())))
+        .with("etcd-cluster", Tier::AllSetups, || suite(|| Box::new(harness::cluster())))
+        .run()
+}

@@ -1,7 +1,17 @@
-//! The suite on leases in rows.
+//! The conformance suite on PostgreSQL.
 
 mod harness;
 
-use leasehold_conformance::conformance_main;
+use std::process::ExitCode;
 
-conformance_main!(harness::rows);
+use leasehold_conformance::main as suite;
+use leasehold_testkit::{Deployments, Tier};
+
+fn main() -> ExitCode {
+    Deployments::default()
+        .with("postgres", Tier::Default, || suite(|| Box::new(harness::rows())))
+        .with("postgres-advisory", Tier::Default, || suite(|| Box::new(harness::advisory())))
+        .with("postgres-pooler", Tier::AllSetups, || suite(|| Box::new(harness::pooled())))
+        .with("postgres-replicated", Tier::AllSetups, || suite(|| Box::new(harness::replicated())))
+        .run()
+}

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use leasehold_core::{Lease, LeaseClient, LeaseName, Settings, TryAcquire, Watchdog};
 
-use crate::machine::Time;
 use crate::memory::Failure;
 use crate::report::{EACH, RATIO, Report, Target};
 use crate::stats::percentile;
@@ -32,8 +31,6 @@ const WAITERS: usize = 50;
 /// How long measurements take.
 #[derive(Clone, Copy, Debug)]
 pub struct Effort {
-    /// What is measured.
-    pub time: Time,
     /// Interleaved rounds.
     pub rounds: usize,
     /// What each side takes in a round, about; four times as long with [`MANY`] tasks.
@@ -49,7 +46,6 @@ pub struct Effort {
 impl Effort {
     /// A measurement.
     pub const WHOLE: Effort = Effort {
-        time: Time::Wall,
         rounds: 31,
         slice: Duration::from_millis(40),
         handovers: 300,
@@ -57,14 +53,8 @@ impl Effort {
         ratios_only: false,
     };
     /// A look.
-    pub const QUICK: Effort = Effort {
-        time: Time::Wall,
-        rounds: 9,
-        slice: Duration::from_millis(10),
-        handovers: 50,
-        periods: 1,
-        ratios_only: false,
-    };
+    pub const QUICK: Effort =
+        Effort { rounds: 9, slice: Duration::from_millis(10), handovers: 50, periods: 1, ratios_only: false };
 }
 
 /// A store on a server that was started for it.
@@ -133,13 +123,9 @@ pub(crate) fn measure<S: Store>(report: &mut Report, effort: Effort) -> Result<(
     measure_handovers(report, &store, effort.handovers)
 }
 
-/// Ratios and counts alone: what is compared with the baseline.
-pub(crate) fn measure_short<S: Store>(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    users_runtime()?.block_on(async {
-        let store = S::open().await?;
-        measure_ratios(report, &store, effort).await?;
-        measure_operations(report, &store).await
-    })
+/// The counts alone.
+pub(crate) fn count<S: Store>(report: &mut Report) -> Result<(), Failure> {
+    users_runtime()?.block_on(async { measure_operations(report, &S::open().await?).await })
 }
 
 async fn measure_ratios<S: Store>(report: &mut Report, store: &S, effort: Effort) -> Result<(), Failure> {
@@ -159,8 +145,8 @@ pub(crate) async fn explain<S: Store>(
     effort: Effort,
 ) -> Result<(), Failure> {
     for tasks in [1, MANY] {
-        let Pairs { at, client, names, least, looks, .. } = Pairs::on(store, tasks, Target::None).await?;
-        let pairs = Pairs { at, client, bare, clients: clients.clone(), names, least, looks };
+        let Pairs { at, client, names, least, .. } = Pairs::on(store, tasks, Target::None).await?;
+        let pairs = Pairs { at, client, bare, clients: clients.clone(), names, least };
         compare(report, &pairs, effort).await?;
     }
     Ok(())
@@ -191,8 +177,6 @@ pub(crate) struct Pairs<B> {
     pub(crate) names: Vec<LeaseName>,
     /// How much of the bare client's pairs there are to be.
     pub(crate) least: Target,
-    /// How often a lease's pair asks for the name's holder besides: slowness on purpose.
-    pub(crate) looks: u32,
 }
 
 impl<B: Bare> Pairs<B> {
@@ -211,22 +195,13 @@ impl<B: Bare> Pairs<B> {
             clients: store.bare(&names).await?,
             names,
             least,
-            looks: 0,
         })
     }
 }
 
-pub(crate) async fn lease_pairs(
-    client: LeaseClient,
-    name: LeaseName,
-    pairs: usize,
-    looks: u32,
-) -> Result<(), Failure> {
+pub(crate) async fn lease_pairs(client: LeaseClient, name: LeaseName, pairs: usize) -> Result<(), Failure> {
     let settings = Settings::new();
     for _ in 0..pairs {
-        for _ in 0..looks {
-            client.inspect(&name).await?;
-        }
         match client.try_acquire(&name, &settings).await? {
             TryAcquire::Granted(lease) => lease.release().await?,
             TryAcquire::Held(_) => return Err(held_by_somebody(&name)),
@@ -243,21 +218,16 @@ async fn bare_pairs(bare: impl Bare, name: LeaseName, pairs: usize) -> Result<()
 }
 
 /// Runs one round in `tasks` tasks; pairs per second.
-async fn timed<F>(
-    time: Time,
-    tasks: usize,
-    pairs: usize,
-    work: impl Fn(usize, usize) -> F,
-) -> Result<f64, Failure>
+async fn timed<F>(tasks: usize, pairs: usize, work: impl Fn(usize, usize) -> F) -> Result<f64, Failure>
 where
     F: Future<Output = Result<(), Failure>> + Send + 'static,
 {
-    let began = time.now();
+    let began = Instant::now();
     let running: Vec<_> = (0..tasks).map(|task| tokio::spawn(work(task, pairs))).collect();
     for task in running {
         task.await??;
     }
-    Ok((pairs * tasks) as f64 / (time.now() - began).as_secs_f64())
+    Ok((pairs * tasks) as f64 / began.elapsed().as_secs_f64())
 }
 
 /// Leases and the bare client in turn; reports how fast both are, and the ratio.
@@ -270,7 +240,7 @@ pub(crate) async fn compare<B: Bare>(
     alloc::pause(true);
     let compared = alternate(pairs, effort).await;
     alloc::pause(false);
-    compared?.report(report, effort.time, &pairs.at, pairs.bare, pairs.least);
+    compared?.report(report, &pairs.at, pairs.bare, pairs.least);
     Ok(())
 }
 
@@ -289,23 +259,22 @@ impl Rates {
 
     /// Of each side one of its best rounds counts: a neighbour only ever slows, and whoever wakes more threads suffers
     /// more of it.
-    pub(crate) fn report(&self, report: &mut Report, time: Time, at: &str, bare: &str, least: Target) {
+    pub(crate) fn report(&self, report: &mut Report, at: &str, bare: &str, least: Target) {
         let (ours, theirs) = (percentile(&self.ours, BEST), percentile(&self.theirs, BEST));
-        report.note(format!("{at}: acquire and release"), ours, time.unit());
-        report.note(format!("{at}: {bare}"), theirs, time.unit());
+        report.note(format!("{at}: acquire and release"), ours, "pairs/s");
+        report.note(format!("{at}: {bare}"), theirs, "pairs/s");
         report.check(format!("{at}: lease over {bare}"), ours / theirs, RATIO, least);
     }
 }
 
 async fn alternate<B: Bare>(of: &Pairs<B>, effort: Effort) -> Result<Rates, Failure> {
     let tasks = of.names.len();
-    let lease = |task: usize, pairs| lease_pairs(of.client.clone(), of.names[task].clone(), pairs, of.looks);
+    let lease = |task: usize, pairs| lease_pairs(of.client.clone(), of.names[task].clone(), pairs);
     let bare = |task: usize, pairs| bare_pairs(of.clients[task].clone(), of.names[task].clone(), pairs);
     // Connections are made, and what fits into a slice is known.
-    timed(effort.time, tasks, 2, lease).await?;
-    timed(effort.time, tasks, 2, bare).await?;
-    let (our, their) =
-        (timed(effort.time, tasks, 4, lease).await?, timed(effort.time, tasks, 4, bare).await?);
+    timed(tasks, 2, lease).await?;
+    timed(tasks, 2, bare).await?;
+    let (our, their) = (timed(tasks, 4, lease).await?, timed(tasks, 4, bare).await?);
     let slice = if tasks == 1 { effort.slice } else { effort.slice * 4 };
     // Both together take two slices.
     let pairs = (2.0 * slice.as_secs_f64() / (1.0 / our + 1.0 / their) / tasks as f64) as usize;
@@ -319,11 +288,11 @@ async fn alternate<B: Bare>(of: &Pairs<B>, effort: Effort) -> Result<Rates, Fail
         }
         // Each goes first in turn, so that a drift of the machine hits both.
         let (our, their) = if round % 2 == 0 {
-            let their = timed(effort.time, tasks, pairs, bare).await?;
-            (timed(effort.time, tasks, pairs, lease).await?, their)
+            let their = timed(tasks, pairs, bare).await?;
+            (timed(tasks, pairs, lease).await?, their)
         } else {
-            let our = timed(effort.time, tasks, pairs, lease).await?;
-            (our, timed(effort.time, tasks, pairs, bare).await?)
+            let our = timed(tasks, pairs, lease).await?;
+            (our, timed(tasks, pairs, bare).await?)
         };
         // The first round warms both.
         if round > 0 {

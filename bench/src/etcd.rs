@@ -145,10 +145,10 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     })
 }
 
-/// Ratios and counts alone.
+/// The counts alone.
 ///
 /// # Errors
 /// As [`measure`].
-pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Etcd<false>>(report, effort)
+pub fn count(report: &mut Report) -> Result<(), Failure> {
+    beside::count::<Etcd<false>>(report)
 }

@@ -12,6 +12,7 @@
 
 pub mod alloc;
 pub mod among;
+pub mod baseline;
 pub mod beside;
 pub mod counting_clock;
 pub mod etcd;
@@ -23,7 +24,6 @@ mod packets;
 pub mod place;
 pub mod postgres;
 pub mod redis;
-pub mod regress;
 pub mod report;
 pub mod sqlite;
 pub mod stats;

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use rustix::time::{ClockId, clock_gettime};
 
 /// Binds this thread, and every thread that it starts afterwards, to the last processor it may use.
 ///
@@ -17,35 +16,6 @@ pub fn pin_to_one_processor() -> std::io::Result<usize> {
     one.set(last);
     sched_setaffinity(None, &one)?;
     Ok(last)
-}
-
-/// What is taken for the time that work takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Time {
-    /// Whatever a user waits for.
-    Wall,
-    /// What this process spends on processors, on all its threads: a busy machine hardly changes it.
-    Processor,
-}
-
-impl Time {
-    /// A reading.
-    pub fn now(self) -> Duration {
-        let clock = match self {
-            Time::Wall => ClockId::Monotonic,
-            Time::Processor => ClockId::ProcessCPUTime,
-        };
-        let now = clock_gettime(clock);
-        Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
-    }
-
-    /// The unit of pairs in a second of it.
-    pub fn unit(self) -> &'static str {
-        match self {
-            Time::Wall => "pairs/s",
-            Time::Processor => "pairs/CPU s",
-        }
-    }
 }
 
 /// How many threads this process has.

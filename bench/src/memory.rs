@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::hint::black_box;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leasehold_core::{
     BootTime, Clock, LeaseClient, LeaseName, MemoryBackend, OwnerId, Settings, SystemClock, TryAcquire,
@@ -77,7 +77,8 @@ pub fn pair_cost(pairs: usize) -> Result<PairCost, Failure> {
 /// # Errors
 /// As [`pair_cost`] and [`held::measure`].
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    measure_short(report, effort)?;
+    measure_ratios(report, effort)?;
+    count(report)?;
     held::measure(report, Duration::from_secs(9), effort.periods)?;
     let latencies = handover::between_tasks("memory://bench", effort.handovers)?;
     for percent in [50, 99] {
@@ -87,18 +88,21 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Ratios and counts alone.
-///
-/// # Errors
-/// As [`pair_cost`].
-pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
+fn measure_ratios(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     // In a thread of its own: the binding to one processor ends with it.
     let pinned = std::thread::spawn(move || {
         machine::pin_to_one_processor()?;
         measure_one(effort)
     });
     report.append(pinned.join().map_err(|_| "the measurement panicked")??);
-    measure_many(report, effort)?;
+    measure_many(report, effort)
+}
+
+/// The counts alone.
+///
+/// # Errors
+/// As [`pair_cost`].
+pub fn count(report: &mut Report) -> Result<(), Failure> {
     if alloc::is_counting() {
         let cost = pair_cost(5_000)?;
         // The fraction is a map that grows.
@@ -119,14 +123,14 @@ fn measure_one(effort: Effort) -> Result<Report, Failure> {
     let mut rates = Rates::default();
     let runtime = runtime()?;
     let leased = |pairs: usize| {
-        let began = effort.time.now();
+        let began = Instant::now();
         runtime.block_on(go_round(&client, &names, &settings, pairs))?;
-        Ok::<_, Failure>(pairs as f64 / (effort.time.now() - began).as_secs_f64())
+        Ok::<_, Failure>(pairs as f64 / began.elapsed().as_secs_f64())
     };
     let mapped = |pairs: usize| {
-        let began = effort.time.now();
+        let began = Instant::now();
         names.iter().cycle().take(pairs).for_each(|name| raw_pair(&raw, name));
-        pairs as f64 / (effort.time.now() - began).as_secs_f64()
+        pairs as f64 / began.elapsed().as_secs_f64()
     };
     // The counters cost the lease more than the map, which allocates nothing.
     alloc::pause(true);
@@ -147,7 +151,7 @@ fn measure_one(effort: Effort) -> Result<Report, Failure> {
     }
     alloc::pause(false);
     let mut report = Report::default();
-    rates.report(&mut report, effort.time, "memory, 1 task", "map under a lock", Target::AtLeast(RATIO_MIN));
+    rates.report(&mut report, "memory, 1 task", "map under a lock", Target::AtLeast(RATIO_MIN));
     Ok(report)
 }
 
@@ -161,7 +165,6 @@ fn measure_many(report: &mut Report, effort: Effort) -> Result<(), Failure> {
         clients: vec![BareMap::default(); MANY],
         names: beside::names("pair", MANY)?,
         least: Target::AtLeast(RATIO_MIN),
-        looks: 0,
     };
     users_runtime()?.block_on(compare(report, &pairs, effort))
 }

@@ -20,10 +20,10 @@ pub(crate) async fn measure(
 ) -> Result<(), Failure> {
     let name: LeaseName = "bench/packets".parse()?;
     // What is made once is there afterwards.
-    lease_pairs(client.clone(), name.clone(), PAIRS / 4, 0).await?;
+    lease_pairs(client.clone(), name.clone(), PAIRS / 4).await?;
     let (sent, received) =
         (proxy.always(When::request(), Action::Watch), proxy.always(When::reply(), Action::Watch));
-    lease_pairs(client.clone(), name, PAIRS, 0).await?;
+    lease_pairs(client.clone(), name, PAIRS).await?;
     for (way, rule) in [("sent", sent), ("received", received)] {
         let each = rule.hits() as f64 / PAIRS as f64;
         report.note(format!("{store}, an acquire and a release: packets {way}"), each, "");

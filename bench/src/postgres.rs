@@ -174,11 +174,11 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     })
 }
 
-/// Ratios and counts alone, of processor time: no disk is waited for.
+/// The counts alone.
 ///
 /// # Errors
 /// As [`measure`].
-pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Postgres<false, false>>(report, effort)?;
-    beside::measure_short::<Postgres<true, false>>(report, effort)
+pub fn count(report: &mut Report) -> Result<(), Failure> {
+    beside::count::<Postgres<false, false>>(report)?;
+    beside::count::<Postgres<true, false>>(report)
 }

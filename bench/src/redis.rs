@@ -130,24 +130,12 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     measure_floor(report, effort.handovers)
 }
 
-/// Ratios and counts without a delay on the link alone.
+/// The counts alone.
 ///
 /// # Errors
 /// As [`measure`].
-pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Redis>(report, effort)
-}
-
-/// The ratio with one task, where each lease's pair asks the server `looks` times more than it has to.
-///
-/// # Errors
-/// As [`measure`].
-pub fn measure_slowed(report: &mut Report, effort: Effort, looks: u32) -> Result<(), Failure> {
-    users_runtime()?.block_on(async {
-        let store = Redis::open().await?;
-        let least = Target::AtLeast(Redis::RATIOS[0]);
-        compare(report, &Pairs { looks, ..Pairs::on(&store, 1, least).await? }, effort).await
-    })
+pub fn count(report: &mut Report) -> Result<(), Failure> {
+    beside::count::<Redis>(report)
 }
 
 /// The same over a slow link.

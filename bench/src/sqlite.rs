@@ -120,7 +120,7 @@ pub fn statements_of_a_pair(pairs: usize) -> Result<f64, Failure> {
         let store = Sqlite::open().await?;
         let before = store.requests();
         for name in beside::names("pair", pairs)? {
-            beside::lease_pairs(store.client.clone(), name, 1, 0).await?;
+            beside::lease_pairs(store.client.clone(), name, 1).await?;
         }
         Ok((store.requests() - before) as f64 / pairs as f64)
     })
@@ -134,10 +134,10 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     beside::measure::<Sqlite>(report, effort)
 }
 
-/// Ratios and counts alone.
+/// The counts alone.
 ///
 /// # Errors
 /// As [`measure`].
-pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Sqlite>(report, effort)
+pub fn count(report: &mut Report) -> Result<(), Failure> {
+    beside::count::<Sqlite>(report)
 }

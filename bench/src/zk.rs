@@ -141,10 +141,10 @@ pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
     })
 }
 
-/// Ratios and counts alone.
+/// The counts alone.
 ///
 /// # Errors
 /// As [`measure`].
-pub fn measure_short(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    beside::measure_short::<Zk<false>>(report, effort)
+pub fn count(report: &mut Report) -> Result<(), Failure> {
+    beside::count::<Zk<false>>(report)
 }

@@ -12,11 +12,14 @@ fn main() {
 }
 
 #[cfg(leasehold_mutants)]
-#[path = "memory/harness.rs"]
+#[path = "conformance/faults.rs"]
+mod faults;
+#[cfg(leasehold_mutants)]
+#[path = "conformance/memory.rs"]
 mod memory;
 
 #[cfg(leasehold_mutants)]
-#[path = "plain/harness.rs"]
+#[path = "conformance/plain.rs"]
 mod plain;
 
 #[cfg(leasehold_mutants)]

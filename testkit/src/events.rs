@@ -17,7 +17,7 @@ impl Told {
     /// Listens to all threads of this program from now on.
     ///
     /// # Panics
-    /// When somebody does already: a test of this kind has a program of its own.
+    /// When somebody does already: a test of this kind begins with [`own_process!`](crate::own_process).
     pub fn by(target: &'static str) -> Self {
         let told = Told { target, events: Arc::default() };
         let subscriber = tracing_subscriber::registry().with(told.clone());

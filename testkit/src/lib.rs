@@ -27,6 +27,7 @@
 //! * A frozen process does not die of TERM: guards use KILL, which needs no thaw.
 
 mod clock;
+mod deployments;
 pub mod etcd;
 #[cfg(feature = "events")]
 pub mod events;
@@ -39,6 +40,7 @@ mod port;
 pub mod postgres;
 mod proc;
 pub mod redis;
+mod reexec;
 mod scratch;
 mod skip;
 mod tied;
@@ -49,13 +51,15 @@ mod wallclock;
 pub mod zk;
 
 pub use clock::{ExitWatch, boot_now};
+pub use deployments::{DEPLOYMENT, Deployments, LIST_DEPLOYMENTS, Tier};
 pub use hog::CpuHog;
 #[cfg(feature = "proxy")]
 pub use leasehold_fault_proxy as proxy;
 pub use nobody::{NOBODY, Unprivileged};
-pub use poll::{eventually, quick};
+pub use poll::eventually;
 pub use port::{Port, listeners, listens};
 pub use proc::Proc;
+pub use reexec::{is_own_process, libtest_name};
 pub use scratch::Scratch;
 pub use skip::{Need, may_run};
 pub use tree::{MARK, Process, RUN_MARK, Stat, children_of, process_ids, processes_marked, stat_of, tree_of};

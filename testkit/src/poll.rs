@@ -23,11 +23,6 @@ pub fn eventually<T>(bound: Duration, why: &str, mut look: impl FnMut() -> Optio
     }
 }
 
-/// Whether the long campaigns are to be short: `LEASEHOLD_TEST_QUICK=1`.
-pub fn quick() -> bool {
-    std::env::var_os("LEASEHOLD_TEST_QUICK").is_some_and(|v| v != "0" && !v.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,13 +8,13 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Each line names a need and a test, `root cli/tests/reach.rs::name`; `#` begins a comment.
+/// Each line names a need and a test, `root cli/tests/it/reach.rs::name`; `#` begins a comment.
 const LIST: &str = include_str!("../skips.txt");
 
 /// What a machine may lack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// The test's process is root: for namespaces, mounts and other users.
+    /// The test's process is root and may make namespaces and mounts, which root in a container often may not.
     Root,
     /// A process that is killed by a signal leaves a core file in its folder.
     CoreFiles,
@@ -34,16 +34,20 @@ impl Need {
 
     fn is_met(self) -> bool {
         match self {
-            Need::Root => rustix::process::geteuid().is_root(),
+            Need::Root => {
+                rustix::process::geteuid().is_root() && succeeds(&["unshare", "--mount", "--net", "true"])
+            }
             Need::CoreFiles => leaves_core_files(),
-            Need::Prometheus => ["prometheus", "promtool"].into_iter().all(is_installed),
+            Need::Prometheus => {
+                ["prometheus", "promtool"].into_iter().all(|tool| succeeds(&[tool, "--version"]))
+            }
         }
     }
 }
 
-fn is_installed(program: &str) -> bool {
-    let mut command = Command::new(program);
-    command.arg("--version").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+fn succeeds(words: &[&str]) -> bool {
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
 }
 
@@ -78,7 +82,7 @@ pub fn may_run(need: Need, file: &str, function: &str) -> bool {
     false
 }
 
-/// `cli/tests/reach.rs::name`: the source file as the compiler names it, and the last part of the function's path.
+/// `cli/tests/it/reach.rs::name`: the source file as the compiler names it, and the last part of the function's path.
 fn name(file: &str, function: &str) -> String {
     let function = function.trim_end_matches("::here").trim_end_matches("::{{closure}}");
     let function = function.rsplit("::").next().unwrap_or(function);
@@ -87,7 +91,9 @@ fn name(file: &str, function: &str) -> String {
 
 fn is_listed(list: &str, word: &str, test: &str) -> bool {
     let lines = list.lines().filter(|line| !line.starts_with('#'));
-    lines.filter_map(|line| line.split_once(' ')).any(|listed| listed == (word, test))
+    let matches =
+        |listed: &str| listed.strip_suffix('*').map_or(listed == test, |file| test.starts_with(file));
+    lines.filter_map(|line| line.split_once(' ')).any(|(need, listed)| need == word && matches(listed))
 }
 
 /// Ends a test early, and says so, where the machine lacks what it needs: `needs!(Root)`.
@@ -112,6 +118,9 @@ mod tests {
         assert!(!is_listed(list, "core-files", "cli/tests/a.rs::one"));
         assert!(!is_listed(list, "root", "cli/tests/a.rs::on"));
         assert!(!is_listed(list, "#", "why"));
+        assert!(
+            is_listed("root a.rs::*", "root", "a.rs::one") && !is_listed("root a.rs::*", "root", "b.rs::one")
+        );
     }
 
     #[test]

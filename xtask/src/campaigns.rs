@@ -6,10 +6,10 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::Outcome;
-use crate::cargo::{Cargo, Program};
+use crate::jobs::{self, Selection};
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
-use crate::test::ON_REQUEST;
+use crate::targets::Targets;
 
 /// Campaigns at a time. Each has a dozen programs that mostly sleep, and still starts and ends many a second: with more
 /// of them on two processors, leases would be lost to the machine instead of to what is done to them.
@@ -23,11 +23,6 @@ const ROUNDS_WHOLE: u64 = 500;
 const WHOLE_MAX: Duration = Duration::from_secs(600);
 /// A cold build on two processors.
 const BUILD_MAX: Duration = Duration::from_secs(1_800);
-
-/// `cargo test` for all of them: they are found by their names.
-pub(crate) fn tests() -> Cargo {
-    Cargo::new("test").args(ON_REQUEST).args(["--test", "rounds_*"])
-}
 
 /// What `cargo xtask campaigns` is to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,26 +61,24 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// The programs of the stores that are named.
-    fn choose(&self, programs: Vec<Program>) -> Result<Vec<Program>, String> {
-        let known: Vec<&str> = programs.iter().map(store).collect();
+    /// The campaigns of the stores that are named.
+    fn choose(&self, mut campaigns: Vec<Job>) -> Result<Vec<Job>, String> {
+        let known: Vec<&str> = campaigns.iter().map(store).collect();
         if let Some(unknown) = self.stores.iter().find(|wanted| !known.contains(&wanted.as_str())) {
             return Err(format!("{unknown} has no campaign: there are {}", known.join(", ")));
         }
-        let is_wanted = |program: &Program| {
-            self.stores.is_empty() || self.stores.iter().any(|wanted| wanted == store(program))
-        };
-        Ok(programs.into_iter().filter(is_wanted).collect())
+        campaigns
+            .retain(|job| self.stores.is_empty() || self.stores.iter().any(|wanted| wanted == store(job)));
+        Ok(campaigns)
     }
 
-    fn jobs(&self, programs: &[Program]) -> Vec<Job> {
+    fn jobs(&self, campaigns: &[Job]) -> Vec<Job> {
         let seeds = (0..self.times).map(|run| self.seed.wrapping_add(run));
-        let jobs = seeds.flat_map(|seed| programs.iter().map(move |program| (seed, program)));
-        let jobs = jobs.map(|(seed, program)| {
-            let mut command = program.command();
-            command.args(["--ignored", "--nocapture"]).env(ROUNDS, self.rounds.to_string());
-            command.env("LEASEHOLD_TEST_SEED", seed.to_string());
-            Job { name: format!("{} seed {seed}", store(program)), command }
+        let jobs = seeds.flat_map(|seed| campaigns.iter().map(move |campaign| (seed, campaign)));
+        let jobs = jobs.map(|(seed, campaign)| {
+            let mut command = campaign.command_again();
+            command.env(ROUNDS, self.rounds.to_string()).env("LEASEHOLD_TEST_SEED", seed.to_string());
+            Job::new(format!("{} seed {seed}", store(campaign)), command)
         });
         jobs.collect()
     }
@@ -102,9 +95,9 @@ impl Wanted {
     }
 }
 
-/// `redis` of the program `rounds_redis`.
-fn store(program: &Program) -> &str {
-    program.target.trim_start_matches("rounds_")
+/// `redis` of the module `rounds_redis`.
+fn store(campaign: &Job) -> &str {
+    campaign.module().trim_start_matches("rounds_")
 }
 
 /// `cargo xtask campaigns`: prints a line for each.
@@ -115,8 +108,10 @@ pub(crate) fn command(args: &[&str]) -> Outcome {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_secs());
     let wanted = Wanted::parse(args, now)?;
     let mark = Marked::new("campaigns");
-    let programs = wanted.choose(tests().test_programs(&mark, Instant::now() + BUILD_MAX)?)?;
-    let jobs = wanted.jobs(&programs);
+    let long = Targets::of(&[])?.only(|target| target.name == "cli_long");
+    let programs = long.build(&mark, Instant::now() + BUILD_MAX)?;
+    let campaigns = jobs::of(&programs, Selection { filter: Some("rounds_"), ignored: true }, |_| false)?;
+    let jobs = wanted.jobs(&wanted.choose(campaigns)?);
     println!("{} campaigns of {} grants, {} at a time", jobs.len(), wanted.rounds, wanted.at_once());
     let until = Instant::now() + wanted.limit(jobs.len());
     let ran = side_by_side::run(Shown::Line, jobs, wanted.at_once(), &mark, until);
@@ -128,12 +123,14 @@ pub(crate) fn command(args: &[&str]) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::process::Command;
 
     use super::*;
 
-    fn programs() -> Vec<Program> {
-        ["rounds_redis", "rounds_sqlite"].map(|name| Program::of_test(Path::new("/w/cli"), name)).to_vec()
+    fn programs() -> Vec<Job> {
+        ["rounds_redis", "rounds_sqlite"]
+            .map(|name| Job::new(format!("cli/long/{name}"), Command::new("true")))
+            .into()
     }
 
     #[test]

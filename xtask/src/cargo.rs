@@ -19,13 +19,15 @@ pub(crate) fn target_dir() -> PathBuf {
 }
 
 /// Tests that ran, as cargo's own summary lines count them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) passed: u64,
     pub(crate) failed: u64,
     pub(crate) ignored: u64,
-    /// Tests that said that this machine lacks what they need; the runner counts them as passed.
-    pub(crate) skipped: u64,
+    /// The lines of tests that this machine cannot run; the runner counts them as passed.
+    pub(crate) skipped: Vec<String>,
+    /// The lines of conformance cases that passed only when the suite retried a timing failure.
+    pub(crate) flaky: Vec<String>,
 }
 
 impl Counts {
@@ -33,14 +35,23 @@ impl Counts {
         self.passed += other.passed;
         self.failed += other.failed;
         self.ignored += other.ignored;
-        self.skipped += other.skipped;
+        self.skipped.extend(other.skipped);
+        self.flaky.extend(other.flaky);
+    }
+
+    /// Without the tests that skipped themselves.
+    pub(crate) fn really_passed(&self) -> u64 {
+        self.passed.saturating_sub(self.skipped.len() as u64)
     }
 
     /// Reads `test result: ok. 3 passed; 0 failed; 1 ignored; …`, and the `80 defects, 0 errors, …` of the
-    /// mutants, where each defect that was found is a test passed, and `SKIPPED` lines.
+    /// mutants, where each defect that was found is a test passed, and `SKIPPED` and `FLAKY` lines.
     pub(crate) fn of_line(line: &str) -> Option<Counts> {
         if line.starts_with("SKIPPED ") {
-            return Some(Counts { skipped: 1, ..Counts::default() });
+            return Some(Counts { skipped: vec![line.to_owned()], ..Counts::default() });
+        }
+        if line.starts_with("FLAKY ") {
+            return Some(Counts { flaky: vec![line.to_owned()], ..Counts::default() });
         }
         if let Some((defects, rest)) = line.split_once(" defects, ") {
             let (errors, _) = rest.split_once(" errors")?;
@@ -200,18 +211,23 @@ impl Program {
         })
     }
 
-    /// The test program `target` of the package in `folder`.
+    /// The running test binary.
     #[cfg(test)]
-    pub(crate) fn of_test(folder: &Path, target: &str) -> Self {
-        let executable = folder.join(target);
-        Program { folder: folder.to_owned(), target: target.to_owned(), kind: "test".to_owned(), executable }
+    pub(crate) fn this_test() -> Self {
+        let executable = std::env::current_exe().expect("this test binary");
+        Program {
+            folder: root().join("xtask"),
+            target: "xtask".to_owned(),
+            kind: "bin".to_owned(),
+            executable,
+        }
     }
 
     /// `folder/target`, as short as it is clear.
     pub(crate) fn name(&self) -> String {
         let folder = self.folder.file_name().unwrap_or_default().to_string_lossy();
         match &*self.kind {
-            "test" => format!("{folder}/{}", self.target),
+            "test" => format!("{folder}/{}", self.target.trim_start_matches("cli_")),
             kind => format!("{folder} ({kind})"),
         }
     }
@@ -290,12 +306,15 @@ mod tests {
     #[test]
     fn summary_lines_are_counted() {
         let line = "test result: FAILED. 12 passed; 1 failed; 3 ignored; 0 measured; 0 filtered out; finished in 0.1s";
-        assert_eq!(Counts::of_line(line), Some(Counts { passed: 12, failed: 1, ignored: 3, skipped: 0 }));
+        assert_eq!(
+            Counts::of_line(line),
+            Some(Counts { passed: 12, failed: 1, ignored: 3, ..Counts::default() })
+        );
         assert_eq!(Counts::of_line("test memory/mutex ... ok"), None);
         let found = Counts { passed: 79, failed: 1, ..Counts::default() };
         assert_eq!(Counts::of_line("80 defects, 1 errors, 21.552271829s"), Some(found));
         let skipped = Counts::of_line("SKIPPED cli/tests/a.rs::b: needs root");
-        assert_eq!(skipped.map(|counts| (counts.passed, counts.skipped)), Some((0, 1)));
+        assert_eq!(skipped.map(|counts| (counts.passed, counts.skipped.len())), Some((0, 1)));
         let output = "noise \u{fffd}\ntest result: ok. 2 passed; 0 failed; 0 ignored; 0 measured\n".repeat(2);
         let mut copy = Vec::new();
         assert_eq!(pass_through(output.as_bytes(), &mut copy).0.passed, 4);

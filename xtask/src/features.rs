@@ -26,7 +26,7 @@ const BANNED: &[&str] = &["openssl", "openssl-sys", "native-tls", "aws-lc-sys"];
 ///
 /// # Errors
 /// What does not compile, or who brings a banned crate.
-pub(crate) fn run(mark: &Marked, until: Instant) -> Result<(), String> {
+pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
     for (package, folder) in PACKAGES {
         let manifest = root().join(folder).join("Cargo.toml");
         let text = std::fs::read_to_string(&manifest).map_err(|e| format!("{}: {e}", manifest.display()))?;
@@ -48,7 +48,9 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<(), String> {
             refuse_banned(&tree.output()?, feature)?;
         }
     }
-    Ok(())
+    // No other build of the tests leaves a store out.
+    let bare = ["-p", "leasehold", "--no-default-features", "--test", "it", "whose_feature_is_off"];
+    Cargo::new("test").args(bare).run(mark, until)
 }
 
 /// Checks the facade and its examples, which run on any store, with each store alone.
@@ -70,7 +72,8 @@ pub(crate) fn examples(mark: &Marked, until: Instant) -> Result<(), String> {
 pub(crate) fn over_tls(mark: &Marked, until: Instant) -> Result<Counts, String> {
     let mut counts = Counts::default();
     for feature in OVER_TLS {
-        let one = ["-p", "leasehold", "--no-default-features", "--features", feature, "--test", "tls"];
+        let one =
+            ["-p", "leasehold", "--no-default-features", "--features", feature, "--test", "servers", "tls::"];
         let ran = Cargo::new("test").args(one).run(mark, until)?;
         if ran.passed != 1 {
             return Err(format!("feature {feature:?}: {} stores were reached over TLS", ran.passed));

@@ -2,30 +2,33 @@
 //!
 //! | command | what it does |
 //! |---|---|
-//! | `test` | everything that must pass before a change lands, part by part, each within its budget |
+//! | `test` | the tests, in three tiers |
 //! | `campaigns` | the program, killed and frozen, for as long as wanted |
 //! | `sim` | simulated runs of client and watchdog, as many as wanted |
 //! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
 //! | `bench` | the measurements, beside the raw client |
 //! | `overhead` | what metrics and tracing cost |
 //!
-//! `test` installs the few system packages it needs where they are missing and it may, names what it
-//! cannot install, runs every part under a time limit, and looks after each part for processes that
+//! `test` installs the few system packages it needs or stops and prints the command that
+//! does, runs every part under a time limit, and looks after each part for processes that
 //! the part left behind.
 
 mod campaigns;
 mod cargo;
 mod docs;
 mod features;
+mod jobs;
 mod leftovers;
 mod load;
 mod needs;
 mod overhead;
 mod pages;
+mod parts;
 mod promises;
 mod readme;
 mod side_by_side;
 mod table;
+mod targets;
 mod test;
 mod versions;
 
@@ -34,11 +37,13 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 Usage: cargo xtask COMMAND
 
-  test [--quick] [--all-setups] [PART...]
-                      run all parts of the test run, or those named (--list shows them)
-      --quick         leave out the slow parts, and shorten the campaigns in the others
+  test [--full | --all-setups] [-p CRATE]... [PART...] [-- FILTER]
+                      run the default tier, or the named parts
+      --full          also run fault tests, chaos tests, mutants, simulation and compatibility checks
       --all-setups    also run clusters, secured servers and other server versions (setups/README.md)
-      --list          list the parts and their budgets
+      -p CRATE        only the tests of this package or directory
+      -- FILTER       only the tests whose names contain FILTER
+      --list          list the parts and their tiers
   campaigns [--rounds N] [--times K] [--at-once J] [--seed S] [STORE...]
                       on every store, or those named, K campaigns of N grants (1 of 500), J at a time (3):
                       the program is killed and frozen while it contends; each run has another seed
@@ -46,7 +51,9 @@ Usage: cargo xtask COMMAND
                       simulated runs of client and watchdog: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
-  bench --baseline    measure what the part `speed` of the test run compares with, and write it down
+  bench --baseline    write the request counts that the full tier compares with
+  bench --migration   measure what a migration from Redis to etcd costs
+  bench --quorum      measure an acquire on a quorum of five Redis servers
   overhead            count what metrics and tracing add to a lease in memory (needs valgrind)
 ";
 
@@ -61,6 +68,8 @@ fn main() -> ExitCode {
         Some("campaigns") => campaigns::command(&rest),
         Some("docs") => docs::command(&rest),
         Some("bench") if rest == ["--baseline"] => baseline(),
+        Some("bench") if rest == ["--migration"] => measure("moving_speed::"),
+        Some("bench") if rest == ["--quorum"] => measure("quorum_speed::"),
         Some("bench") => optimised("leasehold-bench", &rest),
         Some("overhead") => overhead::command(),
         Some("sim") => optimised("leasehold-sim", &rest),
@@ -79,18 +88,25 @@ fn main() -> ExitCode {
     }
 }
 
-/// Writes `bench/baseline.json` anew: of each ratio the median of several runs.
+/// Writes `bench/baseline.json`.
 fn baseline() -> Outcome {
-    let cargo = test::ratios().args(["--", "--ignored", "--nocapture", "nothing_is_slower_by_a_third"]);
-    let status = cargo.env("LEASEHOLD_BASELINE_RUNS", "5").command().status();
-    let status = status.map_err(|e| format!("cargo: {e}"))?;
-    if status.success() { Ok(()) } else { Err(format!("no baseline was written ({status})")) }
+    let counts = targets::Targets::of(&[])?.only(|target| target.name == "counts");
+    run(counts.cargo("test").args(["counts_are_those_of_the_baseline"]).env("LEASEHOLD_WRITE_BASELINE", "1"))
+}
+
+/// Runs a measurement that shares its fixtures with the facade's tests.
+fn measure(module: &str) -> Outcome {
+    let cargo = cargo::Cargo::new("test").args(["--release", "-p", "leasehold", "--all-features"]);
+    run(cargo.args(["--test", "long", module, "--", "--ignored", "--nocapture"]))
+}
+
+fn run(cargo: cargo::Cargo) -> Outcome {
+    let status = cargo.command().status().map_err(|e| format!("cargo: {e}"))?;
+    if status.success() { Ok(()) } else { Err(format!("cargo failed ({status})")) }
 }
 
 /// Builds a program of the workspace for speed, and runs it.
 fn optimised(package: &str, args: &[&str]) -> Outcome {
     let cargo = cargo::Cargo::new("run").args(["--release", "--quiet", "-p", package, "--"]);
-    let cargo = cargo.args(args.iter().copied());
-    let status = cargo.command().status().map_err(|e| format!("cargo: {e}"))?;
-    if status.success() { Ok(()) } else { Err(format!("{package} failed ({status})")) }
+    run(cargo.args(args.iter().copied()))
 }

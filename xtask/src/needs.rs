@@ -1,68 +1,77 @@
 //! System packages that the tests need.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// A program, and the Debian package that has it.
-const NEEDS: &[(&str, &str)] = &[
-    ("cc", "gcc"),
-    ("setpriv", "util-linux"),
-    ("taskset", "util-linux"),
-    ("ps", "procps"),
-    ("ip", "iproute2"),
-    ("bash", "bash"),
-    ("curl", "curl"),
-    ("redis-server", "redis-server"),
-    ("redis-cli", "redis-tools"),
-    ("openssl", "openssl"),
-    ("etcd", "etcd-server"),
-    ("etcdctl", "etcd-client"),
-    ("protoc", "protobuf-compiler"),
-    ("java", "default-jre-headless"),
-    ("promtool", "prometheus"),
+use leasehold_testkit::{Tier, postgres, zk};
+
+/// A program or file, and the Debian package that has it. Only presence is checked, so other distributions work too.
+const NEEDS: &[(&str, &str, Tier)] = &[
+    ("cc", "gcc", Tier::Default),
+    ("/usr/include/stdlib.h", "libc6-dev", Tier::Default),
+    ("setpriv", "util-linux", Tier::Default),
+    ("taskset", "util-linux", Tier::Default),
+    ("ps", "procps", Tier::Default),
+    ("bash", "bash", Tier::Default),
+    ("curl", "curl", Tier::Default),
+    ("openssl", "openssl", Tier::Default),
+    ("redis-server", "redis-server", Tier::Default),
+    ("redis-cli", "redis-tools", Tier::Default),
+    ("etcd", "etcd-server", Tier::Default),
+    ("etcdctl", "etcd-client", Tier::Default),
+    ("protoc", "protobuf-compiler", Tier::Default),
+    // protoc cannot compile etcd's protocol without its own well-known types.
+    ("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev", Tier::Default),
+    ("java", "default-jre-headless", Tier::Default),
+    ("pgbouncer", "pgbouncer", Tier::Default),
+    ("promtool", "prometheus", Tier::Full),
+    ("ip", "iproute2", Tier::Full),
+    ("nft", "nftables", Tier::AllSetups),
 ];
 
-/// A file, and the Debian package that has it.
-const FILES: &[(&str, &str)] = &[
-    ("/usr/include/stdlib.h", "libc6-dev"),
-    // protoc cannot read etcd's protocol without the descriptions of its own types.
-    ("/usr/include/google/protobuf/descriptor.proto", "libprotobuf-dev"),
-    // Its programs are in no folder of PATH.
-    ("/usr/lib/postgresql/15/bin/postgres", "postgresql-15"),
-    ("/usr/sbin/pgbouncer", "pgbouncer"),
-    ("/usr/sbin/nft", "nftables"),
-    ("/usr/share/java/zookeeper.jar", "zookeeper"),
-    ("/usr/share/java/slf4j-simple.jar", "libslf4j-java"),
-    // Its encrypted connections.
-    ("/usr/share/java/netty-codec.jar", "libnetty-java"),
-];
-
-/// Installs what is missing, where that is possible; what is not is named, and the tests that need it
-/// will fail and say so.
-///
-/// # Errors
-/// When an installation was tried and failed.
-pub(crate) fn install() -> Result<(), String> {
-    let mut packages: Vec<&str> =
-        NEEDS.iter().filter(|(program, _)| !exists(program)).map(|(_, package)| *package).collect();
-    // Files that a package only recommends, and that a minimal installation therefore lacks.
-    packages.extend(FILES.iter().filter(|(file, _)| !Path::new(file).exists()).map(|(_, package)| *package));
+/// The packages that `tier` needs and this machine lacks.
+fn missing(tier: Tier) -> Vec<&'static str> {
+    let lacking = NEEDS.iter().filter(|(what, _, from)| *from <= tier && !exists(Path::new(what)));
+    let mut packages: Vec<&str> = lacking.map(|(_, package, _)| *package).collect();
+    if !exists(&postgres::program("postgres")) {
+        packages.push("postgresql");
+    }
+    if !zk::is_installed() {
+        packages.extend(["zookeeper", "libslf4j-java", "libnetty-java"]);
+    }
     packages.sort_unstable();
     packages.dedup();
+    packages
+}
+
+/// Installs what `tier` needs, and returns what it did.
+///
+/// # Errors
+/// When something is missing and cannot be installed: the command to run.
+pub(crate) fn install(tier: Tier) -> Result<String, String> {
+    // The owner of /proc/self is the effective user.
+    let is_root = std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0);
+    install_missing(&missing(tier), is_root && exists(Path::new("apt-get")))
+}
+
+fn install_missing(packages: &[&str], can_install: bool) -> Result<String, String> {
     if packages.is_empty() {
-        println!("nothing is missing");
-        return Ok(());
+        return Ok("nothing is missing".to_owned());
     }
-    let line = format!("apt-get install -y --no-install-recommends {}", packages.join(" "));
-    if !exists("apt-get") || !is_root() {
-        println!("missing: {} (as root: {line})", packages.join(", "));
-        return Ok(());
+    let install = [&["install", "-y", "--no-install-recommends"], packages].concat();
+    let remedy = format!(
+        "the tests need system packages that are missing. On Debian or Ubuntu, run:\n\n    \
+         sudo apt-get update && sudo apt-get {}\n\n\
+         Elsewhere, install their equivalents; CONTRIBUTING.md says how to point the tests at them.",
+        install.join(" ")
+    );
+    if !can_install {
+        return Err(remedy);
     }
-    println!("$ apt-get update && {line}");
-    apt(&["update"])?;
-    let mut install = vec!["install", "-y", "--no-install-recommends"];
-    install.extend(&packages);
-    apt(&install)
+    println!("$ apt-get update && apt-get {}", install.join(" "));
+    apt(&["update"]).and_then(|()| apt(&install)).map_err(|why| format!("{why}: {remedy}"))?;
+    Ok(format!("installed {}", packages.join(", ")))
 }
 
 fn apt(args: &[&str]) -> Result<(), String> {
@@ -76,15 +85,10 @@ fn apt(args: &[&str]) -> Result<(), String> {
     if status.success() { Ok(()) } else { Err(format!("apt-get {} failed ({status})", args.join(" "))) }
 }
 
-fn exists(program: &str) -> bool {
+/// Whether an absolute path exists, or a program is in `PATH` or in `/usr/sbin`, which a normal user's `PATH` lacks.
+fn exists(what: &Path) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
-}
-
-fn is_root() -> bool {
-    use std::os::unix::fs::MetadataExt;
-    // The owner of one's own process folder is the effective user.
-    std::fs::metadata("/proc/self").is_ok_and(|m| m.uid() == 0)
+    std::env::split_paths(&path).chain(["/usr/sbin".into()]).any(|dir| dir.join(what).is_file())
 }
 
 #[cfg(test)]
@@ -93,6 +97,17 @@ mod tests {
 
     #[test]
     fn a_shell_exists_and_nonsense_does_not() {
-        assert!(exists("sh") && !exists("no-such-program-here"));
+        assert!(exists(Path::new("sh")) && exists(Path::new("/bin/sh")));
+        assert!(!exists(Path::new("no-such-program-here")));
+    }
+
+    #[test]
+    fn a_package_that_cannot_be_installed_stops_the_run_with_the_command() {
+        let error = install_missing(&["etcd-server", "postgresql"], false).expect_err("both are missing");
+        assert!(
+            error.contains("apt-get install -y --no-install-recommends etcd-server postgresql"),
+            "{error}"
+        );
+        assert!(install_missing(&[], false).is_ok());
     }
 }

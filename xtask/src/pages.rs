@@ -33,8 +33,8 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
 /// When it does not build.
 pub(crate) fn program(mark: &Marked, until: Instant) -> Result<PathBuf, String> {
     // With one of its tests, so that features resolve as for the workspace's tests and their build is reused.
-    let targets = ["--quiet", "--bin", "leasehold", "--test", "start"];
-    Cargo::new("build").args(crate::test::ON_REQUEST).args(targets).run(mark, until)?;
+    let targets = ["--quiet", "--bin", "leasehold", "--test", "cli_it"];
+    Cargo::new("build").args(crate::targets::SHARED_FEATURES).args(targets).run(mark, until)?;
     Ok(target_dir().join("debug"))
 }
 

@@ -27,6 +27,30 @@ pub(crate) struct Job {
     /// For people, and for the file of its output.
     pub(crate) name: String,
     pub(crate) command: Command,
+    /// Whether it fails when it exits with 0 and reports no passed test.
+    pub(crate) must_pass_a_test: bool,
+}
+
+impl Job {
+    pub(crate) fn new(name: String, command: Command) -> Self {
+        Job { name, command, must_pass_a_test: true }
+    }
+
+    /// A copy of its command.
+    pub(crate) fn command_again(&self) -> Command {
+        let mut command = Command::new(self.command.get_program());
+        command.args(self.command.get_args());
+        command.envs(self.command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        if let Some(folder) = self.command.get_current_dir() {
+            command.current_dir(folder);
+        }
+        command
+    }
+
+    /// The last part of its name: the module or deployment.
+    pub(crate) fn module(&self) -> &str {
+        self.name.rsplit('/').next().unwrap_or_default()
+    }
 }
 
 /// What is shown of a program when it has ended.
@@ -43,42 +67,8 @@ struct Running {
     output: PathBuf,
     began: Instant,
     child: Child,
+    must_pass_a_test: bool,
 }
-
-/// A program that failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) name: String,
-    /// What it was, and the lines that name its tests.
-    pub(crate) lines: Vec<String>,
-    /// Whether a promise about who holds what was broken, and not merely a time that was expected.
-    pub(crate) is_unsafe: bool,
-}
-
-impl Failure {
-    /// The tests that failed, as their program names them.
-    pub(crate) fn tests(&self) -> Vec<String> {
-        let name = |line: &String| {
-            let test = line.strip_prefix("test ")?.strip_suffix("FAILED")?.trim_end();
-            Some(test.strip_suffix("...")?.trim_end().to_owned())
-        };
-        self.lines.iter().filter_map(name).collect()
-    }
-}
-
-/// A count of what never happened.
-const NO_OVERLAPS: &str = "overlaps: 0";
-
-/// Words of a test that saw two holders, a token that fell, or a write that should have been refused.
-const UNSAFE_WORDS: &[&str] = &[
-    "overlap",
-    " breaks H",
-    "granted beside",
-    "two holders",
-    "believed until",
-    "never regress",
-    "stale write",
-];
 
 /// Runs all, at most `at_once` at a time, and ends them when `until` comes first.
 ///
@@ -91,22 +81,6 @@ pub(crate) fn run(
     mark: &Marked,
     until: Instant,
 ) -> Result<Counts, String> {
-    let (counts, failures) = run_all(shown, jobs, at_once, mark, until)?;
-    let lines: Vec<String> = failures.into_iter().flat_map(|failure| failure.lines).collect();
-    if lines.is_empty() { Ok(counts) } else { Err(lines.join("\n  ")) }
-}
-
-/// As [`run`]; what failed is a value.
-///
-/// # Errors
-/// When the programs cannot be run, or the limit was reached.
-pub(crate) fn run_all(
-    shown: Shown,
-    jobs: Vec<Job>,
-    at_once: usize,
-    mark: &Marked,
-    until: Instant,
-) -> Result<(Counts, Vec<Failure>), String> {
     let folder = target_dir().join("test-output");
     std::fs::create_dir_all(&folder).map_err(|e| format!("{}: {e}", folder.display()))?;
     run_in(&folder, (&mut std::io::stdout(), shown), jobs, at_once, mark, until)
@@ -129,7 +103,7 @@ fn run_in(
     at_once: usize,
     mark: &Marked,
     until: Instant,
-) -> Result<(Counts, Vec<Failure>), String> {
+) -> Result<Counts, String> {
     let mut waiting: VecDeque<Job> = jobs.into();
     let mut running: Vec<Running> = Vec::new();
     let (mut counts, mut failures, mut times) = (Counts::default(), Vec::new(), Vec::new());
@@ -164,10 +138,7 @@ fn run_in(
                 Shown::Line => show_line(out, &one, status)?,
             };
             counts.add(found);
-            if !failed.is_empty() {
-                let is_unsafe = says_unsafe(&one.output);
-                failures.push(Failure { name: one.name, lines: failed, is_unsafe });
-            }
+            failures.extend(failed);
         }
         running = still;
         std::thread::sleep(LOOK_EVERY);
@@ -176,33 +147,20 @@ fn run_in(
         show_times(out, times);
     }
     if Instant::now() >= until {
-        let lines = failures.into_iter().flat_map(|failure| failure.lines);
-        let lines = lines.chain(["ended: the hard limit was reached".to_owned()]);
-        return Err(lines.collect::<Vec<_>>().join("\n  "));
+        failures.push("ended: the hard limit was reached".to_owned());
     }
-    Ok((counts, failures))
-}
-
-fn says_unsafe(output: &Path) -> bool {
-    // What cannot be read is not excused.
-    let Ok(said) = std::fs::read(output) else { return true };
-    let said = String::from_utf8_lossy(&said);
-    let failures = said.lines().filter(|line| !line.starts_with("test ") || line.ends_with("FAILED"));
-    failures.into_iter().any(|line| {
-        let line = line.replace(NO_OVERLAPS, "");
-        UNSAFE_WORDS.iter().any(|word| line.contains(word))
-    })
+    if failures.is_empty() { Ok(counts) } else { Err(failures.join("\n  ")) }
 }
 
 fn start(job: Job, folder: &Path, mark: &Marked) -> Result<Running, String> {
-    let Job { name, command } = job;
+    let Job { name, command, must_pass_a_test } = job;
     let output = output_of(folder, &name);
     let fail = |e: std::io::Error| format!("{name}: {e}");
     let file = File::create(&output).map_err(fail)?;
     let mut command = with_default_signals(command);
     mark.put_on(&mut command).stdin(Stdio::null()).stdout(file.try_clone().map_err(fail)?).stderr(file);
     let child = command.spawn().map_err(fail)?;
-    Ok(Running { name, output, began: Instant::now(), child })
+    Ok(Running { name, output, began: Instant::now(), child, must_pass_a_test })
 }
 
 /// Shows what a program said; what it counted, and why it failed.
@@ -234,7 +192,8 @@ fn judge(out: &mut dyn Write, one: &Running, status: ExitStatus) -> Result<(Coun
     let said = File::open(&one.output).map_err(|e| format!("{}: {e}", one.output.display()))?;
     let (counts, lines) = pass_through(said, out);
     if status.success() {
-        return Ok((counts, Vec::new()));
+        let ran_nothing = one.must_pass_a_test && counts.passed == 0;
+        return Ok((counts, Vec::from_iter(ran_nothing.then(|| format!("{} ran no test", one.name)))));
     }
     let what = format!("{} failed ({status}; {} tests failed)", one.name, counts.failed);
     Ok((counts, [what].into_iter().chain(lines).collect()))
@@ -257,7 +216,7 @@ mod tests {
     fn sh(name: &str, script: &str) -> Job {
         let mut command = Command::new("sh");
         command.args(["-c", script]);
-        Job { name: name.to_owned(), command }
+        Job::new(name.to_owned(), command)
     }
 
     #[test]
@@ -275,14 +234,9 @@ mod tests {
         let jobs =
             vec![sh("one", &meet("a", "b", fine)), sh("two", &format!("{}; exit 3", meet("b", "a", bad)))];
         let until = Instant::now() + Duration::from_secs(60);
-        let (_, failures) =
-            run_in(folder.path(), (&mut std::io::sink(), Shown::Whole), jobs, 2, &mark, until)
-                .expect("all have ended");
-        let [failure] = &failures[..] else { panic!("{failures:?}") };
-        assert_eq!(
-            (&*failure.name, failure.tests(), failure.is_unsafe),
-            ("two", vec!["a::b".to_owned()], false)
-        );
+        let failure = run_in(folder.path(), (&mut std::io::sink(), Shown::Whole), jobs, 2, &mark, until)
+            .expect_err("one has failed");
+        assert!(failure.starts_with("two failed") && failure.ends_with(bad), "{failure}");
         let counts = run_in(
             folder.path(),
             (&mut std::io::sink(), Shown::Whole),
@@ -291,25 +245,22 @@ mod tests {
             &mark,
             until,
         );
-        assert_eq!(counts, Ok((Counts { passed: 2, failed: 0, ignored: 1, skipped: 0 }, Vec::new())));
+        assert_eq!(counts, Ok(Counts { passed: 2, ignored: 1, ..Counts::default() }));
     }
 
     #[test]
-    fn what_two_holders_did_is_not_taken_for_a_late_machine() {
-        let mark = Marked::new("side-unsafe");
+    fn a_failed_job_runs_once_and_a_job_that_passes_no_test_fails() {
+        let mark = Marked::new("side-once");
         let folder = leasehold_testkit::Scratch::new();
         let jobs = vec![
-            sh("one", "echo 'seed 7 breaks H4 of n: two'; exit 1"),
-            sh("three", "echo 'no overlap: JoinError::Panic'; exit 1"),
-            sh("two", "echo 'too late, overlaps: 0'; exit 1"),
+            sh("racy", &format!("echo run >> {}; exit 1", folder.join("runs").display())),
+            sh("absent", "echo 'test result: ok. 0 passed; 0 failed; 153 ignored'"),
         ];
         let until = Instant::now() + Duration::from_secs(60);
-        let (_, failures) =
-            run_in(folder.path(), (&mut std::io::sink(), Shown::Whole), jobs, 1, &mark, until)
-                .expect("both have ended");
-        let unsafe_ones: Vec<_> =
-            failures.iter().map(|failure| (&*failure.name, failure.is_unsafe)).collect();
-        assert_eq!(unsafe_ones, [("one", true), ("three", true), ("two", false)]);
+        let failures = run_in(folder.path(), (&mut std::io::sink(), Shown::Whole), jobs, 1, &mark, until)
+            .expect_err("both fail");
+        assert!(failures.contains("racy failed") && failures.contains("absent ran no test"), "{failures}");
+        assert_eq!(folder.read("runs"), "run\n");
     }
 
     #[test]
@@ -317,9 +268,12 @@ mod tests {
         let mark = Marked::new("side-line");
         let folder = leasehold_testkit::Scratch::new();
         let until = Instant::now() + Duration::from_secs(60);
-        let jobs = vec![sh("good", "echo noise"), sh("bad", "echo noise; echo 'test a ... FAILED'; exit 1")];
+        let jobs = vec![
+            sh("good", "echo 'test result: ok. 1 passed'"),
+            sh("bad", "echo noise; echo 'test a ... FAILED'; exit 1"),
+        ];
         let mut said = Vec::new();
-        run_in(folder.path(), (&mut said, Shown::Line), jobs, 1, &mark, until).expect("both have ended");
+        run_in(folder.path(), (&mut said, Shown::Line), jobs, 1, &mark, until).expect_err("one fails");
         let said = String::from_utf8(said).expect("text");
         let lines: Vec<&str> = said.lines().collect();
         assert!(lines.len() == 5 && lines[0].starts_with("good: ok, "), "{said}");

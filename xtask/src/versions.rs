@@ -3,16 +3,17 @@
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::cargo::{Cargo, Counts, Program, root};
+use leasehold_testkit::Tier;
+
+use crate::cargo::{Counts, Program, root};
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
-use crate::table;
-use crate::test::ON_REQUEST;
+use crate::{jobs, table};
 
 /// What a server must do.
 #[derive(Clone, Copy)]
 enum Expected {
-    /// Pass every `tests/conformance*.rs` of its backend.
+    /// Pass the suite on each single-server deployment of its backend.
     Passes,
     /// Be refused, with these words.
     Refused(&'static str),
@@ -42,29 +43,29 @@ const ONE_CASE: &str = "expiry/grant_runs_out_on_time";
 ///
 /// # Errors
 /// Which servers failed or could not be installed, after all were tried.
-pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
-    let suites = Cargo::new("test").args(ON_REQUEST).args(["--test", "conformance*"]);
-    let suites = suites.test_programs(mark, until)?;
+pub(crate) fn run(suites: &[Program], mark: &Marked, until: Instant) -> Result<Counts, String> {
     let mut rows = vec![vec!["server".to_owned(), "result".to_owned()]];
     let (mut total, mut failures) = (Counts::default(), Vec::new());
     for &(server, version, backend, expected) in MATRIX {
         let name = format!("{server} {version}");
         let result = install(server, version).and_then(|(variable, value)| {
-            let job = |suite: &Program| {
-                let mut command = suite.command();
-                command.env(&variable, &value);
-                Job { name: format!("{name} {}", suite.target), command }
-            };
-            let mut own = suites.iter().filter(|suite| suite.folder.ends_with(backend));
-            if let Refused(words) = expected {
-                let plain = own.find(|suite| suite.target == "conformance").ok_or("it has no suite")?;
-                return is_refused(mark.put_on(&mut job(plain).command), words);
+            let suite =
+                suites.iter().find(|suite| suite.folder.ends_with(backend)).ok_or("it has no suite")?;
+            let mut own: Vec<Job> = Vec::new();
+            for (deployment, _) in jobs::deployments(suite)?.iter().filter(|(_, tier)| *tier <= Tier::Full) {
+                let mut job = jobs::deployment(suite, deployment);
+                job.command.env(&variable, &value);
+                own.push(Job { name: format!("{name} {deployment}"), ..job });
+            }
+            if let (Refused(words), Some(plain)) = (expected, own.first_mut()) {
+                return is_refused(mark.put_on(&mut plain.command), words);
             }
             // PostgreSQL forks for each connection: beside another suite it misses the 100 ms of the shortest ttl.
             let at_once = if server == "postgresql" { 1 } else { 2 };
-            let counts = side_by_side::run(Shown::Line, own.map(job).collect(), at_once, mark, until)?;
+            let counts = side_by_side::run(Shown::Line, own, at_once, mark, until)?;
+            let result = format!("{} passed, {} ignored", counts.passed, counts.ignored);
             total.add(counts);
-            Ok(format!("{} passed, {} ignored", counts.passed, counts.ignored))
+            Ok(result)
         });
         let result = result.unwrap_or_else(|why| {
             failures.push(format!("{name}: {why}"));

@@ -146,9 +146,9 @@ impl Harness for Postgres {
     }
 
     fn unavailable(&self) -> Option<String> {
-        self.place().err().map(|why| {
-            format!("no PostgreSQL server could be started ({why}): apt-get install postgresql-15")
-        })
+        self.place()
+            .err()
+            .map(|why| format!("no PostgreSQL server could be started ({why}): apt-get install postgresql"))
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {

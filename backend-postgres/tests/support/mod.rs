@@ -35,7 +35,7 @@ impl Fixture {
 
     /// With other options of the server, and another configuration.
     pub async fn with(options: PostgresOptions, change: impl FnOnce(&mut PostgresConfig)) -> Self {
-        let server = options.start().expect("apt-get install postgresql-15");
+        let server = options.start().expect("apt-get install postgresql");
         let proxy = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
         let watchdog = Watchdog::start().expect("a watchdog");
         let mut config = config(proxy.addr());

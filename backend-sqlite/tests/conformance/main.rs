@@ -1,7 +1,14 @@
-//! The suite on a SQLite file.
+//! The conformance suite on a SQLite file.
 
 mod harness;
 
-use leasehold_conformance::conformance_main;
+use std::process::ExitCode;
 
-conformance_main!(harness::Sqlite::default);
+use leasehold_conformance::main as suite;
+use leasehold_testkit::{Deployments, Tier};
+
+fn main() -> ExitCode {
+    Deployments::default()
+        .with("sqlite", Tier::Default, || suite(|| Box::new(harness::Sqlite::default())))
+        .run()
+}

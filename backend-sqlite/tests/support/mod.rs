@@ -81,12 +81,12 @@ pub async fn raw(path: PathBuf) -> SqliteConnection {
 pub const ROLE: &str = "LEASEHOLD_TEST_ROLE";
 pub const FILE: &str = "LEASEHOLD_TEST_FILE";
 
-/// This test program again, running only its ignored test `child`, in a role.
-pub fn in_role(role: &str, file: &std::path::Path) -> Command {
+/// This test program again, running only the ignored test `child`, in a role.
+pub fn in_role(child: &str, role: &str, file: &std::path::Path) -> Command {
     let exe = std::env::current_exe().expect("this program");
     let mut command = Command::new(exe);
     command
-        .args(["child", "--exact", "--ignored", "--nocapture", "--test-threads=1"])
+        .args([child, "--exact", "--ignored", "--nocapture", "--test-threads=1"])
         .env(ROLE, role)
         .env(FILE, file)
         .stdin(Stdio::null())

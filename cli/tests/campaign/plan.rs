@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fastrand::Rng;
-use leasehold_testkit::quick;
 
 use super::TTL;
 use super::faults::Fault;
@@ -31,10 +30,9 @@ pub(crate) struct Size {
 }
 
 impl Size {
-    /// As `LEASEHOLD_TEST_ROUNDS` says; else a whole one, or the shortest for `--quick`.
+    /// As `LEASEHOLD_TEST_ROUNDS` says; else a whole one.
     pub(crate) fn from_env() -> Self {
-        let usual = if quick() { SHORTEST } else { WHOLE };
-        let grants = given(GRANTS).unwrap_or(usual);
+        let grants = given(GRANTS).unwrap_or(WHOLE);
         assert!(grants >= SHORTEST, "{GRANTS}: a campaign has {SHORTEST} rounds at least, not {grants}");
         Size { grants }
     }

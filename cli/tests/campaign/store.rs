@@ -8,7 +8,7 @@ use leasehold_testkit::boot_now;
 use super::faults::Fault;
 use super::{Campaign, Outcome, TTL};
 
-/// The store of a campaign. A new one is a file `tests/rounds_<store>.rs`: this trait, the test `job`, and one
+/// The store of a campaign. A new one is a file `tests/long/rounds_<store>.rs`: this trait, and one
 /// ignored test that calls [`Campaign::run`]; `cargo xtask test campaigns` finds it by its name.
 pub(crate) trait Store: Sync {
     /// As the program is told it.

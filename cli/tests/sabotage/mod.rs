@@ -96,7 +96,7 @@ pub(crate) struct Postgres {
 impl Postgres {
     /// For leases in rows, or in locks with `advisory`.
     pub(crate) fn start(mode: &'static str) -> Self {
-        let server = options().start().expect("apt-get install postgresql-15");
+        let server = options().start().expect("apt-get install postgresql");
         let link = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
         let postgres = Postgres { server: Mutex::new(server), link, mode };
         // Once for all: the first contenders would wait for each other's tables, into the first sabotage.
@@ -179,15 +179,9 @@ impl Store for Postgres {
     }
 }
 
-/// What a `tests/rounds_postgres*.rs` consists of: the campaign in one of the modes, and what its jobs do.
+/// What a `long/rounds_postgres*.rs` consists of: the campaign in one of the modes.
 macro_rules! rounds {
     ($mode:literal) => {
-        /// Not a test of its own: what the jobs of the campaign do.
-        #[test]
-        fn job() {
-            $crate::campaign::job::play();
-        }
-
         #[test]
         #[ignore = "a campaign of minutes: `cargo xtask test campaigns`"]
         fn no_two_jobs_of_one_name_overlap_whatever_is_done_to_the_server() {

@@ -33,7 +33,7 @@ impl User {
             let ["postgres", _, uid, gid, ..] = fields[..] else { return None };
             Some(User::Postgres { uid: uid.parse().ok()?, gid: gid.parse().ok()? })
         });
-        found.ok_or_else(|| io::Error::other("there is no user postgres: apt-get install postgresql-15"))
+        found.ok_or_else(|| io::Error::other("there is no user postgres: apt-get install postgresql"))
     }
 
     /// Gives a file or directory to that user.
@@ -57,7 +57,7 @@ impl User {
 }
 
 /// The path of one of PostgreSQL's programs: in the folder that `LEASEHOLD_TEST_POSTGRES` names, else the newest installed.
-pub(super) fn program(name: &str) -> PathBuf {
+pub fn program(name: &str) -> PathBuf {
     if let Some(folder) = std::env::var_os("LEASEHOLD_TEST_POSTGRES") {
         return Path::new(&folder).join(name);
     }

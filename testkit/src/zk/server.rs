@@ -30,6 +30,11 @@ const ARCHIVES: &str =
 /// Names the class path of another version.
 const CLASS_PATH: &str = "LEASEHOLD_TEST_ZOOKEEPER";
 
+/// Whether every entry of the server's class path exists.
+pub fn is_installed() -> bool {
+    std::env::split_paths(&class_path()).all(|entry| entry.exists() || entry.ends_with("*"))
+}
+
 fn class_path() -> OsString {
     std::env::var_os(CLASS_PATH).unwrap_or_else(|| ARCHIVES.into())
 }

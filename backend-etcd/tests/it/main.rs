@@ -1,0 +1,10 @@
+//! Integration tests of the default tier.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod auth;
+mod errors;
+mod events;
+mod fence;
+mod secrets;

@@ -1,0 +1,15 @@
+//! Slow tests, run by `cargo xtask test --full` and `--all-setups`.
+
+#[path = "../scenarios/mod.rs"]
+mod scenarios;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod campaign;
+mod cluster;
+mod field;
+mod liveness;
+mod native;
+mod order;
+mod safety;
+mod shared;

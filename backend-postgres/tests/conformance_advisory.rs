@@ -1,7 +1,0 @@
-//! The suite on leases that are session-level locks.
-
-mod harness;
-
-use leasehold_conformance::conformance_main;
-
-conformance_main!(harness::advisory);

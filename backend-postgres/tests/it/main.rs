@@ -1,0 +1,12 @@
+//! Integration tests of the default tier.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod closing;
+mod errors;
+mod events;
+mod fence;
+mod golden;
+mod reacquire;
+mod secrets;

@@ -1,0 +1,13 @@
+//! Slow tests, run by `cargo xtask test --full` and `--all-setups`.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod advisory;
+mod full_disk;
+mod links;
+mod native;
+mod pooler;
+mod sessions;
+mod setup_standby;
+mod waiting;

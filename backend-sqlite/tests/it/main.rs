@@ -1,0 +1,12 @@
+//! Integration tests of the default tier.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod clocks;
+mod closing;
+mod fence;
+mod files;
+mod native;
+mod operators;
+mod waiting;

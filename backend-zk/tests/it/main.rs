@@ -1,0 +1,9 @@
+//! Integration tests of the default tier.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod closing;
+mod errors;
+mod events;
+mod secrets;

@@ -1,0 +1,10 @@
+//! Slow tests, run by `cargo xtask test --full` and `--all-setups`.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod cluster;
+mod native;
+mod order;
+mod sessions;
+mod tls;

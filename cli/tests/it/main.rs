@@ -1,0 +1,22 @@
+//! Integration tests of the default tier.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod admin;
+mod codes;
+mod conformance;
+mod deadline;
+mod first_signal;
+mod limits;
+mod orphans;
+mod otel;
+mod progress;
+mod reach;
+mod revoke;
+mod signals;
+mod start;
+mod stores;
+mod terminal;
+mod wallclock;
+mod watch;

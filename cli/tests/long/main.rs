@@ -1,0 +1,32 @@
+//! Slow tests, run by `cargo xtask test --full` and `--all-setups`.
+
+#[path = "../campaign/mod.rs"]
+mod campaign;
+#[path = "../clusters/mod.rs"]
+mod clusters;
+#[path = "../common/mod.rs"]
+mod common;
+#[cfg(feature = "postgres")]
+#[macro_use]
+#[path = "../sabotage/mod.rs"]
+mod sabotage;
+
+mod dashboard;
+mod failovers;
+mod partitions;
+mod rounds_etcd;
+mod rounds_etcd_cluster;
+mod rounds_migration;
+mod rounds_postgres;
+mod rounds_postgres_advisory;
+mod rounds_quorum;
+mod rounds_redis;
+mod rounds_sqlite;
+mod rounds_zk;
+mod setup_faults;
+
+/// The process that a campaign starts as a job.
+#[test]
+fn job() {
+    campaign::job::play();
+}

@@ -1,0 +1,64 @@
+//! The memory backend as a store to be judged.
+
+use std::sync::{Arc, Mutex};
+
+use leasehold_conformance::{Fault, FaultInjector, Harness};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, async_trait};
+
+use crate::faults::{Breakable, Faults};
+
+#[derive(Default)]
+pub(crate) struct Memory {
+    store: Mutex<Option<MemoryBackend>>,
+    faults: Faults,
+}
+
+#[async_trait]
+impl Harness for Memory {
+    fn name(&self) -> &'static str {
+        "memory"
+    }
+
+    async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let mut store = self.store.lock().expect("no case panics in here");
+        let store = store.get_or_insert_with(|| MemoryBackend::new(context.clone()));
+        let store = store.shared_with(context.clone());
+        let front = Arc::new(Breakable { store: store.clone(), faults: self.faults.clone() });
+        #[cfg(leasehold_mutants)]
+        let front = Arc::new(leasehold_core::mutant::Defective::new(store, front, context));
+        Ok(front)
+    }
+
+    fn on_context_clock(&self) -> bool {
+        true
+    }
+
+    fn fault(&self) -> Option<&dyn FaultInjector> {
+        Some(self)
+    }
+
+    fn ignored(&self) -> &'static str {
+        include_str!("../../ignored/memory.txt")
+    }
+}
+
+#[async_trait]
+impl FaultInjector for Memory {
+    fn offers(&self, fault: Fault) -> Result<(), &'static str> {
+        match fault {
+            Fault::LoseRecord | Fault::LoseNextReply | Fault::CorruptRecord => Ok(()),
+            _ => Err("nobody wrote it yet"),
+        }
+    }
+
+    async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
+        let store = self.store.lock().expect("no case panics in here");
+        let store = store.as_ref().ok_or("nobody has connected")?;
+        match fault {
+            Fault::LoseNextReply => self.faults.lose_next_reply(name),
+            Fault::CorruptRecord => self.faults.corrupt_record(name),
+            _ => store.lose_record(name),
+        }
+        Ok(())
+    }
+}

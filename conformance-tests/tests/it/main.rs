@@ -1,0 +1,9 @@
+//! Integration tests of the default tier.
+
+mod client;
+mod defects;
+mod ends;
+mod histories;
+mod migrating;
+mod quorum_nodes;
+mod suite;

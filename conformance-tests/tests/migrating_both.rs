@@ -1,9 +1,0 @@
-//! The suite on a fleet in the phase `both` of its migration.
-
-#[path = "migrating/harness.rs"]
-mod harness;
-
-use leasehold_conformance::conformance_main;
-use leasehold_core::migrate::Stage;
-
-conformance_main!(|| harness::Migrating::new(Stage::Both));

@@ -1,0 +1,6 @@
+//! Integration tests of the default tier.
+
+mod facade;
+mod figures;
+mod leader;
+mod quorum;

@@ -1,0 +1,10 @@
+//! Integration tests of the default tier that start real servers.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod demands;
+mod fences;
+mod quorum_servers;
+mod steps;
+mod tls;

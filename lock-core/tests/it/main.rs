@@ -1,0 +1,18 @@
+//! Integration tests of the default tier.
+
+#[path = "../moody/mod.rs"]
+mod moody;
+#[path = "../support/mod.rs"]
+mod support;
+
+mod bounds;
+mod callbacks;
+mod events;
+mod handshake;
+mod holding;
+mod lateness;
+mod lock_delay;
+mod recorder;
+mod supervision;
+mod test_store;
+mod trust;

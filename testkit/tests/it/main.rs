@@ -1,0 +1,6 @@
+//! Integration tests of the default tier.
+
+mod processes;
+mod proxy;
+mod tls;
+mod wallclock;

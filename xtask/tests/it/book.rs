@@ -1,0 +1,143 @@
+//! Goal: links of all pages lead somewhere, the book's contents are complete, and its guarantees name what shows them.
+
+use std::path::{Path, PathBuf};
+
+use crate::support::{self, exists, quoted, root, table_rows};
+
+/// Every Markdown file that is under version control, or will be.
+fn pages() -> Vec<PathBuf> {
+    let mut open = vec![root()];
+    let mut found = Vec::new();
+    while let Some(folder) = open.pop() {
+        for entry in std::fs::read_dir(&folder).expect("a folder").flatten() {
+            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            if path.is_dir() && !name.starts_with('.') && name != "target" {
+                open.push(path);
+            } else if name.ends_with(".md") {
+                found.push(path);
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+/// The text without code.
+fn prose(page: &str) -> String {
+    let mut in_code = false;
+    let lines = page.lines().filter(|line| {
+        let is_fence = line.trim_start().starts_with("```");
+        in_code ^= is_fence;
+        !in_code && !is_fence
+    });
+    // What stands in backticks is no link.
+    lines.map(|line| line.split('`').step_by(2).collect::<Vec<_>>().join("`") + "\n").collect()
+}
+
+/// The targets of `[text](target)`.
+fn links(page: &str) -> Vec<String> {
+    let prose = prose(page);
+    let ends = prose.match_indices("](").map(|(at, _)| &prose[at + 2..]);
+    ends.filter_map(|rest| rest.split(')').next().map(str::to_owned)).collect()
+}
+
+/// The anchors of a page's headings, as GitHub and mdBook make them.
+fn anchors(page: &str) -> Vec<String> {
+    let mut in_code = false;
+    let headings = page.lines().filter(|line| {
+        in_code ^= line.starts_with("```");
+        !in_code && line.starts_with('#')
+    });
+    let anchor = |line: &str| {
+        let text = line.trim_start_matches('#').trim().to_lowercase();
+        let kept = text.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+        kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+    };
+    headings.map(anchor).collect()
+}
+
+/// Why a link of `page` leads nowhere, if it does.
+fn broken(page: &Path, link: &str) -> Option<String> {
+    if link.contains("://") || link.starts_with("mailto:") {
+        return None;
+    }
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = if file.is_empty() { page.to_owned() } else { page.parent()?.join(file) };
+    if !target.exists() {
+        return Some(format!("{}: {link}: no such file", page.display()));
+    }
+    let has_anchor = || {
+        let text = std::fs::read_to_string(&target).unwrap_or_default();
+        anchors(&text).iter().any(|known| known == anchor)
+    };
+    (!anchor.is_empty() && !has_anchor()).then(|| format!("{}: {link}: no such heading", page.display()))
+}
+
+#[test]
+fn every_link_leads_somewhere() {
+    let (mut count, mut found) = (0, Vec::new());
+    for page in pages() {
+        let text = std::fs::read_to_string(&page).expect("readable");
+        for link in links(&text) {
+            count += 1;
+            found.extend(broken(&page, &link));
+        }
+    }
+    println!("{count} links");
+    assert!(count > 40, "they were found");
+    assert_eq!(found, Vec::<String>::new());
+}
+
+#[test]
+fn a_broken_link_is_found() {
+    let page = root().join("README.md");
+    let text = "see [a](README.md#the-program), [b](nowhere.md) `[c](x)`\n```sh\n[d](y)\n```\n[e](#no-such)";
+    assert_eq!(links(text), ["README.md#the-program", "nowhere.md", "#no-such"]);
+    let found: Vec<String> = links(text).iter().filter_map(|link| broken(&page, link)).collect();
+    assert_eq!(found.len(), 2, "{found:?}");
+}
+
+#[test]
+fn the_contents_have_every_page_of_the_book() {
+    let book = root().join("docs");
+    let contents = std::fs::read_to_string(book.join("SUMMARY.md")).expect("readable");
+    let listed: Vec<PathBuf> = links(&contents).iter().map(|link| book.join(link)).collect();
+    for page in pages().into_iter().filter(|page| page.starts_with(&book)) {
+        assert!(page.ends_with("SUMMARY.md") || listed.contains(&page), "{}: not listed", page.display());
+    }
+}
+
+#[test]
+fn the_books_code_is_compiled() {
+    let facade = support::read("leasehold/src/lib.rs");
+    for page in pages().into_iter().filter(|page| page.starts_with(root().join("docs"))) {
+        let text = std::fs::read_to_string(&page).expect("readable");
+        let name = page.strip_prefix(root()).expect("below").display().to_string();
+        let is_compiled = facade.contains(&format!("include_str!(\"../../{name}\")"));
+        assert!(!text.contains("```rust") || is_compiled, "{name}: no documentation test compiles it");
+    }
+}
+
+#[test]
+fn every_guarantee_has_a_verdict_and_something_that_shows_it() {
+    let (mut rows, mut found) = (0, Vec::new());
+    for page in pages().into_iter().filter(|page| page.starts_with(root().join("docs/guarantees"))) {
+        let text = std::fs::read_to_string(&page).expect("readable");
+        for row in table_rows(&text) {
+            // The tables of words and facts have two columns.
+            let [fault, verdict, shown_by] = row[..] else { continue };
+            rows += 1;
+            if !["safe", "unsafe", "refused"].iter().any(|word| verdict.starts_with(word)) {
+                found.push(format!("{fault}: what is {verdict:?}?"));
+            }
+            let names = quoted(shown_by).into_iter().filter(|name| name.contains('/'));
+            let missing: Vec<&str> = names.clone().filter(|name| !exists(name)).collect();
+            if names.count() == 0 || !missing.is_empty() {
+                found.push(format!("{fault}: nothing shows it, or no such name: {missing:?}"));
+            }
+        }
+    }
+    println!("{rows} guarantees");
+    assert!(rows > 40, "they were found");
+    assert_eq!(found, Vec::<String>::new());
+}

@@ -1,0 +1,8 @@
+//! Integration tests of the default tier.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod book;
+mod field_cases;
+mod signals_page;
