@@ -37,77 +37,77 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Ok,
         code: 0,
         name: "ok",
-        meaning: "The command ran and succeeded, or the question was answered with yes.",
-        advice: "Nothing to do.",
+        meaning: "The command succeeded, or the check passed.",
+        advice: "No action is needed.",
     },
     Row {
         exit: Exit::Failed,
         code: 1,
         name: "failed",
-        meaning: "From `conformance`: at least one case failed. From `doctor`: at least one warning. From `run` a 1 is the command's own.",
-        advice: "Read what the failed cases, or the warnings, say: the store breaks a promise, or is too slow to keep it.",
+        meaning: "A conformance case failed, or `doctor` reported a warning. From `run`, 1 is the command's own code.",
+        advice: "Read the failed cases or the warnings: the store violates a guarantee, or is too slow.",
     },
     Row {
         exit: Exit::Unfit,
         code: 2,
         name: "unfit",
-        meaning: "From `doctor`: leases cannot be held on this store as it is set up, or exclude nobody. From `run` a 2 is the command's own.",
-        advice: "Do what the errors that it shows advise.",
+        meaning: "`doctor` found that this store, as configured, cannot grant leases or cannot guarantee mutual exclusion. From `run`, 2 is the command's own code.",
+        advice: "Follow the advice in the reported errors.",
     },
     Row {
         exit: Exit::Usage,
         code: 64,
         name: "usage",
-        meaning: "The command line is wrong: an unknown flag, a bad duration, an illegal lease name. Nothing was asked of the store.",
+        meaning: "The command line is invalid. Examples are an unknown flag, a bad duration and an invalid lease name.",
         advice: "Read the message; `leasehold help` lists the flags.",
     },
     Row {
         exit: Exit::Unavailable,
         code: 69,
         name: "unavailable",
-        meaning: "The store could not be reached, or did not answer within the operation timeout. The command was not started. From `check` and `fence`: the answer is unknown.",
-        advice: "Look at the store, then try again.",
+        meaning: "The store is unreachable, or did not respond within the operation timeout. The command was not started. From `check` and `fence`, the result is unknown.",
+        advice: "Check the store, then retry.",
     },
     Row {
         exit: Exit::Internal,
         code: 70,
         name: "internal",
-        meaning: "leasehold itself failed: no threads, processes or descriptors left, /proc is missing, its guardian was killed by somebody else or did not start, or the store holds something unreadable. A command that had been started was killed. Or the command succeeded, and processes that it left could not be killed: the lease was not released, and ends within its ttl. Or the log of its steps could not be deleted.",
-        advice: "Read the message; limits (`ulimit -u`, `ulimit -n`) are the usual cause.",
+        meaning: "leasehold itself failed. Causes: no threads, processes or file descriptors are left, /proc is missing, the guardian was killed or did not start, or the store contains an unreadable record. A running command was killed. The code is also used after a successful command if its step log could not be deleted, or if leftover processes could not be killed; in the latter case the lease is left to expire.",
+        advice: "Read the message. Resource limits (`ulimit -u`, `ulimit -n`) are the usual cause.",
     },
     Row {
         exit: Exit::Busy,
         code: 75,
         name: "busy",
-        meaning: "Somebody else holds the lease: at once with --no-wait, or until the wait was over. The command was not started. Another code with -E; flock's default is 1. From `revoke`: the holder has not let go in time, or refuses to.",
-        advice: "Try again later, or wait longer.",
+        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. From `revoke`, the holder refused or did not release in time.",
+        advice: "Retry later, or wait longer.",
     },
     Row {
         exit: Exit::Lost,
         code: 76,
         name: "lost",
-        meaning: "The lease was lost, or reached its longest hold, while the command ran; the command was stopped before the lease could be somebody else's (unless --on-lost warn), whatever code it ended with. Or the guardian process hung, and the command was stopped in time. From `check`, `fence`, `step`, `revoke` and `force-release`: the token is stale.",
-        advice: "Find out why (the message says); the work may be half done.",
+        meaning: "The lease was lost or reached a limit while the command ran. The command was stopped (unless --on-lost warn), and its own exit code is discarded. The code is also used if the guardian hung and the command was stopped. From `check`, `fence`, `step`, `revoke` and `force-release`, the token is stale.",
+        advice: "Read the cause in the message. The work may be incomplete.",
     },
     Row {
         exit: Exit::Permission,
         code: 77,
         name: "permission",
-        meaning: "The store refuses these credentials, or they lack a right.",
-        advice: "Check user, password and rights.",
+        meaning: "The store rejected the credentials, or they lack a permission.",
+        advice: "Check the user, password and permissions.",
     },
     Row {
         exit: Exit::Config,
         code: 78,
         name: "config",
-        meaning: "Store URL, scheme, parameter or configuration file is wrong, from wherever it came, or the store cannot do what was asked. That includes a store that has no token to give: a migration has sealed it, its epoch is used up, or most nodes of a quorum have lost their data.",
-        advice: "Mend the URL or the file that the message names.",
+        meaning: "The store URL or configuration file is invalid, or the store does not support the request. This includes a store that cannot issue a token: a migration has sealed it, its epoch is exhausted, or most nodes of a quorum have lost their data.",
+        advice: "Fix the URL or the file that the message names.",
     },
     Row {
         exit: Exit::CannotExecute,
         code: 126,
         name: "cannot_execute",
-        meaning: "The command was found and could not be executed. The lease was released.",
+        meaning: "The command was found but could not be executed. The lease was released.",
         advice: "Check the file's mode and format.",
     },
     Row {
@@ -247,18 +247,18 @@ pub(crate) fn explain(word: &str) -> Option<String> {
 #[cfg(test)]
 pub(crate) fn markdown() -> String {
     let mut page = String::from(
-        "# Exit codes of leasehold\n\nMade from the table in `cli/src/exit.rs`; a test compares the two. \
-         `leasehold explain CODE` prints the same.\n\n| code | name | meaning | what to do |\n|---|---|---|---|\n",
+        "# Exit codes\n\nThis page is generated from `cli/src/exit.rs`. \
+         `leasehold explain CODE` prints one entry.\n\n| Code | Name | Meaning | What to do |\n|---|---|---|---|\n",
     );
     for row in &TABLE {
         page.push_str(&format!("| {} | `{}` | {} | {} |\n", row.code, row.name, row.meaning, row.advice));
     }
     page.push_str(
-        "| 128+N | `command_killed` | Signal N ended the command; leasehold raises it again on itself, without a core dump. | Look at the command. |\n\
-         | 128+N | `interrupted` | Signal N came while leasehold waited: nothing was acquired. | Nothing to do. |\n\
-         | other | `command` | The command's own code. | Look at the command. |\n\n\
-         [signals.md](signals.md) tells which signal ends what.\n\n\
-         The JSON lines of `leasehold run --json` carry the name beside the code, because a command may use the same number.\n",
+        "| 128+N | `command_killed` | Signal N killed the command. leasehold re-raises it on itself, without a core dump. | Check the command. |\n\
+         | 128+N | `interrupted` | Signal N arrived while leasehold was waiting. No lease was acquired. | No action is needed. |\n\
+         | other | `command` | The command's own exit code. | Check the command. |\n\n\
+         See [signals and child processes](signals.md) for the effect of each signal.\n\n\
+         A command can exit with the same numbers. To tell them apart, use `leasehold run --json`, which reports the name too.\n",
     );
     page
 }
