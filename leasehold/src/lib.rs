@@ -122,8 +122,12 @@ struct TopPage;
 
 /// The same for the book.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/start.md")]
-struct Start;
+#[doc = include_str!("../../docs/library.md")]
+struct Library;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/writing-a-backend.md")]
+struct WritingABackend;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/testing.md")]

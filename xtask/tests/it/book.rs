@@ -91,8 +91,8 @@ fn every_link_leads_somewhere() {
 #[test]
 fn a_broken_link_is_found() {
     let page = root().join("README.md");
-    let text = "see [a](README.md#the-program), [b](nowhere.md) `[c](x)`\n```sh\n[d](y)\n```\n[e](#no-such)";
-    assert_eq!(links(text), ["README.md#the-program", "nowhere.md", "#no-such"]);
+    let text = "see [a](README.md#stores), [b](nowhere.md) `[c](x)`\n```sh\n[d](y)\n```\n[e](#no-such)";
+    assert_eq!(links(text), ["README.md#stores", "nowhere.md", "#no-such"]);
     let found: Vec<String> = links(text).iter().filter_map(|link| broken(&page, link)).collect();
     assert_eq!(found.len(), 2, "{found:?}");
 }
