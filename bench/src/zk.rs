@@ -46,7 +46,8 @@ impl<const ON_DISK: bool> Store for Zk<ON_DISK> {
     type Bare = BareZk;
 
     async fn open() -> Result<Self, Failure> {
-        let server = ZkOptions::new().on_disk(ON_DISK).start()?;
+        // Above the stock limit: fifty processes connect from one address.
+        let server = ZkOptions::new().on_disk(ON_DISK).line("maxClientCnxns=0").start()?;
         let watchdog = Watchdog::start()?;
         let backend = connect(server.addr(), &watchdog).await?;
         let client = LeaseClient::new(backend.clone(), &watchdog);

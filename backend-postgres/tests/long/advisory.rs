@@ -20,7 +20,7 @@ const SHORT: Duration = Duration::from_secs(3);
 const HAS_A_LOCK: &str = "pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory')";
 
 async fn fixture() -> Fixture {
-    Fixture::with(PostgresOptions::new().set("max_connections", "120"), |config| {
+    Fixture::with(PostgresOptions::new(), |config| {
         // Dozens of connections may have to be opened at once, on a busy machine.
         (config.mode, config.op_timeout, config.connect_timeout) = (Mode::Advisory, TTL / 2, TTL / 2);
     })

@@ -43,7 +43,11 @@ pub struct Server {
 type Running = Box<dyn Any + Send + Sync>;
 
 static PLAIN: LazyLock<Result<Server, String>> = LazyLock::new(|| {
-    let server = ZkOptions::new().start().map_err(|e| e.to_string())?;
+    let server = ZkOptions::new()
+        .sessions(ZkOptions::TICK * 2, Duration::from_secs(600))
+        .line("maxClientCnxns=0")
+        .start()
+        .map_err(|e| e.to_string())?;
     let addr = server.addr();
     Server::new(Box::new(server), addr, addr)
 });

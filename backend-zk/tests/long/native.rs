@@ -101,7 +101,7 @@ async fn a_slow_answer_is_no_bound_of_the_servers() {
 #[tokio::test]
 async fn a_slow_answer_hides_no_bound_of_the_servers() {
     const SHORTEST: Duration = Duration::from_secs(1);
-    let options = ZkOptions::new().sessions(SHORTEST, Duration::from_secs(600));
+    let options = ZkOptions::new().sessions(SHORTEST, ZkOptions::SESSION_MAX);
     let fixture = Fixture::with(options, |_| {}).await;
     // Too long for the first session that is asked for, and no trouble for the next one.
     fixture.proxy.latency(Direction::ToClient, Duration::from_millis(200), Duration::ZERO);
@@ -380,9 +380,9 @@ async fn ten_thousand_leases_are_one_heartbeat() {
     const LEASES: usize = 10_000;
     /// As many as the watchdog asks for in one call.
     const CALL: usize = 1_000;
-    let fixture = Fixture::new().await;
-    // Long enough for as many grants on a busy machine.
+    // Longer than a stock session: so many grants take that long on a busy machine.
     let ttl = TTL * 4;
+    let fixture = Fixture::with(ZkOptions::new().sessions(ZkOptions::TICK * 2, ttl), |_| {}).await;
     let backend = &fixture.backend;
     let acquiring = futures_util::stream::iter(0..LEASES).map(|n| async move {
         let name = format!("n{n}");

@@ -81,6 +81,7 @@ impl Place {
                 Place { url, link: Some(link), _server: Running::Etcd(server) }
             }
             3 => {
+                // Above the stock limit: the connections of killed contenders linger behind a cut link.
                 let server = PostgresOptions::new().set("max_connections", "400").start();
                 let server = server.expect("apt-get install postgresql");
                 let link = link(server.addr());

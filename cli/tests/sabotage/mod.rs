@@ -73,7 +73,7 @@ impl Sabotage {
     }
 }
 
-/// Each contender has a few connections, and those that were killed linger.
+/// Above the stock limit: each of twelve contenders has a few connections, and those of killed ones linger behind a cut link.
 fn options() -> PostgresOptions {
     PostgresOptions::new().set("max_connections", "200")
 }

@@ -193,8 +193,7 @@ fn the_schema_is_printed_for_whoever_may_make_it() {
 #[test]
 fn a_server_is_judged_in_every_mode() {
     let bench = Bench::new();
-    // Seven cases run at once, most with two clients. In advisory mode they take more than the test servers' usual 40.
-    let server = PostgresOptions::new().set("max_connections", "100").start().expect("a server");
+    let server = PostgresOptions::new().start().expect("a server");
     let pooler = PgBouncer::start(&server, 8, "").expect("apt-get install pgbouncer");
     for url in [
         url(server.port(), "rows"),

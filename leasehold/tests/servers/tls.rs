@@ -66,7 +66,8 @@ async fn rediss() {
 async fn zks() {
     let pki = Pki::new().expect("certificates");
     let options = leasehold_testkit::zk::ZkOptions::new().tls(&pki, &pki.server(), false);
-    let server = options.sessions(Duration::from_secs(1), Duration::from_secs(60)).start();
+    let server =
+        options.sessions(Duration::from_secs(1), leasehold_testkit::zk::ZkOptions::SESSION_MAX).start();
     let server = server.expect("apt-get install zookeeper");
     leases_over_tls(&format!("zks://{}/?", server.secure_addr()), &pki).await;
 }

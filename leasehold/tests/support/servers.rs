@@ -17,7 +17,8 @@ pub(crate) struct Servers {
 impl Servers {
     pub(crate) fn start() -> Self {
         std::thread::scope(|scope| {
-            let zk = scope.spawn(ZkServer::plain);
+            // Above the stock connection limits: fifteen migrating fleets share these servers at the same time.
+            let zk = scope.spawn(|| ZkOptions::new().line("maxClientCnxns=0").start());
             let postgres = scope.spawn(|| PostgresOptions::new().set("max_connections", "900").start());
             let etcd = scope.spawn(EtcdServer::plain);
             Servers {

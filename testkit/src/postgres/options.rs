@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::{PostgresServer, StartError};
 
-/// How a server is to run: by default alone, for 40 clients, without TLS, and trusting whoever comes.
+/// How a server is to run: by default alone, with the stock limit of 100 connections, without TLS, and trusting whoever comes.
 #[derive(Clone, Debug)]
 pub struct PostgresOptions {
     pub(super) settings: Vec<(String, String)>,
@@ -48,8 +48,7 @@ impl PostgresOptions {
     #[must_use]
     pub fn standby(mut self) -> Self {
         self.is_standby = true;
-        // A standby may not have room for fewer than its primary, which was what initdb made.
-        self.set("max_connections", "100")
+        self
     }
 
     /// It begins as a copy of `primary` and follows it, until it is [promoted](PostgresServer::promote). It needs as many

@@ -34,7 +34,6 @@ const FREEZE_ROUNDS: u32 = 3;
 const SETTINGS: &[(&str, &str)] = &[
     ("listen_addresses", "127.0.0.1"),
     ("shared_buffers", "8MB"),
-    ("max_connections", "40"),
     // In its own folder: a server that is killed leaves segments in /dev/shm for good.
     ("dynamic_shared_memory_type", "mmap"),
     ("autovacuum", "off"),

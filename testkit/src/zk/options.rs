@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{StartError, ZkEnsemble, ZkServer};
 
 /// How a server is to run: by default with a short tick, so that sessions may be as short as tests need them, and
-/// sessions of up to ten minutes.
+/// otherwise with stock limits: sessions of up to 40 s, and 60 connections from one address.
 #[derive(Clone, Debug)]
 pub struct ZkOptions {
     pub(super) tick: Duration,
@@ -31,13 +31,15 @@ pub(super) struct Tls {
 impl ZkOptions {
     /// How long a tick is, unless somebody wants another one.
     pub const TICK: Duration = Duration::from_millis(100);
+    /// The longest session of a stock server: twenty ticks of 2 s.
+    pub const SESSION_MAX: Duration = Duration::from_secs(40);
 
     /// The default.
     pub fn new() -> Self {
         ZkOptions {
             tick: Self::TICK,
             session_min: None,
-            session_max: Some(Duration::from_secs(600)),
+            session_max: Some(Self::SESSION_MAX),
             sync_limit: 5,
             lines: Vec::new(),
             on_disk: false,

@@ -146,7 +146,6 @@ impl ZkServer {
         line("clientPortAddress", &"127.0.0.1")?;
         // Several servers on one machine would want the same port for it.
         line("admin.enableServer", &false)?;
-        line("maxClientCnxns", &0)?;
         if let Some(min) = options.session_min {
             line("minSessionTimeout", &min.as_millis())?;
         }
