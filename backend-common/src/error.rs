@@ -68,6 +68,17 @@ pub enum ConfigError {
         /// Why not.
         kind: io::ErrorKind,
     },
+    /// A SQLite database in memory.
+    #[deprecated(note = "never returned: match `ConfigError::Place`")]
+    #[error("a SQLite database in memory cannot hold leases: use memory://, or give the path of a file")]
+    InMemory,
+    /// A path that SQLite cannot open.
+    #[deprecated(note = "never returned: match `ConfigError::Place`")]
+    #[error("{what} cannot name a lease database: give the path of a file")]
+    BadPath {
+        /// What is wrong with it.
+        what: &'static str,
+    },
 }
 
 leasehold_core::debug_as_display!(ConfigError);
@@ -82,6 +93,8 @@ impl ConfigError {
             | ConfigError::PlainWithTls { store, .. }
             | ConfigError::Place { store, .. }
             | ConfigError::BadFile { store, .. } => store,
+            #[allow(deprecated)]
+            ConfigError::InMemory | ConfigError::BadPath { .. } => "sqlite",
         }
     }
 }

@@ -43,6 +43,10 @@ pub use store::Store;
 pub use suite::{Cleaned, Outcome, Row, Suite};
 pub use table::CASES;
 
+/// The earlier name of [`LogEntry`].
+#[deprecated(note = "renamed to `LogEntry`")]
+pub type Seen = LogEntry;
+
 /// The `main` of a store's conformance test: takes a function that makes its [`Harness`].
 ///
 /// The test needs `harness = false` in its `[[test]]` section.

@@ -76,6 +76,7 @@ mod client;
 mod clock;
 mod context;
 pub mod deadline;
+mod deprecated;
 mod error;
 pub mod events;
 mod examine;
@@ -128,6 +129,8 @@ pub use blocking::Blocking;
 pub use client::LeaseClient;
 pub use clock::{Alarm, Clock, ManualClock, SystemClock};
 pub use context::BackendContext;
+#[allow(deprecated)]
+pub use deprecated::SuspendDetector;
 pub use error::{BackendError, Effect, ErrorKind};
 pub use examine::{Diagnosis, Examine, Finding, Severity};
 pub use fence::FencePost;

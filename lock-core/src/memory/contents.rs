@@ -18,6 +18,7 @@ const REVOKED_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Contents {
+    pub(super) faults: super::faults::Faults,
     pub(crate) records: HashMap<LeaseName, Record>,
     /// No later token is at or below this.
     pub(crate) floor: Option<Token>,

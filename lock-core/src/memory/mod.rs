@@ -18,6 +18,7 @@
 
 mod admin;
 mod contents;
+mod faults;
 mod fenced;
 mod member;
 mod movable;
@@ -144,11 +145,15 @@ impl LeaseBackend for MemoryBackend {
         self.profile.refuse(request)?;
         let (now, clock_us) = (self.context.now(), self.context.clock().unix_micros());
         let mut contents = self.open("acquire")?;
+        contents.faults.readable("acquire", &request.name)?;
         contents.sweep(now);
         let found = contents.read(&request.name);
         let (attempt, write) = Record::acquire(found, request, now, clock_us, contents.floor)
             .map_err(|e| self.no_token("acquire", e).with_name(&request.name))?;
         contents.write(&request.name, write);
+        if matches!(attempt, Attempt::Granted(_)) {
+            contents.faults.reply("acquire", &request.name)?;
+        }
         Ok(attempt)
     }
 
@@ -160,9 +165,11 @@ impl LeaseBackend for MemoryBackend {
         };
         let mut renew = |renewal: &Renewal| {
             let name = &renewal.claim.name;
+            contents.faults.readable("renew", name)?;
             let (answer, write) = Record::renew(contents.read(name), renewal, now, clock_us)
                 .map_err(|e| self.no_token("renew", e).with_name(name))?;
             contents.write(name, write);
+            contents.faults.reply("renew", name)?;
             Ok(match (answer, contents.revoked.get(&renewal.claim.owner)) {
                 (RenewAnswer::Lost(_), Some(revoked)) => RenewAnswer::Lost(revoked.clone()),
                 (answer, _) => answer,
@@ -175,19 +182,25 @@ impl LeaseBackend for MemoryBackend {
         let name = &request.claim.name;
         self.refuse_keep_for("release", request.keep_for, name)?;
         let mut contents = self.open("release")?;
+        contents.faults.readable("release", name)?;
         // Caller and store share one clock: its reading serves here.
         let (released, write) = Record::release(contents.read(name), request, request.sent_at);
         contents.write(name, write);
-        drop(contents);
         if matches!(released, Released::Released) {
+            let reply = contents.faults.reply("release", name);
+            drop(contents);
             self.store.wakeups.wake(name);
+            reply?;
         }
         Ok(released)
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let now = self.context.now();
-        let inspection = self.open("inspect")?.inspect(name, now);
+        let contents = self.open("inspect")?;
+        contents.faults.readable("inspect", name)?;
+        let inspection = contents.inspect(name, now);
+        drop(contents);
         Ok(self.with_waiters(inspection))
     }
 
