@@ -6,6 +6,7 @@
 //! | `campaigns` | the program, killed and frozen, for as long as wanted |
 //! | `sim` | simulated runs of client and watchdog, as many as wanted |
 //! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
+//! | `api` | lists the public API of a release |
 //! | `bench` | the measurements, beside the raw client |
 //! | `overhead` | what metrics and tracing cost |
 //!
@@ -13,6 +14,7 @@
 //! does, runs every part under a time limit, and looks after each part for processes that
 //! the part left behind.
 
+mod api;
 mod campaigns;
 mod cargo;
 mod docs;
@@ -26,6 +28,7 @@ mod pages;
 mod parts;
 mod promises;
 mod readme;
+mod releases;
 mod side_by_side;
 mod table;
 mod targets;
@@ -50,6 +53,7 @@ Usage: cargo xtask COMMAND
   sim [--seeds N] [--from SEED] | [--seed SEED]
                       simulated runs of client and watchdog: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
+  api COMMIT          write the listing of a release's public API (docs/compat.md)
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
   bench --baseline    write the request counts that the full tier compares with
   bench --migration   measure what a migration from Redis to etcd costs
@@ -66,6 +70,7 @@ fn main() -> ExitCode {
     let outcome = match args.first().map(String::as_str) {
         Some("test") => test::Options::parse(&rest).and_then(test::run),
         Some("campaigns") => campaigns::command(&rest),
+        Some("api") => api::command(&rest),
         Some("docs") => docs::command(&rest),
         Some("bench") if rest == ["--baseline"] => baseline(),
         Some("bench") if rest == ["--migration"] => measure("moving_speed::"),

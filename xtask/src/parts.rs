@@ -9,7 +9,7 @@ use crate::jobs::{self, Selection};
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::{MODEL, SHARED_FEATURES, Target, Targets};
-use crate::{campaigns, docs, features, promises, readme, versions};
+use crate::{api, campaigns, docs, features, promises, readme, releases, versions};
 
 /// One part of the test run.
 pub(crate) struct Part {
@@ -64,6 +64,8 @@ pub(crate) const PARTS: &[Part] = &[
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
     part("features", Tier::Full, 20, features, "each feature compiles alone, and none brings OpenSSL"),
     part("rustdoc", Tier::Full, 15, rustdoc, "the API documentation builds without warnings"),
+    part("api", Tier::Full, 30, api, "the public API and Cargo features of each release are still there"),
+    part("released", Tier::Full, 30, released, "each release's binary beside the current one, on every store; needs the git history"),
     part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
@@ -207,6 +209,20 @@ fn rustdoc(turn: &Turn<'_>) -> Result<Done, String> {
         .env("RUSTDOCFLAGS", "-D warnings")
         .run(turn.mark, turn.until)
         .map(|_| Done::Note("built".to_owned()))
+}
+
+fn api(turn: &Turn<'_>) -> Result<Done, String> {
+    api::check(turn.mark, turn.until).map(Done::Note)
+}
+
+fn released(turn: &Turn<'_>) -> Result<Done, String> {
+    let programs = releases::build(turn.mark, turn.until)?;
+    let cli = Turn { targets: &turn.targets.only(|target| target.folder == "cli"), ..*turn };
+    let mut jobs = cli.ignored(|module| module == "released")?;
+    // Each test waits for most of its time.
+    jobs.iter_mut()
+        .for_each(|job| _ = job.command.env(releases::PROGRAMS, &programs).arg("--test-threads=4"));
+    turn.run(jobs, 1).map(Done::Tests)
 }
 
 /// Two at a time, since a cluster is three servers or more. Then one table of what each deployment guarantees.

@@ -14,6 +14,7 @@ mod sabotage;
 mod dashboard;
 mod failovers;
 mod partitions;
+mod released;
 mod rounds_etcd;
 mod rounds_etcd_cluster;
 mod rounds_migration;
