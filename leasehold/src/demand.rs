@@ -88,7 +88,11 @@ impl FromStr for Demand {
         let words = || Demand::ALL.into_iter().map(Demand::word);
         Demand::ALL.into_iter().find(|demand| demand.word() == text).ok_or_else(|| {
             ConnectError::UnknownDemand {
-                demand: if is_plain(text) { text.to_owned() } else { "-".to_owned() },
+                demand: if is_plain(text) && did_you_mean(text, words()).is_some() {
+                    text.to_owned()
+                } else {
+                    "-".to_owned()
+                },
                 suggestion: did_you_mean(text, words()).map(str::to_owned),
                 known: words().map(str::to_owned).collect(),
             }

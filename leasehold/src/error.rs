@@ -12,9 +12,9 @@ pub enum ConnectError {
     #[error(transparent)]
     Url(#[from] UrlError),
     /// No backend is registered for the scheme.
-    #[error("no store is known for the scheme {scheme:?}{}: this build knows {}", meant(.suggestion), .known.join(", "))]
+    #[error("no store is known for the scheme {}{}: this build knows {}", quoted(.scheme), meant(.suggestion), .known.join(", "))]
     UnknownScheme {
-        /// The scheme as given.
+        /// The scheme as given, or a dash where it might be a secret.
         scheme: String,
         /// What may have been meant.
         suggestion: Option<String>,
@@ -30,7 +30,7 @@ pub enum ConnectError {
         feature: &'static str,
     },
     /// The store does not know a parameter. A typing error in a safety tool must not be ignored.
-    #[error("a {scheme:?} store has no parameter {parameter:?}{}: it knows {}", meant(.suggestion), listed(.known))]
+    #[error("a {scheme:?} store has no parameter {}{}: remove it. The store knows {}", quoted(.parameter), meant(.suggestion), listed(.known))]
     UnknownParameter {
         /// The scheme.
         scheme: String,
@@ -42,7 +42,7 @@ pub enum ConnectError {
         known: Vec<String>,
     },
     /// A word in `?demand=` is no demand.
-    #[error("{demand:?} is no property that can be demanded{}: there are {}", meant(.suggestion), .known.join(", "))]
+    #[error("unknown demand {}{}: there are {}", quoted(.demand), meant(.suggestion), .known.join(", "))]
     UnknownDemand {
         /// The word, or a dash where it might be a secret.
         demand: String,
@@ -114,6 +114,11 @@ pub enum OpenError {
 }
 
 leasehold_core::debug_as_display!(OpenError);
+
+/// A dash stands for text that was withheld.
+fn quoted(word: &str) -> String {
+    if word == "-" { "*** (hidden: it may be part of a password)".to_owned() } else { format!("{word:?}") }
+}
 
 fn meant(suggestion: &Option<String>) -> String {
     suggestion.as_ref().map_or_else(String::new, |word| format!(" (did you mean {word:?}?)"))

@@ -42,6 +42,9 @@
 //! | `migrate:?from=URL&to=URL` (both percent-encoded) | a fleet that [moves](migrate) from one store to another | always there |
 //! | `redis+quorum://a,b,c`, `quorum:?node=URL&node=URL&node=URL` (each percent-encoded) | a [quorum](QuorumBackend) of independent stores | always there |
 //!
+//! Connection strings of other clients (libpq, JDBC, Npgsql, StackExchange.Redis, …) are
+//! [converted](StoreUrl::canonical).
+//!
 //! `?demand=fifo,survives_failover` refuses a store that lacks what the program needs ([`Demand`]).
 //!
 //! Everything of [`leasehold_core`] is re-exported here. Stores of third parties join through
@@ -64,6 +67,7 @@ mod fenced_file;
 #[cfg(feature = "history")]
 pub mod history;
 mod migrating;
+mod pasted;
 mod registry;
 mod stores;
 mod url;

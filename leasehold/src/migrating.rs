@@ -27,10 +27,10 @@ pub(crate) async fn connect(
         )
         .into());
     };
+    let (from, to): (StoreUrl, StoreUrl) = (from.parse()?, to.parse()?);
     if from == to {
         return Err(UrlError::Shape("a migration needs two stores, and `from` and `to` are the same").into());
     }
-    let (from, to): (StoreUrl, StoreUrl) = (from.parse()?, to.parse()?);
     if [&from, &to].into_iter().any(|url| url.scheme() == SCHEME) {
         return Err(UrlError::Shape("a migration goes from one store to another, not to a migration").into());
     }

@@ -5,12 +5,12 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use leasehold_core::{BackendContext, LeaseBackend, Watchdog};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, Watchdog};
 
 use crate::demand::{self, Demand};
 use crate::error::{ConnectError, RegistryError};
-use crate::{StoreUrl, did_you_mean};
-use crate::{migrating, stores, voting};
+use crate::{StoreUrl, UrlError, did_you_mean};
+use crate::{migrating, pasted, stores, voting};
 
 /// What a factory gives.
 pub type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, ConnectError>> + Send>>;
@@ -102,7 +102,11 @@ impl Registry {
         url: &str,
         watchdog: &Watchdog,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
-        self.connect_url(url.parse()?, watchdog).await
+        // A scheme that a third party registered is not converted, even if another client uses the same one.
+        let registered = StoreUrl::split(url).ok().filter(|url| {
+            self.factories.contains_key(url.scheme()) && stores::feature_of(url.scheme()).is_none()
+        });
+        self.connect_url(registered.map_or_else(|| url.parse(), Ok)?, watchdog).await
     }
 
     /// As [`Registry::connect`], for a URL that was split already.
@@ -131,8 +135,9 @@ impl Registry {
         let backend = match self.factories.get(url.scheme()) {
             _ if url.scheme() == migrating::SCHEME => migrating::connect(self, &url, context).await?,
             _ if voting::is_quorum(url.scheme()) => voting::connect(self, &url, context).await?,
-            Some(factory) => factory(url, context).await?,
-            None => return Err(self.unknown(url.scheme())),
+            Some(factory) if url.is_unambiguous() => factory(url, context).await?,
+            Some(factory) => factory(url, context).await.map_err(without_details)?,
+            None => return Err(self.unknown(&url)),
         };
         let demands = self.demands.iter().copied().chain(demands);
         if let Err(unmet) = demand::refuse_unmet(demands, &*backend) {
@@ -142,16 +147,28 @@ impl Registry {
         Ok(backend)
     }
 
-    fn unknown(&self, scheme: &str) -> ConnectError {
+    fn unknown(&self, url: &StoreUrl) -> ConnectError {
+        let scheme = url.scheme();
+        if let Some(advice) = pasted::advice(scheme) {
+            return UrlError::Shape(advice).into();
+        }
         if let Some(feature) = stores::feature_of(scheme) {
             return ConnectError::FeatureMissing { scheme: scheme.to_owned(), feature };
         }
+        let suggestion = did_you_mean(scheme, self.schemes()).map(str::to_owned);
         ConnectError::UnknownScheme {
-            scheme: scheme.to_owned(),
-            suggestion: did_you_mean(scheme, self.schemes()).map(str::to_owned),
+            scheme: if suggestion.is_some() { scheme } else { url.shown_scheme().unwrap_or("-") }.to_owned(),
+            suggestion,
             known: self.schemes().map(str::to_owned).collect(),
         }
     }
+}
+
+/// Backends name the host and the database in their errors. In an ambiguous URL these may be pieces of a password.
+fn without_details(error: ConnectError) -> ConnectError {
+    let ConnectError::Backend(e) = error else { return error };
+    let message = "cannot connect; details are hidden because the URL has an '@' or an option after the host. Percent-encode the password ('/' is %2F, '?' is %3F, '@' is %40), and write options as ?name=value&name=value";
+    BackendError::new(e.kind(), e.effect(), e.backend(), e.op(), message).into()
 }
 
 impl RegistryBuilder {

@@ -7,7 +7,6 @@ use leasehold_core::{BackendContext, LeaseBackend, MemoryBackend};
 
 use crate::error::ConnectError;
 use crate::registry::RegistryBuilder;
-use crate::url::is_plain;
 use crate::{StoreUrl, UrlError, did_you_mean};
 
 /// Schemes that a Cargo feature brings, with that feature's name.
@@ -206,11 +205,11 @@ async fn zk(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBack
 
 /// Refuses what is in the URL and not in `known`.
 pub(crate) fn refuse_unknown(url: &StoreUrl, known: &[&str]) -> Result<(), ConnectError> {
-    match url.params().iter().find(|(name, _)| !known.contains(&name.as_str())) {
+    match url.params().iter().enumerate().find(|(_, (name, _))| !known.contains(&name.as_str())) {
         None => Ok(()),
-        Some((name, _)) => Err(ConnectError::UnknownParameter {
+        Some((index, (name, _))) => Err(ConnectError::UnknownParameter {
             scheme: url.scheme().to_owned(),
-            parameter: if is_plain(name) { name.clone() } else { "-".to_owned() },
+            parameter: url.shown_name(index).unwrap_or("-").to_owned(),
             suggestion: did_you_mean(name, known.iter().copied()).map(str::to_owned),
             known: known.iter().map(|&word| word.to_owned()).collect(),
         }),

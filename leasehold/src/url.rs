@@ -18,24 +18,32 @@ use percent_encoding::percent_decode_str;
 const SHOWN_PARAMETERS: &[&str] = &[
     "allow_eviction",
     "allow_network_fs",
+    "application_name",
     "busy_timeout",
     "cache",
+    "channel_binding",
     "connect_timeout",
     "connections",
     "create",
+    "currentSchema",
     "db",
+    "dbname",
     "demand",
     "durability",
+    "host",
     "immutable",
     "max_ttl",
     "mode",
     "namespace",
     "op_timeout",
+    "pgbouncer",
     "poll",
     "poll_interval",
     "pooler",
+    "port",
     "protocol",
     "schema",
+    "ssl",
     "sslcert",
     "sslkey",
     "sslmode",
@@ -50,8 +58,12 @@ const SHOWN_PARAMETERS: &[&str] = &[
     "tls_key",
     "tls_server_name",
     "ttl",
+    "user",
     "wait_replicas",
 ];
+
+/// Parameters whose names may be shown, but not their values.
+const NAMED_PARAMETERS: &[&str] = &["from", "node", "password", "password_file", "to", "username"];
 
 /// The one parameter that may be there more than once: each names a node of a quorum.
 const REPEATED: &str = "node";
@@ -102,6 +114,16 @@ pub enum UrlError {
         /// What is wrong with it.
         reason: String,
     },
+    /// Another client's connection string has an option that cannot be converted.
+    #[error(
+        "option {position} of the connection string is not supported (it is not shown, since it may be part of a password): remove it, or write {form}"
+    )]
+    UnsupportedOption {
+        /// Which `name=value` pair, counted from 1.
+        position: usize,
+        /// An example of a URL for this store.
+        form: &'static str,
+    },
     /// The path is missing, or there is something where nothing belongs.
     #[error("{0}")]
     Shape(&'static str),
@@ -132,6 +154,32 @@ impl std::str::FromStr for StoreUrl {
     type Err = UrlError;
 
     fn from_str(text: &str) -> Result<Self, UrlError> {
+        StoreUrl::split(&StoreUrl::canonical(text)?)
+    }
+}
+
+impl StoreUrl {
+    /// Converts another client's connection string to a store URL, and removes surrounding quotes and whitespace.
+    /// Parsing does this first. The result contains every secret of `text`.
+    ///
+    /// ```
+    /// use leasehold::StoreUrl;
+    /// assert_eq!(StoreUrl::canonical("host=db port=5433 dbname=app user=me")?, "postgres://me@db:5433/app");
+    /// assert_eq!(StoreUrl::canonical("h1:2181,h2:2181/app")?, "zk://h1:2181,h2:2181/app");
+    /// # Ok::<(), leasehold::UrlError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// [`UrlError`] if the string is too long, ambiguous or malformed, or has an option that cannot be honoured.
+    pub fn canonical(text: &str) -> Result<String, UrlError> {
+        if text.len() > URL_BYTES_MAX {
+            return Err(UrlError::TooLong { bytes: text.len() });
+        }
+        crate::pasted::to_url(text)
+    }
+
+    /// Parses a URL without converting it.
+    pub(crate) fn split(text: &str) -> Result<Self, UrlError> {
         if text.len() > URL_BYTES_MAX {
             return Err(UrlError::TooLong { bytes: text.len() });
         }
@@ -154,8 +202,50 @@ impl std::str::FromStr for StoreUrl {
             None => (None, rest.to_owned()),
         };
         let params = query.map_or(Ok(Vec::new()), parameters)?;
-        Ok(StoreUrl { scheme, authority, path, params })
+        let url = StoreUrl { scheme, authority, path, params };
+        url.refuse_misplaced(query.unwrap_or(""))?;
+        Ok(url)
     }
+
+    /// Refuses hosts and options that a built-in store would silently take for part of a name.
+    fn refuse_misplaced(&self, query: &str) -> Result<(), UrlError> {
+        let store = self.scheme.strip_suffix("+quorum").unwrap_or(&self.scheme);
+        let Some(kind) = crate::stores::feature_of(store) else { return Ok(()) };
+        let authority = self.authority.as_deref().unwrap_or("");
+        let is_misplaced = has_security_option(authority, &[';', ','])
+            || has_security_option(&self.path, &[';', ',', '&'])
+            || has_security_option(query, &[';', ',']);
+        if is_misplaced {
+            return Err(UrlError::Shape(
+                "the store URL has a misplaced option: write scheme://user:password@host/path?name=value&name=value",
+            ));
+        }
+        // Clients that list the hosts in another order would use another root, and both get the lease.
+        let repeats_path = self.path.split(',').skip(1).any(|next| next.contains(['/', ':', '.']));
+        let repeats_scheme = authority.contains([',', ';']) && authority.ends_with(':');
+        if (repeats_path || repeats_scheme) && !self.names_file() && self.scheme != "redis+unix" {
+            return Err(UrlError::Shape(match kind {
+                "zk" => "list all hosts first, then the root once: write zk://h1:2181,h2:2181/root",
+                "etcd" => "list all hosts first, then the prefix once: write etcd://h1:2379,h2:2379/prefix",
+                "postgres" => {
+                    "list all hosts first, then the database once: write postgres://user@h1:5432,h2:5432/database"
+                }
+                _ => {
+                    "list all hosts first, then the path once: write redis+sentinel://h1,h2/primary/0, redis+cluster://h1,h2 or redis+quorum://h1,h2,h3/0"
+                }
+            }));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a credential or TLS option follows one of `separators`.
+fn has_security_option(text: &str, separators: &[char]) -> bool {
+    let mut keys = text.split(separators).skip(1).filter_map(|option| Some(option.split_once('=')?.0));
+    keys.any(|key| {
+        let key = key.to_ascii_lowercase();
+        ["pass", "pwd", "user", "ssl", "tls"].iter().any(|start| key.starts_with(start))
+    })
 }
 
 /// The scheme in lower case, and what follows its colon.
@@ -173,7 +263,7 @@ fn parameters(query: &str) -> Result<Vec<(String, String)>, UrlError> {
         let (name, value) = pair.split_once('=').ok_or(UrlError::NoValue)?;
         let (name, value) = (decode(name, "query")?, decode(value, "query")?);
         if name != REPEATED && params.iter().any(|(other, _)| *other == name) {
-            let shown = is_plain(&name);
+            let shown = is_known(&name);
             return Err(UrlError::Twice { name: if shown { name } else { "…".to_owned() } });
         }
         params.push((name, value));
@@ -183,7 +273,7 @@ fn parameters(query: &str) -> Result<Vec<(String, String)>, UrlError> {
 
 /// Whether a parameter's name may be repeated to the user.
 pub(crate) fn is_plain(name: &str) -> bool {
-    (1..=32).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_' || b == b'-')
+    (1..=32).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_' || b == b'-')
 }
 
 pub(crate) fn decode(text: &str, part: &'static str) -> Result<String, UrlError> {
@@ -363,6 +453,29 @@ impl StoreUrl {
         self.authority.as_deref()?.rsplit_once('@')
     }
 
+    /// Whether the parts are what they seem. An unencoded `/` or `?` in a password ends the authority early: host, port
+    /// and path are then pieces of the password, and the real `@` comes later. An `=` in the path is a misplaced option.
+    pub(crate) fn is_unambiguous(&self) -> bool {
+        let is_stray =
+            |(name, value): &(String, String)| name.contains('@') || (value.contains('@') && !is_known(name));
+        let has_option = self.path.split([';', ',', '&']).skip(1).any(|part| part.contains('='));
+        !has_option && !self.params.iter().any(is_stray) && (self.names_file() || !self.path.contains('@'))
+    }
+
+    /// The name of the parameter at `index`, unless it may be a piece of a password with an unencoded `?` or `&`.
+    pub(crate) fn shown_name(&self, index: usize) -> Option<&str> {
+        let (name, _) = self.params.get(index)?;
+        let follows_secret = self.params[..index].iter().any(|(earlier, _)| !is_shown(earlier));
+        (is_known(name) || (is_plain(name) && self.is_unambiguous() && !follows_secret)).then_some(name)
+    }
+
+    /// The scheme, unless it may be the start of `user:password@host` or of a secret with a colon.
+    pub(crate) fn shown_scheme(&self) -> Option<&str> {
+        let is_ours = crate::stores::feature_of(&self.scheme).is_some()
+            || matches!(self.scheme(), "memory" | "migrate" | "quorum");
+        (is_ours || self.authority.is_some()).then_some(&self.scheme)
+    }
+
     fn names_file(&self) -> bool {
         self.scheme == "sqlite"
     }
@@ -372,11 +485,15 @@ fn is_shown(name: &str) -> bool {
     SHOWN_PARAMETERS.contains(&name)
 }
 
+fn is_known(name: &str) -> bool {
+    is_shown(name) || NAMED_PARAMETERS.contains(&name)
+}
+
 fn single_host(text: &str) -> Result<(String, Option<u16>), UrlError> {
     // An unknown scheme, so that the crate drops no default port.
     let parsed = url::Url::parse(&format!("x://{text}"));
     match parsed {
-        Ok(url) if !text.contains(['/', '@', '?']) => match url.host_str() {
+        Ok(url) if !text.contains(['/', '@', '?', '=', ';', '&']) => match url.host_str() {
             Some(host) if !host.is_empty() => {
                 // The brackets of an IPv6 address are the URL's: no resolver knows them.
                 let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -391,33 +508,27 @@ fn single_host(text: &str) -> Result<(String, Option<u16>), UrlError> {
 
 impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:", self.scheme)?;
-        if self.names_file() {
-            match (self.split_authority(), &self.authority) {
-                (Some((_, rest)), _) => write!(f, "//***@{rest}")?,
-                (None, Some(authority)) => write!(f, "//{authority}")?,
-                (None, None) => {}
-            }
-            f.write_str(&self.path)?;
-        } else {
-            // A bare '@' behind the authority, or a host that is none, tells that the borders are
-            // not where they seem: what looks like a port may be a password.
-            let certain = !self.path.contains('@') && self.hosts().is_ok();
-            let (Some(authority), true) = (self.authority.as_deref(), certain) else {
-                return f.write_str("***");
-            };
-            match self.split_authority() {
-                Some((_, hosts)) => write!(f, "//***@{hosts}")?,
-                None => write!(f, "//{authority}")?,
-            }
-            f.write_str(&self.path)?;
+        let Some(scheme) = self.shown_scheme() else { return f.write_str("***") };
+        write!(f, "{scheme}:")?;
+        // With an invalid host, what looks like a port may be a password.
+        let has_place = self.names_file() || (self.authority.is_some() && self.hosts().is_ok());
+        if !has_place || !self.is_unambiguous() {
+            return f.write_str("***");
         }
+        match (self.split_authority(), &self.authority) {
+            (Some((_, hosts)), _) => write!(f, "//***@{hosts}")?,
+            (None, Some(authority)) => write!(f, "//{authority}")?,
+            (None, None) => {}
+        }
+        f.write_str(&self.path)?;
         for (i, (name, value)) in self.params.iter().enumerate() {
             f.write_str(if i == 0 { "?" } else { "&" })?;
-            match (is_shown(name), is_plain(name)) {
-                (true, _) => write!(f, "{name}={}", value.escape_debug())?,
-                (false, true) => write!(f, "{name}=***")?,
-                (false, false) => f.write_str("***")?,
+            match self.shown_name(i) {
+                Some(_) if is_shown(name) && !value.contains(['=', ';', '@']) => {
+                    write!(f, "{name}={}", value.escape_debug())?;
+                }
+                Some(_) => write!(f, "{name}=***")?,
+                None => f.write_str("***")?,
             }
         }
         Ok(())

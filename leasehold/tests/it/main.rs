@@ -3,4 +3,5 @@
 mod facade;
 mod figures;
 mod leader;
+mod pasted;
 mod quorum;
