@@ -79,6 +79,16 @@ pub enum ConfigError {
         /// What is wrong with it.
         what: &'static str,
     },
+    /// A file that is too large to be a password, a key or a list of certificates.
+    #[error("the file given in {name} is larger than the limit of {} KiB: check the path", .bytes_max / 1024)]
+    FileTooLarge {
+        /// The store's name.
+        store: &'static str,
+        /// Which parameter.
+        name: &'static str,
+        /// The limit.
+        bytes_max: u64,
+    },
 }
 
 leasehold_core::debug_as_display!(ConfigError);
@@ -92,6 +102,7 @@ impl ConfigError {
             | ConfigError::Contradiction { store, .. }
             | ConfigError::PlainWithTls { store, .. }
             | ConfigError::Place { store, .. }
+            | ConfigError::FileTooLarge { store, .. }
             | ConfigError::BadFile { store, .. } => store,
             #[allow(deprecated)]
             ConfigError::InMemory | ConfigError::BadPath { .. } => "sqlite",

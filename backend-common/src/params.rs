@@ -1,6 +1,8 @@
 //! Parameters of store URLs: which exist, and what their values mean.
 
 use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
@@ -26,6 +28,12 @@ pub struct Param<V> {
 
 /// How a time is written.
 const TIME: &str = "a time such as 5s, 250ms, or milliseconds";
+const AMBIGUOUS_TIME: &str = "a time such as 5m for minutes; the unit M is ambiguous (minutes or months)";
+
+/// Size limit of a password file.
+pub(crate) const PASSWORD_BYTES_MAX: u64 = 64 * 1024;
+/// Size limit of a PEM file. A system's whole CA bundle has about 250 KiB.
+const PEM_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 impl Params {
     /// The parameters `known` of the store that its profile calls `store`.
@@ -94,13 +102,32 @@ impl Params {
         Err(self.bad_value(name, "a time from 10ms to 60s"))
     }
 
-    /// Reads the file that `name` names.
+    /// Reads the file that `name` names, up to 4 MiB, without a byte order mark.
     ///
     /// # Errors
-    /// [`ConfigError::BadFile`].
+    /// [`ConfigError::BadFile`], [`ConfigError::FileTooLarge`].
     pub fn read_file(&self, name: &'static str, path: &Path) -> Result<Vec<u8>, ConfigError> {
-        std::fs::read(path).map_err(|e| ConfigError::BadFile { store: self.store, name, kind: e.kind() })
+        self.read_at_most(name, path, PEM_BYTES_MAX)
     }
+
+    fn read_at_most(&self, name: &'static str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, ConfigError> {
+        read_limited(path, bytes_max).map_err(|e| match e.kind() {
+            io::ErrorKind::FileTooLarge => ConfigError::FileTooLarge { store: self.store, name, bytes_max },
+            kind => ConfigError::BadFile { store: self.store, name, kind },
+        })
+    }
+}
+
+/// Reads a file or a pipe, and drops a UTF-8 byte order mark.
+pub(crate) fn read_limited(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut contents = Vec::new();
+    if File::open(path)?.take(bytes_max + 1).read_to_end(&mut contents)? as u64 > bytes_max {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    if contents.starts_with("\u{feff}".as_bytes()) {
+        contents.drain(..3);
+    }
+    Ok(contents)
 }
 
 impl<V: AsRef<str>> Param<V> {
@@ -129,12 +156,15 @@ impl<V: AsRef<str>> Param<V> {
         self.params.unknown(self.name)
     }
 
-    /// `5s`, `250ms`, `2m`, or a bare number of milliseconds.
+    /// `5s`, `250ms`, `2m`, `1h`, or a bare number of milliseconds. Units may be upper case, except for `M`.
     ///
     /// # Errors
     /// [`ConfigError::BadValue`].
     pub fn time(&self) -> Result<Duration, ConfigError> {
-        time(self.value()).ok_or_else(|| self.bad(TIME))
+        if self.value().ends_with('M') {
+            return Err(self.bad(AMBIGUOUS_TIME));
+        }
+        time(&self.value().to_ascii_lowercase()).ok_or_else(|| self.bad(TIME))
     }
 
     /// `0` or `1`, also `false` or `true`.
@@ -175,15 +205,15 @@ impl<V: AsRef<str>> Param<V> {
         name.ok_or_else(|| self.bad(expected))
     }
 
-    /// The first line of the file that the value names.
+    /// The first line of the file that the value names. The file has at most 64 KiB.
     ///
     /// # Errors
-    /// [`ConfigError::BadFile`], or [`ConfigError::BadValue`] where the line is empty or no UTF-8.
+    /// [`ConfigError::BadFile`], [`ConfigError::FileTooLarge`], or [`ConfigError::BadValue`] where the line is empty or no UTF-8.
     pub fn password_file(&self) -> Result<Secret, ConfigError> {
         let path = Path::new(self.value());
-        Secret::first_line(self.params.read_file(self.name, path)?)
+        Secret::first_line(self.params.read_at_most(self.name, path, PASSWORD_BYTES_MAX)?)
             .map(|secret| secret.following(path))
-            .ok_or_else(|| self.bad("a file whose first line is the password"))
+            .ok_or_else(|| self.bad("a UTF-8 file whose first line is the password"))
     }
 }
 
@@ -200,6 +230,8 @@ fn time(text: &str) -> Option<Duration> {
         (digits, 1_000)
     } else if let Some(digits) = text.strip_suffix('m') {
         (digits, 60_000)
+    } else if let Some(digits) = text.strip_suffix('h') {
+        (digits, 3_600_000)
     } else {
         (text, 1)
     };
@@ -225,9 +257,24 @@ mod tests {
         for (text, ms) in [("5s", 5_000), ("250ms", 250), ("2m", 120_000), ("90", 90), ("0", 0)] {
             assert_eq!(param("op_timeout", text).time(), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "s", "ms", "soon", "-5s", "+5", "1.5s", "99999999999999999999s", "5 s", "1h"] {
+        for text in ["", "s", "ms", "soon", "-5s", "+5", "1.5s", "99999999999999999999s", "5 s", "1d"] {
             assert_eq!(param("op_timeout", text).time(), Err(PARAMS.bad_value("op_timeout", TIME)), "{text}");
         }
+    }
+
+    #[test]
+    fn upper_case_units_are_read_except_for_m() {
+        assert_eq!(param("op_timeout", "30S").time(), Ok(Duration::from_secs(30)));
+        assert_eq!(param("op_timeout", "1H").time(), Ok(Duration::from_secs(3_600)));
+        assert_eq!(param("op_timeout", "5M").time(), Err(PARAMS.bad_value("op_timeout", AMBIGUOUS_TIME)));
+    }
+
+    #[test]
+    fn endless_files_are_refused() {
+        let error = param("file", "/dev/zero").password_file().expect_err("too large");
+        assert!(error.to_string().contains("limit of 64 KiB"), "{error}");
+        let error = PARAMS.read_file("file", Path::new("/dev/zero")).expect_err("too large");
+        assert!(error.to_string().contains("limit of 4096 KiB"), "{error}");
     }
 
     #[test]
@@ -268,7 +315,9 @@ mod tests {
             std::fs::write(&path, text).expect("written");
             path.to_str().expect("UTF-8").to_owned()
         };
-        for text in [&b"hunter2\n"[..], b"hunter2\r\nmore", b"hunter2"] {
+        for text in
+            [&b"hunter2\n"[..], b"hunter2\r\nmore", b"hunter2", b"hunter2\r", b"\xef\xbb\xbfhunter2\n"]
+        {
             let path = write("good", text);
             assert_eq!(param("file", &path).password_file().expect("read").expose(), "hunter2");
         }

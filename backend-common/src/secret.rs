@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use leasehold_core::BackendError;
 use secrecy::{ExposeSecret, SecretString};
 
+use crate::params::{PASSWORD_BYTES_MAX, read_limited};
+
 /// A password or another secret: neither printed nor compared (I12).
 ///
 /// Clones share the text. Its memory is overwritten when the last clone is dropped.
@@ -41,7 +43,7 @@ impl Secret {
     /// The first line of a file's contents, unless it is empty.
     pub(crate) fn first_line(contents: Vec<u8>) -> Option<Self> {
         let text = SecretString::from(String::from_utf8(contents).ok()?);
-        text.expose_secret().lines().next().filter(|line| !line.is_empty()).map(Secret::new)
+        text.expose_secret().split(['\n', '\r']).next().filter(|line| !line.is_empty()).map(Secret::new)
     }
 
     /// Makes [`Secret::current`] read `path`.
@@ -59,7 +61,8 @@ impl Secret {
     #[must_use]
     pub fn current(&self) -> Self {
         let Some(file) = &self.file else { return self.clone() };
-        let contents = if file.path.is_file() { std::fs::read(&file.path).ok() } else { None };
+        let contents =
+            if file.path.is_file() { read_limited(&file.path, PASSWORD_BYTES_MAX).ok() } else { None };
         let mut rotated = file.rotated();
         if let Some(read) = contents.and_then(Secret::first_line) {
             rotated.retain(|known| known.expose() != read.expose());

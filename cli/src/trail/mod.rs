@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use leasehold::history::{AuditRecord, Event, Hold, holds, read, read_store};
+use leasehold::history::{AuditRecord, Event, Hold, holds, read_matching, read_store};
 use leasehold::{LeaseClient, LeaseName};
 use serde_json::{Value, json};
 
@@ -55,13 +55,15 @@ struct Files {
 }
 
 impl Files {
-    /// The records of the names that start with `prefix`, oldest first.
+    /// The records of the names that start with `prefix` and are `wanted`, oldest first.
     fn records(
         &self,
         store: Option<&str>,
         op_timeout: Duration,
         prefix: &str,
+        wanted: impl Fn(&LeaseName) -> bool,
     ) -> Result<Vec<AuditRecord>, Failure> {
+        let wanted = |name: &LeaseName| name.as_str().starts_with(prefix) && wanted(name);
         let mut places: Vec<Place> = self.files.iter().filter_map(|file| Place::chosen(Some(file))).collect();
         if places.is_empty() {
             places.push(Place::chosen(None).unwrap_or(Place::Auto));
@@ -69,29 +71,33 @@ impl Files {
         let mut records = Vec::new();
         for place in places {
             records.extend(match place {
-                Place::File(file) => of_file(&file)?,
+                Place::File(file) => of_file(&file, wanted)?,
                 Place::Auto => crate::connect::connected(store, op_timeout, async |client, _| {
-                    of_store(client, prefix).await
+                    of_store(client, prefix, wanted).await
                 })?,
             });
         }
-        records.retain(|record| record.lease.as_str().starts_with(prefix));
+        records.retain(|record| wanted(&record.lease));
         Ok(once(records))
     }
 }
 
-fn of_file(file: &Path) -> Result<Vec<AuditRecord>, Failure> {
+fn of_file(file: &Path, wanted: impl Fn(&LeaseName) -> bool) -> Result<Vec<AuditRecord>, Failure> {
     let place = file.display();
-    let found =
-        read(file).map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
+    let found = read_matching(file, wanted)
+        .map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
     Ok(readable(place, found))
 }
 
-async fn of_store(client: &LeaseClient, prefix: &str) -> Result<Vec<AuditRecord>, Failure> {
+async fn of_store(
+    client: &LeaseClient,
+    prefix: &str,
+    wanted: impl Fn(&LeaseName) -> bool,
+) -> Result<Vec<AuditRecord>, Failure> {
     let found = read_store(client, prefix).await.map_err(|e| Failure::new(of_kind(e.kind()), e))?;
     let records = match found {
         Some(found) => readable("the store's history", found),
-        None => of_file(&place::local_file(client)?)?,
+        None => of_file(&place::local_file(client)?, wanted)?,
     };
     if records.is_empty() {
         write_line(&format!(
@@ -127,15 +133,20 @@ fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
 
 /// `leasehold history`.
 pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs) -> Ending {
-    told(args.files.records(store, op_timeout, args.name.as_str()).and_then(|mut records| {
-        records.retain(|record| record.lease == args.name);
-        if args.json { print(to_json_text(&object(&args.name, &records))) } else { print(table(&records)) }
-    }))
+    told(args.files.records(store, op_timeout, args.name.as_str(), |name| *name == args.name).and_then(
+        |records| {
+            if args.json {
+                print(to_json_text(&object(&args.name, &records)))
+            } else {
+                print(table(&records))
+            }
+        },
+    ))
 }
 
 /// `leasehold timeline`.
 pub(crate) fn timeline(store: Option<&str>, op_timeout: Duration, args: &TimelineArgs) -> Ending {
-    told(args.files.records(store, op_timeout, &args.prefix).and_then(|records| {
+    told(args.files.records(store, op_timeout, &args.prefix, |_| true).and_then(|records| {
         let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         let last = args.last.map(|last| (now.saturating_sub(millis(last)), now));
         print(draw::svg(&records, last.or_else(|| up_to(now, &records))))

@@ -42,12 +42,13 @@
 //! * Power fails: the last lines may be gone. Nothing waits for the disk.
 //! * The store with the table is unavailable: records wait in a bounded queue, and are lost if the process ends first.
 
+mod reader;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{File, TryLockError};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,6 +63,7 @@ use tracing::{Level, Metadata, Subscriber};
 use tracing_subscriber::filter::filter_fn;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
+use reader::Reader;
 use table::Table;
 
 /// How each record begins. No text within one can hold this: quotes are escaped there.
@@ -290,8 +292,19 @@ fn aside(path: &Path) -> PathBuf {
 /// The records of the file at `path` and of the one before it, oldest first, and how many lines could not be read.
 ///
 /// # Errors
-/// There is no such file, or it cannot be read.
+/// There is no such file, it cannot be read, or it has a line longer than 8 MiB.
 pub fn read(path: &Path) -> io::Result<(Vec<AuditRecord>, usize)> {
+    read_matching(path, |_| true)
+}
+
+/// As [`read`], for the names that `wanted` accepts. The files are streamed, so other records use no memory.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_matching(
+    path: &Path,
+    wanted: impl Fn(&LeaseName) -> bool,
+) -> io::Result<(Vec<AuditRecord>, usize)> {
     let (mut files, mut missing) = (Vec::new(), None);
     for path in [path.to_owned(), aside(path)] {
         match File::open(path) {
@@ -305,13 +318,11 @@ pub fn read(path: &Path) -> io::Result<(Vec<AuditRecord>, usize)> {
     }
     // One that was put aside between the two looks was found twice.
     files.dedup_by_key(|(inode, _)| *inode);
-    let mut bytes = Vec::new();
-    for (_, file) in files.iter_mut().rev() {
-        file.read_to_end(&mut bytes)?;
-        bytes.push(b'\n');
+    let mut reader = Reader::new(wanted);
+    for (_, file) in files.into_iter().rev() {
+        reader.file(file)?;
     }
-    let lines = bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-    Ok(parse_all(lines.map(String::from_utf8_lossy)))
+    Ok(reader.finish())
 }
 
 /// As [`read`], from the table of the client's store, for the names that start with `prefix`; none if the store has no
@@ -330,24 +341,9 @@ pub async fn read_store(
     let lines = log.records(prefix).await?;
     // A write whose reply was lost has been repeated.
     let mut seen = BTreeSet::new();
-    Ok(Some(parse_all(lines.iter().filter(|line| seen.insert(*line)))))
-}
-
-fn parse_all(lines: impl Iterator<Item: AsRef<str>>) -> (Vec<AuditRecord>, usize) {
-    let (mut records, mut unreadable) = (Vec::new(), 0);
-    for line in lines {
-        match parse(line.as_ref()) {
-            Some(record) => records.push(record),
-            None => unreadable += 1,
-        }
-    }
-    records.sort_by_key(|record| record.unix_ms);
-    (records, unreadable)
-}
-
-/// The record at the end of a line, behind what is left of a torn one.
-fn parse(line: &str) -> Option<AuditRecord> {
-    serde_json::from_str(&line[line.rfind(BEGIN)?..]).ok()
+    let mut reader = Reader::new(|_: &LeaseName| true);
+    lines.iter().filter(|line| seen.insert(*line)).for_each(|line| reader.line(line));
+    Ok(Some(reader.finish()))
 }
 
 /// One grant, from its beginning to its end.
@@ -536,7 +532,7 @@ mod tests {
             let line = serde_json::to_string(&record).expect("JSON");
             assert!(line.starts_with(BEGIN) && line.rfind(BEGIN) == Some(0), "{line}");
             assert!(!line.contains('\n') && !line.contains(":7,"), "tokens are texts: {line}");
-            assert_eq!(parse(&line), Some(record));
+            assert_eq!(reader::records_of(&line), [record]);
         }
     }
 
