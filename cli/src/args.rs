@@ -26,6 +26,10 @@ pub(crate) struct Cli {
     #[arg(long, global = true, value_name = "URL-OR-NAME")]
     pub(crate) store: Option<String>,
 
+    /// Configuration file to read instead of ./leasehold.toml [env: LEASEHOLD_CONFIG]
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(crate) config: Option<String>,
+
     /// How long one operation of the store may take, retries included. One try gets two fifths of it, at least 2s,
     /// unless the URL sets op_timeout or connect_timeout
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s")]
@@ -125,6 +129,10 @@ pub(crate) struct RunArgs {
     /// Give up after this time; 0 is --no-wait. A bare number is in seconds [default: wait for ever]
     #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true)]
     pub(crate) wait: Option<Duration>,
+
+    /// Accepted for compatibility with flock(1): leases are always exclusive
+    #[arg(short = 'x', long = "exclusive", short_alias = 'e', hide = true)]
+    _exclusive: bool,
 
     /// Exit code when the lease is taken, or the wait is over
     #[arg(short = 'E', long, value_name = "N", default_value_t = exit::Exit::Busy.code())]
@@ -498,7 +506,6 @@ fn signal(text: &str) -> Result<Signal, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
 
     fn run(words: &[&str]) -> Result<RunArgs, clap::Error> {
         let words = ["leasehold", "run"].into_iter().chain(words.iter().copied());
@@ -510,7 +517,7 @@ mod tests {
 
     #[test]
     fn the_definition_is_sound() {
-        Cli::command().debug_assert();
+        crate::usage::command().debug_assert();
     }
 
     #[test]

@@ -15,11 +15,15 @@
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use leasehold::{StoreUrl, did_you_mean};
 
 use crate::exit::Failure;
+use crate::run::report::write_line;
+use crate::toml_file;
+use crate::usage::redacted;
 
 /// The variable that names the store.
 pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
@@ -34,8 +38,9 @@ const TRY_MAX: Duration = Duration::from_secs(60);
 /// The system's file. The user's and the project's come after it.
 const SYSTEM_FILE: &str = "/etc/leasehold/config.toml";
 const PROJECT_FILE: &str = "leasehold.toml";
-/// Larger files are no configuration.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The value of `--config`, which overrides [`CONFIG_VAR`].
+pub(crate) static CONFIG_FLAG: OnceLock<String> = OnceLock::new();
 
 /// The store that was chosen.
 #[derive(Debug)]
@@ -53,11 +58,15 @@ pub(crate) struct Store {
 struct Config {
     default: Option<(String, PathBuf)>,
     stores: BTreeMap<String, (String, PathBuf)>,
+    /// The last file that was read.
+    last_file: Option<PathBuf>,
 }
 
 /// Where to look: everything from outside, so that tests need no environment.
 pub(crate) struct Surroundings {
     pub(crate) var: fn(&str) -> Option<String>,
+    /// `LEASEHOLD_STORE` is set but empty; `var` reports that as unset.
+    pub(crate) is_store_var_empty: bool,
     pub(crate) system_file: PathBuf,
     pub(crate) directory: PathBuf,
     /// The user's home.
@@ -67,7 +76,11 @@ pub(crate) struct Surroundings {
 impl Surroundings {
     pub(crate) fn of_process() -> Self {
         Surroundings {
-            var: |name| std::env::var(name).ok().filter(|value| !value.is_empty()),
+            var: |name| match CONFIG_FLAG.get() {
+                Some(file) if name == CONFIG_VAR => Some(file.clone()),
+                _ => std::env::var(name).ok().filter(|value| !value.is_empty()),
+            },
+            is_store_var_empty: std::env::var_os(STORE_VAR).is_some_and(|value| value.is_empty()),
             system_file: PathBuf::from(SYSTEM_FILE),
             directory: PathBuf::new(),
             // HOME, or the user's entry in passwd where that is not set, as git and ssh do: system services have none.
@@ -92,13 +105,28 @@ impl Surroundings {
 
     /// Chooses the store. `flag` is what `--store` said.
     pub(crate) fn store(&self, flag: Option<&str>) -> Result<Store, Failure> {
+        self.store_or_warn(flag, |warning| write_line(&format!("leasehold: warning: {warning}")))
+    }
+
+    /// As [`Self::store`]. Calls `warn` if it falls back to the local file although another store seems intended.
+    pub(crate) fn store_or_warn(
+        &self,
+        flag: Option<&str>,
+        warn: impl FnOnce(&str),
+    ) -> Result<Store, Failure> {
         let chosen = match flag {
             Some(text) => Some((text.to_owned(), "--store".to_owned())),
             None => (self.var)(STORE_VAR).map(|text| (text, STORE_VAR.to_owned())),
         };
         match chosen {
             Some((text, origin)) if text.contains(':') => self.parse(text, None, &origin),
-            Some((name, origin)) => self.named(&self.config()?, &name, &origin),
+            Some((text, origin)) => {
+                let config = self.config()?;
+                if text.contains('=') && !config.stores.contains_key(&text) {
+                    return self.parse(text, None, &origin);
+                }
+                self.named(&config, &text, &origin)
+            }
             // A default would be another store: its fence accepts any token, and it grants the name a second time.
             None if ["LEASEHOLD_HELD", "LEASEHOLD_OVERRUN"].into_iter().find_map(self.var).is_some() => {
                 Err(Failure::config(
@@ -111,14 +139,32 @@ impl Surroundings {
                     Some((name, file)) => {
                         self.named(&config, name, &format!("default in {}", file.display()))
                     }
-                    None => self.own_file(),
+                    None => {
+                        let store = self.own_file()?;
+                        if let Some(cause) = self.fallback_cause(&config) {
+                            warn(&format!(
+                                "{cause}, so leases are kept in {} and exclude only this user's jobs on this machine. Choose a store with --store, {STORE_VAR} or `default = \"NAME\"` in the configuration",
+                                store.url
+                            ));
+                        }
+                        Ok(store)
+                    }
                 }
             }
         }
     }
 
+    fn fallback_cause(&self, config: &Config) -> Option<String> {
+        if self.is_store_var_empty {
+            return Some(format!("{STORE_VAR} is empty"));
+        }
+        config.last_file.as_ref().map(|file| format!("{} sets no default store", file.display()))
+    }
+
     fn parse(&self, text: String, name: Option<String>, origin: &str) -> Result<Store, Failure> {
-        let url = text.parse().map_err(|e| Failure::config(format_args!("{origin}: {e}")))?;
+        let invalid = |e| Failure::config(format_args!("{origin}: {e}"));
+        let text = StoreUrl::canonical(&text).map_err(invalid)?;
+        let url = text.parse().map_err(invalid)?;
         Ok(Store { url, text, name, from_variable: origin == STORE_VAR })
     }
 
@@ -133,10 +179,9 @@ impl Surroundings {
                 [] => "no configuration file defines any".to_owned(),
                 known => format!("there are {}", known.join(", ")),
             };
-            // A connection string in another form (`host=h password=…`) is not repeated.
-            let name = if name.contains(['=', '@']) { "***" } else { name };
+            // The value is not repeated: it may be a secret that was put into the wrong variable.
             return Err(Failure::config(format_args!(
-                "{origin}: no store is named {name:?}{meant}: {there}. A URL has a scheme and a colon, as sqlite:///var/lib/leases.db"
+                "{origin}: no store has this name{meant}: {there}. A URL has a scheme and a colon, as sqlite:///var/lib/leases.db"
             )));
         };
         let from_variable = origin == STORE_VAR;
@@ -175,7 +220,10 @@ impl Surroundings {
 
     fn config(&self) -> Result<Config, Failure> {
         if let Some(file) = (self.var)(CONFIG_VAR).filter(|file| !Path::new(file).exists()) {
-            return Err(Failure::config(format_args!("{CONFIG_VAR}: {file} does not exist")));
+            return Err(Failure::config(format_args!(
+                "the configuration file {} (--config or {CONFIG_VAR}) does not exist",
+                redacted(&file)
+            )));
         }
         let mut config = Config::default();
         for file in self.files() {
@@ -187,10 +235,9 @@ impl Surroundings {
                 Err(e) => return Err(wrong(&e)),
                 // Reading a pipe or a device may block for ever.
                 Ok(meta) if !meta.is_file() => return Err(wrong(&"it is no regular file")),
-                Ok(meta) if meta.len() > FILE_BYTES_MAX => return Err(wrong(&"it is too large")),
                 Ok(_) => {}
             }
-            let text = std::fs::read_to_string(&file).map_err(|e| wrong(&e))?;
+            let text = toml_file::read(&file).map_err(|e| wrong(&e))?;
             config.take(&text, &file).map_err(|e| wrong(&e))?;
         }
         Ok(config)
@@ -215,12 +262,9 @@ impl Surroundings {
 impl Config {
     /// Takes one file over what came before.
     fn take(&mut self, text: &str, file: &Path) -> Result<(), String> {
-        // The parser's own message quotes the line, which may hold a secret: only its place is told.
-        let table: toml::Table = text.parse().map_err(|e: toml::de::Error| {
-            let line =
-                e.span().map_or(1, |span| text[..span.start.min(text.len())].matches('\n').count() + 1);
-            format!("line {line} is no TOML")
-        })?;
+        let table: toml::Table =
+            text.parse().map_err(|e| format!("invalid TOML at {}", toml_file::describe(&e, text)))?;
+        self.last_file = Some(file.to_owned());
         for (key, value) in table {
             match (key.as_str(), value) {
                 ("default", toml::Value::String(name)) => self.default = Some((name, file.to_owned())),
@@ -259,7 +303,7 @@ fn unknown_key(key: &str, known: &[&str]) -> String {
         Some(word) => format!(" (did you mean {word:?}?)"),
         None => String::new(),
     };
-    format!("unknown key {key:?}{meant}: known are {}", known.join(", "))
+    format!("unknown key {:?}{meant}: known are {}", redacted(key), known.join(", "))
 }
 
 impl Store {
@@ -325,6 +369,7 @@ fn project_file_for_job() -> Option<String> {
 
 /// The same URL, independent of the working directory.
 fn with_absolute_paths(text: &str) -> Option<String> {
+    let text = StoreUrl::canonical(text).ok()?;
     let url: StoreUrl = text.parse().ok()?;
     let mut out = match url.scheme() {
         "sqlite" => sqlite_url(&std::path::absolute(url.file_path().ok()?).ok()?),
@@ -376,7 +421,13 @@ mod tests {
     use super::*;
 
     fn surroundings(dir: &Path, var: fn(&str) -> Option<String>) -> Surroundings {
-        Surroundings { var, system_file: dir.join("system.toml"), directory: dir.to_owned(), home: None }
+        Surroundings {
+            var,
+            is_store_var_empty: false,
+            system_file: dir.join("system.toml"),
+            directory: dir.to_owned(),
+            home: None,
+        }
     }
 
     fn none(_: &str) -> Option<String> {
@@ -413,8 +464,10 @@ mod tests {
         assert_eq!(here.store(Some("memory://c")).expect("there").text, "memory://c");
         let missing = here.store(Some("prod")).expect_err("not there");
         assert!(missing.message.contains("there are a, b"), "{}", missing.message);
-        let libpq = here.store(Some("host=h password=hunter2")).expect_err("no URL");
-        assert!(!libpq.message.contains("hunter2"), "{}", libpq.message);
+        let secret = here.store(Some("hunter2")).expect_err("no name");
+        assert!(!secret.message.contains("hunter2"), "{}", secret.message);
+        let libpq = here.store(Some("host=h user=u dbname=d")).expect("converted");
+        assert_eq!(libpq.for_job().as_deref(), Some("postgres://u@h/d"));
         let from_env = surroundings(dir.path(), |var| (var == STORE_VAR).then(|| "b".to_owned()));
         assert_eq!(from_env.store(None).expect("there").name.as_deref(), Some("b"));
     }

@@ -8,8 +8,13 @@ const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
 /// Reads a duration.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let wrong = |why: &str| Err(format!("{text:?} is no duration ({why}): write 10, 1.5, 90s, 250ms or 2m"));
-    let trimmed = text.trim();
+    let wrong = |why: &str| Err(format!("invalid duration ({why}): write 10, 1.5, 90s, 250ms or 2m"));
+    // humantime reads `M` as months, while most users mean minutes.
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err("the unit M is ambiguous: write 5m for minutes, or 5months".to_owned());
+    }
+    let lower = text.to_ascii_lowercase();
+    let trimmed = lower.trim();
     if trimmed.is_empty() {
         return wrong("it is empty");
     }
@@ -59,7 +64,7 @@ fn unit(word: &str) -> Option<f64> {
 /// As [`parse`], and longer than zero.
 pub(crate) fn parse_positive(text: &str) -> Result<Duration, String> {
     match parse(text)? {
-        Duration::ZERO => Err(format!("{text:?} must be longer than zero")),
+        Duration::ZERO => Err("the duration must be longer than zero".to_owned()),
         duration => Ok(duration),
     }
 }
@@ -102,8 +107,19 @@ mod tests {
             ("250ms", 250),
             ("1h 30m", 5_400_000),
             ("0s", 0),
+            ("30S", 30_000),
+            ("1H", 3_600_000),
+            ("1.5H", 5_400_000),
+            ("5MIN", 300_000),
         ] {
             assert_eq!(parse(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_capital_m_is_ambiguous() {
+        for text in ["5M", "5 M", "1.5M", "1H30M", "5M 3s"] {
+            assert!(parse(text).is_err_and(|why| why.contains("ambiguous")), "{text}");
         }
     }
 

@@ -3,6 +3,7 @@
 //! | module | what is in it |
 //! |---|---|
 //! | [`args`] | the command line |
+//! | [`usage`] | parses it, and reports usage errors |
 //! | [`config`] | which store: flag, variable, files |
 //! | [`exit`] | the one table of exit codes |
 //! | [`run`] | `leasehold run`: wrapper, guardian, process tree |
@@ -33,13 +34,13 @@ mod schema;
 mod show;
 mod step;
 mod supervise;
+mod toml_file;
 mod top;
 mod trail;
+mod usage;
 mod watch;
 
 use std::process::ExitCode;
-
-use clap::Parser;
 
 use args::{Cli, Command};
 use exit::{Ending, Exit};
@@ -55,9 +56,9 @@ fn main() -> ExitCode {
         Err(_) => return ExitCode::from(Exit::Internal.code()),
     };
     // A panic is a fault of ours and has its code; the guardian ends the command when we are gone.
-    let ending = std::panic::catch_unwind(|| match Cli::try_parse_from(words) {
+    let ending = std::panic::catch_unwind(|| match usage::parse(words) {
         Ok(cli) => dispatch(cli, behind),
-        Err(e) => refused(&e),
+        Err(e) => usage::report(&e),
     })
     .unwrap_or(Ending::Own(Exit::Internal));
     if let Ending::CommandKilled(signal) = ending {
@@ -67,6 +68,9 @@ fn main() -> ExitCode {
 }
 
 fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
+    if let Some(file) = cli.config {
+        config::CONFIG_FLAG.get_or_init(|| file);
+    }
     let store = cli.store.as_deref();
     match cli.command {
         Command::Run(args) => run::run(store, cli.op_timeout, *args, behind),
@@ -84,18 +88,12 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
             Some(text) => admin::print_line(text.trim_end()),
             None => {
                 run::report::write_line(&format!(
-                    "leasehold: {word:?} is no exit code, no name of one and no id of `leasehold doctor`"
+                    "leasehold: {:?} is no exit code, no name of one and no id of `leasehold doctor`",
+                    usage::redacted(&word)
                 ));
                 Exit::Usage.into()
             }
         },
         command => admin::run(store, cli.op_timeout, command),
     }
-}
-
-/// Help and version are asked for; everything else here is a wrong command line.
-fn refused(error: &clap::Error) -> Ending {
-    // Nobody there to read it is no reason to fail otherwise.
-    let _ = error.print();
-    if error.use_stderr() { Exit::Usage.into() } else { Exit::Ok.into() }
 }

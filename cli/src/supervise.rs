@@ -110,15 +110,21 @@ fn line(notice: &Notice, output: Output) -> String {
     format!("{}\n", format!("{at}  {event:<7}  {name}  {who}  {detail}").trim_end())
 }
 
-/// A duration as the command line takes it.
+/// A duration as the command line takes it. A bare number is in seconds.
 #[derive(Debug, Deserialize)]
-#[serde(try_from = "String")]
+#[serde(try_from = "toml::Value")]
 struct Time(Duration);
 
-impl TryFrom<String> for Time {
+impl TryFrom<toml::Value> for Time {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(value: toml::Value) -> Result<Self, String> {
+        let text = match value {
+            toml::Value::String(text) => text,
+            toml::Value::Integer(seconds) => seconds.to_string(),
+            toml::Value::Float(seconds) => seconds.to_string(),
+            _ => return Err("expected a duration such as \"90s\"".to_owned()),
+        };
         crate::duration::parse(&text).map(Time)
     }
 }
@@ -192,14 +198,11 @@ impl Written {
 }
 
 fn read(path: &Path) -> Result<(Vec<Rule>, Duration), String> {
-    parse(&std::fs::read_to_string(path).map_err(|e| e.to_string())?)
+    parse(&crate::toml_file::read(path)?)
 }
 
 fn parse(text: &str) -> Result<(Vec<Rule>, Duration), String> {
-    let file: File = toml::from_str(text).map_err(|e| {
-        let line = e.span().map_or(1, |span| text[..span.start.min(text.len())].matches('\n').count() + 1);
-        format!("line {line}: {}", e.message())
-    })?;
+    let file: File = toml::from_str(text).map_err(|e| crate::toml_file::describe(&e, text))?;
     if file.rules.is_empty() {
         return Err("there is no [[rule]]".to_owned());
     }
@@ -218,7 +221,7 @@ mod tests {
     #[test]
     fn a_file_says_what_the_library_takes() {
         let text = r#"
-            every = "2s"
+            every = 2
             [[rule]]
             prefix = "jobs/"
             renewed_within = "2m"
@@ -255,7 +258,8 @@ mod tests {
             ("", "no [[rule]]"),
             ("every = \"0\"\n[[rule]]\nprefix = \"a\"", "longer than zero"),
             ("\n[[rule]]\nprefix = \"a\"\nheld_at_mots = \"1h\"", "unknown field `held_at_mots`"),
-            ("[[rule]]\nprefix = \"a\"\nask = \"soon\"", "no duration"),
+            ("[[rule]]\nprefix = \"a\"\nask = \"soon\"", "invalid duration"),
+            ("[[rule]]\nprefix = \"a\"\nheld_at_most = \"10M\"", "ambiguous"),
             ("[[rule]]\nprefix = \"a\"\nkeep_for = \"1s\"", "without `force = true`"),
             ("[[rule]]\nprefix = \"a\"\ngrants_at_most = 3", "needs both"),
         ] {

@@ -3,27 +3,34 @@
 //! Both are tried before anything is acquired: a port that is taken, or a folder that is gone, is a wrong command line.
 //! Later troubles cost figures and never the lease.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode, header};
+use hyper_util::rt::TokioIo;
 use leasehold::Watchdog;
 use leasehold::metrics::METRICS;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
 
 use crate::args::RunArgs;
 use crate::exit::{Exit, Failure};
 
 /// Between two versions of the file: collectors come every 15 s or less often.
 const WRITE_EVERY: Duration = Duration::from_secs(5);
-/// A scrape that takes longer is given up, so that the next one has its turn.
+/// Each connection serves one request, and is closed after this time at the latest.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Longer than the head of any scrape.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
+/// Beyond this the oldest connection is closed: idle clients neither block scrapes nor use up descriptors.
+const CONNECTIONS_MAX: usize = 32;
 
 /// The figures of this process. Without a flag that asks for them there are none, and nothing is measured.
 #[derive(Debug)]
@@ -114,36 +121,46 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     written
 }
 
-/// Answers scrapes, one after another.
 async fn serve(listener: TcpListener, page: Arc<Page>) {
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::time::timeout(ANSWER_WITHIN, answer(stream, &page)).await),
+        let Ok((stream, _)) = listener.accept().await else {
             // No descriptor is left, most likely.
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        open.retain(|task| !task.is_finished());
+        if open.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+            // Its descriptor is closed before the next one is opened.
+            let _ = oldest.await;
         }
+        open.push_back(tokio::spawn(connection(stream, Arc::clone(&page))));
     }
 }
 
-async fn answer(mut stream: TcpStream, page: &Page) -> io::Result<()> {
-    let mut head = Vec::new();
-    while !head.windows(4).any(|end| end == b"\r\n\r\n") {
-        if head.len() > HEAD_BYTES_MAX || stream.read_buf(&mut head).await? == 0 {
-            return Ok(());
-        }
-    }
-    let path = head.strip_prefix(b"GET ").and_then(|rest| rest.split(|byte| b" ?".contains(byte)).next());
-    let (status, text) = match path {
-        Some(b"/metrics" | b"/") => ("200 OK", page.text()),
-        _ => ("404 Not Found", "The figures are at /metrics.\n".to_owned()),
+async fn connection(stream: TcpStream, page: Arc<Page>) {
+    let service = service_fn(move |request| std::future::ready(response(&request, &page)));
+    let served = http1::Builder::new()
+        .keep_alive(false)
+        .half_close(true)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    // A failed scrape is the client's to report.
+    let _ = tokio::time::timeout(ANSWER_WITHIN, served).await;
+}
+
+fn response<B>(request: &Request<B>, page: &Page) -> hyper::http::Result<Response<String>> {
+    let (status, text) = match (request.method(), request.uri().path()) {
+        (&Method::GET | &Method::HEAD, "/metrics" | "/") => (StatusCode::OK, page.text()),
+        _ => (StatusCode::NOT_FOUND, "The metrics are at /metrics.\n".to_owned()),
     };
-    let length = text.len();
-    let head = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: text/plain; version=0.0.4; charset=utf-8\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n"
-    );
-    stream.write_all(head.as_bytes()).await?;
-    stream.write_all(text.as_bytes()).await?;
-    stream.shutdown().await
+    Response::builder()
+        .status(status)
+        .header(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")
+        .body(text)
 }
 
 /// An address for `--metrics-listen`; a port alone is one of this machine.

@@ -85,8 +85,13 @@ pub(crate) fn run(
         // The wrapper behind it says all there is to say.
         return front::run(&job::argv(&args)).unwrap_or_else(|failure| told(failure, reporter));
     }
-    let ending = run_or_fail(store, op_timeout, args, reporter, behind);
-    let ending = ending.unwrap_or_else(|failure| told(failure, reporter));
+    let is_shell_line = args.argv.first().is_some_and(|word| word.as_encoded_bytes().contains(&b' '));
+    let ending = run_or_fail(store, op_timeout, args, reporter, behind).unwrap_or_else(|mut failure| {
+        if is_shell_line && failure.ending == Exit::NotFound.into() {
+            failure.message.push_str(". To run a shell command line, use -c 'COMMAND'");
+        }
+        told(failure, reporter)
+    });
     reporter.say(
         Weight::Detail,
         "exit",
@@ -133,7 +138,23 @@ fn run_or_fail(
     proc::Proc::open().map_err(|e| Failure::new(Exit::Internal, e))?;
     let plan = StopPlan::new(args.ttl, args.max_hold, args.kill_after, args.signal, args.on_lost)?;
     let settings = acquire::settings(&args, op_timeout)?;
-    let store = crate::config::Surroundings::of_process().store(store)?;
+    // With the weight of an error, since cron jobs run with -q.
+    let store = crate::config::Surroundings::of_process().store_or_warn(store, |warning| {
+        reporter.say(
+            Weight::Error,
+            "local_store",
+            json!({ "message": warning }),
+            format_args!("warning: {warning}"),
+        );
+    })?;
+    if let Some(warning) = crate::usage::name_warning(&args.name) {
+        reporter.say(
+            Weight::Warning,
+            "odd_name",
+            json!({ "message": warning }),
+            format_args!("warning: {warning}"),
+        );
+    }
     let runtime = crate::connect::runtime()?;
     let ending = runtime.block_on(async {
         let bell = signals.bell().map_err(|e| internal("cannot wait for signals", e))?;

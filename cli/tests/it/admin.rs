@@ -199,7 +199,7 @@ fn a_run_shows_its_figures() {
     let flags =
         ["--metrics-listen", &number, "--metrics-textfile", "job.prom", "--metrics-label", "job=nightly"];
     let ran = bench.ran(&[&["run", "--ttl", "2s"], &flags[..], &["j", "--", "sh", "-c", &scrape]].concat());
-    assert_eq!((ran.code, ran.stdout.trim()), (0, "The figures are at /metrics."), "{ran:?}");
+    assert_eq!((ran.code, ran.stdout.trim()), (0, "The metrics are at /metrics."), "{ran:?}");
     let read = |name: &str| std::fs::read_to_string(bench.scratch.join(name)).expect("written");
     let (amid, after) = (read("amid"), read("job.prom"));
     let (store, job) = ("backend=\"sqlite\"", "job=\"nightly\"");

@@ -22,7 +22,7 @@ fn a_wrong_store_is_a_matter_of_configuration_wherever_it_came_from() {
         ("sqlite::memory:", "memory://"),
         ("sqlite:x.db#y", "%23"),
         ("memory://a/b", "memory://name"),
-        ("prod", "no store is named \"prod\""),
+        ("prod", "no store has this name"),
     ] {
         let flag = bench.ran(&["--store", url, "run", "j", "--", "touch", "ran"]);
         let variable = finish(bench.program().env("LEASEHOLD_STORE", url).args(["list"]));
@@ -82,8 +82,8 @@ fn configuration_files_are_layered_and_checked() {
         ("defautl = \"a\"", "did you mean \"default\"?"),
         ("[stores.a]\nulr = \"x\"", "did you mean \"url\"?"),
         ("[stores.a]\nurl = \"sqlite:${env:UNSET_VARIABLE}\"", "UNSET_VARIABLE is not set"),
-        ("[stores", "no TOML"),
-        ("default = \"zz\"", "no store is named \"zz\""),
+        ("[stores", "invalid TOML at line 1, column 8: unclosed table"),
+        ("default = \"zz\"", "no store has this name"),
     ] {
         write(&project, text);
         let ran = run(&[]);

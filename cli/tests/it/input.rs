@@ -1,0 +1,125 @@
+//! What users type, paste and save: flags, connection strings and files.
+
+#![cfg(feature = "sqlite")]
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use crate::common::{Bench, SOON, finish};
+
+#[test]
+fn falling_back_to_the_local_file_warns_even_when_quiet() {
+    let bench = Bench::new();
+    let job = ["run", "-q", "j", "--", "true"];
+    let ran = finish(bench.program_without_store().args(job));
+    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "nothing was configured");
+    for command in [&job[..], &["list"]] {
+        let ran = finish(bench.program().env("LEASEHOLD_STORE", "").args(command));
+        assert!(ran.code == 0 && ran.stderr.contains("warning: LEASEHOLD_STORE is empty"), "{ran:?}");
+    }
+    for text in ["", "[stores.prod]\nurl = \"memory://prod\""] {
+        std::fs::write(bench.path("leasehold.toml"), text).expect("written");
+        let ran = finish(bench.program_without_store().args(job));
+        assert!(ran.code == 0 && ran.stderr.contains("leasehold.toml sets no default store"), "{ran:?}");
+    }
+    let ran = finish(bench.program_without_store().args(["run", "--json", "j", "--", "true"]));
+    assert!(ran.stderr.lines().all(|line| line.starts_with('{')), "{ran:?}");
+    assert!(ran.stderr.contains("\"local_store\""), "{ran:?}");
+    assert_eq!(bench.ran(&job).stderr, "", "a store was chosen");
+}
+
+#[test]
+fn two_spellings_of_a_store_exclude_each_other() {
+    let bench = Bench::new();
+    let file = bench.path("leases.db");
+    for pasted in [format!(" 'jdbc:sqlite:{file}'\n"), format!("sqlite+pysqlite:///{file}")] {
+        let inner = [env!("CARGO_BIN_EXE_leasehold"), "--store", &pasted, "run", "-n", "j", "--", "true"];
+        let ran = bench.ran(&[&["run", "j", "--"], &inner[..]].concat());
+        assert_eq!(ran.code, 75, "{pasted}: {ran:?}");
+    }
+}
+
+#[test]
+fn usage_errors_do_not_repeat_a_connection_string() {
+    let bench = Bench::new();
+    let url = "redis://u:hunter2@h";
+    for args in [
+        &[url, "list"][..],
+        &["--store", "host=h", "password=hunter2", "list"],
+        &["inspect", "j", url],
+        &["list", "-o", url],
+        &["run", "--ttl", url, "j", "true"],
+        &["run", "-E", url, "j", "true"],
+        &["check", "j", "--token", url],
+        &["run", "--stor=redis://u:hunter2@h", "j", "true"],
+        &["explain", url],
+        &["--store", "hunter2", "list"],
+    ] {
+        let ran = bench.ran(args);
+        assert!(matches!(ran.code, 64 | 78) && !ran.stderr.contains("hunter2"), "{args:?}: {ran:?}");
+    }
+}
+
+#[test]
+fn json_has_two_spellings() {
+    let bench = Bench::new();
+    assert_eq!(bench.ran(&["run", "--history", "auto", "j", "--", "true"]).code, 0);
+    for flag in [&["--json"][..], &["-o", "json"]] {
+        for command in [&["list"][..], &["inspect", "j"], &["history", "j"], &["doctor"]] {
+            let ran = bench.ran(&[command, flag].concat());
+            assert!(serde_json::from_str::<serde_json::Value>(&ran.stdout).is_ok(), "{command:?}: {ran:?}");
+        }
+        let ran = bench.ran(&[&["run"], flag, &["j", "--", "true"]].concat());
+        assert!(ran.stderr.contains("\"event\":\"granted\""), "{ran:?}");
+    }
+    assert!(bench.ran(&["history", "j", "-o", "text"]).stdout.starts_with("SINCE"));
+    for command in ["watch", "supervise", "migrate", "conformance"] {
+        let help = bench.ran(&[command, "-h"]).stdout;
+        assert!(help.contains("--json") && help.contains("-o, --output"), "{help}");
+    }
+}
+
+#[test]
+fn common_mistakes_get_a_hint() {
+    let bench = Bench::new();
+    for (args, code, hint) in [
+        (&["release", "j"][..], 64, "force-release"),
+        (&["run", "j", "echo hi"], 127, "use -c"),
+        (&["run", "–n", "true"], 0, "typographic dash"),
+        (&["run", "-x", "j ", "true"], 0, "does not exclude \"j\""),
+        (&["run", "--min-hold", "5M", "j", "true"], 64, "ambiguous"),
+        (&["supervise", "/dev/zero"], 78, "the limit is 1 MiB"),
+    ] {
+        let ran = bench.ran(args);
+        assert!(ran.code == code && ran.stderr.contains(hint), "{args:?}: {ran:?}");
+    }
+}
+
+#[test]
+fn the_config_flag_names_a_file_that_may_have_a_byte_order_mark() {
+    let bench = Bench::new();
+    let text = "\u{feff}default = \"a\"\r\n[stores.a]\r\nurl = \"memory://chosen\"\r\n";
+    std::fs::write(bench.path("other.toml"), text).expect("written");
+    let job = ["--config", "other.toml", "run", "j", "--", "printenv", "LEASEHOLD_STORE"];
+    let ran = finish(bench.program_without_store().args(job));
+    assert_eq!((ran.code, ran.stdout.trim()), (0, "memory://chosen"), "{ran:?}");
+}
+
+#[test]
+fn idle_connections_do_not_block_a_scrape() {
+    let bench = Bench::new();
+    let port = leasehold_testkit::Port::pick().expect("a port");
+    let listen = port.number().to_string();
+    let mut run = bench.start(&["--metrics-listen", &listen, "j", "--", "sh", "-c", "echo up >up; sleep 60"]);
+    bench.written("up");
+    let connect = || TcpStream::connect(("127.0.0.1", port.number())).expect("it listens");
+    // More than the server keeps open. Served in turn, they would take minutes to time out.
+    let idle: Vec<TcpStream> = (0..50).map(|_| connect()).collect();
+    let (mut scrape, mut page) = (connect(), String::new());
+    scrape.set_read_timeout(Some(SOON)).expect("a socket");
+    scrape.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").expect("sent");
+    scrape.read_to_string(&mut page).expect("a response");
+    assert!(page.starts_with("HTTP/1.1 200") && page.contains("leasehold_held"), "{page}");
+    drop(idle);
+    run.kill_all();
+}
