@@ -99,6 +99,8 @@ impl Question {
             Command::Epoch(EpochCommand::Raise) => Question::RaiseEpoch,
             Command::Gc => Question::Gc,
             Command::Run(_)
+            | Command::Completions { .. }
+            | Command::Man { .. }
             | Command::Migrate(_)
             | Command::Conformance(_)
             | Command::Doctor(_)

@@ -12,27 +12,21 @@ use rustix::process::Signal;
 use crate::duration::{parse, parse_positive};
 use crate::exit;
 
-/// Run any command under a lease, and look after leases.
+/// Run commands under distributed leases, and manage those leases.
 #[derive(Debug, Parser)]
-#[command(
-    name = "leasehold",
-    version,
-    arg_required_else_help = true,
-    subcommand_required = true,
-    after_help = exit::help_section()
-)]
+#[command(name = "leasehold", version, arg_required_else_help = true, subcommand_required = true)]
 pub(crate) struct Cli {
-    /// Store: a URL (sqlite:///var/lib/leases.db) or a name from a configuration file [env: LEASEHOLD_STORE]
-    #[arg(long, global = true, value_name = "URL-OR-NAME")]
+    /// Store URL, connection string, or name from a configuration file [env: LEASEHOLD_STORE]
+    #[arg(long, global = true, value_name = "URL-OR-NAME", help_heading = "Global options")]
     pub(crate) store: Option<String>,
 
     /// Configuration file to read instead of ./leasehold.toml [env: LEASEHOLD_CONFIG]
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Global options")]
     pub(crate) config: Option<String>,
 
-    /// How long one operation of the store may take, retries included. One try gets two fifths of it, at least 2s,
-    /// unless the URL sets op_timeout or connect_timeout
-    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s")]
+    /// Timeout of one store operation, including retries. Each attempt gets 40% of it, at least 2s, unless the URL
+    /// sets op_timeout or connect_timeout
+    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s", help_heading = "Global options")]
     pub(crate) op_timeout: Duration,
 
     #[command(subcommand)]
@@ -41,214 +35,227 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command while holding a lease, and stop it before the lease can be somebody else's
+    /// Run a command under a lease, and stop it if the lease is lost
     Run(Box<RunArgs>),
-    /// List the names that are taken
+    /// List held leases
     List(ListArgs),
-    /// Show one name: who holds it, with which token, for how long
+    /// Show a lease's holder, fencing token and remaining time
     Inspect(InspectArgs),
-    /// Tell of every change, one a line, until nobody reads any more
+    /// Stream lease changes, one per line
     Watch(crate::watch::WatchArgs),
-    /// Who held a name from when to when, with which token, and how it ended: from what `run --history` wrote
+    /// Show past holders, as recorded by `run --history`
     History(crate::trail::HistoryArgs),
-    /// Draw who held what, losses and refused writes, as an SVG
+    /// Draw the recorded history as an SVG
     Timeline(crate::trail::TimelineArgs),
-    /// End somebody's grant, compared by its token or its holder
+    /// Release another holder's lease, by token or fingerprint
     ForceRelease(ForceReleaseArgs),
-    /// Ask somebody to give a lease back, and wait until that has happened
+    /// Request the release of a lease, and wait for it
     Revoke(RevokeArgs),
-    /// Supervise holders by rules: report, revoke or force-release unhealthy ones
+    /// Report, revoke or force-release unhealthy holders by rules
     Supervise(crate::supervise::SuperviseArgs),
-    /// Show who holds what, again and again, those in trouble first
+    /// Show a live view of leases, unhealthy ones first
     Top(crate::top::TopArgs),
-    /// Inside a job: is the lease still held with this token?
+    /// Check that the lease is still held with this token
     Check(CheckArgs),
-    /// Record a token as the highest seen; refuse a smaller one
+    /// Record a fencing token, and reject a stale one
     Fence(FenceArgs),
-    /// Inside a job of `run --steps`: run a command unless it is done already, and record that it is
+    /// Run one step of a `run --steps` job unless it is done
     Step(StepArgs),
-    /// Make the store's schema where it is missing, or print its statements
+    /// Create the store's schema, or print its SQL
     Init(InitArgs),
-    /// Look after the epoch of the fencing tokens
+    /// Manage the fencing token epoch
     #[command(subcommand)]
     Epoch(EpochCommand),
-    /// Remove the records that free names have left behind; no token can fall
+    /// Delete the records of free leases; tokens keep increasing
     Gc,
-    /// Move a working fleet from one store to another, without a moment of two holders
+    /// Move running clients to another store without double grants
     Migrate(crate::migrate::MigrateArgs),
-    /// Judge a store: run the suite of cases against it, under names of its own, and clean up
+    /// Run the conformance suite, using temporary lease names
     Conformance(ConformanceArgs),
-    /// Find out what is wrong with a store: reach, rights, settings, speed, clock
+    /// Check connectivity, permissions, settings, latency and clock
     Doctor(DoctorArgs),
-    /// Explain an exit code or a finding
+    /// Explain an exit code or a `doctor` finding
     Explain {
         /// A number, a name such as `lost`, an id such as LH012, or a table: alerts, dashboard, findings, metrics,
         /// stores, urls
         word: String,
+    },
+    /// Print a shell completion script
+    Completions {
+        /// Shell to complete for
+        shell: clap_complete::Shell,
+    },
+    /// Print the man page
+    Man {
+        /// Write one page per subcommand into this directory instead
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
     },
 }
 
 /// What can be done with the epoch.
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub(crate) enum EpochCommand {
-    /// Lift every later token above everything that was ever granted: after the store was restored
-    /// from a copy, or has lost data
+    /// Make all future tokens larger than any granted so far. Use it after a restore from backup or data loss
     Raise,
 }
 
 /// What the command's process tree gets when the lease is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnLost {
-    /// The first signal, and SIGKILL after --kill-after; both before the deadline
+    /// Send --signal, then SIGKILL after --kill-after; both before the lease expires
     Terminate,
-    /// SIGKILL
+    /// Send SIGKILL
     Kill,
-    /// Only a warning is printed: the command runs on without a lease
+    /// Print a warning and let the command continue without a lease
     Warn,
 }
 
 /// What happens to the command when somebody asks for its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnRevoke {
-    /// It has the time that it was given; if it has not ended by then, it gets the first signal, and SIGKILL after
-    /// --kill-after
+    /// Let the command run for the grace period of the request, then stop it
     Finish,
-    /// It gets the first signal at once, to write a checkpoint, and SIGKILL after --kill-after
+    /// Send --signal at once, then SIGKILL after --kill-after
     Stop,
-    /// It runs on, and whoever asks is told
+    /// Keep running, and notify the requester
     Refuse,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = exit::help_section())]
 pub(crate) struct RunArgs {
-    /// Fail at once when the lease is taken
-    #[arg(short = 'n', long, aliases = ["nonblock", "nb"], conflicts_with = "wait")]
+    /// Fail at once if the lease is held
+    #[arg(short = 'n', long, aliases = ["nonblock", "nb"], conflicts_with = "wait", help_heading = "Waiting")]
     pub(crate) no_wait: bool,
 
-    /// Give up after this time; 0 is --no-wait. A bare number is in seconds [default: wait for ever]
-    #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true)]
+    /// Give up after this time; 0 means --no-wait [default: no limit]
+    #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true, help_heading = "Waiting")]
     pub(crate) wait: Option<Duration>,
 
     /// Accepted for compatibility with flock(1): leases are always exclusive
     #[arg(short = 'x', long = "exclusive", short_alias = 'e', hide = true)]
     _exclusive: bool,
 
-    /// Exit code when the lease is taken, or the wait is over
-    #[arg(short = 'E', long, value_name = "N", default_value_t = exit::Exit::Busy.code())]
+    /// Exit code if the lease is held or the wait times out
+    #[arg(short = 'E', long, value_name = "N", default_value_t = exit::Exit::Busy.code(), help_heading = "Waiting")]
     pub(crate) conflict_exit_code: u8,
 
     /// Run STRING through $SHELL -c (default /bin/sh)
     #[arg(short = 'c', long = "command", value_name = "STRING", conflicts_with = "argv")]
     pub(crate) shell_command: Option<OsString>,
 
-    /// How long the store keeps the name without a renewal
-    #[arg(long, value_name = "DURATION", value_parser = parse_positive, default_value = "30s", allow_hyphen_values = true)]
+    /// Time until the lease expires without a renewal
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive, default_value = "30s", allow_hyphen_values = true, help_heading = "Lease")]
     pub(crate) ttl: Duration,
 
-    /// Longest hold: the command is stopped early enough to have ended by then (see --kill-after)
-    #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true)]
+    /// Maximum hold time; the command is stopped before it is reached
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true, help_heading = "Lease")]
     pub(crate) max_hold: Option<Duration>,
 
-    /// Shortest hold: the name stays taken so long even if the command ends sooner (but not if leasehold is killed)
-    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
+    /// Minimum hold time, even if the command exits sooner (not if leasehold is killed)
+    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true, help_heading = "Lease")]
     pub(crate) min_hold: Duration,
 
-    /// How long the name stays taken after a lease that was lost, or whose program died or command was killed
-    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
+    /// Keep the lease unavailable for this time after a loss, a crash or a killed command
+    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true, help_heading = "Lease")]
     pub(crate) lock_delay: Duration,
 
-    /// Longest time without progress, which --progress-fd or --progress-file shows: then the command is stopped
-    #[arg(long, value_name = "DURATION", value_parser = parse_positive, requires = "progress", allow_hyphen_values = true)]
+    /// Stop the command after this time without progress on --progress-fd or --progress-file
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive, requires = "progress", allow_hyphen_values = true, help_heading = "Progress")]
     pub(crate) progress_every: Option<Duration>,
 
-    /// A descriptor that the command gets, and writes anything to while its work goes on, such as `echo . >&3`
-    #[arg(long, value_name = "N", requires = "progress_every", group = "progress", value_parser = clap::value_parser!(i32).range(3..=255))]
+    /// File descriptor on which the command reports progress, as in `echo . >&3`
+    #[arg(long, value_name = "N", requires = "progress_every", group = "progress", value_parser = clap::value_parser!(i32).range(3..=255), help_heading = "Progress")]
     pub(crate) progress_fd: Option<i32>,
 
-    /// A file that the command touches or writes while its work goes on
-    #[arg(long, value_name = "PATH", requires = "progress_every", group = "progress")]
+    /// File that the command modifies to report progress
+    #[arg(
+        long,
+        value_name = "PATH",
+        requires = "progress_every",
+        group = "progress",
+        help_heading = "Progress"
+    )]
     pub(crate) progress_file: Option<PathBuf>,
 
-    /// Run STRING through /bin/sh -c when --max-hold or --progress-every has ended the command
-    #[arg(long, value_name = "STRING")]
+    /// Run STRING with /bin/sh -c after --max-hold or --progress-every stopped the command
+    #[arg(long, value_name = "STRING", help_heading = "Progress")]
     pub(crate) on_overrun: Option<OsString>,
 
-    /// Time between the first signal and SIGKILL [default: 5s, at most a sixth of the ttl]
-    #[arg(short = 'k', long, value_name = "DURATION", value_parser = parse, allow_hyphen_values = true)]
+    /// Time between --signal and SIGKILL [default: 5s, at most a sixth of the TTL]
+    #[arg(short = 'k', long, value_name = "DURATION", value_parser = parse, allow_hyphen_values = true, help_heading = "Stopping the command")]
     pub(crate) kill_after: Option<Duration>,
 
-    /// First signal to the command when the lease is lost
-    #[arg(short = 's', long, value_name = "SIGNAL", value_parser = signal, default_value = "TERM")]
+    /// Signal that stops the command
+    #[arg(short = 's', long, value_name = "SIGNAL", value_parser = signal, default_value = "TERM", help_heading = "Stopping the command")]
     pub(crate) signal: Signal,
 
-    /// What happens to the command when the lease is lost
-    #[arg(long, value_enum, default_value = "terminate")]
+    /// Action when the lease is lost
+    #[arg(long, value_enum, default_value = "terminate", help_heading = "Stopping the command")]
     pub(crate) on_lost: OnLost,
 
-    /// What happens to the command when somebody asks for the lease (`leasehold revoke`). The store is then asked for
-    /// requests once in each renewal interval [default: requests are ignored]
-    #[arg(long, value_enum)]
+    /// Action on `leasehold revoke`; polls once per renewal interval [default: ignore requests]
+    #[arg(long, value_enum, help_heading = "Stopping the command")]
     pub(crate) on_revoke: Option<OnRevoke>,
 
-    /// The command works in the steps of this job (`leasehold step`): a run after a failed one skips what is done, until
-    /// the command succeeds
-    #[arg(long, value_name = "JOB")]
+    /// Record each `leasehold step` under this job name, so that a rerun after a failure skips finished steps
+    #[arg(long, value_name = "JOB", help_heading = "Progress")]
     pub(crate) steps: Option<String>,
 
-    /// Serve figures for Prometheus here, at /metrics; a port alone is one of this machine
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = crate::run::figures::address)]
+    /// Serve Prometheus metrics at /metrics; a bare port binds to 127.0.0.1
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = crate::run::figures::address, help_heading = "Monitoring")]
     pub(crate) metrics_listen: Option<SocketAddr>,
 
-    /// Write figures into this file, for the textfile collector of Prometheus' node exporter
-    #[arg(long, value_name = "FILE")]
+    /// Write metrics to a file for the node exporter's textfile collector
+    #[arg(long, value_name = "FILE", help_heading = "Monitoring")]
     pub(crate) metrics_textfile: Option<PathBuf>,
 
-    /// A label of all figures, such as job=nightly; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    /// Add a label to all metrics, such as job=nightly; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value, help_heading = "Monitoring")]
     pub(crate) metrics_label: Vec<(String, String)>,
 
     /// Report this lease as a leader election, with its name as a label
-    #[arg(long)]
+    #[arg(long, help_heading = "Monitoring")]
     pub(crate) metrics_election: bool,
 
     /// Send traces and metrics to the OpenTelemetry collector at OTEL_EXPORTER_OTLP_ENDPOINT (feature otel)
-    #[arg(long)]
+    #[arg(long, help_heading = "Monitoring")]
     pub(crate) otel: bool,
 
-    /// Record who holds the lease, and how that ends; auto is the store's own table, else a local file. See `leasehold history` [env: LEASEHOLD_HISTORY]
-    #[arg(long, value_name = "auto|FILE")]
+    /// Record an audit log for `leasehold history`; auto uses the store's table, or else a local file [env:
+    /// LEASEHOLD_HISTORY]
+    #[arg(long, value_name = "auto|FILE", help_heading = "Monitoring")]
     pub(crate) history: Option<PathBuf>,
 
-    /// Stop the command, or the wait, when the process that started leasehold ends
-    #[arg(long)]
+    /// Stop waiting, or stop the command, when leasehold's parent process exits
+    #[arg(long, help_heading = "Stopping the command")]
     pub(crate) die_with_parent: bool,
 
-    /// Who holds the lease, for others to see [default: user@host]
-    #[arg(long, value_name = "TEXT")]
+    /// Holder label shown by `list` and `inspect` [default: user@host]
+    #[arg(long, value_name = "TEXT", help_heading = "Lease")]
     pub(crate) owner: Option<String>,
 
-    /// More about the holder; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
+    /// Holder metadata; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = key_value, help_heading = "Lease")]
     pub(crate) meta: Vec<(String, String)>,
 
-    /// Say nothing but errors
-    #[arg(short = 'q', long, conflicts_with = "verbose")]
+    /// Print only errors
+    #[arg(short = 'q', long, conflicts_with = "verbose", help_heading = "Output")]
     pub(crate) quiet: bool,
 
-    /// Say more
-    #[arg(short = 'v', long, action = clap::ArgAction::Count)]
+    /// Print details
+    #[arg(short = 'v', long, action = clap::ArgAction::Count, help_heading = "Output")]
     pub(crate) verbose: u8,
 
-    /// One JSON object per event on stderr; stdout belongs to the command
-    #[arg(long)]
+    /// Write one JSON object per event to stderr
+    #[arg(long, help_heading = "Output")]
     pub(crate) json: bool,
 
-    /// Name of the lease
+    /// Lease name
     #[arg(value_name = "NAME", value_parser = name)]
     pub(crate) name: LeaseName,
 
-    /// The command and its arguments, left alone from its first word on
+    /// Command and arguments; options after its first word belong to the command
     #[arg(value_name = "COMMAND", trailing_var_arg = true, required_unless_present = "shell_command")]
     pub(crate) argv: Vec<OsString>,
 }
@@ -256,9 +263,9 @@ pub(crate) struct RunArgs {
 /// How answers are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Columns for people
+    /// Aligned columns
     Table,
-    /// The same with the holder's host and process
+    /// Also show the holder's host and process
     Wide,
     /// JSON: tokens as strings, times in RFC 3339, durations in `*_ms`
     Json,
@@ -266,20 +273,20 @@ pub(crate) enum Output {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only names that begin so
+    /// Filter by name prefix
     #[arg(value_name = "PREFIX", default_value = "")]
     pub(crate) prefix: String,
-    /// Output
+    /// Output format
     #[arg(short = 'o', long, value_enum, default_value = "table")]
     pub(crate) output: Output,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InspectArgs {
-    /// Name of the lease
+    /// Lease name
     #[arg(value_name = "NAME", value_parser = name)]
     pub(crate) name: LeaseName,
-    /// Output
+    /// Output format
     #[arg(short = 'o', long, value_enum, default_value = "table")]
     pub(crate) output: Output,
 }
@@ -287,133 +294,132 @@ pub(crate) struct InspectArgs {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("compared").required(true).args(["token", "holder"]))]
 pub(crate) struct ForceReleaseArgs {
-    /// Name of the lease
+    /// Lease name
     #[arg(value_name = "NAME", value_parser = name)]
     pub(crate) name: LeaseName,
-    /// End it only if this is its token
+    /// Release only if the lease has this fencing token
     #[arg(long, value_name = "N", value_parser = token)]
     pub(crate) token: Option<Token>,
-    /// End it only if this is its holder's fingerprint (eight digits, see `inspect`)
+    /// Release only if the holder has this fingerprint (see `inspect`)
     #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
     pub(crate) holder: Option<String>,
-    /// Why; the old holder is told
+    /// Reason, reported to the holder
     #[arg(long, value_name = "TEXT", value_parser = line)]
     pub(crate) reason: String,
-    /// Who [default: user@host]
+    /// Requester, reported to the holder [default: user@host]
     #[arg(long, value_name = "TEXT", value_parser = line)]
     pub(crate) by: Option<String>,
-    /// How long the name stays taken all the same
+    /// Keep the lease unavailable for this time afterwards
     #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
     pub(crate) keep_for: Duration,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// Name of the lease
+    /// Lease name
     #[arg(value_name = "NAME", value_parser = name)]
     pub(crate) name: LeaseName,
-    /// How long the holder has to let go
+    /// Grace period for the holder to release the lease
     #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "30s", allow_hyphen_values = true)]
     pub(crate) within: Duration,
-    /// Why; the holder is told
+    /// Reason, reported to the holder
     #[arg(long, value_name = "TEXT", value_parser = line)]
     pub(crate) reason: String,
-    /// Who [default: user@host]
+    /// Requester, reported to the holder [default: user@host]
     #[arg(long, value_name = "TEXT", value_parser = line)]
     pub(crate) by: Option<String>,
-    /// Ask only the holder with this token [default: whoever holds it now]
+    /// Revoke only the lease with this fencing token [default: the current one]
     #[arg(long, value_name = "N", value_parser = token)]
     pub(crate) token: Option<Token>,
-    /// Force the release when the time is over
+    /// Force the release after the grace period
     #[arg(long)]
     pub(crate) force: bool,
-    /// How long the name stays taken after a forced release
+    /// Keep the lease unavailable for this time after a forced release
     #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", requires = "force", allow_hyphen_values = true)]
     pub(crate) keep_for: Duration,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = exit::help_section())]
 pub(crate) struct ConformanceArgs {
-    /// Only cases whose names contain this, such as `mutex/`
+    /// Run only cases whose names contain TEXT, such as `mutex/`
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub(crate) filter: String,
-    /// One JSON object a line
+    /// Write one JSON object per line
     #[arg(long)]
     pub(crate) json: bool,
-    /// How many cases run at a time
+    /// Number of cases to run concurrently
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: u8,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Ask no store: print what makes its tables, for whoever may make them (PostgreSQL)
+    /// Print the schema SQL without connecting (PostgreSQL)
     #[arg(long)]
     pub(crate) print: bool,
-    /// Print the rights too that this role needs to hold leases
+    /// Also print the privileges that this role needs
     #[arg(long, requires = "print", value_name = "ROLE")]
     pub(crate) role: Option<String>,
 }
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit code: 0 nothing found, or notes; 1 a warning; 2 an error: leases cannot be held, or exclude nobody."
+    after_help = "Exit codes: 0 no findings, or only notes; 1 a warning; 2 the store cannot grant leases or guarantee mutual exclusion."
 )]
 pub(crate) struct DoctorArgs {
-    /// Judge the store's speed for leases of this ttl
+    /// Check the store's latency against this TTL
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, default_value = "30s")]
     pub(crate) ttl: Duration,
-    /// One JSON object
+    /// Write one JSON object
     #[arg(long)]
     pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Name of the lease [env: LEASEHOLD_NAME]
+    /// Lease name [env: LEASEHOLD_NAME]
     #[arg(value_name = "NAME", value_parser = name)]
     pub(crate) name: Option<LeaseName>,
-    /// Its token [env: LEASEHOLD_TOKEN]
+    /// Fencing token [env: LEASEHOLD_TOKEN]
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) token: Option<Token>,
-    /// Say nothing, only end with the code
+    /// Print nothing; only set the exit code
     #[arg(short = 'q', long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct FenceArgs {
-    /// Name of the guarded thing, usually the lease's
+    /// Name of the protected resource, usually the lease name
     #[arg(value_name = "NAME", value_parser = fenced_name)]
     pub(crate) name: LeaseName,
-    /// The token presented [env: LEASEHOLD_TOKEN]
+    /// Fencing token [env: LEASEHOLD_TOKEN]
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) token: Option<Token>,
-    /// Replace this file by what comes on stdin, in one step with the comparison. The mark stands beside it, in
-    /// FILE.fence; no store is asked
+    /// Atomically replace FILE with stdin unless the token is stale. The high-water mark is kept in FILE.fence, not
+    /// in the store
     #[arg(long, value_name = "FILE")]
     pub(crate) replace: Option<PathBuf>,
-    /// Say nothing, only end with the code
+    /// Print nothing; only set the exit code
     #[arg(short = 'q', long)]
     pub(crate) quiet: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StepArgs {
-    /// Keep what the command prints, 64 KiB at most, and print it again when the step is skipped
+    /// Save the command's output (up to 64 KiB) and replay it when the step is skipped
     #[arg(short = 'o', long)]
     pub(crate) keep_output: bool,
-    /// Do not say that a step is skipped
+    /// Do not report a skipped step
     #[arg(short = 'q', long)]
     pub(crate) quiet: bool,
-    /// The token of the job's lease [env: LEASEHOLD_TOKEN]
+    /// Fencing token of the job's lease [env: LEASEHOLD_TOKEN]
     #[arg(long, value_name = "T", value_parser = token)]
     pub(crate) token: Option<Token>,
     /// Name of the job's lease
     #[arg(value_name = "NAME", value_parser = fenced_name)]
     pub(crate) name: LeaseName,
-    /// What this step is called: each step of a job has a key of its own
+    /// Step name, unique within the job
     #[arg(value_name = "KEY")]
     pub(crate) key: String,
     /// The command and its arguments

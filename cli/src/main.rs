@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`args`] | the command line |
 //! | [`usage`] | parses it, and reports usage errors |
+//! | [`help`] | help layout, examples, completions, man pages |
 //! | [`config`] | which store: flag, variable, files |
 //! | [`exit`] | the one table of exit codes |
 //! | [`run`] | `leasehold run`: wrapper, guardian, process tree |
@@ -27,6 +28,7 @@ mod doctor;
 mod duration;
 mod exit;
 mod explain;
+mod help;
 mod migrate;
 mod revoke;
 mod run;
@@ -84,6 +86,8 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
         Command::Top(args) => top::run(store, cli.op_timeout, &args),
         Command::History(args) => trail::list(store, cli.op_timeout, &args),
         Command::Timeline(args) => trail::timeline(store, cli.op_timeout, &args),
+        Command::Completions { shell } => help::completions(shell),
+        Command::Man { dir } => help::man(dir.as_deref()),
         Command::Explain { word } => match explain::explain(&word) {
             Some(text) => admin::print_line(text.trim_end()),
             None => {

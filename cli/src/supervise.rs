@@ -27,21 +27,21 @@ use crate::watch::write;
 /// How notices are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// Words for people
+    /// Plain text
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SuperviseArgs {
-    /// File of rules, in TOML
+    /// Rules file in TOML, at most 1 MiB
     #[arg(value_name = "RULES")]
     rules: PathBuf,
-    /// Who supervises, as holders are told [default: user@host]
+    /// Supervisor name, reported to holders [default: user@host]
     #[arg(long, value_name = "TEXT")]
     by: Option<String>,
-    /// Output
+    /// Output format
     #[arg(short = 'o', long, value_enum, default_value = "text")]
     output: Output,
 }

@@ -15,10 +15,10 @@ use crate::watch::write;
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
-    /// Only names that begin so
+    /// Filter by name prefix
     #[arg(value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Time between two looks at the store
+    /// Poll interval
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, default_value = "1s")]
     every: Duration,
 }

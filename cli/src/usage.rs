@@ -12,7 +12,7 @@ use crate::exit::{Ending, Exit};
 
 /// The complete definition of the command line.
 pub(crate) fn command() -> Command {
-    Cli::command().mut_subcommands(with_both_json_flags)
+    crate::help::laid_out(Cli::command().mut_subcommands(with_both_json_flags))
 }
 
 pub(crate) fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {

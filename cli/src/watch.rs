@@ -21,21 +21,21 @@ use crate::show::{holder_json, millis, rfc3339};
 /// How changes are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// Words for people
+    /// Plain text
     Text,
-    /// One JSON object a line
+    /// One JSON object per line
     Json,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// Only names that begin so
+    /// Filter by name prefix
     #[arg(value_name = "PREFIX", default_value = "")]
     prefix: String,
-    /// Time between two looks at the store
+    /// Poll interval
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, default_value = "1s")]
     every: Duration,
-    /// Output
+    /// Output format
     #[arg(short = 'o', long, value_enum, default_value = "text")]
     output: Output,
 }

@@ -12,54 +12,52 @@ use crate::exit::Failure;
 /// What is to be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Action {
-    /// Try both stores, and tell what the fleet would lose; nothing is moved
+    /// Check both stores and list the guarantees that would be lost; changes nothing
     Plan,
-    /// Clients lock both stores from now on
+    /// Make clients acquire leases in both stores
     Start,
-    /// Where the fleet is, and who follows
+    /// Show the current stage and the registered clients
     Status,
-    /// The next step, as soon as it is safe; sealing the old store and switching are one
+    /// Take the next step once it is safe; sealing and switching are one step
     Advance,
-    /// Back to the old store; possible until the last step
+    /// Return to the source store; possible until the last step
     Abort,
-    /// All steps that are left
+    /// Take all remaining steps
     Finish,
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = crate::exit::help_section())]
 pub(crate) struct MigrateArgs {
-    /// What is to be done
+    /// Migration action
     #[arg(value_enum)]
     pub(super) action: Action,
-    /// The store that the fleet is on: a URL, or a name from a configuration file
+    /// Source store: a URL, or a name from a configuration file
     #[arg(long, value_name = "URL-OR-NAME")]
     pub(super) from: String,
-    /// The store that it goes to
+    /// Target store
     #[arg(long, value_name = "URL-OR-NAME")]
     pub(super) to: String,
-    /// The fleet may lose these promises of the old store: the words that `plan` tells, with commas between
+    /// Accept the loss of these guarantees, comma-separated, as listed by `plan`
     #[arg(long, value_name = "WORD", value_delimiter = ',', value_parser = property)]
     pub(super) accept: Vec<Property>,
-    /// With `advance`: go on to the end, each step as soon as it is safe, however long that takes
+    /// With `advance`: take all remaining steps, without a timeout
     #[arg(long)]
     pub(super) auto: bool,
-    /// Seal the old store although clients that do not know of the migration hold names there: nobody gets a new
-    /// lease until those have ended, and all names were compared
-    #[arg(long)]
+    /// Seal the source although unmigrated clients hold leases there. No lease is granted until theirs have ended
+    /// and all names have been compared
+    #[arg(long, visible_alias = "over-unmigrated")]
     pub(super) over_strangers: bool,
-    /// With `finish`: the old store is lost and does not come back. You say so. A store that still has the migration's
-    /// record is refused, and so is one where names are taken; any other store that answers at --from is taken for the
-    /// emptied one, and sealed
+    /// With `finish`: declare the source permanently lost. Refused if the store at --from still has the migration
+    /// record or held leases; any other store at that address is taken for the emptied source, and sealed
     #[arg(long, requires = "longest_ttl")]
     old_store_is_destroyed: bool,
-    /// The longest ttl in the fleet: leases that were held in the lost store alone are over after it
+    /// Longest TTL of any client; leases held only in the lost store have expired after it
     #[arg(long, value_name = "DURATION", value_parser = parse_positive, requires = "old_store_is_destroyed")]
     longest_ttl: Option<Duration>,
-    /// Wait so long for clients that have to follow
+    /// How long to wait for clients to reach the next stage
     #[arg(short = 'w', long, value_name = "DURATION", value_parser = parse, default_value = "2m", allow_hyphen_values = true)]
     pub(super) wait: Duration,
-    /// Output
+    /// Output format
     #[arg(short = 'o', long, value_enum, default_value = "table")]
     pub(super) output: Output,
 }

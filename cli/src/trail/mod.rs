@@ -27,10 +27,10 @@ pub(crate) use place::{FLUSH_LIMIT, HISTORY_VAR, Place, refused};
 pub(crate) struct HistoryArgs {
     #[command(flatten)]
     files: Files,
-    /// One JSON object
+    /// Write one JSON object
     #[arg(long)]
     json: bool,
-    /// Name of the lease
+    /// Lease name
     #[arg(value_name = "NAME", value_parser = name)]
     name: LeaseName,
 }
@@ -39,17 +39,17 @@ pub(crate) struct HistoryArgs {
 pub(crate) struct TimelineArgs {
     #[command(flatten)]
     files: Files,
-    /// Only so much time, up to now [default: all that is recorded]
+    /// Draw only this most recent period [default: everything]
     #[arg(long, value_name = "DURATION", value_parser = parse_positive)]
     last: Option<Duration>,
-    /// Only names that begin so
+    /// Filter by name prefix
     #[arg(value_name = "PREFIX", default_value = "")]
     prefix: String,
 }
 
 #[derive(Debug, Args)]
 struct Files {
-    /// What `run --history` wrote; may be repeated, for the files of several machines [default: auto, the store's history] [env: LEASEHOLD_HISTORY]
+    /// History file from `run --history`; repeatable [default: auto, the store's history] [env: LEASEHOLD_HISTORY]
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
 }

@@ -123,3 +123,28 @@ fn idle_connections_do_not_block_a_scrape() {
     drop(idle);
     run.kill_all();
 }
+
+#[test]
+fn short_help_has_headings_and_examples_but_no_exit_codes() {
+    let bench = Bench::new();
+    for (args, heading) in [(&["-h"][..], "Observe leases:"), (&["run", "-h"], "Stopping the command:")] {
+        let help = bench.ran(args).stdout;
+        assert!(
+            help.contains(heading) && help.contains("Examples:") && !help.contains("Exit codes"),
+            "{help}"
+        );
+    }
+}
+
+#[test]
+fn completions_and_man_pages_are_generated() {
+    let bench = Bench::new();
+    for shell in ["bash", "zsh", "fish"] {
+        let ran = bench.ran(&["completions", shell]);
+        assert!(ran.code == 0 && ran.stdout.contains("max-hold"), "{shell}: {}", ran.stderr);
+    }
+    assert!(bench.ran(&["man"]).stdout.contains(".TH leasehold 1"));
+    assert_eq!(bench.ran(&["man", "--dir", "man1"]).code, 0);
+    let page = std::fs::read_to_string(bench.path("man1/leasehold-run.1")).expect("a page");
+    assert!(page.contains("max\\-hold"), "{page}");
+}
