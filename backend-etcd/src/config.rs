@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use leasehold_backend_common::net::Schemes;
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
 
 use crate::{SCHEME, env};
@@ -40,6 +41,8 @@ pub struct Endpoint {
 
 /// What the store knows.
 pub(crate) const PARAMS: Params = Params::new(SCHEME, EtcdConfig::PARAMS);
+/// How its URLs begin, for advice.
+pub(crate) const URLS: Schemes = Schemes { plain: "etcd://", tls: "etcds://" };
 
 impl Endpoint {
     /// `host:port`, as a URL has it.

@@ -10,14 +10,13 @@ use std::pin::pin;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::net::{Schemes, Transport};
+use leasehold_backend_common::net::Transport;
 use leasehold_core::BootTime;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
-use crate::config::PARAMS;
+use crate::config::{PARAMS, URLS};
 use crate::link::Link;
 
-const URLS: Schemes = Schemes { plain: "etcd://", tls: "etcds://" };
 /// How long the question may take, and never more than a quarter of its call: a server that is there answers at once.
 const WITHIN: Duration = Duration::from_millis(500);
 /// How much of an answer is read.

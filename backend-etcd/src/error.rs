@@ -1,9 +1,11 @@
 //! etcd's errors and what they mean: one table.
 
+use leasehold_backend_common::net::tls_trouble;
 use leasehold_backend_common::{Errors, one_line};
 use leasehold_core::{BackendError, Effect, ErrorKind, TokenError};
 
 use crate::SCHEME;
+use crate::config::URLS;
 
 /// Told when the database takes no writes.
 const FULL: &str = "etcd's database is full (NOSPACE alarm) and takes no writes; nothing was granted. Compact and defragment it, then disarm the alarm";
@@ -88,7 +90,12 @@ pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) ->
             if status.message().contains("requested lease not found") {
                 return Failure::LeaseGone;
             }
-            by_status(does, status.code().into(), status.message())
+            let code = i32::from(status.code());
+            match tls_trouble(status, URLS).filter(|_| code == UNAVAILABLE) {
+                // why: a TLS error has this code only when the handshake fails, so nothing was sent.
+                Some((kind, message)) => (kind, Effect::None, message),
+                None => by_status(does, code, status.message()),
+            }
         }
         Error::LeaseKeepAliveError(words) if words.contains("lease not found") => return Failure::LeaseGone,
         Error::TransportError(_)
@@ -207,10 +214,6 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
             // why: there was no connection to send it on.
             (ErrorKind::Unavailable, Effect::None, "nobody listens at the store's endpoints: is etcd running?".to_owned())
         }
-        UNAVAILABLE if words.contains("invalid peer certificate") => {
-            // why: the connection was never made, so that nothing was sent on it.
-            (ErrorKind::ConfigInvalid, Effect::None, certificate(words, &said))
-        }
         UNAVAILABLE if words.contains(NO_LEADER) => (
             ErrorKind::Unavailable,
             does.unanswered(),
@@ -230,20 +233,6 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
         // Broken connections come as "unknown".
         _ => (ErrorKind::Unavailable, does.unanswered(), format!("the call failed ({said}); retry it")),
     }
-}
-
-/// What to do about a server's certificate that the client refuses, in the words of rustls.
-fn certificate(words: &str, said: &str) -> String {
-    let advice = if words.contains("UnknownIssuer") {
-        "it is signed by nobody that is trusted here: set tls_ca to the file of its authority"
-    } else if words.contains("not valid for name") {
-        "it is for another host: set tls_server_name to the name in it"
-    } else if words.contains("expired") {
-        "it has expired: renew it on the server"
-    } else {
-        "it is refused: look at the server's certificate and at tls_ca"
-    };
-    format!("the server's certificate does not fit; {advice} ({said})")
 }
 
 /// The login may not do all that leases need; `missing` has `read KEY` and `write KEY`.

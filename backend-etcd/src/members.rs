@@ -457,6 +457,7 @@ fn options(config: &EtcdConfig) -> Result<ConnectOptions, BackendError> {
 
 fn tls(config: &EtcdConfig) -> Result<TlsOptions, BackendError> {
     let pem = config.tls.pem(&PARAMS)?;
+    pem.check(&PARAMS)?;
     let mut tls = TlsOptions::new();
     tls = match pem.ca {
         Some(ca) => tls.ca_certificate(Certificate::from_pem(ca)),

@@ -13,6 +13,9 @@
 //! | [`wrong_host_server`](Pki::wrong_host_server) | `ca` | `elsewhere.invalid`, 192.0.2.1 | not where it is found |
 //! | [`expired_client`](Pki::expired_client) | `ca` | as `client` | ended in 2021 |
 //! | [`foreign_server`](Pki::foreign_server), [`foreign_client`](Pki::foreign_client) | [`foreign_ca`](Pki::foreign_ca) | as the good ones | nobody here knows who signed them |
+//! | [`unusual`](Pki::unusual) | see [`Unusual`] | OpenSSL | rustls refuses most of them |
+
+mod unusual;
 
 use std::fmt;
 use std::fs;
@@ -24,6 +27,8 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose, date_time_ymd,
 };
+
+pub use unusual::Unusual;
 
 use crate::Scratch;
 
@@ -147,6 +152,7 @@ impl Pki {
         let key = KeyPair::generate().map_err(io::Error::other)?;
         let cert = params.self_signed(&key).map_err(io::Error::other)?;
         fs::write(self.file(&format!("{file}.pem")), cert.pem())?;
+        fs::write(self.file(&format!("{file}.key")), key.serialize_pem())?;
         Ok(Issuer::new(params, key))
     }
 

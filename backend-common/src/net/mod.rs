@@ -3,6 +3,7 @@
 //! TLS names its cryptography itself (ring), so that it works whatever else is in the program, installs nothing for the
 //! whole process, and never panics for want of a choice.
 
+mod certificate;
 mod stream;
 mod tls;
 mod trouble;

@@ -1,6 +1,5 @@
 //! A rustls client configuration from [`TlsConfig`].
 
-use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio_rustls::TlsConnector;
@@ -8,9 +7,11 @@ use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVe
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use crate::{ConfigError, Params, Stamp, TlsConfig};
+use super::certificate;
+use crate::{ConfigError, Params, Stamp, TlsConfig, TlsPem};
 
 /// A client configuration that follows its files.
 pub(super) struct Reloading {
@@ -57,6 +58,7 @@ impl TlsConfig {
     /// [`ConfigError`]: a file that cannot be read or holds something else, a key of another certificate, or a system
     /// that trusts nobody.
     pub fn client_config(&self, params: &Params) -> Result<Arc<ClientConfig>, ConfigError> {
+        let pem = self.pem(params)?;
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
@@ -64,28 +66,49 @@ impl TlsConfig {
         let builder = if self.insecure {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(TrustAnybody(provider)))
         } else {
-            builder.with_root_certificates(roots(self, params)?)
+            builder.with_root_certificates(roots(pem.ca.as_deref(), params)?)
         };
-        let config = match (&self.cert, &self.key) {
-            (Some(cert), Some(key)) => {
-                let chain = certificates(params, "tls_cert", cert)?;
-                let key = PrivateKeyDer::from_pem_slice(&params.read_file("tls_key", key)?)
-                    .map_err(|_| params.bad_value("tls_key", "a file with a private key in PEM"))?;
-                let why = "tls_key is not the key of tls_cert, or a kind of key that is not supported";
-                builder.with_client_auth_cert(chain, key).map_err(|_| params.contradiction(why))?
-            }
-            _ => builder.with_no_client_auth(),
+        let config = match identity(&pem, params)? {
+            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
+            None => builder.with_no_client_auth(),
         };
         Ok(Arc::new(config))
     }
 }
 
-/// Whom to trust: the authorities of `tls_ca`, or the system's.
-fn roots(tls: &TlsConfig, params: &Params) -> Result<RootCertStore, ConfigError> {
+impl TlsPem {
+    /// Refuses files that rustls would not load, with cause and remedy. For clients that build their own TLS, whose errors
+    /// do not say which file is at fault.
+    ///
+    /// # Errors
+    /// [`ConfigError`]: a file that holds something else, an encrypted or unsupported key, a key of another certificate, a
+    /// client certificate of X.509 version 1.
+    pub fn check(&self, params: &Params) -> Result<(), ConfigError> {
+        if let Some(ca) = &self.ca {
+            roots(Some(ca), params)?;
+        }
+        identity(self, params).map(drop)
+    }
+}
+
+/// The client's certificate with its key.
+fn identity(pem: &TlsPem, params: &Params) -> Result<Option<CertifiedKey>, ConfigError> {
+    let Some((cert, key)) = &pem.identity else { return Ok(None) };
+    let chain = certificates(params, "tls_cert", cert)?;
+    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| match certificate::encrypted_key(key) {
+        Some(why) => params.contradiction(why),
+        None => params.bad_value("tls_key", "a file with a private key in PEM"),
+    })?;
+    let loaded = CertifiedKey::from_der(chain, key, &ring::default_provider());
+    loaded.map(Some).map_err(|error| params.contradiction(certificate::client(&error)))
+}
+
+/// Whom to trust: the authorities of `tls_ca` alone, or else the system's.
+fn roots(ca: Option<&[u8]>, params: &Params) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
-    match &tls.ca {
-        Some(path) => {
-            for certificate in certificates(params, "tls_ca", path)? {
+    match ca {
+        Some(pem) => {
+            for certificate in certificates(params, "tls_ca", pem)? {
                 roots.add(certificate).map_err(|_| {
                     params.bad_value("tls_ca", "a file with certificates of authorities in PEM")
                 })?;
@@ -107,10 +130,9 @@ fn roots(tls: &TlsConfig, params: &Params) -> Result<RootCertStore, ConfigError>
 fn certificates(
     params: &Params,
     name: &'static str,
-    path: &Path,
+    pem: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
-    let text = params.read_file(name, path)?;
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
         _ => Err(params.bad_value(name, "a file with certificates in PEM")),

@@ -4,9 +4,9 @@ use std::error::Error as StdError;
 use std::io;
 
 use leasehold_core::{BackendError, Effect, ErrorKind};
-use tokio_rustls::rustls::{AlertDescription, CertificateError, Error};
+use tokio_rustls::rustls::{AlertDescription, Error};
 
-use super::{Schemes, Transport, UNKNOWN_HOST};
+use super::{Schemes, Transport, UNKNOWN_HOST, certificate};
 
 impl Transport {
     /// What `error` means that came while a connection was made: kind, and what to do. Its effect is
@@ -56,25 +56,14 @@ fn io_trouble(kind: io::ErrorKind, encrypted: bool, schemes: Schemes) -> (ErrorK
 }
 
 /// What a TLS error means, wherever in the chain of sources rustls put it; none if there is none.
+///
+/// A refused certificate is taken for the server's. [`TlsPem::check`](crate::TlsPem::check) explains the client's files.
 pub fn tls_trouble(error: &(dyn StdError + 'static), schemes: Schemes) -> Option<(ErrorKind, String)> {
     let tls = find(error)?;
     let config = |message: &str| Some((ErrorKind::ConfigInvalid, message.to_owned()));
     match tls {
-        Error::InvalidCertificate(why) => config(match why {
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "the server's certificate has expired: renew it"
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "the server's certificate is not valid yet: check the clocks of both machines"
-            }
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-                "the server's certificate is for another host name: correct the host, or give tls_server_name"
-            }
-            CertificateError::UnknownIssuer => {
-                "the server's certificate is signed by an authority that is not trusted here: give the authority with tls_ca"
-            }
-            _ => "the server's certificate is refused: look at it with openssl x509 -text",
-        }),
+        Error::InvalidCertificate(why) => config(certificate::server(why)),
+        Error::InconsistentKeys(_) => config(certificate::client(tls)),
         Error::InvalidMessage(_) => Some((
             ErrorKind::ConfigInvalid,
             format!(
@@ -82,21 +71,28 @@ pub fn tls_trouble(error: &(dyn StdError + 'static), schemes: Schemes) -> Option
                 schemes.plain
             ),
         )),
-        Error::AlertReceived(AlertDescription::CertificateRequired | AlertDescription::HandshakeFailure) => {
-            Some((
-                ErrorKind::PermissionDenied,
-                "the server asks for a client certificate: give tls_cert and tls_key".to_owned(),
-            ))
+        Error::AlertReceived(AlertDescription::CertificateRequired) => Some((
+            ErrorKind::PermissionDenied,
+            "the server asks for a client certificate: give tls_cert and tls_key".to_owned(),
+        )),
+        // Servers send this one alert for both causes.
+        Error::AlertReceived(AlertDescription::HandshakeFailure) => Some((
+            ErrorKind::PermissionDenied,
+            "the server ended the TLS handshake. Either it asks for a client certificate: give tls_cert and tls_key. Or its own key or ciphers are unsupported: it needs a key of RSA, ECDSA P-256 or P-384, or Ed25519, and ECDHE with AES-GCM or ChaCha20".to_owned(),
+        )),
+        Error::AlertReceived(AlertDescription::ProtocolVersion) => {
+            config("the server accepts neither TLS 1.2 nor TLS 1.3: enable one of them")
         }
         Error::AlertReceived(
             AlertDescription::BadCertificate
             | AlertDescription::UnknownCA
             | AlertDescription::CertificateExpired
             | AlertDescription::CertificateUnknown
+            | AlertDescription::UnsupportedCertificate
             | AlertDescription::CertificateRevoked,
         ) => Some((
             ErrorKind::PermissionDenied,
-            "the server refuses the client certificate of tls_cert".to_owned(),
+            "the server refuses the client certificate of tls_cert: it must be unexpired, issued for clients, and signed by an authority that the server trusts".to_owned(),
         )),
         _ => config("the TLS handshake failed: check the versions and ciphers that the server accepts"),
     }
