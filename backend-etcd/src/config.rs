@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_backend_common::net::Schemes;
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
 
-use crate::{SCHEME, env};
+use crate::{SCHEME, env, foreign};
 
 /// How to reach the servers. Made by [`EtcdConfig::new`] or [`EtcdConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]
@@ -104,6 +104,8 @@ impl EtcdConfig {
     /// | `tls_ca`, `tls_cert`, `tls_key` | PEM files | |
     /// | `tls_server_name` | the name in the servers' certificates | the host |
     ///
+    /// The spellings of other etcd clients are accepted too: see [Parameters](crate#parameters).
+    ///
     /// What the URL does not say is taken from the environment, as `etcdctl` does: `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`,
     /// `ETCDCTL_PASSWORD`, and with TLS `ETCDCTL_CACERT`, `ETCDCTL_CERT`, `ETCDCTL_KEY`.
     ///
@@ -132,15 +134,18 @@ impl EtcdConfig {
             config.user = Some(user).filter(|user| !user.is_empty());
             config.password = password.map(Secret::new);
         }
-        for param in PARAMS.read(params) {
-            config.set(&param?)?;
-        }
+        foreign::apply(&mut config, params)?;
         env::fill(&mut config, |name| std::env::var(name).ok())?;
         config.validate()?;
         Ok(config)
     }
 
-    fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
+    /// Whether [`EtcdConfig::from_params`] recognises this parameter: one of [`EtcdConfig::PARAMS`], or another client's.
+    pub fn knows_param(name: &str) -> bool {
+        foreign::is_known(name)
+    }
+
+    pub(crate) fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
         match param.name() {
             "connect_timeout" => self.connect_timeout = param.time()?,
             "op_timeout" => self.op_timeout = param.time()?,
@@ -178,8 +183,7 @@ impl EtcdConfig {
             return Err(PARAMS.contradiction(why));
         }
         if self.tls.insecure {
-            let why =
-                "etcd stores have no tls_insecure: give the authority of the servers' certificates in tls_ca";
+            let why = "etcd stores always verify the server (no tls_insecure or insecure-skip-tls-verify): give the authority of the servers' certificates in tls_ca";
             return Err(PARAMS.contradiction(why));
         }
         self.tls.validate(&PARAMS, self.encrypted, "etcds://")

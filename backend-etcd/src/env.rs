@@ -23,6 +23,12 @@ pub(crate) fn fill(
     if config.endpoints.is_empty()
         && let Some(list) = var("ETCDCTL_ENDPOINTS")
     {
+        // etcdctl would encrypt these connections, and the password with them.
+        let wants_tls = var("ETCDCTL_CACERT").or_else(|| var("ETCDCTL_CERT")).is_some();
+        if wants_tls && !config.encrypted && !list.contains("://") {
+            let why = "ETCDCTL_CACERT or ETCDCTL_CERT asks for TLS to ETCDCTL_ENDPOINTS: begin the store URL with etcds://, or the endpoints with http://";
+            return Err(PARAMS.contradiction(why));
+        }
         let endpoints = list.split(',').map(|text| endpoint(text.trim(), config.encrypted));
         config.endpoints = endpoints.collect::<Result<_, _>>()?;
     }
@@ -113,6 +119,14 @@ mod tests {
             filled(encrypted, &[("ETCDCTL_ENDPOINTS", "https://a:1")]).expect("legal").endpoints.len(),
             1
         );
+    }
+
+    #[test]
+    fn certificates_for_bare_endpoints_are_not_ignored() {
+        let with =
+            |list| filled(EtcdConfig::new([]), &[("ETCDCTL_ENDPOINTS", list), ("ETCDCTL_CACERT", "/ca")]);
+        assert!(with("a:1").expect_err("TLS was meant").to_string().contains("etcds://"));
+        assert!(with("http://a:1").is_ok());
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod env;
 mod error;
 pub mod examine;
 mod fence;
+mod foreign;
 #[cfg(test)]
 mod golden;
 mod janitor;

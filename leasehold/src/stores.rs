@@ -185,7 +185,10 @@ async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseB
 #[cfg(feature = "etcd")]
 async fn etcd(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_etcd::{EtcdBackend, EtcdConfig};
-    refuse_unknown(url, EtcdConfig::PARAMS)?;
+    let given = url.params().iter().map(|(name, _)| name.as_str());
+    let mut known = EtcdConfig::PARAMS.to_vec();
+    known.extend(given.filter(|name| EtcdConfig::knows_param(name) && !EtcdConfig::PARAMS.contains(name)));
+    refuse_unknown(url, &known)?;
     let params = url.params().iter().map(|(name, value)| (name, value));
     let config = EtcdConfig::from_params(url.scheme(), url.hosts()?, url.path(), url.user_info()?, params)
         .map_err(leasehold_core::BackendError::from)?;
