@@ -80,6 +80,12 @@ impl EtcdBackend {
         (classes, chunks, streams, self.store.stale.load(std::sync::atomic::Ordering::Relaxed))
     }
 
+    /// For tests: how many of this process's grants were looked up so far.
+    #[doc(hidden)]
+    pub fn work(&self) -> u64 {
+        self.store.table.lookups()
+    }
+
     /// For tests: with `true`, every delete of a grant whose time is over fails from now on.
     #[doc(hidden)]
     pub fn keep_ends(&self, keeps: bool) {

@@ -9,7 +9,6 @@
 //!    asks in the owner's name later writes the key anew.
 //! 3. So the delete compares record and revision as they were read: it meets what nobody knew of, and nothing later.
 
-use std::collections::HashSet;
 use std::sync::{Arc, Weak};
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp};
@@ -37,9 +36,8 @@ async fn clean(store: Weak<Store>, chunk: Arc<Chunk>) {
     let Ok(keys) = keys_of(&store.link, OP, chunk.id, store.link.give_up(chunk.granted)).await else {
         return;
     };
-    let held: HashSet<LeaseName> = store.table.names();
     let names = keys.iter().filter_map(|key| store.keys.name_of(key));
-    for name in names.filter(|name| !held.contains(name)) {
+    for name in names.filter(|name| !store.table.has_name(name)) {
         if store.clean_one(&chunk, &name).await.is_err() {
             return;
         }

@@ -14,7 +14,29 @@ const AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// All places of this process, by owner.
 #[derive(Debug, Default)]
 pub(crate) struct Places {
-    inner: Mutex<HashMap<OwnerId, Entry>>,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    entries: HashMap<OwnerId, Entry>,
+    /// The owner of each place, by its key.
+    owners: HashMap<String, OwnerId>,
+}
+
+impl Inner {
+    fn insert(&mut self, owner: OwnerId, entry: Entry) -> Option<Entry> {
+        let old = self.remove(&owner);
+        self.owners.insert(entry.place.key.clone(), owner);
+        self.entries.insert(owner, entry);
+        old
+    }
+
+    fn remove(&mut self, owner: &OwnerId) -> Option<Entry> {
+        let entry = self.entries.remove(owner)?;
+        self.owners.remove(&entry.place.key);
+        Some(entry)
+    }
 }
 
 #[derive(Debug)]
@@ -59,7 +81,7 @@ pub(crate) struct Before {
 }
 
 impl Places {
-    fn lock(&self) -> MutexGuard<'_, HashMap<OwnerId, Entry>> {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -75,7 +97,7 @@ impl Places {
 
     /// The place stands since this revision.
     pub(crate) fn stands(&self, owner: &OwnerId, created: i64) {
-        if let Some(entry) = self.lock().get_mut(owner) {
+        if let Some(entry) = self.lock().entries.get_mut(owner) {
             entry.place.created = created;
         }
     }
@@ -83,7 +105,7 @@ impl Places {
     /// The place that was made at this revision is on another etcd lease from here on.
     pub(crate) fn moved(&self, owner: &OwnerId, created: i64, mut seat: Seat) {
         let mut inner = self.lock();
-        if let Some(entry) = inner.get_mut(owner).filter(|entry| entry.place.created == created) {
+        if let Some(entry) = inner.entries.get_mut(owner).filter(|entry| entry.place.created == created) {
             entry.place.chunk = Arc::clone(&seat.chunk);
             std::mem::swap(&mut entry.seat, &mut seat);
         }
@@ -94,13 +116,13 @@ impl Places {
     /// The owner's place in the line of `name`, which asking keeps for another while.
     pub(crate) fn of(&self, owner: &OwnerId, name: &LeaseName, now: BootTime) -> Option<Place> {
         let mut inner = self.lock();
-        let entry = inner.get_mut(owner).filter(|entry| entry.name == *name && entry.stands())?;
+        let entry = inner.entries.get_mut(owner).filter(|entry| entry.name == *name && entry.stands())?;
         entry.until = now + entry.place.chunk.granted;
         Some(entry.place.clone())
     }
 
     pub(crate) fn set_position(&self, owner: &OwnerId, position: Position) {
-        if let Some(entry) = self.lock().get_mut(owner) {
+        if let Some(entry) = self.lock().entries.get_mut(owner) {
             entry.place.position = position;
         }
     }
@@ -108,7 +130,7 @@ impl Places {
     /// The owner waits no more: the sweeper deletes the place. False when it has none.
     pub(crate) fn leave(&self, owner: &OwnerId) -> bool {
         let mut inner = self.lock();
-        let Some(entry) = inner.get_mut(owner) else { return false };
+        let Some(entry) = inner.entries.get_mut(owner) else { return false };
         (entry.until, entry.is_leaving) = (BootTime::default(), true);
         true
     }
@@ -122,15 +144,23 @@ impl Places {
     /// As [`Places::remove`], unless the owner stands in line anew.
     pub(crate) fn remove_left(&self, owner: &OwnerId) {
         let mut inner = self.lock();
-        let gone =
-            if inner.get(owner).is_some_and(|entry| entry.is_leaving) { inner.remove(owner) } else { None };
+        let gone = if inner.entries.get(owner).is_some_and(|entry| entry.is_leaving) {
+            inner.remove(owner)
+        } else {
+            None
+        };
         drop(inner);
         drop(gone);
     }
 
     /// Whether somebody here stands there, or has just asked to.
     pub(crate) fn knows(&self, key: &str) -> bool {
-        self.lock().values().any(|entry| !entry.is_leaving && entry.place.key == key)
+        let inner = self.lock();
+        inner
+            .owners
+            .get(key)
+            .and_then(|owner| inner.entries.get(owner))
+            .is_some_and(|entry| !entry.is_leaving)
     }
 
     /// Places to be deleted now, and the moment of the next one.
@@ -138,17 +168,18 @@ impl Places {
         let mut inner = self.lock();
         // Gone with its lease.
         let over: Vec<OwnerId> = inner
+            .entries
             .iter()
             .filter(|(_, entry)| entry.is_leaving && entry.place.chunk.is_over(now))
             .map(|(owner, _)| *owner)
             .collect();
         let gone: Vec<Option<Entry>> = over.iter().map(|owner| inner.remove(owner)).collect();
         let mut due = Vec::new();
-        for (owner, entry) in inner.iter_mut().filter(|(_, entry)| entry.until <= now) {
+        for (owner, entry) in inner.entries.iter_mut().filter(|(_, entry)| entry.until <= now) {
             (entry.is_leaving, entry.until) = (true, now + AGAIN_AFTER);
             due.push((*owner, entry.place.clone()));
         }
-        let next = inner.values().map(|entry| entry.until).min();
+        let next = inner.entries.values().map(|entry| entry.until).min();
         drop(inner);
         drop(gone);
         (due, next)
@@ -157,7 +188,7 @@ impl Places {
     /// Takes everything out, when the backend is closed.
     pub(crate) fn close(&self) -> Vec<Place> {
         let all = std::mem::take(&mut *self.lock());
-        all.into_values().map(|entry| entry.place).collect()
+        all.entries.into_values().map(|entry| entry.place).collect()
     }
 }
 

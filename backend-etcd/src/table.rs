@@ -18,7 +18,9 @@
 //! * A key that no entry tells of: see `janitor.rs`. Places in lines are swept too, see `line.rs`.
 //! * The process stands still: the etcd lease runs out by itself.
 
-use std::collections::{HashMap, HashSet};
+mod entries;
+
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -30,6 +32,7 @@ use leasehold_backend_common::Pauses;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, LeaseName, OwnerId};
 use tokio::sync::Notify;
 
+use self::entries::Entries;
 use crate::chunk::{Chunk, Seat};
 use crate::core::{ASIDE_TTL_S, Store, TRIES_MAX, is_same};
 use crate::error::busy;
@@ -40,6 +43,8 @@ use crate::release::Ended;
 const ENDS_AT_ONCE: usize = 16;
 /// The sweeper looks at least so often: leases that nobody is on any more are forgotten then.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The sweeper is woken for every waiter that leaves, but goes through all etcd leases and moves at most so often.
+const TIDY_EVERY: Duration = Duration::from_millis(250);
 /// How long the seat of a move is kept of which nothing more is heard: longer than anything is under way.
 const MOVES_FOR: Duration = Duration::from_secs(ASIDE_TTL_S);
 
@@ -87,7 +92,7 @@ pub(crate) struct Table {
 
 #[derive(Debug, Default)]
 struct Inner {
-    entries: HashMap<OwnerId, Entry>,
+    entries: Entries,
     moves: HashMap<OwnerId, Moves>,
     /// When the sweeper looks again at the latest.
     next_look: BootTime,
@@ -172,50 +177,55 @@ impl Table {
         })
     }
 
-    /// The names of all grants.
-    pub(crate) fn names(&self) -> HashSet<LeaseName> {
-        self.lock().entries.values().map(|entry| entry.name.clone()).collect()
+    /// Whether this name is granted to any owner here.
+    pub(crate) fn has_name(&self, name: &LeaseName) -> bool {
+        self.lock().entries.has_name(name)
+    }
+
+    /// How many entries were looked up so far.
+    pub(crate) fn lookups(&self) -> u64 {
+        self.lock().entries.lookups()
     }
 
     /// Whether a key of this owner is known, or just being moved.
     pub(crate) fn knows(&self, owner: &OwnerId) -> bool {
         let inner = self.lock();
-        inner.entries.contains_key(owner) || inner.moves.get(owner).is_some_and(|moves| moves.under_way > 0)
+        inner.entries.get(owner).is_some() || inner.moves.get(owner).is_some_and(|moves| moves.under_way > 0)
     }
 
     /// Moves the end of a grant that was seen; false when it is over meanwhile, or was written anew.
     pub(crate) fn renewed(&self, owner: &OwnerId, modified: i64, expires: BootTime) -> bool {
-        let mut inner = self.lock();
-        match inner.entries.get_mut(owner).filter(|entry| entry.modified == modified && !entry.is_ending) {
-            Some(entry) => {
+        let extend = |entry: &mut Entry| {
+            let is_alive = entry.modified == modified && !entry.is_ending;
+            if is_alive {
                 entry.expires = entry.expires.max(expires);
-                true
             }
-            None => false,
-        }
+            is_alive
+        };
+        self.lock().entries.update(owner, extend).unwrap_or(false)
     }
 
     /// Marks the beginning of a release.
     pub(crate) fn begin_end(&self, owner: &OwnerId, name: &LeaseName, keep_for: Duration) {
-        if let Some(entry) = self.lock().entries.get_mut(owner).filter(|entry| entry.name == *name) {
-            (entry.is_ending, entry.keep_for) = (true, keep_for);
-        }
+        self.lock().entries.update(owner, |entry| {
+            if entry.name == *name {
+                (entry.is_ending, entry.keep_for) = (true, keep_for);
+            }
+        });
     }
 
     /// The release has done nothing.
     pub(crate) fn take_back_end(&self, owner: &OwnerId) {
-        if let Some(entry) = self.lock().entries.get_mut(owner) {
-            (entry.is_ending, entry.keep_for) = (false, Duration::ZERO);
-        }
+        self.lock()
+            .entries
+            .update(owner, |entry| (entry.is_ending, entry.keep_for) = (false, Duration::ZERO));
         // Meanwhile the sweeper may have passed over its end.
         self.ring();
     }
 
     /// The grant is over: the sweeper ends what may be left.
     pub(crate) fn end_now(&self, owner: &OwnerId, now: BootTime) {
-        if let Some(entry) = self.lock().entries.get_mut(owner) {
-            (entry.expires, entry.is_ending) = (now, false);
-        }
+        self.lock().entries.update(owner, |entry| (entry.expires, entry.is_ending) = (now, false));
         self.changed.notify_one();
     }
 
@@ -236,33 +246,35 @@ impl Table {
 
     /// Marks what is over at `now` as ending, and returns it, with the moment of the next end.
     fn due(&self, now: BootTime) -> (Vec<Due>, BootTime) {
-        let (mut due, mut next) = (Vec::new(), now + LOOK_EVERY);
+        let mut due = Vec::new();
         let mut inner = self.lock();
-        let Inner { entries, moves, next_look } = &mut *inner;
-        for moves in moves.values_mut() {
+        while let Some((_, owner)) = inner.entries.earliest().filter(|(expires, _)| *expires <= now) {
+            due.extend(inner.entries.update(&owner, |entry| {
+                entry.is_ending = true;
+                Due {
+                    owner,
+                    name: entry.name.clone(),
+                    key: entry.key.clone(),
+                    value: Arc::clone(&entry.value),
+                    created: entry.created,
+                    modified: entry.modified,
+                    chunk: Arc::clone(&entry.seat.chunk),
+                    expires: entry.expires,
+                    keep_for: entry.keep_for,
+                }
+            }));
+        }
+        let latest = now + LOOK_EVERY;
+        inner.next_look = inner.entries.earliest().map_or(latest, |(expires, _)| expires.min(latest));
+        (due, inner.next_look)
+    }
+
+    /// Gives up the seats of moves that cannot arrive any more.
+    fn forget_old_moves(&self, now: BootTime) {
+        self.lock().moves.retain(|_, moves| {
             moves.unknown.retain(|(since, _)| now < *since + MOVES_FOR);
-        }
-        moves.retain(|_, moves| moves.under_way > 0 || !moves.unknown.is_empty());
-        for (owner, entry) in entries.iter_mut().filter(|(_, entry)| !entry.is_ending) {
-            if entry.expires > now {
-                next = next.min(entry.expires);
-                continue;
-            }
-            entry.is_ending = true;
-            due.push(Due {
-                owner: *owner,
-                name: entry.name.clone(),
-                key: entry.key.clone(),
-                value: Arc::clone(&entry.value),
-                created: entry.created,
-                modified: entry.modified,
-                chunk: Arc::clone(&entry.seat.chunk),
-                expires: entry.expires,
-                keep_for: entry.keep_for,
-            });
-        }
-        *next_look = next;
-        (due, next)
+            moves.under_way > 0 || !moves.unknown.is_empty()
+        });
     }
 
     /// Wakes the sweeper.
@@ -328,12 +340,20 @@ impl Drop for Moving {
 
 /// Ends what is over, until the backend is gone.
 pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: BackendContext) {
+    let mut may_tidy = BootTime::default();
     loop {
         let Some(strong) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
         let now = strong.link.now();
         let (due, mut next) = table.due(now);
         let (left, then) = strong.places.due(now);
-        for other in [strong.pool.tidy(now), then].into_iter().flatten() {
+        let tidy_again = if now < may_tidy {
+            Some(may_tidy)
+        } else {
+            may_tidy = now + TIDY_EVERY;
+            table.forget_old_moves(now);
+            strong.pool.tidy(now)
+        };
+        for other in [tidy_again, then].into_iter().flatten() {
             next = next.min(other);
         }
         drop(strong);

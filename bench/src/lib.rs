@@ -16,6 +16,7 @@ pub mod baseline;
 pub mod beside;
 pub mod counting_clock;
 pub mod etcd;
+pub mod etcd_held;
 pub mod handover;
 pub mod held;
 pub mod machine;

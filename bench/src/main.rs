@@ -6,15 +6,17 @@ use leasehold_bench::alloc::Counting;
 use leasehold_bench::beside::Effort;
 use leasehold_bench::memory::Failure;
 use leasehold_bench::report::Report;
-use leasehold_bench::{among, etcd, handover, memory, postgres, redis, sqlite, zk};
+use leasehold_bench::{among, etcd, etcd_held, handover, memory, postgres, redis, sqlite, zk};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
 const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
+       leasehold-bench [--json] [--check] etcd-held [COUNT...]
 
 Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
+etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with each COUNT
 
       --quick   fewer and shorter rounds: a look, not a measurement
       --ratios  only the rates beside the raw clients, on the servers
@@ -40,6 +42,7 @@ struct Options {
     json: bool,
     check: bool,
     stores: Vec<String>,
+    etcd_held: Option<Vec<usize>>,
 }
 
 fn options() -> Result<Options, String> {
@@ -51,7 +54,11 @@ fn options() -> Result<Options, String> {
             "--json" => options.json = true,
             "--check" => options.check = true,
             store if STORES.iter().any(|(name, _)| *name == store) => options.stores.push(arg),
-            _ => return Err(USAGE.to_owned()),
+            "etcd-held" => options.etcd_held = Some(Vec::new()),
+            count => match (&mut options.etcd_held, count.parse()) {
+                (Some(counts), Ok(count @ 1..)) => counts.push(count),
+                _ => return Err(USAGE.to_owned()),
+            },
         }
     }
     Ok(options)
@@ -62,6 +69,10 @@ fn measure(options: &Options) -> Result<Report, Failure> {
     let effort = Effort { ratios_only: options.ratios, ..effort };
     let is_wanted = |store: &str| options.stores.is_empty() || options.stores.iter().any(|s| s == store);
     let mut report = Report::default();
+    if let Some(counts) = &options.etcd_held {
+        etcd_held::measure(&mut report, if counts.is_empty() { &etcd_held::COUNTS } else { counts })?;
+        return Ok(report);
+    }
     for (store, measure) in STORES.iter().filter(|(store, _)| is_wanted(store)) {
         eprintln!("{store} ...");
         measure(&mut report, effort).map_err(|e| format!("{store}: {e}"))?;
