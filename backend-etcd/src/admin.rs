@@ -130,10 +130,12 @@ impl Store {
         let count = GetOptions::new().with_prefix().with_count_only();
         for some in names.chunks_mut(KEYS_MAX) {
             let places = |seen: &Inspection| TxnOp::get(self.keys.places(&seen.name), Some(count.clone()));
-            let look = Txn::new().and_then(some.iter().map(places).collect::<Vec<_>>());
-            let answer = self.link.txn(op, Does::Read, self.link.give_up(Duration::MAX), look).await;
-            let answer = answer.map_err(|failure| failure.into_error(op))?.value;
-            for (seen, counted) in some.iter_mut().zip(answer.op_responses()) {
+            let reads: Vec<_> = some.iter().map(places).collect();
+            let answers = self.link.read_all(op, self.link.give_up(Duration::MAX), &reads).await;
+            let answers = answers.map_err(|failure| failure.into_error(op))?;
+            for (seen, counted) in
+                some.iter_mut().zip(answers.iter().flat_map(|answer| answer.op_responses()))
+            {
                 if let TxnOpResponse::Get(counted) = counted {
                     seen.waiting = u64::try_from(counted.count()).ok();
                 }

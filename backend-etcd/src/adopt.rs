@@ -10,14 +10,11 @@ use std::time::Duration;
 use etcd_client::{PutOptions, Txn, TxnOp};
 use leasehold_core::{BackendError, BootTime, Claim, Effect, LostCause, Token};
 
-use crate::chunk::{Fresh, KEYS_MAX};
+use crate::chunk::Fresh;
 use crate::core::{Found, Store, TRIES_MAX, is_same};
 use crate::error::{Does, Failure, busy};
 use crate::record::KeyRecord;
 use crate::table::{Entry, Held, Moving};
-
-/// Most keys that one transaction moves: each takes two compares.
-pub(crate) const MOVES_MAX: usize = KEYS_MAX / 2;
 
 /// What became of somebody's own record.
 pub(crate) enum Adopted {
@@ -95,7 +92,7 @@ impl Store {
         Err(busy(op))
     }
 
-    /// Puts up to [`MOVES_MAX`] grants on leases of their ttl that were kept alive `since` that moment, all or none. Returns
+    /// Puts one transaction's worth of grants on leases of their ttl that were kept alive `since` that moment, all or none. Returns
     /// for each its anchor and ttl; none for a grant that is not as it was known.
     ///
     /// # Errors

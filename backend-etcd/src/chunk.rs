@@ -22,6 +22,8 @@
 //! * Whoever asks for a keep-alive or a new lease may stop polling, and others wait for the same: both run on the I/O
 //!   thread, with their locks ([`Link::on_io`]).
 //! * Keep-alives alone get no answer: whoever wants to join goes on with a new lease, after a second ([`Pool::join`]).
+//! * The server limits the streams of a connection: at most [`STREAMS_MAX`] stay open between keep-alives.
+//! * A gRPC proxy answers keep-alives itself: see [`crate::proxy`].
 //! * The lease is gone: its answer has no ttl, or the first call of a stream fails ([`Failure::LeaseGone`]).
 //! * A key is moved to a chunk, and the answer is lost: its seat is kept ([`crate::table::Moving`]).
 
@@ -36,13 +38,18 @@ use etcd_client::{
 };
 use futures_util::future::{Either, select};
 use leasehold_core::{BackendError, BootTime, ErrorKind};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::{Does, Failure, refused, timed_out};
 use crate::link::{Headed, Link};
 use crate::members::{Abort, HUNG_AFTER};
+use crate::proxy;
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
 pub(crate) const KEYS_MAX: usize = 128;
+/// Most keep-alive streams that stay open. Servers and load balancers may allow as few as 100 streams on a connection, and
+/// every request would queue behind idle ones.
+pub(crate) const STREAMS_MAX: usize = 32;
 
 /// One etcd lease, and who is on it.
 #[derive(Debug)]
@@ -80,8 +87,10 @@ impl State {
 /// A keep-alive that was answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Kept {
-    /// The boot clock before it was sent.
+    /// The boot clock before it was sent; behind a proxy, the earliest time at which it can have arrived.
     pub(crate) sent: BootTime,
+    /// The boot clock before the request that was answered.
+    asked: BootTime,
     /// The term of whoever answered it.
     term: u64,
 }
@@ -100,7 +109,7 @@ struct Stream {
     /// Over which connection.
     conn: u64,
     /// See [`Chunk::close_stream_with`].
-    _closer: Option<Abort>,
+    _closer: Option<(Abort, OwnedSemaphorePermit)>,
 }
 
 impl Stream {
@@ -108,6 +117,15 @@ impl Stream {
         self.keeper.keep_alive().await?;
         self.answers.message().await
     }
+}
+
+/// Closes a keep-alive stream in order. Dropping it would reset it, and HTTP/2 peers end a connection with many resets.
+pub(crate) fn finish(link: &Link, keeper: LeaseKeeper, mut answers: LeaseKeepAliveStream) {
+    drop(keeper);
+    let (context, until) = (link.context.clone(), link.now() + HUNG_AFTER);
+    drop(link.context.io().spawn(async move {
+        select(pin!(answers.message()), context.sleep_until(until)).await;
+    }));
 }
 
 /// The first exchange of a stream.
@@ -170,6 +188,14 @@ impl Chunk {
     pub(crate) fn retire(&self) {
         // A defect for the tests.
         self.state().is_retired |= !leasehold_core::mutant!(EtcdChunkNeverRetired);
+    }
+
+    /// Retires it if it is behind a proxy that cannot keep it alive; returns whether it is retired.
+    pub(crate) fn must_be_left(&self, link: &Link) -> bool {
+        if link.members.is_proxied() && !proxy::can_keep_alive(link, self.granted) {
+            self.retire();
+        }
+        self.is_retired()
     }
 
     /// The server does not know the lease any more.
@@ -240,13 +266,23 @@ impl Chunk {
             if state.is_gone {
                 return Err(Failure::LeaseGone);
             }
-            if state.kept.sent >= asked {
+            if state.kept.asked >= asked {
                 return Ok(state.kept);
             }
         }
         if link.stalls_keep_alives.load(Ordering::Relaxed) {
             link.context.sleep_until(give_up).await;
             return Err(timed_out(op, Does::Read, link.now().since(asked)).into());
+        }
+        if link.members.is_proxied() {
+            *slot = None;
+            return match proxy::keep_alive(link, op, (self.id, self.granted), give_up).await {
+                Ok(proxy::Evidence { asked, anchor, term }) => {
+                    Ok(self.note(Kept { sent: anchor, asked, term }))
+                }
+                Err(Failure::LeaseGone) => Err(self.gone()),
+                Err(failure) => Err(failure),
+            };
         }
         let current = link.members.current().map(|conn| conn.id);
         if let Some(mut stream) = slot.take().filter(|stream| Some(stream.conn) == current) {
@@ -280,8 +316,18 @@ impl Chunk {
             }
         });
         match opening.await.map(|answered| answered.value) {
+            Ok(_) if link.members.is_proxied() => {
+                let message =
+                    "the keep-alive failed over to a gRPC proxy, whose answer proves nothing; retry it";
+                Err(refused(op, ErrorKind::Unavailable, message).into())
+            }
             Ok(Opened { stream, answer: Some(answer), sent }) if answer.ttl() > 0 => {
-                *slot = Some(Stream { _closer: Some(self.close_stream_with(link, stream.conn)), ..stream });
+                if let Ok(permit) = Arc::clone(&link.streams).try_acquire_owned() {
+                    let closer = self.close_stream_with(link, stream.conn);
+                    *slot = Some(Stream { _closer: Some((closer, permit)), ..stream });
+                } else {
+                    finish(link, stream.keeper, stream.answers);
+                }
                 Ok(self.kept(sent, &answer))
             }
             Ok(Opened { answer: Some(_), .. }) | Err(Failure::LeaseGone) => Err(self.gone()),
@@ -308,9 +354,12 @@ impl Chunk {
 
     fn kept(&self, sent: BootTime, answer: &LeaseKeepAliveResponse) -> Kept {
         let term = answer.header().map_or(0, ResponseHeader::raft_term);
-        let kept = Kept { sent, term };
+        self.note(Kept { sent, asked: sent, term })
+    }
+
+    fn note(&self, kept: Kept) -> Kept {
         self.state().kept = kept;
-        self.retire_unless_of(term);
+        self.retire_unless_of(kept.term);
         kept
     }
 
@@ -457,15 +506,19 @@ impl Pool {
 }
 
 /// A seat on a lease that needs no call.
-fn sit_at_once(chunks: &mut Vec<Arc<Chunk>>, fresh: Fresh, now: BootTime) -> Option<Seat> {
-    chunks.retain(|chunk| !chunk.is_over(now));
-    let is_fresh = |chunk: &&Arc<Chunk>| match fresh {
+fn sit_at_once(chunks: &mut [Arc<Chunk>], fresh: Fresh, now: BootTime) -> Option<Seat> {
+    let is_fresh = |chunk: &Chunk| match fresh {
         // A defect for the tests: any lease is good enough that has not run out.
         _ if leasehold_core::mutant!(EtcdAnchorOfTheAcquire) => true,
         Fresh::Enough => now.since(chunk.anchor()) < chunk.granted / 4,
         Fresh::Since(moment) => chunk.anchor() >= moment,
     };
-    chunks.iter().filter(is_fresh).find_map(Chunk::sit)
+    // The lease that was joined last is kept at the end, so that filling it does not go through all the full ones.
+    let mut usable =
+        chunks.iter().enumerate().rev().filter(|(_, chunk)| is_fresh(chunk) && !chunk.is_over(now));
+    let (at, seat) = usable.find_map(|(at, chunk)| Some((at, chunk.sit()?)))?;
+    chunks.swap(at, chunks.len() - 1);
+    Some(seat)
 }
 
 /// A seat on a lease that is kept alive first, or made. Others wait for the class meanwhile: only for [`Link::on_io`].
@@ -481,12 +534,15 @@ async fn join_later(
     // Whoever is before us has a time limit too.
     let mut chunks = class.lock().await;
     let now = link.now();
+    chunks.retain(|chunk| !chunk.is_over(now));
     // Those first that need nothing: a lease whose keep-alives stall must not cost every acquire its time.
     if let Some(seat) = sit_at_once(&mut chunks, fresh, now) {
         return Ok(seat);
     }
     let is_young = |chunk: &Chunk| now.since(chunk.anchor()) < chunk.granted * 3 / 4;
-    for chunk in chunks.iter().filter(|chunk| chunk.state().has_room() && is_young(chunk)) {
+    // Behind a proxy a keep-alive takes half a second, and a new lease one round trip.
+    let is_direct = !link.members.is_proxied();
+    for chunk in chunks.iter().filter(|chunk| is_direct && chunk.state().has_room() && is_young(chunk)) {
         // One stream that hangs, and another.
         let patience = give_up.min(link.now() + HUNG_AFTER * 2);
         let kept = match chunk.keep_alive(link, op, patience).await {
@@ -521,7 +577,7 @@ async fn make(
     let (sent, term) = (link.now(), link.members.term());
     let (id, granted) = grant(link, op, ttl_s, give_up).await?;
     // Made by a majority: that needs no confirmation.
-    let kept = Kept { sent, term };
+    let kept = Kept { sent, asked: sent, term };
     let state = State { anchor: sent, kept, seats: 0, is_retired: false, is_gone: false, looked: sent };
     Ok(Arc::new(Chunk {
         id,

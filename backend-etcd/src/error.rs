@@ -11,6 +11,14 @@ use crate::config::URLS;
 const FULL: &str = "etcd's database is full (NOSPACE alarm) and takes no writes; nothing was granted. Compact and defragment it, then disarm the alarm";
 const DIVERGED: &str = "etcd's members have different data (CORRUPT alarm), and it takes no reads or writes. Replace the member that the alarm names, then disarm the alarm";
 
+const TOO_MANY_OPS: &str =
+    "the server takes too few operations in a transaction: leave --max-txn-ops at 128 or raise it";
+
+/// Whether a transaction was refused for the number of its operations.
+pub(crate) fn is_too_many_ops(error: &BackendError) -> bool {
+    error.message() == TOO_MANY_OPS
+}
+
 /// Whether the database takes no writes: from nobody, then.
 pub(crate) fn is_full(error: &BackendError) -> bool {
     error.message() == FULL
@@ -122,6 +130,7 @@ const DEADLINE_EXCEEDED: i32 = 4;
 const PERMISSION_DENIED: i32 = 7;
 const RESOURCE_EXHAUSTED: i32 = 8;
 const FAILED_PRECONDITION: i32 = 9;
+const OUT_OF_RANGE: i32 = 11;
 const INTERNAL: i32 = 13;
 const UNAVAILABLE: i32 = 14;
 const UNAUTHENTICATED: i32 = 16;
@@ -203,12 +212,19 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
             FULL.to_owned(),
         ),
         _ if words.contains("etcdserver: corrupt cluster") => (ErrorKind::Unavailable, does.unanswered(), DIVERGED.to_owned()),
-        RESOURCE_EXHAUSTED => (ErrorKind::Unavailable, refused, format!("the server is overloaded ({said})")),
-        INVALID_ARGUMENT if words.contains("too many operations") => (
+        // etcd's own limit, and that of gRPC, which is 512 KiB above it.
+        INVALID_ARGUMENT | RESOURCE_EXHAUSTED if words.contains("request is too large") || words.contains("larger than max") => (
             ErrorKind::ConfigInvalid,
             refused,
-            "the server takes too few operations in a transaction: leave --max-txn-ops at 128 or raise it".to_owned(),
+            "the request is larger than the server accepts: shorten the value or text, or raise etcd's --max-request-bytes".to_owned(),
         ),
+        OUT_OF_RANGE if words.contains("message length too large") => (
+            ErrorKind::Corrupt,
+            does.unanswered(),
+            "the reply exceeds 4 MiB, so another program keeps large values under the store's prefix: give leasehold a prefix of its own".to_owned(),
+        ),
+        RESOURCE_EXHAUSTED => (ErrorKind::Unavailable, refused, format!("the server is overloaded ({said})")),
+        INVALID_ARGUMENT if words.contains("too many operations") => (ErrorKind::ConfigInvalid, refused, TOO_MANY_OPS.to_owned()),
         INVALID_ARGUMENT => (ErrorKind::Other, refused, format!("the server refuses the request ({said})")),
         UNAVAILABLE if words.contains("tcp connect error") || words.contains("dns error") => {
             // why: there was no connection to send it on.

@@ -67,7 +67,8 @@ impl Examine for EtcdBackend {
             let mut client = client.cluster_client();
             async move { client.member_list().await }
         });
-        if let Some(answer) = told(members.await)? {
+        // A gRPC proxy lists itself instead of the members.
+        if let Some(answer) = told(members.await)?.filter(|answer| !crate::proxy::is_author(answer)) {
             found
                 .extend(members_found(answer.members().iter().filter(|member| !member.is_learner()).count()));
         }

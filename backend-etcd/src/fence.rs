@@ -38,6 +38,9 @@ use crate::error::{Does, busy};
 use crate::keys::{Keys, end_of};
 use crate::record::{corrupt, digits, undigits};
 
+/// Keys in one read of a list. The longest has 2,312 bytes, and the gRPC client accepts messages of 4 MiB.
+const KEYS_AT_ONCE: i64 = 1_000;
+
 /// A condition for a transaction of your own: no larger token than `token` was seen under the name, in the store of
 /// this prefix. It is false also when none was seen at all: advance the mark once, when the work begins.
 pub fn fence_compare(prefix: &str, name: &LeaseName, token: Token) -> Compare {
@@ -84,15 +87,22 @@ impl FencedStore for EtcdBackend {
     async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "list";
         let link = &self.store.link;
-        let give_up = link.give_up(Duration::MAX);
         let (all, start) = (self.store.keys.values(name), self.store.keys.value(name, prefix));
-        let options = GetOptions::new().with_range(end_of(&start)).with_keys_only();
-        let read = link.get(OP, give_up, &start, Some(options)).await;
-        let read = read.map_err(|failure| failure.into_error(OP))?;
-        let key = |kv: &etcd_client::KeyValue| {
-            Some(std::str::from_utf8(kv.key()).ok()?.strip_prefix(&*all)?.to_owned())
-        };
-        Ok(read.kvs().iter().filter_map(key).collect())
+        let options = GetOptions::new().with_range(end_of(&start)).with_keys_only().with_limit(KEYS_AT_ONCE);
+        let (mut keys, mut from, mut revision) = (Vec::new(), start, 0);
+        loop {
+            let options = options.clone().with_revision(revision);
+            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await;
+            let read = read.map_err(|failure| failure.into_error(OP))?;
+            let page = read.kvs().iter().filter_map(|kv| kv.key_str().ok()?.strip_prefix(&*all));
+            keys.extend(page.map(str::to_owned));
+            let Some(last) = read.kvs().last().filter(|_| read.more()) else { return Ok(keys) };
+            from = format!("{}\0", last.key_str().map_err(|_| corrupt(OP, "key of a fenced value"))?);
+            // All pages show the revision of the first.
+            if revision == 0 {
+                revision = read.header().map_or(0, |header| header.revision());
+            }
+        }
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {

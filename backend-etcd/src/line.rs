@@ -273,6 +273,9 @@ impl Store {
             if chunk.is_kept() {
                 self.look_after(chunk);
                 if chunk.is_aging(self.link.now()) {
+                    if chunk.must_be_left(&self.link) {
+                        continue;
+                    }
                     let give_up = self.link.give_up(chunk.granted / 4);
                     if let Err(Failure::LeaseGone) = chunk.keep_alive(&self.link, op, give_up).await {
                         return;

@@ -26,7 +26,7 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{
@@ -37,8 +37,10 @@ use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use leasehold_backend_common::WithoutSecret as _;
 use leasehold_core::{BackendContext, BackendError, BootTime, Effect};
+use tokio::sync::Semaphore;
 
 use crate::EtcdConfig;
+use crate::chunk::{KEYS_MAX, STREAMS_MAX};
 use crate::error::{
     Does, Failure, closed, cut_off, is_away, is_stale_login, native, other_cluster, stopped, timed_out,
 };
@@ -54,6 +56,10 @@ pub(crate) struct Link {
     pub(crate) members: Arc<Members>,
     closed: AtomicBool,
     calls: AtomicU64,
+    /// The most reads in one transaction: see [`Link::read_all`].
+    pub(crate) txn_ops: AtomicUsize,
+    /// One permit for each keep-alive stream that stays open.
+    pub(crate) streams: Arc<Semaphore>,
     /// For tests: keep-alives get no answer.
     pub(crate) stalls_keep_alives: AtomicBool,
 }
@@ -104,6 +110,8 @@ impl Link {
             members,
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
+            txn_ops: AtomicUsize::new(KEYS_MAX),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             stalls_keep_alives: AtomicBool::new(false),
         }))
     }

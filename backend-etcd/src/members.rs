@@ -17,7 +17,7 @@
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use etcd_client::{
     Certificate, Client, ConnectOptions, Identity, KvClient, ResponseHeader, StatusResponse, TlsOptions,
 };
 use futures_util::StreamExt;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join, select};
 use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::{Stamp, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
@@ -106,6 +106,8 @@ pub(crate) struct Members {
     term: AtomicU64,
     /// An endpoint that was silent at connect and belongs to another cluster, with the id of that cluster.
     foreign: OnceLock<(usize, u64)>,
+    /// An endpoint is a gRPC proxy. It is never reset: calls fail over between the endpoints.
+    is_proxied: AtomicBool,
 }
 
 #[derive(Clone, Default)]
@@ -133,6 +135,7 @@ impl Members {
             cluster: OnceLock::new(),
             term: AtomicU64::new(0),
             foreign: OnceLock::new(),
+            is_proxied: AtomicBool::new(false),
         });
         let all = &members;
         let mut opening: FuturesUnordered<_> = (0..all.len()).map(|at| all.open(at, give_up)).collect();
@@ -188,7 +191,7 @@ impl Members {
             let status = loop {
                 let next = context.now() + VERIFY_EVERY;
                 let timeout = context.sleep_until(context.now() + limit);
-                if let Either::Left((Ok((_, status)), _)) =
+                if let Either::Left((Ok((_, status, _)), _)) =
                     select(pin!(dial(url.clone(), options.clone())), timeout).await
                 {
                     break status;
@@ -228,6 +231,11 @@ impl Members {
     /// Whether there is somebody else to be asked.
     pub(crate) fn are_several(&self) -> bool {
         self.len() > 1
+    }
+
+    /// Whether a connection of this backend has led to a gRPC proxy.
+    pub(crate) fn is_proxied(&self) -> bool {
+        self.is_proxied.load(Ordering::Acquire)
     }
 
     fn credentials(&self) -> Stamp {
@@ -348,7 +356,7 @@ impl Members {
         // A member that is frozen would keep it for ever.
         let _abort = Abort(opening.abort_handle());
         let started = self.context.now();
-        let (client, status) = match select(opening, self.context.sleep_until(give_up)).await {
+        let (client, status, is_proxy) = match select(opening, self.context.sleep_until(give_up)).await {
             Either::Left((Ok(Ok(opened)), _)) => opened,
             Either::Left((Ok(Err(error)), _)) => {
                 let has_no_leader = has_no_leader(&error);
@@ -375,6 +383,7 @@ impl Members {
                 return Err(Opening { is_of_another_cluster: true, ..error.into() });
             }
         }
+        self.is_proxied.fetch_or(is_proxy, Ordering::AcqRel);
         let id = self.made.fetch_add(1, Ordering::Relaxed) + 1;
         let answered = AtomicU64::new(self.context.now().as_nanos());
         let runtimes = Runtimes::default();
@@ -388,17 +397,21 @@ fn target(config: &EtcdConfig, at: usize) -> Result<(String, ConnectOptions), Ba
     Ok((format!("{scheme}://{}", config.endpoints[at].authority()), options(config)?))
 }
 
-/// Connects, and asks the member for its status.
-async fn dial(url: String, options: ConnectOptions) -> Result<(Client, StatusResponse), etcd_client::Error> {
+/// Connects, and asks the member for its status and whether it is a gRPC proxy.
+async fn dial(
+    url: String,
+    options: ConnectOptions,
+) -> Result<(Client, StatusResponse, bool), etcd_client::Error> {
     let client = Client::connect([url], Some(options)).await?;
-    let status = client.maintenance_client().status().await?;
-    Ok((client, status))
+    let mut maintenance = client.maintenance_client();
+    let (status, is_proxy) = join(maintenance.status(), crate::proxy::detect(&client)).await;
+    Ok((client, status?, is_proxy?))
 }
 
 /// Connects to a member once more; none where that does not work, or leads to another cluster than this one.
 async fn connect_again(config: EtcdConfig, at: usize, cluster: Option<u64>) -> Option<Client> {
     let (url, options) = target(&config, at).ok()?;
-    let (client, status) = dial(url, options).await.ok()?;
+    let (client, status, _) = dial(url, options).await.ok()?;
     (status.header().map(ResponseHeader::cluster_id) == cluster).then_some(client)
 }
 

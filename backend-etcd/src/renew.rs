@@ -21,14 +21,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{TxnOp, TxnOpResponse};
 use futures_util::future::join_all;
 use leasehold_core::{BackendError, BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
 
-use crate::adopt::{Adopted, MOVES_MAX};
-use crate::chunk::{Chunk, KEYS_MAX, seconds};
+use crate::adopt::Adopted;
+use crate::chunk::{Chunk, seconds};
 use crate::core::Store;
-use crate::error::{Does, Failure, refused};
+use crate::error::{Failure, refused};
 use crate::table::Held;
 
 pub(crate) const OP: &str = "renew";
@@ -87,8 +87,10 @@ impl Store {
                 return join_all(ones).await;
             }
             Ok(None) => {
+                // Each key takes two compares.
+                let at_once = (self.link.txn_ops.load(Ordering::Relaxed) / 2).max(1);
                 let moves =
-                    held.chunks(MOVES_MAX).map(|some| self.renew_elsewhere(renewals, some, asked, give_up));
+                    held.chunks(at_once).map(|some| self.renew_elsewhere(renewals, some, asked, give_up));
                 return join_all(moves).await.into_iter().flatten().collect();
             }
             Err(Failure::Error(error)) => {
@@ -121,15 +123,14 @@ impl Store {
         held: &[(usize, Held)],
         give_up: BootTime,
     ) -> Result<Option<(BootTime, Vec<bool>)>, Failure> {
-        if chunk.is_retired() {
+        if chunk.must_be_left(&self.link) {
             return Ok(None);
         }
         let before = self.tokens.seen();
         let kept = chunk.keep_alive(&self.link, OP, give_up).await?;
-        let mut all = Vec::with_capacity(held.len());
-        for some in held.chunks(KEYS_MAX) {
-            let gets: Vec<TxnOp> = some.iter().map(|(_, held)| TxnOp::get(held.key.as_str(), None)).collect();
-            let read = self.link.txn(OP, Does::Read, give_up, Txn::new().and_then(gets)).await?.value;
+        let gets: Vec<TxnOp> = held.iter().map(|(_, held)| TxnOp::get(held.key.as_str(), None)).collect();
+        let mut responses = Vec::with_capacity(held.len());
+        for read in self.link.read_all(OP, give_up, &gets).await? {
             self.stale.fetch_add(u64::from(!kept.is_of(read.header())), Ordering::Relaxed);
             let revision = read.header().map_or(0, |header| header.revision());
             // A restored copy is doubted, and the keys tell the rest.
@@ -137,9 +138,9 @@ impl Store {
             if !chunk.confirm(kept, read.header()) {
                 return Ok(None);
             }
-            all.extend(there(some, &read));
+            responses.extend(read.op_responses());
         }
-        Ok(Some((kept.sent, all)))
+        Ok(Some((kept.sent, there(held, &responses))))
     }
 
     /// Renews by moving the keys to a lease that was kept alive after they were `asked` for.
@@ -194,8 +195,7 @@ fn unsettled(error: BackendError) -> BackendError {
 }
 
 /// Whether each key still holds what its grant wrote, on its lease.
-fn there(held: &[(usize, Held)], read: &TxnResponse) -> Vec<bool> {
-    let responses = read.op_responses();
+fn there(held: &[(usize, Held)], responses: &[TxnOpResponse]) -> Vec<bool> {
     let is_there = |(at, (_, held)): (usize, &(usize, Held))| match responses.get(at) {
         // Defects for the tests.
         _ if leasehold_core::mutant!(EtcdKeepAliveProvesTheKey) => true,

@@ -26,7 +26,8 @@ leasehold_core::debug_as_display!(FenceError);
 /// in the same step; in the store of this prefix (`leasehold`, unless the URL has a path).
 ///
 /// Whether it did, [`fence_answer`] reads from the response. The writes are sent twice, since a name that nobody has
-/// presented a token for takes another comparison; they are carried out once.
+/// presented a token for takes another comparison; they are carried out once. So a stock server takes up to 63 writes
+/// (`--max-txn-ops`) and about 750 KiB (`--max-request-bytes`), and refuses a larger transaction as a whole.
 ///
 /// ```no_run
 /// # use leasehold_core::{LeaseName, Token};

@@ -3,6 +3,7 @@
 #![cfg(feature = "etcd")]
 
 use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::proxy::{Framing, Proxy};
 use leasehold_testkit::{Proc, eventually};
 
 use crate::common::{Bench, SOON, finish, finish_started};
@@ -60,4 +61,29 @@ fn endpoints_and_login_may_come_from_the_variables_of_etcdctl() {
     let refused = run("app:s3cret:y");
     assert_ne!(refused.code, 0, "{refused:?}");
     assert!(refused.stderr.contains("password") && !refused.stderr.contains("s3cret"), "{refused:?}");
+}
+
+/// The waiter's URL has parameters as `etcdctl` spells them.
+#[test]
+fn a_waiting_job_keeps_one_connection() {
+    let bench = Bench::new();
+    let server = EtcdServer::plain().expect("a server");
+    let proxy = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
+    let start = |url: String, script: &str| {
+        let args = ["run", "--store", &url, "--ttl", "6s", "--wait", "60s", "j", "--", "sh", "-c", script];
+        Proc::spawn(bench.program().args(args)).expect("the program starts")
+    };
+    let hold = "echo > holds; while [ ! -e done ]; do sleep 0.02; done";
+    let holder = start(format!("etcd://{}/app", server.addr()), hold);
+    eventually(SOON, "the first job runs", || bench.exists("holds").then_some(()));
+    let waiter = start(format!("etcd://{}/app?dial-timeout=10s&command-timeout=10", proxy.addr()), "true");
+    eventually(SOON, "the second job waits", || {
+        let keys = server.must(["get", "--keys-only", "--prefix", "app/wait/"]);
+        (!keys.trim().is_empty()).then_some(())
+    });
+    // Long enough for its watch and a keep-alive.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    eventually(SOON, "it has one connection", || (proxy.connections() == 1).then_some(()));
+    std::fs::write(bench.path("done"), "").expect("written");
+    assert_eq!((finish_started(holder).code, finish_started(waiter).code), (0, 0));
 }
