@@ -7,6 +7,7 @@ mod clocks;
 mod closing;
 mod fence;
 mod files;
+mod limits;
 mod native;
 mod operators;
 mod waiting;
