@@ -21,7 +21,7 @@ use leasehold::{
     BackendContext, BackendError, ConnectError, Effect, ErrorKind, LeaseBackend, Registry, StoreUrl, Watchdog,
 };
 use leasehold_conformance::proxy::{Framing, Proxy};
-use leasehold_conformance::{Case, Cleaned, Outcome, Row, Store, Suite};
+use leasehold_conformance::{Case, Cleaned, FailureKind, Outcome, Row, Store, Suite};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -60,8 +60,8 @@ fn judge(store: Option<&str>, op_timeout: Duration, args: &ConformanceArgs) -> R
     let (url, link) = (store.url.clone(), link(&store.url));
     let suite = Suite::new(move || Box::new(harness(url.clone(), link)))
         .map_err(|why| Failure::new(Exit::Unavailable, format_args!("{}: {why}", store.url)))?;
-    let mut results =
-        Results { json: args.json, started: Instant::now(), failures: Vec::new(), counts: [0; 3] };
+    let (failures, flaky) = (Vec::new(), Vec::new());
+    let mut results = Results { json: args.json, started: Instant::now(), failures, flaky, counts: [0; 3] };
     results.begin(&store.url, &suite, &cases)?;
     let mut trouble = Ok(());
     suite.run(&cases, usize::from(args.threads), &interruption.stop, |row| {
@@ -186,6 +186,8 @@ struct Results {
     json: bool,
     started: Instant,
     failures: Vec<(&'static str, String)>,
+    /// Cases that passed only on a retry, and why. They count as passed too.
+    flaky: Vec<(&'static str, String)>,
     /// Passed, failed, ignored.
     counts: [usize; 3],
 }
@@ -202,14 +204,15 @@ impl Results {
             || {
                 json!({
                     "event": "store", "store": url.to_string(), "prefix": prefix, "cases": cases,
-                    "declares": declares,
+                    "declares": declares, "seed": suite.seed().map(|seed| seed.to_string()),
                 })
             },
             || {
                 format!(
-                    "{url} declares:\n  {}\n\nrunning {cases} {}, under names that begin with {prefix}/",
+                    "{url} declares:\n  {}\n\nrunning {cases} {}, under names that begin with {prefix}/{}",
                     declares.join("\n  "),
-                    if cases == 1 { "case" } else { "cases" }
+                    if cases == 1 { "case" } else { "cases" },
+                    suite.seed().map(|seed| format!(" (LEASEHOLD_TEST_SEED={seed})")).unwrap_or_default()
                 )
             },
         )
@@ -218,6 +221,7 @@ impl Results {
     fn row(&mut self, row: &Row) -> Result<(), Failure> {
         let (name, took_ms) = (row.case.name, millis(row.took));
         let (place, word, result, why) = match &row.outcome {
+            Outcome::Passed if row.flaky.is_some() => (0, "ok (flaky)".to_owned(), "passed", None),
             Outcome::Passed => (0, "ok".to_owned(), "passed", None),
             Outcome::Failed(why) => (1, "FAILED".to_owned(), "failed", Some(why)),
             Outcome::Ignored(why) => (2, format!("ignored ({why})"), "ignored", Some(why)),
@@ -226,8 +230,14 @@ impl Results {
         if let Outcome::Failed(why) = &row.outcome {
             self.failures.push((name, why.clone()));
         }
+        self.flaky.extend(row.flaky.clone().map(|why| (name, why)));
         self.line(
-            || json!({"event": "case", "case": name, "result": result, "reason": why, "took_ms": took_ms}),
+            || {
+                json!({
+                    "event": "case", "case": name, "result": result, "reason": why, "took_ms": took_ms,
+                    "failure": row.failure.map(FailureKind::word), "flaky": row.flaky,
+                })
+            },
             || format!("test {name} ... {word}"),
         )
     }
@@ -253,19 +263,20 @@ impl Results {
                 )
             },
         )?;
-        if let Some(sentence) = suite.run_again() {
-            write_line(&format!("leasehold: {sentence}"));
+        for (name, why) in &self.flaky {
+            write_line(&format!("FLAKY store/{name}: {why}"));
         }
         for what in left {
             write_line(&format!("leasehold: left under {prefix}/: {what}"));
         }
         let [passed, failed, ignored] = self.counts;
+        let flaky = self.flaky.len();
         let took = self.started.elapsed();
         self.line(
             || {
                 json!({
                     "event": "exit", "code": ending.code(), "name": ending.name(), "passed": passed,
-                    "failed": failed, "ignored": ignored, "took_ms": millis(took),
+                    "failed": failed, "ignored": ignored, "flaky": flaky, "took_ms": millis(took),
                 })
             },
             || {
@@ -274,8 +285,9 @@ impl Results {
                     _ if failed > 0 => "FAILED",
                     _ => "ok",
                 };
+                let flaky = if flaky > 0 { format!(" {flaky} flaky;") } else { String::new() };
                 format!(
-                    "test result: {word}. {passed} passed; {failed} failed; {ignored} ignored; \
+                    "test result: {word}. {passed} passed; {failed} failed; {ignored} ignored;{flaky} \
                      finished in {:.2}s",
                     took.as_secs_f64()
                 )

@@ -20,7 +20,7 @@ use crate::checker::{Bounds, Property, judge};
 use crate::faulty::yield_times;
 use crate::history::{Action, Recorder};
 use crate::standstill::{Standstill, Still};
-use crate::{Failed, Fault, Faulty, Harness, Node, OverTcp};
+use crate::{Failed, FailureKind, Fault, Faulty, Harness, Node, OverTcp};
 
 /// The ttl of leases that are to run out in a case, in virtual time: no whole number of seconds, so
 /// that rounding shows.
@@ -208,7 +208,7 @@ impl Bench {
         self.0.excused.lock().unwrap_or_else(PoisonError::into_inner).push(property);
     }
 
-    /// Judges what the store was asked and answered, beside what the case says: a failure shows it.
+    /// Judges what the store was asked and answered, also after a failure: a timing failure must not hide a violation.
     pub(crate) fn judged(&self, result: Result<(), Failed>) -> Result<(), Failed> {
         let Some(history) = self.0.recorder.history().map_err(|e| Failed::new(e.to_string()))? else {
             // With holes it proves nothing, and a store that floods it would never be judged.
@@ -216,9 +216,8 @@ impl Bench {
                 "the case made more than {} events: its history is not whole, and is not judged",
                 Recorder::EVENTS_MAX
             );
-            return result.and(Err(Failed::new(full)));
+            return Err(result.err().unwrap_or_else(|| Failed::new(full)).of_kind(FailureKind::Safety));
         };
-        result.map_err(|failed| failed.with_history(&history))?;
         // Where two stores are locked one after the other, whoever has the first one is shown before he has both.
         let shows_early = |profile: &Profile| profile.queue == Declared::Yes || profile.name == "migrate";
         let shows_first_in_line = self.nodes().iter().any(|node| shows_early(node.profile()));
@@ -232,11 +231,8 @@ impl Bench {
         let excused = self.0.excused.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let verdict = judge(&history, bounds);
         match verdict.violations.iter().find(|found| !excused.contains(&found.property)) {
-            None => Ok(()),
-            Some(found) => {
-                let message = format!("the history of this case breaks {found}");
-                Err(Failed::new(message).with_history(&history.about(&found.name)))
-            }
+            None => result.map_err(|failed| failed.judged_by_clocks(&history).with_history(&history)),
+            Some(found) => Err(Failed::violation(found, &history, result.err())),
         }
     }
 
@@ -376,7 +372,7 @@ impl Bench {
         within: Duration,
         mut look: impl AsyncFnMut() -> Result<Option<T>, Failed>,
     ) -> impl Future<Output = Result<(T, Duration), Failed>> {
-        let missing = Failed::new(format!("{what}: not within {within:?}"));
+        let missing = Failed::timing(format!("{what}: not within {within:?}"));
         async move {
             let start = self.now();
             let patience_from = loop {

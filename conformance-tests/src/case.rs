@@ -1,17 +1,11 @@
 //! A case: a sentence about every backend, what it needs, and which defects prove it.
 
-use std::fmt;
 use std::future::Future;
-use std::panic::Location;
 use std::pin::Pin;
 
 use leasehold_core::{Declared, LeaseBackend, Profile, TokenSource, TtlChange};
 
-use crate::history::{History, excerpt};
-use crate::{Bench, Fault, Harness};
-
-/// How much of a history a failure shows: what led to it, and no wall of text.
-const LINES_SHOWN: usize = 20;
+use crate::{Bench, Failed, Fault, Harness};
 
 /// The future of a case. It runs on a thread of its own and need not be `Send`.
 pub type CaseFuture = Pin<Box<dyn Future<Output = Result<(), Failed>>>>;
@@ -86,51 +80,34 @@ impl Need {
     }
 }
 
-/// Why a case failed, and where.
-pub struct Failed {
-    message: String,
-    at: &'static Location<'static>,
-    /// What the store was asked and answered before, as far as it was recorded.
-    history: Option<String>,
-}
-
-impl Failed {
-    /// A failure at the caller's place.
-    #[track_caller]
-    pub fn new(message: impl Into<String>) -> Self {
-        Failed { message: message.into(), at: Location::caller(), history: None }
-    }
-
-    /// The same, with the end of a history for a person to look at.
-    #[must_use]
-    pub(crate) fn with_history(mut self, history: &History) -> Self {
-        self.history.get_or_insert_with(|| excerpt(history, LINES_SHOWN));
-        self
-    }
-}
-
-impl fmt::Display for Failed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}:{})", self.message, self.at.file(), self.at.line())?;
-        self.history.as_ref().map_or(Ok(()), |history| write!(f, "\n{history}"))
-    }
-}
-
-leasehold_core::debug_as_display!(Failed);
-
-impl<E: std::error::Error> From<E> for Failed {
-    #[track_caller]
-    fn from(error: E) -> Self {
-        Failed::new(format!("unexpected error: {error}"))
-    }
-}
-
-/// Fails the case unless the condition holds.
+/// Fails the case unless the condition holds: a safety failure.
 macro_rules! check {
     ($cond:expr, $($message:tt)+) => {
         if $cond {
         } else {
             return Err($crate::Failed::new(format!($($message)+)));
+        }
+    };
+}
+
+/// As [`check!`], for an upper time bound or a rate: a timing failure.
+macro_rules! in_time {
+    ($cond:expr, $($message:tt)+) => {
+        if $cond {
+        } else {
+            return Err($crate::Failed::timing(format!($($message)+)));
+        }
+    };
+}
+
+/// As [`check!`], for what holds only until a grant expires at `$end`: a timing failure once the clock has passed it.
+macro_rules! check_until {
+    ($bench:expr, $end:expr, $cond:expr, $($message:tt)+) => {
+        if $cond {
+        } else if $bench.now() < $end {
+            return Err($crate::Failed::new(format!($($message)+)));
+        } else {
+            return Err($crate::Failed::timing(format!("{}, after the grant had expired", format!($($message)+))));
         }
     };
 }
@@ -158,4 +135,4 @@ macro_rules! cases {
     };
 }
 
-pub(crate) use {cases, check, take};
+pub(crate) use {cases, check, check_until, in_time, take};

@@ -17,9 +17,15 @@ pub trait Harness: Send + Sync + 'static {
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError>;
 
     /// Why the store is not there, with the command or variable that gives it: every case is then
-    /// ignored for this reason, unless `LEASEHOLD_REQUIRE` names the harness.
+    /// ignored for this reason, unless the store [is required](Harness::is_required) or
+    /// `LEASEHOLD_REQUIRE` names the harness.
     fn unavailable(&self) -> Option<String> {
         None
+    }
+
+    /// Whether an [unavailable](Harness::unavailable) store fails the run. Say so where the harness starts its own server.
+    fn is_required(&self) -> bool {
+        false
     }
 
     /// Whether every expiry of the store follows [`BackendContext::now`]. Then time is virtual: the

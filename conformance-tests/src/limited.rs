@@ -4,18 +4,21 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use crate::FailureKind;
+
 /// Why there is no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
     /// What happened, for a person.
     pub(crate) why: String,
+    pub(crate) kind: FailureKind,
     /// Whether the time was over: the thread is still there, and is left alone.
     pub(crate) hung: bool,
 }
 
 impl Stop {
     pub(crate) fn failed(why: impl Into<String>) -> Self {
-        Stop { why: why.into(), hung: false }
+        Stop { why: why.into(), kind: FailureKind::Safety, hung: false }
     }
 }
 
@@ -44,7 +47,7 @@ pub(crate) fn limited<T: Send + 'static>(
         }
         Err(RecvTimeoutError::Timeout) => {
             let why = format!("still running after {:?}: stopped by force", started.elapsed());
-            Err(Stop { why, hung: true })
+            Err(Stop { why, kind: FailureKind::Timing, hung: true })
         }
         Err(RecvTimeoutError::Disconnected) => Err(Stop::failed(format!("the thread of {name} is gone"))),
     }

@@ -112,7 +112,12 @@ impl Node {
     /// [`Failed`] when it is granted.
     pub async fn refused(&self, name: &LeaseName, ttl: Duration) -> Result<Contention, Failed> {
         let request = self.request(name, ttl);
-        Ok(take!(self.attempt(&request).await?, Attempt::Held(c) => c, "granted beside a holder"))
+        match self.attempt(&request).await? {
+            Attempt::Held(seen) => Ok(seen),
+            Attempt::Granted(grant) => {
+                Err(Failed::second_grant(name, format!("granted beside a holder: {grant:?}")))
+            }
+        }
     }
 
     /// Whether `name` is free: takes it and gives it back.

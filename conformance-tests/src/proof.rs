@@ -1,6 +1,6 @@
 //! Proving that the suite finds the defects planted in a store's own scripts, statements and transactions.
 //!
-//! A defect counts as found only if the healthy build passes the same case. Defects are compiled in with
+//! A defect counts as found only if the healthy build passes the same case under the same limits. Defects are compiled in with
 //! `--cfg leasehold_mutants`; a product build has none of them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use leasehold_core::mutant::{Mutant, plant};
 
+use crate::retry::Retries;
 use crate::run::{fresh_prefix, run_limited};
-use crate::starved::{Reruns, retried};
-use crate::{CASES, Case, Factory, Harness, Limits, run_case};
+use crate::{CASES, Case, Factory, Harness, Limits};
 
 /// Cases that search, on real threads: what one run meets depends on their interleaving, so that a busy machine may hide a
 /// defect from it. The search then goes on, so many times at most.
@@ -21,17 +21,14 @@ const SEARCHES_MAX: usize = 10;
 /// Runs of any other case or scene. In real time a stall can hide a defect: a waiter that nobody wakes queries by itself
 /// after a while. A run that found nothing is printed.
 const RUNS_MAX: usize = 3;
-/// How often the healthy build may spoil a scene of a store's own: those run in real time, on a machine that may stand still.
-const SPOILT_MAX: usize = 2;
-/// A case that a defect keeps from ending is stopped early.
-const SICK: Limits = Limits { case: Duration::from_secs(12), patience: Duration::from_millis(300) };
+/// For mutants and controls alike. Shorter than a normal run's: many mutants are found by what never comes.
+const LIMITS: Limits = Limits { case: Duration::from_secs(30), patience: Duration::from_millis(300) };
 
 /// The proof of one store: which defects were planted, and what was found.
 pub struct Proof {
     factory: Factory,
     defects: usize,
     errors: Vec<String>,
-    reruns: Reruns,
 }
 
 impl Proof {
@@ -39,7 +36,19 @@ impl Proof {
     pub fn new(factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> Self {
         // A planted defect may well panic somewhere: the failure that it causes is what counts.
         std::panic::set_hook(Box::new(|_| {}));
-        Proof { factory: Arc::new(factory), defects: 0, errors: Vec::new(), reruns: Reruns::default() }
+        crate::seed::pin();
+        Proof { factory: Arc::new(factory), defects: 0, errors: Vec::new() }
+    }
+
+    /// Runs a case with whatever defect is planted, or with none: mutants and controls take this one path. A timing
+    /// failure during a stall is retried for both, so load neither kills a mutant nor fails a control.
+    ///
+    /// # Errors
+    /// Why the case failed. If it passed only on a retry, the value says why.
+    pub fn run(case: &'static Case, factory: &Factory) -> Result<Option<String>, String> {
+        crate::seed::pin();
+        let run = || run_limited(case, factory, LIMITS, &fresh_prefix(), |_| {});
+        Retries::default().run(case.name, run).map_err(|stop| stop.why)
     }
 
     /// `defect` fails each of these cases.
@@ -70,43 +79,55 @@ impl Proof {
     /// have.
     pub fn found_natively(&mut self, defect: Mutant, what: &str, breaks: impl Fn() -> bool) {
         self.defects += 1;
-        plant(None);
-        let is_sound = || catch_unwind(AssertUnwindSafe(&breaks)).is_ok_and(|is_broken| !is_broken);
-        if !(0..=SPOILT_MAX).any(|_| is_sound()) {
-            self.errors.push(format!("the healthy build has it too: {what}"));
-        }
-        plant(Some(defect));
-        let is_found = (1..=RUNS_MAX).any(|run| {
-            report_miss(run, defect, what);
-            breaks()
-        });
-        match is_found {
-            true => println!("{} is found: {what}", defect.name()),
-            false => self.errors.push(format!("{} is not found: {what}", defect.name())),
-        }
-        plant(None);
+        let broken = || match catch_unwind(AssertUnwindSafe(&breaks)) {
+            Ok(is_broken) => Ok(is_broken.then(|| what.to_owned())),
+            Err(_) => Err("the scene panicked".to_owned()),
+        };
+        self.compare(defect, what, RUNS_MAX, |_| broken());
     }
 
     fn prove(&mut self, defect: Mutant, case: &'static Case) {
-        plant(None);
-        let healthy = || run_limited(case, &self.factory, Limits::default(), &fresh_prefix(), |_| {});
-        if let Err(stop) = retried(case.name, &self.reruns, healthy) {
-            self.errors.push(format!("the healthy build fails {}: {}", case.name, stop.why));
-        }
-        plant(Some(defect));
+        let factory = Arc::clone(&self.factory);
         let runs = if SEARCHES.contains(&case.name) { SEARCHES_MAX } else { RUNS_MAX };
-        let found = (1..=runs).find_map(|run| {
-            report_miss(run, defect, case.name);
-            run_case(case, &self.factory, SICK).err()
-        });
-        match found {
-            Some(why) => {
-                let why = why.lines().next().unwrap_or_default();
-                println!("{} is found by {}: {why}", defect.name(), case.name);
+        self.compare(defect, case.name, runs, |is_control| {
+            let result = Self::run(case, &factory);
+            if is_control && let Ok(Some(why)) = &result {
+                println!("FLAKY {}/{}: {why}", factory().name(), case.name);
             }
-            None => self.errors.push(format!("{} does not find {}", case.name, defect.name())),
+            Ok(result.err())
+        });
+    }
+
+    /// Runs the control and then the mutant, equally often, until the mutant shows the defect. The control never may.
+    /// `shows` is told whether it runs the control; it returns what shows the defect, or an error if it could not look.
+    fn compare(
+        &mut self,
+        defect: Mutant,
+        by: &str,
+        runs: usize,
+        shows: impl Fn(bool) -> Result<Option<String>, String>,
+    ) {
+        let name = defect.name();
+        for run in 1..=runs {
+            plant(None);
+            if let Ok(Some(why)) | Err(why) = shows(true) {
+                return self.errors.push(format!("the healthy build fails {by}: {why}"));
+            }
+            plant(Some(defect));
+            let shown = shows(false);
+            plant(None);
+            match shown {
+                Ok(None) => {}
+                Ok(Some(why)) => {
+                    if run > 1 {
+                        println!("FLAKY mutants/{name}: found only in run {run} of {by}");
+                    }
+                    return println!("{name} is found by {by}: {}", why.lines().next().unwrap_or_default());
+                }
+                Err(why) => return self.errors.push(format!("{name}, {by}: {why}")),
+            }
         }
-        plant(None);
+        self.errors.push(format!("{name} is not found by {by}"));
     }
 
     /// Checks that every defect whose name begins with `store` was planted, and prints the verdict.
@@ -121,13 +142,6 @@ impl Proof {
         }
         println!("{} defects, {} errors", self.defects, self.errors.len());
         if self.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-    }
-}
-
-/// Says before each run but the first that the one before it missed the defect.
-fn report_miss(run: usize, defect: Mutant, by: &str) {
-    if run > 1 {
-        println!("UNSTEADY {} needs run {run}: {by}", defect.name());
     }
 }
 

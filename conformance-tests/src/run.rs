@@ -16,8 +16,8 @@ use libtest_mimic::{Arguments, Completion, FormatSetting, Trial};
 
 use crate::limited::{Stop, limited};
 use crate::presence::{Presence, introduced};
-use crate::starved::Reruns;
-use crate::{Bench, CASES, Case, Failed, Harness, report, starved};
+use crate::retry::Retries;
+use crate::{Bench, CASES, Case, Failed, Harness, report};
 
 /// Making a harness and connecting for the first time may start a server: so long, and no longer.
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
@@ -70,8 +70,14 @@ pub(crate) fn run_limited(
         meet(&bench);
         on_this_thread(case, bench)
     };
-    limited(case.name, limits.case, body)?
-        .map_err(|failed| Stop::failed(format!("after {:?}: {failed}", started.elapsed())))
+    limited(case.name, limits.case, body)?.map_err(|failed| {
+        let kind = failed.kind();
+        Stop {
+            why: format!("{} failure after {:?}: {failed}", kind.word(), started.elapsed()),
+            kind,
+            hung: false,
+        }
+    })
 }
 
 fn on_this_thread(case: &'static Case, bench: Bench) -> Result<(), Failed> {
@@ -125,7 +131,7 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         arguments.test_threads.get_or_insert(said.harness.cases_at_once().max(1));
     }
     if let Some(reason) = said.unavailable {
-        return unavailable(&arguments, name, &reason);
+        return unavailable(&arguments, &*said.harness, &reason);
     }
     let run = Arc::new(Run::new(factory, Presence::of(said.harness, CONNECT_LIMIT), Limits::default()));
     let trial = |case: &'static Case| {
@@ -140,10 +146,14 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         let trial = Trial::test(format!("{name}/{}", case.name), || Ok(()));
         !arguments.is_filtered_out(&trial)
     };
-    let text = report::text(&run.presence, &run.reruns, chosen);
+    let flaky = run.retries.flaky();
+    let text = report::text(&run.presence, &flaky, chosen);
     match arguments.format {
         // JSON lines keep standard output to themselves.
-        Some(FormatSetting::Json) => say(std::io::stderr(), &text),
+        Some(FormatSetting::Json) => {
+            say(std::io::stdout(), &report::json(name, &flaky));
+            say(std::io::stderr(), &text);
+        }
         _ => say(std::io::stdout(), &text),
     }
     conclusion.exit_code()
@@ -176,14 +186,14 @@ struct Run {
     prefix: String,
     /// How many cases in a row were stopped by force; never less again once it is too many.
     hung: AtomicU32,
-    reruns: Reruns,
+    retries: Retries,
 }
 
 impl Run {
     fn new(factory: Factory, presence: Presence, limits: Limits) -> Self {
         let listed = listed(presence.harness.ignored());
-        let (prefix, hung, reruns) = (fresh_prefix(), AtomicU32::new(0), Reruns::default());
-        Run { factory, presence, listed, limits, prefix, hung, reruns }
+        let (prefix, hung, retries) = (fresh_prefix(), AtomicU32::new(0), Retries::default());
+        Run { factory, presence, listed, limits, prefix, hung, retries }
     }
 
     /// What one trial says.
@@ -212,7 +222,7 @@ impl Run {
         let run = || run_limited(case, &self.factory, self.limits, &self.prefix, |_| {});
         let result = match self.presence.harness.on_context_clock() {
             true => run(),
-            false => starved::retried(case.name, &self.reruns, run),
+            false => self.retries.run(case.name, run).map(drop),
         };
         let hung = result.as_ref().is_err_and(|stop| stop.hung);
         let count = |before: u32| match before {
@@ -251,19 +261,22 @@ fn listed(text: &'static str) -> BTreeSet<&'static str> {
     lines.filter(|line| !line.is_empty()).collect()
 }
 
-/// A store that is not there is loud: all cases are ignored with the reason, or fail when required.
-fn unavailable(arguments: &Arguments, name: &str, reason: &str) -> ExitCode {
+/// A store that is not there is loud: all cases fail with the reason, or are ignored where it is not required.
+fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str) -> ExitCode {
+    let name = harness.name();
     let required = std::env::var("LEASEHOLD_REQUIRE").unwrap_or_default();
-    let required = required.split(',').any(|wanted| wanted.trim() == name);
+    let required = harness.is_required() || required.split(',').any(|wanted| wanted.trim() == name);
     let trials = CASES.iter().map(|case| {
         let reason = reason.to_owned();
         Trial::ignorable_test(format!("{name}/{}", case.name), move || match required {
-            true => Err(format!("required by LEASEHOLD_REQUIRE, and not there: {reason}").into()),
+            true => Err(format!("the store is required, and not there: {reason}").into()),
             false => Ok(Completion::ignored_with(reason)),
         })
     });
     libtest_mimic::run(arguments, trials.collect()).exit_code()
 }
 
+#[cfg(test)]
+mod stalls;
 #[cfg(test)]
 mod tests;

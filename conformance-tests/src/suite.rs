@@ -27,11 +27,11 @@ use leasehold_core::{
 };
 
 use crate::history::{Action, Kind, Recorder};
-use crate::limited::limited;
+use crate::limited::{Stop, limited};
 use crate::presence::Presence;
+use crate::retry::Retries;
 use crate::run::{CONNECT_LIMIT, HUNG_IN_A_ROW_MAX, fresh_prefix, run_limited};
-use crate::starved::Reruns;
-use crate::{CASES, Case, Factory, Harness, Limits, declared};
+use crate::{CASES, Case, Factory, FailureKind, Harness, Limits, declared};
 
 /// How often it is looked whether the run is to stop.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -47,7 +47,7 @@ pub struct Suite {
     prefix: String,
     limits: Limits,
     made: Arc<Mutex<Vec<Recorder>>>,
-    reruns: Arc<Reruns>,
+    retries: Arc<Retries>,
 }
 
 /// What one case came to.
@@ -71,6 +71,10 @@ pub struct Row {
     pub outcome: Outcome,
     /// How long it took.
     pub took: Duration,
+    /// The type of its failure, if it failed.
+    pub failure: Option<FailureKind>,
+    /// Why its first try failed, if it passed only on a retry.
+    pub flaky: Option<String>,
 }
 
 /// What the clean-up did.
@@ -97,7 +101,7 @@ impl Suite {
         let presence = Presence::of(Arc::from(factory()), CONNECT_LIMIT);
         presence.backend.as_ref().map_err(Clone::clone)?;
         let (prefix, limits, made) = (fresh_prefix(), Limits::default(), Arc::default());
-        Ok(Suite { factory, presence, prefix, limits, made, reruns: Arc::default() })
+        Ok(Suite { factory, presence, prefix, limits, made, retries: Arc::default() })
     }
 
     /// The same, with another limit for each case than a minute.
@@ -117,10 +121,15 @@ impl Suite {
         declared::lines(&self.presence, |case| cases.iter().any(|chosen| chosen.name == case.name))
     }
 
-    /// Which cases were run again because this machine had held the process up, in a sentence; nothing
-    /// when none was.
+    /// Which cases passed only on a retry, in a sentence; nothing when none did. See [`Row::flaky`].
     pub fn run_again(&self) -> Option<String> {
-        self.reruns.sentence()
+        let names: Vec<_> = self.retries.flaky().into_iter().map(|(name, _)| name).collect();
+        (!names.is_empty()).then(|| format!("passed only on a retry after a stall: {}", names.join(", ")))
+    }
+
+    /// The seed of the random cases, which `LEASEHOLD_TEST_SEED` sets; none if that is no number.
+    pub fn seed(&self) -> Option<u64> {
+        crate::seed::seed().ok()
     }
 
     /// The cases whose names contain `filter`.
@@ -140,7 +149,8 @@ impl Suite {
         let (runnable, skipped): (Vec<_>, Vec<_>) =
             cases.iter().map(|case| (*case, self.presence.skips(case))).partition(|(_, why)| why.is_none());
         for (case, why) in skipped {
-            on_row(Row { case, outcome: Outcome::Ignored(why.unwrap_or_default()), took: Duration::ZERO });
+            let outcome = Outcome::Ignored(why.unwrap_or_default());
+            on_row(Row { case, outcome, took: Duration::ZERO, failure: None, flaky: None });
         }
         let stopped = Arc::new(AtomicBool::new(false));
         let work = Arc::new(Work {
@@ -151,7 +161,7 @@ impl Suite {
             limits: self.limits,
             prefix: self.prefix.clone(),
             made: Arc::clone(&self.made),
-            reruns: Arc::clone(&self.reruns),
+            retries: Arc::clone(&self.retries),
         });
         let (rows, arrivals) = channel();
         for _ in 0..threads.max(1) {
@@ -240,7 +250,7 @@ struct Work {
     limits: Limits,
     prefix: String,
     made: Arc<Mutex<Vec<Recorder>>>,
-    reruns: Arc<Reruns>,
+    retries: Arc<Retries>,
 }
 
 impl Work {
@@ -249,37 +259,33 @@ impl Work {
             let next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
             let Some(case) = next else { return };
             let started = Instant::now();
-            let outcome = self.outcome(case);
+            let (outcome, failure, flaky) = match self.run(case) {
+                Ok(flaky) => (Outcome::Passed, None, flaky),
+                Err(stop) => (Outcome::Failed(stop.why), Some(stop.kind), None),
+            };
             // What an interruption cut short has shown nothing, and then nobody may listen any more.
             if self.stop.load(Ordering::Relaxed) && outcome != Outcome::Passed {
                 return;
             }
-            let _ = rows.send(Row { case, outcome, took: started.elapsed() });
+            let _ = rows.send(Row { case, outcome, took: started.elapsed(), failure, flaky });
         }
     }
 
-    fn outcome(&self, case: &'static Case) -> Outcome {
+    fn run(&self, case: &'static Case) -> Result<Option<String>, Stop> {
         if self.hung.load(Ordering::Relaxed) >= HUNG_IN_A_ROW_MAX {
-            return Outcome::Failed("not run: too many cases before it were stopped by force".to_owned());
+            let why = "not run: too many cases before it were stopped by force".to_owned();
+            return Err(Stop { why, kind: FailureKind::Timing, hung: false });
         }
-        let result = crate::starved::retried(case.name, &self.reruns, || {
+        let result = self.retries.run(case.name, || {
             let (made, stop) = (Arc::clone(&self.made), Arc::clone(&self.stop));
             run_limited(case, &self.factory, self.limits, &self.prefix, move |bench| {
                 bench.obey(stop);
                 made.lock().unwrap_or_else(PoisonError::into_inner).push(bench.recorder());
             })
         });
-        match result {
-            Ok(()) => {
-                self.hung.store(0, Ordering::Relaxed);
-                Outcome::Passed
-            }
-            Err(stop) => {
-                let hung = if stop.hung { self.hung.load(Ordering::Relaxed) + 1 } else { 0 };
-                self.hung.store(hung, Ordering::Relaxed);
-                Outcome::Failed(stop.why)
-            }
-        }
+        let is_hung = result.as_ref().is_err_and(|stop| stop.hung);
+        self.hung.store(if is_hung { self.hung.load(Ordering::Relaxed) + 1 } else { 0 }, Ordering::Relaxed);
+        result
     }
 }
 

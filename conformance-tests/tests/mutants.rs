@@ -32,9 +32,9 @@ mod prove {
     use std::process::ExitCode;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
-    use leasehold_conformance::{CASES, Case, Factory, Limits, run_case};
+    use leasehold_conformance::{CASES, Case, Factory, Proof};
     use leasehold_core::mutant::{Mutant, plant};
 
     use super::memory::Memory;
@@ -44,8 +44,6 @@ mod prove {
     const UNPROVEN: &[&str] = &[];
     /// Threads that run the cases of one defect.
     const THREADS: usize = 4;
-    /// A case that a defect keeps from ending is stopped early.
-    const SICK: Limits = Limits { case: Duration::from_secs(8), patience: Duration::from_millis(300) };
 
     /// Cases that search, on real threads: what one run meets depends on their interleaving, so that a busy
     /// machine may hide a defect from it. The search then goes on, so many times at most.
@@ -76,10 +74,13 @@ mod prove {
         let ours = |case: &&Case| case.proven_by.iter().any(|name| !name.starts_with(STRANGER));
         let runnable: Vec<&'static Case> = CASES.iter().filter(ours).collect();
         plant(None);
-        for (case, result) in run_all(&runnable, &factory, Limits::default()) {
-            // Beside three others on a busy machine it may have been late: by itself it shows what the build is.
-            if let Err(error) = result.or_else(|_| run_case(case, &factory, Limits::default())) {
-                errors.push(format!("the healthy build fails {}: {error}", case.name));
+        let claims_plain = |case: &&Case| PLAIN.iter().any(|mutant| case.proven_by.contains(&mutant.name()));
+        let on_plain: Vec<&'static Case> = runnable.iter().copied().filter(claims_plain).collect();
+        for (case, result) in run_all(&runnable, &factory).into_iter().chain(run_all(&on_plain, &plain)) {
+            match result {
+                Ok(None) => {}
+                Ok(Some(why)) => println!("FLAKY memory/{}: {why}", case.name),
+                Err(error) => errors.push(format!("the healthy build fails {}: {error}", case.name)),
             }
         }
 
@@ -97,11 +98,11 @@ mod prove {
             }
             plant(Some(mutant));
             let factory = if PLAIN.contains(&mutant) { &plain } else { &factory };
-            let mut results = run_all(&claimed, factory, SICK);
+            let mut results = run_all(&claimed, factory);
             for (case, result) in &mut results {
                 let mut runs = 1;
                 while result.is_ok() && SEARCHES.contains(&case.name) && runs < SEARCHES_MAX {
-                    *result = run_case(case, factory, SICK);
+                    *result = Proof::run(case, factory);
                     runs += 1;
                 }
                 if runs > 1 {
@@ -118,7 +119,7 @@ mod prove {
                         let why = why.lines().next().unwrap_or_default();
                         println!("{:37}{}: {why}", "", case.name);
                     }
-                    Ok(()) => errors.push(format!("{} does not find {mutant:?}", case.name)),
+                    Ok(_) => errors.push(format!("{} does not find {mutant:?}", case.name)),
                 }
             }
         }
@@ -152,8 +153,7 @@ mod prove {
     fn run_all(
         cases: &[&'static Case],
         factory: &Factory,
-        limits: Limits,
-    ) -> Vec<(&'static Case, Result<(), String>)> {
+    ) -> Vec<(&'static Case, Result<Option<String>, String>)> {
         let next = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..THREADS.min(cases.len()))
@@ -161,13 +161,13 @@ mod prove {
                     scope.spawn(|| {
                         let mut results = Vec::new();
                         while let Some(case) = cases.get(next.fetch_add(1, Ordering::Relaxed)) {
-                            results.push((*case, run_case(case, factory, limits)));
+                            results.push((*case, Proof::run(case, factory)));
                         }
                         results
                     })
                 })
                 .collect();
-            threads.into_iter().flat_map(|thread| thread.join().expect("run_case catches panics")).collect()
+            threads.into_iter().flat_map(|thread| thread.join().expect("panics are caught")).collect()
         })
     }
 }

@@ -82,6 +82,10 @@ impl Harness for Etcd {
         self.name
     }
 
+    fn is_required(&self) -> bool {
+        true
+    }
+
     fn unavailable(&self) -> Option<String> {
         let why = self.place().err()?;
         Some(format!("no etcd server could be started ({why}): apt-get install etcd-server etcd-client"))
@@ -196,6 +200,10 @@ async fn connect_to(
 impl Harness for Cluster {
     fn name(&self) -> &'static str {
         "etcd-cluster"
+    }
+
+    fn is_required(&self) -> bool {
+        true
     }
 
     fn unavailable(&self) -> Option<String> {

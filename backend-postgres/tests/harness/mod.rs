@@ -145,6 +145,10 @@ impl Harness for Postgres {
         self.name
     }
 
+    fn is_required(&self) -> bool {
+        true
+    }
+
     fn unavailable(&self) -> Option<String> {
         self.place()
             .err()

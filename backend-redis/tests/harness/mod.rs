@@ -114,6 +114,10 @@ impl Harness for Redis {
         self.name
     }
 
+    fn is_required(&self) -> bool {
+        true
+    }
+
     fn unavailable(&self) -> Option<String> {
         self.place()
             .err()
@@ -250,6 +254,10 @@ impl Harness for Watched {
         "redis-sentinel"
     }
 
+    fn is_required(&self) -> bool {
+        true
+    }
+
     fn unavailable(&self) -> Option<String> {
         let why = self.servers().err()?;
         Some(format!("no Redis servers could be started ({why}): apt-get install redis-server"))
@@ -328,6 +336,10 @@ impl Clustered {
 impl Harness for Clustered {
     fn name(&self) -> &'static str {
         "redis-cluster"
+    }
+
+    fn is_required(&self) -> bool {
+        true
     }
 
     fn unavailable(&self) -> Option<String> {

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{LeaseClient, LeaseState, LostCause, Settings, TryAcquire, Wait, Watchdog};
+use leasehold_core::{
+    LeaseBackend, LeaseClient, LeaseState, LostCause, Settings, TryAcquire, Wait, Watchdog,
+};
 use leasehold_testkit::test_name;
 use sqlx::Executor;
 
@@ -61,14 +63,14 @@ fn child() {
                 }
             }
             "block" => {
-                // What a careless program does: it holds the write lock 1.5 s at a time.
+                // What a careless program does: it holds the write lock 3 s at a time.
                 let mut raw = raw(path).await;
                 println!("ready");
-                for _ in 0..4 {
+                for _ in 0..3 {
                     raw.execute("BEGIN EXCLUSIVE").await.expect("locked");
-                    tokio::time::sleep(Duration::from_millis(1_500)).await;
+                    tokio::time::sleep(Duration::from_secs(3)).await;
                     raw.execute("COMMIT").await.expect("unlocked");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
+                    tokio::time::sleep(Duration::from_millis(200)).await;
                 }
             }
             "block long" => {
@@ -83,7 +85,7 @@ fn child() {
     });
 }
 
-/// Notices when the machine lets a thread wait that only wants to run every few milliseconds.
+/// Measures how late the machine wakes a thread. A bound on the product's own delay does not count that time.
 struct Machine(Arc<AtomicBool>, std::thread::JoinHandle<Duration>);
 
 impl Machine {
@@ -95,7 +97,7 @@ impl Machine {
             while !stopped.load(Ordering::Relaxed) {
                 let before = Instant::now();
                 std::thread::sleep(Duration::from_millis(5));
-                longest = longest.max(before.elapsed());
+                longest = longest.max(before.elapsed().saturating_sub(Duration::from_millis(5)));
             }
             longest
         });
@@ -106,32 +108,6 @@ impl Machine {
         self.0.store(true, Ordering::Relaxed);
         self.1.join().expect("it only sleeps")
     }
-}
-
-/// Runs a test of times; again, four times at most, if it fails and the machine had stalled meanwhile.
-async fn timed(test: impl AsyncFn() -> Result<(), String>) {
-    let _turn = ONE_AT_A_TIME.lock().await;
-    for tries_left in (0..5).rev() {
-        let machine = Machine::watch();
-        let result = test().await;
-        let stall = machine.longest_stall();
-        match result {
-            Ok(()) => return,
-            Err(why) if tries_left > 0 && stall > Duration::from_millis(40) => {
-                println!("again, since the machine stalled for {stall:?}: {why}");
-            }
-            Err(why) => panic!("{why} (the machine stalled for {stall:?} at most)"),
-        }
-    }
-}
-
-/// As `assert!`, for [`timed`].
-macro_rules! check {
-    ($met:expr, $($why:tt)+) => {
-        if !$met {
-            return Err(format!($($why)+));
-        }
-    };
 }
 
 /// Adds one to a number in a file, many times, under the lease.
@@ -231,49 +207,44 @@ async fn obey(path: &Path) {
 /// itself: after half a second of waiting its looks are more than 100 ms apart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_in_another_process_wakes_promptly() {
-    timed(async || {
-        const ROUNDS: usize = 11;
-        let fixture = Fixture::new().await;
-        let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
-        let mut other = Killed(
-            in_role(test_name!("child"), "obey", &fixture.path())
-                .stdin(Stdio::piped())
-                .spawn()
-                .expect("started"),
-        );
-        let mut tell = other.0.stdin.take().expect("piped");
-        let mut answers = BufReader::new(other.0.stdout.take().expect("piped")).lines();
-        let mut answer = |word: &str| loop {
-            let line = answers.next().expect("alive").expect("a line");
-            if let Some((_, rest)) = line.split_once(word) {
-                return rest.trim().to_owned();
-            }
-        };
-        answer("ready");
-        let mut took = Vec::new();
-        for _ in 0..ROUNDS {
-            writeln!(tell, "take").expect("told");
-            answer("taken");
-            let waiting = client.clone();
-            let waiting = tokio::spawn(async move {
-                let lease = waiting.acquire(&name("n"), &settings(TTL), Wait::Forever).await.expect("held");
-                (now().as_nanos(), lease)
-            });
-            // Long enough for the pauses between looks to grow; nothing else tells how far they are.
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            writeln!(tell, "give").expect("told");
-            let gave: u64 = answer("gave ").parse().expect("nanoseconds");
-            let (got, lease) = waiting.await.expect("joined");
-            took.push(Duration::from_nanos(got.saturating_sub(gave)));
-            lease.release().await.expect("released");
+    let _turn = ONE_AT_A_TIME.lock().await;
+    const ROUNDS: usize = 11;
+    let fixture = Fixture::new().await;
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
+    let mut other = Killed(
+        in_role(test_name!("child"), "obey", &fixture.path()).stdin(Stdio::piped()).spawn().expect("started"),
+    );
+    let mut tell = other.0.stdin.take().expect("piped");
+    let mut answers = BufReader::new(other.0.stdout.take().expect("piped")).lines();
+    let mut answer = |word: &str| loop {
+        let line = answers.next().expect("alive").expect("a line");
+        if let Some((_, rest)) = line.split_once(word) {
+            return rest.trim().to_owned();
         }
-        took.sort();
-        println!("from the call of release in one process to the grant in another: {took:?}");
-        // Both commits, the release's and the grant's, are in it: a busy disk may hold up a round or two.
-        check!(took[ROUNDS * 3 / 4] < Duration::from_millis(70), "three quarters of them: {took:?}");
-        Ok(())
-    })
-    .await;
+    };
+    answer("ready");
+    let mut took = Vec::new();
+    for _ in 0..ROUNDS {
+        writeln!(tell, "take").expect("told");
+        answer("taken");
+        let waiting = client.clone();
+        let waiting = tokio::spawn(async move {
+            let lease = waiting.acquire(&name("n"), &settings(TTL), Wait::Forever).await.expect("held");
+            (now().as_nanos(), lease)
+        });
+        // Long enough for the pauses between looks to grow; nothing else tells how far they are.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let machine = Machine::watch();
+        writeln!(tell, "give").expect("told");
+        let gave: u64 = answer("gave ").parse().expect("nanoseconds");
+        let (got, lease) = waiting.await.expect("joined");
+        took.push(Duration::from_nanos(got.saturating_sub(gave)).saturating_sub(machine.longest_stall()));
+        lease.release().await.expect("released");
+    }
+    took.sort();
+    println!("from the call of release in one process to the grant in another: {took:?}");
+    // Both commits, the release's and the grant's, are in it: a busy disk may hold up a round or two.
+    assert!(took[ROUNDS * 3 / 4] < Duration::from_millis(70), "three quarters of them: {took:?}");
 }
 
 const KILL_TTL: Duration = Duration::from_millis(600);
@@ -281,51 +252,47 @@ const KILL_TTL: Duration = Duration::from_millis(600);
 /// B51: a holder that is killed at any point blocks the name no longer than its ttl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_holder_blocks_for_one_ttl_at_most() {
-    timed(async || {
-        const KILLS: u64 = 14;
-        let fixture = Fixture::new().await;
-        let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
-        let (mut held_when_killed, mut last) = (0, token(1));
-        for n in 0..KILLS {
-            let mut holder =
-                Killed(in_role(test_name!("child"), "churn", &fixture.path()).spawn().expect("started"));
-            let mut lines = BufReader::new(holder.0.stdout.take().expect("piped")).lines();
-            while !lines.next().expect("alive").expect("a line").contains("ready") {}
-            tokio::time::sleep(Duration::from_micros(20_000 + n * 1_373 % 17_000)).await;
-            holder.0.kill().expect("killed");
-            holder.0.wait().expect("reaped");
-            let killed = Instant::now();
-            let lease = client.acquire(&name("n"), &settings(TTL), Wait::Forever).await.expect("held");
-            let took = killed.elapsed();
-            held_when_killed += u32::from(took > KILL_TTL / 4);
-            // A tenth of the ttl, as for every store, and what a busy machine adds to a wake-up.
-            check!(took <= KILL_TTL + KILL_TTL / 10 + Duration::from_millis(100), "kill {n}: {took:?}");
-            assert!(lease.token() > last);
-            last = lease.token();
-            lease.release().await.expect("released");
-        }
-        println!("{KILLS} kills, {held_when_killed} of them while the name was held");
-        assert!(held_when_killed > 0, "the danger was there");
-        let endless: i64 =
-            sqlx::query_scalar("SELECT count(*) FROM leasehold_leases WHERE expires_us IS NULL")
-                .fetch_one(&mut fixture.raw().await)
-                .await
-                .expect("count");
-        assert_eq!(endless, 0);
-        Ok(())
-    })
-    .await;
+    let _turn = ONE_AT_A_TIME.lock().await;
+    const KILLS: u64 = 14;
+    let fixture = Fixture::new().await;
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
+    let (mut held_when_killed, mut last) = (0, token(1));
+    for n in 0..KILLS {
+        let mut holder =
+            Killed(in_role(test_name!("child"), "churn", &fixture.path()).spawn().expect("started"));
+        let mut lines = BufReader::new(holder.0.stdout.take().expect("piped")).lines();
+        while !lines.next().expect("alive").expect("a line").contains("ready") {}
+        tokio::time::sleep(Duration::from_micros(20_000 + n * 1_373 % 17_000)).await;
+        holder.0.kill().expect("killed");
+        holder.0.wait().expect("reaped");
+        // By the store's own clock. How soon a waiter wakes after an expiry is a case of the conformance suite.
+        let left = fixture.backend.inspect(&name("n")).await.expect("answered").free_in;
+        assert!(left <= Some(KILL_TTL), "kill {n}: taken for {left:?}");
+        held_when_killed += u32::from(left.is_some());
+        let lease = client.acquire(&name("n"), &settings(TTL), Wait::AtMost(TTL)).await.expect("held");
+        assert!(lease.token() > last);
+        last = lease.token();
+        lease.release().await.expect("released");
+    }
+    println!("{KILLS} kills, {held_when_killed} of them while the name was held");
+    assert!(held_when_killed > 0, "the danger was there");
+    let endless: i64 = sqlx::query_scalar("SELECT count(*) FROM leasehold_leases WHERE expires_us IS NULL")
+        .fetch_one(&mut fixture.raw().await)
+        .await
+        .expect("count");
+    assert_eq!(endless, 0);
 }
 
-/// Ticks every 10 ms on this runtime until it is stopped; the longest time between two ticks.
+/// Ticks every 10 ms on this runtime until it is stopped; the longest time between two ticks, less the machine's stall.
 fn ticker() -> (tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<Duration>) {
     let (stop, mut stopped) = tokio::sync::oneshot::channel();
     let ticking = tokio::spawn(async move {
         let (mut longest, mut last) = (Duration::ZERO, Instant::now());
+        let machine = Machine::watch();
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         loop {
             tokio::select! {
-                _ = &mut stopped => return longest,
+                _ = &mut stopped => return longest.saturating_sub(machine.longest_stall()),
                 _ = ticks.tick() => {
                     longest = longest.max(last.elapsed());
                     last = Instant::now();
@@ -336,15 +303,15 @@ fn ticker() -> (tokio::sync::oneshot::Sender<()>, tokio::task::JoinHandle<Durati
     (stop, ticking)
 }
 
-/// B29: the write lock is taken 1.5 s at a time, with gaps between; a lease of 2 s lives.
+/// B29: the write lock is taken 3 s at a time, with gaps between; a lease of 4 s lives only if it is renewed in each gap.
 #[tokio::test]
 async fn a_lease_outlives_repeated_long_transactions_of_others() {
-    timed(async || {
+    let _turn = ONE_AT_A_TIME.lock().await;
     let fixture = Fixture::new().await;
     let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
     let (stop, ticking) = ticker();
     let TryAcquire::Granted(lease) =
-        client.try_acquire(&name("n"), &settings(Duration::from_secs(2))).await.expect("answers")
+        client.try_acquire(&name("n"), &settings(Duration::from_secs(4))).await.expect("answers")
     else {
         panic!("held")
     };
@@ -356,29 +323,26 @@ async fn a_lease_outlives_repeated_long_transactions_of_others() {
     loop {
         tokio::select! {
             output = &mut blocker => break assert!(output.expect("joined").expect("ended").status.success()),
-            over = lease.lost() => return Err(format!("lost after {:?}: {over:?}", started.elapsed())),
+            over = lease.lost() => panic!("lost after {:?}: {over:?}", started.elapsed()),
             changed = states.changed() => {
                 changed.expect("the lease is there");
                 at_risk += u32::from(matches!(*states.borrow_and_update(), LeaseState::AtRisk { .. }));
             }
         }
     }
-    check!(lease.check().is_ok(), "lost at the end");
+    assert!(lease.check().is_ok(), "lost at the end");
     stop.send(()).expect("ticking");
     let longest = ticking.await.expect("joined");
     println!("held through {:?} of it, {at_risk} times at risk, longest tick {longest:?}", started.elapsed());
-    assert!(started.elapsed() > Duration::from_secs(6), "it was blocked for long enough");
-    check!(longest < Duration::from_millis(110), "the runtime was blocked for {longest:?}");
+    assert!(started.elapsed() > Duration::from_secs(9), "it was blocked for long enough");
+    assert!(longest < Duration::from_millis(110), "the runtime was blocked for {longest:?}");
     lease.release().await.expect("released");
-        Ok(())
-    })
-    .await;
 }
 
 /// B29: the write lock is taken for 5 s; a lease of 2 s ends on time, and the runtime goes on.
 #[tokio::test]
 async fn a_lease_is_lost_on_time_when_the_file_stays_locked() {
-    timed(async || {
+    let _turn = ONE_AT_A_TIME.lock().await;
     let ttl = Duration::from_secs(2);
     let fixture = Fixture::new().await;
     let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
@@ -387,9 +351,11 @@ async fn a_lease_is_lost_on_time_when_the_file_stays_locked() {
     else {
         panic!("held")
     };
-    let mut blocker = Killed(in_role(test_name!("child"), "block long", &fixture.path()).spawn().expect("started"));
+    let mut blocker =
+        Killed(in_role(test_name!("child"), "block long", &fixture.path()).spawn().expect("started"));
     // The deadline moves with each renewal that gets through before the lock is taken.
     let mut deadline = lease.valid_until().expect("held");
+    let machine = Machine::watch();
     let over = loop {
         tokio::select! {
             over = lease.lost() => break over,
@@ -399,14 +365,12 @@ async fn a_lease_is_lost_on_time_when_the_file_stays_locked() {
     let told = now();
     println!("{over}: told {:?} after the deadline", told.since(deadline));
     assert!(matches!(over.state, LeaseState::Lost(LostCause::Expired)), "{over:?}");
-    check!(told.since(deadline) < Duration::from_millis(200), "{:?} late", told.since(deadline));
+    let late = told.since(deadline).saturating_sub(machine.longest_stall());
+    assert!(late < Duration::from_millis(200), "{late:?} late");
     assert!(lease.check().is_err());
     assert!(blocker.0.try_wait().expect("asked").is_none(), "it was lost while the file was locked");
     stop.send(()).expect("ticking");
     let longest = ticking.await.expect("joined");
     println!("longest tick {longest:?}");
-    check!(longest < Duration::from_millis(110), "the runtime was blocked for {longest:?}");
-        Ok(())
-    })
-    .await;
+    assert!(longest < Duration::from_millis(110), "the runtime was blocked for {longest:?}");
 }

@@ -192,6 +192,10 @@ impl Harness for Zk {
         self.name
     }
 
+    fn is_required(&self) -> bool {
+        true
+    }
+
     fn unavailable(&self) -> Option<String> {
         let why = self.server().err()?;
         Some(format!(

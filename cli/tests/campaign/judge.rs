@@ -249,7 +249,8 @@ pub(crate) fn wrong_ending(
         // The job had ended: the fault hit nobody.
         (_, false) => &[0],
     };
-    let may_end = |fault: &StoreFault| grant.is_some_and(|grant| fault.may_end(grant.begun, grant.last));
+    let may_end =
+        |fault: &StoreFault| grant.is_some_and(|grant| fault.may_end(round.spawned, grant.begun, grant.last));
     let is_excused = match ended.code {
         LOST => store_faults.iter().any(may_end),
         UNREACHABLE => store_faults.iter().any(|fault| fault.kept_out(round.spawned, ended.at)),
@@ -274,6 +275,32 @@ fn a_frozen_guardian_explains_no_70() {
     };
     assert!(is_wrong(Fault::FreezeGuardian, INTERNAL) && is_wrong(Fault::None, INTERNAL));
     assert!(!is_wrong(Fault::FreezeGuardian, LOST) && !is_wrong(Fault::KillGuardian, INTERNAL));
+}
+
+#[test]
+fn a_loss_is_excused_only_by_a_fault_that_can_cost_a_lease_and_only_inside_its_window() {
+    let s = Duration::from_secs;
+    let is_excused = |fault: StoreFault, [spawned, begun, last]: [u64; 3]| {
+        let ended = super::faults::Ended { code: LOST, hit: false, late: None, at: None };
+        let round = Round { id: 1, hold: TTL, spawned: s(spawned), fault: Fault::None, ended };
+        let grant = Grant { name: "n".to_owned(), id: 1, token: 1, begun: s(begun), last: s(last) };
+        wrong_ending(&round, Some(&grant), &[fault]).is_none()
+    };
+    let cut = StoreFault {
+        what: "",
+        from: s(10),
+        to: s(13),
+        backoff: s(3),
+        ends_leases: true,
+        is_down: true,
+        forgets: false,
+    };
+    assert!(is_excused(cut, [8, 9, 11]));
+    assert!(!is_excused(StoreFault { ends_leases: false, ..cut }, [8, 9, 11]), "a harmless fault");
+    assert!(!is_excused(cut, [5, 6, 8]), "lost before the fault");
+    assert!(is_excused(cut, [12, 16, 18]), "its connection was in backoff");
+    assert!(!is_excused(cut, [14, 16, 18]), "it connected after the fault");
+    assert!(!is_excused(cut, [8, 9, 20]), "it was renewed after the fault");
 }
 
 #[test]
@@ -305,8 +332,15 @@ fn a_refused_write_is_excused_by_a_store_that_forgot_only() {
     let line = |what: &str| {
         format!("n 5 1 begin 1\nn 6 2 begin {}\nn 5 1 {what} {}\n", ms(50).as_nanos(), ms(60).as_nanos())
     };
-    let forgot =
-        StoreFault { what: "", from: ms(40), to: ms(45), ends_leases: true, is_down: true, forgets: true };
+    let forgot = StoreFault {
+        what: "",
+        from: ms(40),
+        to: ms(45),
+        backoff: Duration::ZERO,
+        ends_leases: true,
+        is_down: true,
+        forgets: true,
+    };
     assert_eq!(contradictions(&line(REFUSED), &[forgot]), Vec::<String>::new());
     assert_eq!(contradictions(&line(REFUSED), &[StoreFault { forgets: false, ..forgot }]).len(), 1);
     assert_eq!(contradictions(&line("beat"), &[forgot]).len(), 1, "it was not refused");

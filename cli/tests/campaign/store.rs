@@ -94,6 +94,8 @@ pub(crate) struct StoreFault {
     /// When it began and ended, by the boot clock.
     pub(crate) from: Duration,
     pub(crate) to: Duration,
+    /// How long after its end a connection that it cut may stay silent, in TCP's backoff.
+    pub(crate) backoff: Duration,
     /// So long that no holder could renew in time, or the leases are gone.
     pub(crate) ends_leases: bool,
     /// Who connects meanwhile finds nobody.
@@ -110,16 +112,26 @@ impl StoreFault {
         to.saturating_sub(from) > TTL * 2 / 3 - TTL / 6 - TTL / 10 - TTL / 6
     }
 
-    /// Whether a lease that was held in this time may have ended by it.
-    pub(crate) fn may_end(&self, from: Duration, to: Duration) -> bool {
-        self.ends_leases && from <= self.to + TTL && self.from <= to + AFTERMATH
+    /// When it was over for a program that was started then: a later one has no connection in backoff.
+    fn over_for(&self, spawned: Duration) -> Duration {
+        if spawned <= self.to { self.to + self.backoff } else { self.to }
+    }
+
+    /// Whether it may have ended the lease of a program that was started at `spawned`, and whose job ran from `begun` to
+    /// `last`. A lease that lasts for a ttl beyond the fault has been renewed since.
+    pub(crate) fn may_end(&self, spawned: Duration, begun: Duration, last: Duration) -> bool {
+        let renewed_by = self.over_for(spawned) + TTL;
+        self.ends_leases
+            && self.from <= last + AFTERMATH
+            && begun <= renewed_by
+            && last <= renewed_by + AFTERMATH
     }
 
     /// Whether it kept a program from reaching the store that was started then and gave up at `ended`: it was trying all
     /// the time.
     pub(crate) fn kept_out(&self, spawned: Duration, ended: Option<Duration>) -> bool {
         let tried = ended.unwrap_or_default().max(spawned + AFTERMATH);
-        self.is_down && spawned <= self.to + AFTERMATH && self.from <= tried
+        self.is_down && spawned <= self.to + self.backoff + AFTERMATH && self.from <= tried
     }
 
     /// Whether a holder of a grant that was begun then could believe in it at `at`, though the store

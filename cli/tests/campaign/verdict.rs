@@ -171,7 +171,7 @@ fn assert_dangers(campaign: &Campaign<'_>, outcome: &Outcome) {
         .store_faults
         .iter()
         .filter(|fault| fault.is_down)
-        .map(|fault| fault.to - fault.from)
+        .map(|fault| fault.to + fault.backoff - fault.from)
         .collect();
     // Servers restart slowly on a busy machine. Every contender gives up once for each `PATIENCE` that they are away.
     let given_up: usize =

@@ -115,6 +115,15 @@ fn a_filter_chooses_and_lines_are_those_of_a_test_run() {
     assert!(ran.stdout.contains("declares:\n  expiry: a time to live in each record"), "{}", ran.stdout);
     assert!(ran.stdout.contains("\ntest mutex/second_holder_is_refused ... ok\n"), "{}", ran.stdout);
     assert!(ran.stdout.contains("\ntest result: ok. 1 passed; 0 failed; 0 ignored; finished in "));
+    // Each run has a fresh seed, unless it is given one.
+    let seed = |given: Option<&str>| {
+        let mut program = bench.program();
+        program.env_remove("LEASEHOLD_TEST_SEED").envs(given.map(|seed| ("LEASEHOLD_TEST_SEED", seed)));
+        let ran = common::finish(program.args(["conformance", "--json", "--filter", "link/"]));
+        event(&lines(&ran.stdout), "store")["seed"].clone()
+    };
+    assert_ne!(seed(None), seed(None));
+    assert_eq!(seed(Some("7")), "7");
     let ran = bench.ran(&["conformance", "--filter", "link/"]);
     let all = format!("0 passed; 0 failed; {} ignored;", common::link_cases());
     assert!(ran.code == 0 && ran.stdout.contains(&all), "{ran:?}");

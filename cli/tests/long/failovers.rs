@@ -88,7 +88,15 @@ impl Store for RedisSentinels {
             }
             // Until then there are two primaries.
             old.wait_linked();
-            StoreFault { what, from, to: boot_now(), ends_leases: true, is_down: true, forgets: true }
+            StoreFault {
+                what,
+                from,
+                to: boot_now(),
+                backoff: Duration::ZERO,
+                ends_leases: true,
+                is_down: true,
+                forgets: true,
+            }
         };
         campaign.sabotage(&WITH_SENTINELS, &WITH_SENTINELS, PAUSE, |what, _| match what {
             LAGGING => campaign.until_a_late_write(|| fail_over(what)),
@@ -129,7 +137,7 @@ impl Store for RedisCluster {
             }
             let to = boot_now();
             let ends_leases = StoreFault::is_too_long(from, to);
-            StoreFault { what, from, to, ends_leases, is_down: true, forgets: false }
+            StoreFault { what, from, to, backoff: Duration::ZERO, ends_leases, is_down: true, forgets: false }
         });
     }
 

@@ -5,6 +5,7 @@
 //! `cargo xtask test partitions` runs them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use fastrand::Rng;
 use leasehold_testkit::network::{Network, Packets};
@@ -44,12 +45,43 @@ impl<'a, S: Setup> Partitioned<'a, S> {
             _ => std::thread::sleep(lasting),
         });
         assert!(hit != Some(0) || campaign.is_over(), "{what:?} hit no packet");
-        // TCP doubles its pauses: a connection stays silent for up to as long again as it was cut.
-        let to = if hit.is_some() { boot_now() + lasting } else { boot_now() };
-        let forgets = what.expected() == Expected::Forgotten;
-        // Two clusters on two processors may miss a renewal beside any fault. What must be kept is judged in `setup_faults.rs`.
-        StoreFault { what: what.name(), from, to, ends_leases: true, is_down: true, forgets }
+        recorded(what, from, boot_now(), lasting)
     }
+}
+
+/// What a fault excuses that took from `from` to `to`, and cut connections for `lasting` if it drops packets.
+fn recorded(what: Fault, from: Duration, to: Duration, lasting: Duration) -> StoreFault {
+    let ends_leases = match what {
+        // Here it is shorter than a ttl.
+        Fault::Clients(Packets::Reset) => StoreFault::is_too_long(from, to),
+        _ => what.expected() != Expected::Kept,
+    };
+    // TCP doubles its pauses: a connection stays silent for up to as long again as its packets were dropped.
+    let backoff = match what {
+        Fault::Servers(_) | Fault::Clients(Packets::Reset | Packets::NewRefused) => Duration::ZERO,
+        _ => lasting,
+    };
+    let forgets = what.expected() == Expected::Forgotten;
+    StoreFault { what: what.name(), from, to, backoff, ends_leases, is_down: true, forgets }
+}
+
+#[test]
+fn faults_that_a_lease_must_survive_excuse_no_loss() {
+    let excuses =
+        |what, lasting| recorded(what, TTL, TTL + lasting, lasting).may_end(Duration::ZERO, TTL, TTL * 2);
+    for what in [
+        Fault::Clients(Packets::NewRefused),
+        Fault::Servers(Damage::Maintained),
+        Fault::Servers(Damage::Full),
+    ] {
+        assert!(!excuses(what, TTL * 2), "{what:?}");
+    }
+    for what in
+        [Fault::Clients(Packets::Dropped), Fault::Clients(Packets::Reset), Fault::Servers(Damage::Wiped)]
+    {
+        assert!(excuses(what, TTL * 2), "{what:?}");
+    }
+    assert!(!excuses(Fault::Clients(Packets::Reset), TTL / 5));
 }
 
 impl<S: Setup> Store for Partitioned<'_, S> {

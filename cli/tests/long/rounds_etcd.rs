@@ -76,7 +76,15 @@ impl Sabotage {
         // A server that starts elects itself first, which takes most of a ttl; and a busy machine may take its time over
         // what is short.
         let ends_leases = self != ShortCut || StoreFault::is_too_long(from, to);
-        StoreFault { what: self.name(), from, to, ends_leases, is_down: true, forgets }
+        StoreFault {
+            what: self.name(),
+            from,
+            to,
+            backoff: Duration::ZERO,
+            ends_leases,
+            is_down: true,
+            forgets,
+        }
     }
 }
 

@@ -54,6 +54,7 @@ impl Blow {
             what: self.name(),
             from,
             to: boot_now(),
+            backoff: std::time::Duration::ZERO,
             ends_leases: true,
             is_down: true,
             forgets: false,

@@ -198,6 +198,7 @@ impl Moving {
             what: CUT,
             from,
             to: boot_now(),
+            backoff: Duration::ZERO,
             ends_leases: false,
             is_down: true,
             forgets: false,

@@ -104,6 +104,7 @@ impl Store for Quorum {
                 what: WIPED,
                 from,
                 to,
+                backoff: Duration::ZERO,
                 ends_leases: true,
                 is_down: false,
                 forgets: false,

@@ -98,6 +98,7 @@ impl Redis {
             what: what.name(),
             from,
             to,
+            backoff: std::time::Duration::ZERO,
             ends_leases: is_long || matches!(what, Silent(LongCut | LongFreeze) | RestartWithout),
             is_down: what != ScriptFlush,
             forgets: what == RestartWithout,

@@ -128,7 +128,15 @@ impl Sabotage {
         }
         let to = to.unwrap_or_else(boot_now);
         let ends_leases = StoreFault::is_too_long(from, to);
-        StoreFault { what: self.name(), from, to, ends_leases, is_down: self != Reset, forgets: false }
+        StoreFault {
+            what: self.name(),
+            from,
+            to,
+            backoff: Duration::ZERO,
+            ends_leases,
+            is_down: self != Reset,
+            forgets: false,
+        }
     }
 }
 

@@ -136,6 +136,7 @@ impl Postgres {
             what: what.name(),
             from,
             to,
+            backoff: std::time::Duration::ZERO,
             ends_leases: is_long || self.ends_sessions(what),
             // Whoever connects in the moment of a termination is refused once, as by a server that is away.
             is_down: true,

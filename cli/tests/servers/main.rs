@@ -4,6 +4,7 @@
 mod common;
 
 mod any_store;
+mod conformance;
 mod doctor;
 mod etcd;
 mod history;

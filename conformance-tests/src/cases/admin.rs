@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use leasehold_core::{Attempt, ForceRelease, LeaseState, LostCause, Released, RenewAnswer, Token};
 
-use super::{FLOOR_AHEAD, SOON, becomes_free, stays_taken};
-use crate::case::{check, take};
+use super::{FLOOR_AHEAD, SOON, becomes_free, not_expired, stays_taken};
+use crate::case::{check, check_until, take};
 use crate::{Bench, Failed};
 
 const BY: &str = "an operator";
@@ -57,6 +57,7 @@ pub(crate) async fn holder_learns_who_revoked_and_why(bench: Bench) -> Result<()
     // No later than half a ttl: the longest interval between renewals.
     let lost = || lease.state().is_over();
     bench.until_true("the holder is told", a.ttl() / 2 + SOON, lost).await?;
+    not_expired(&lease)?;
     let state = lease.state();
     let expected = LostCause::Revoked { by: BY.to_owned(), reason: REASON.to_owned() };
     check!(state == LeaseState::Lost(expected), "over as {state:?}");
@@ -72,7 +73,9 @@ pub(crate) async fn forced_release_may_keep_the_name(bench: Bench) -> Result<(),
     let mut request = force(&bench, &name, grant.token);
     request.keep_for = a.ttl();
     let end = bench.now() + request.keep_for;
-    take!(b.admin()?.force_release(&request).await?, Released::Released => (), "the forced release");
+    let answer = b.admin()?.force_release(&request).await?;
+    let is_released = matches!(answer, Released::Released);
+    check_until!(bench, grant.anchor + grant.ttl, is_released, "the forced release: {answer:?}");
     check!(b.store_inspect(&name).await?.holders.is_empty(), "a kept name has a holder");
     stays_taken(&bench, &b, &name, end).await?;
     becomes_free(&bench, &b, &name, request.keep_for).await?;

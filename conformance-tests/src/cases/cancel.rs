@@ -8,8 +8,8 @@ use leasehold_core::{AcquireError, Effect, TryAcquire, Wait};
 
 use super::wait::{acquiring, waits};
 use super::{SOON, becomes_free, stays_taken};
-use crate::case::{check, take};
-use crate::{Bench, Failed, Fate, Op};
+use crate::case::{check, in_time, take};
+use crate::{Bench, Failed, FailureKind, Fate, Op};
 
 /// How many polls each way takes: enough that an acquire is dropped in the middle of both.
 const SLOW: u32 = 4;
@@ -58,7 +58,11 @@ pub(crate) async fn dropped_at_every_poll_leaves_nothing(bench: Bench) -> Result
             None => false,
             Some(Ok(TryAcquire::Granted(_))) => true,
             Some(other) => {
-                return Err(Failed::new(format!("an acquire that was let go on ended with {other:?}")));
+                let kind =
+                    other.as_ref().err().map_or(FailureKind::Safety, |error| FailureKind::of_error(error));
+                return Err(
+                    Failed::new(format!("an acquire that was let go on ended with {other:?}")).of_kind(kind)
+                );
             }
         };
         drop(done);
@@ -241,11 +245,12 @@ pub(crate) async fn run_stops_the_work_before_the_end(bench: Bench) -> Result<()
         lease.release().await.map(|_| (cut, valid, left))
     });
     bench.pass(ttl).await;
-    check!(!work.is_finished(), "work under a renewed lease was stopped");
+    in_time!(!work.is_finished(), "work under a renewed lease was stopped");
     a.store.set(Op::Renew, Fate::DropRequest);
     bench.until_true("the work is stopped", ttl, || work.is_finished()).await?;
     let (cut, valid, left) = work.await??;
-    check!(cut.is_err() && valid, "stopped too late: {cut:?}");
+    check!(cut.is_err(), "endless work ended");
+    in_time!(valid, "stopped too late: {cut:?}");
     check!(left <= margin, "stopped with {left:?} left");
     Ok(())
 }
@@ -266,7 +271,7 @@ pub(crate) async fn name_stays_taken_until_blocking_work_ends(bench: Bench) -> R
     bench.until("the work begins", SOON, starts).await?;
     drop(waiting);
     let refusals = stays_taken(&bench, &b, &name, bench.now() + a.ttl() * 2).await?;
-    check!(refusals > 0, "nobody asked meanwhile");
+    in_time!(refusals > 0, "nobody asked meanwhile");
     drop(end);
     becomes_free(&bench, &b, &name, SOON).await?;
     Ok(())

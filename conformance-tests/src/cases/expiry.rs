@@ -4,8 +4,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use leasehold_core::{AcquireError, EndReason, LeaseClient, LeaseState, RenewAnswer};
 
-use super::{SOON, anchored, becomes_free, stays_taken};
-use crate::case::{check, take};
+use super::{SOON, anchored, becomes_free, deadline, not_expired, stays_taken};
+use crate::case::{check, check_until, in_time, take};
 use crate::{Bench, Failed, Fate, Op};
 
 /// A grant is the owner's for its whole ttl, and anybody's soon after.
@@ -14,7 +14,7 @@ pub(crate) async fn grant_runs_out_on_time(bench: Bench) -> Result<(), Failed> {
     let name = bench.name();
     let grant = a.grant(&name, a.ttl()).await?;
     let refusals = stays_taken(&bench, &b, &name, grant.anchor + grant.ttl).await?;
-    check!(refusals > 0, "nobody asked in time");
+    in_time!(refusals > 0, "nobody asked in time");
     becomes_free(&bench, &b, &name, grant.ttl + SOON).await?;
     Ok(())
 }
@@ -23,8 +23,9 @@ pub(crate) async fn grant_runs_out_on_time(bench: Bench) -> Result<(), Failed> {
 pub(crate) async fn expired_grant_is_not_shown(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
-    a.grant(&name, a.ttl()).await?;
-    check!(a.store_inspect(&name).await?.holder().is_some(), "a fresh grant is not shown");
+    let grant = a.grant(&name, a.ttl()).await?;
+    let is_shown = a.store_inspect(&name).await?.holder().is_some();
+    check_until!(bench, grant.anchor + grant.ttl, is_shown, "a fresh grant is not shown");
     let gone = async || {
         let seen = a.store_inspect(&name).await?;
         Ok((seen.holders.is_empty() && seen.free_in.is_none()).then_some(()))
@@ -68,7 +69,7 @@ pub(crate) async fn second_grant_promises_no_more_than_the_store(bench: Bench) -
     let name = bench.name();
     let second = a.grant(&name, a.ttl()).await?;
     let refusals = stays_taken(&bench, &b, &name, second.anchor + second.ttl).await?;
-    check!(refusals > 0, "nobody asked in time");
+    in_time!(refusals > 0, "nobody asked in time");
     becomes_free(&bench, &b, &name, second.ttl + SOON).await?;
     Ok(())
 }
@@ -115,7 +116,9 @@ pub(crate) async fn renewal_starts_the_countdown_anew(bench: Bench) -> Result<()
     let grant = a.grant(&name, a.ttl()).await?;
     bench.pass(a.ttl() / 2).await;
     let sent_at = bench.now();
-    take!(a.renew(&grant.claim(), a.ttl()).await?, RenewAnswer::Renewed { .. } => (), "renewed at half time");
+    let answer = a.renew(&grant.claim(), a.ttl()).await?;
+    let is_renewed = matches!(answer, RenewAnswer::Renewed { .. });
+    check_until!(bench, grant.anchor + grant.ttl, is_renewed, "renewed at half time: {answer:?}");
     stays_taken(&bench, &b, &name, sent_at + a.ttl()).await?;
     becomes_free(&bench, &b, &name, a.ttl()).await?;
     Ok(())
@@ -141,7 +144,7 @@ pub(crate) async fn deadline_is_counted_from_the_request(bench: Bench) -> Result
         leasehold_core::TryAcquire::Granted(lease) => lease,
         leasehold_core::TryAcquire::Held(seen) => return Err(Failed::new(format!("refused: {seen:?}"))),
     };
-    let until = lease.valid_until().ok_or_else(|| Failed::new("over at once"))?;
+    let until = deadline(&lease)?;
     check!(replied.since(sent_by) >= delay, "the reply was not late");
     check!(until <= sent_by + a.ttl(), "valid for {:?} after the request", until.since(sent_by));
     Ok(())
@@ -164,7 +167,7 @@ pub(crate) async fn grant_that_comes_too_late_is_given_back(bench: Bench) -> Res
     });
     bench.until_true("the request goes out", SOON, || a.store.count(Op::Acquire) == 1).await?;
     bench.pass(ttl * 3 / 4).await;
-    check!(b.store_inspect(&name).await?.holder().is_some(), "the store did not grant it");
+    in_time!(b.store_inspect(&name).await?.holder().is_some(), "the store does not show the grant");
     a.store.open();
     bench.until_true("the answer is seen", SOON, || acquiring.is_finished()).await?;
     let error = take!(acquiring.await?, Err(error) => error, "a lease without time");
@@ -230,6 +233,7 @@ async fn ends_at(
     let within = end.since(bench.now()) + SOON;
     let over = async || Ok(lease.check().is_err().then(|| bench.now()));
     let (at, _) = bench.until("the lease ends", within, over).await?;
+    not_expired(lease)?;
     check!(at + READING >= end, "over {:?} before its time", end.since(at));
     let state = lease.state();
     check!(state == LeaseState::Ended(reason), "ended as {state:?}");
@@ -273,10 +277,10 @@ pub(crate) async fn limit_is_announced_and_its_end_is_told(bench: Bench) -> Resu
     bench.until_true("the limit is announced", max_hold, near).await?;
     let after = bench.now().since(start);
     let due = max_hold * 4 / 5;
-    let in_time = after + SOON >= due && after <= bench.patient(due + bench.step());
-    check!(in_time, "announced after {after:?} of {max_hold:?}");
+    check!(after + SOON >= due, "announced after {after:?} of {max_hold:?}");
+    in_time!(after <= bench.patient(due + bench.step()), "announced after {after:?} of {max_hold:?}");
     lease.check()?;
-    check!(told.try_recv().is_err(), "told of an end that has not come");
+    check_until!(bench, start + max_hold, told.try_recv().is_err(), "told of an end that has not come");
     ends_at(&bench, &lease, start + max_hold, EndReason::MaxHold).await?;
     let mut state = None;
     let heard = || {
@@ -303,6 +307,7 @@ pub(crate) async fn permit_lasts_as_long_as_asked(bench: Bench) -> Result<(), Fa
     check!(permit.token() == lease.token() && permit.remaining() <= needed, "{permit:?}");
     bench.pass(needed).await;
     let over = take!(permit.check(), Err(over) => over, "a permit beyond its time");
+    lease.check()?;
     check!(matches!(over.state, LeaseState::AtRisk { .. }), "{over:?}");
     lease.permit(needed)?.check()?;
     bench.pass(ttl).await;
@@ -317,11 +322,11 @@ pub(crate) async fn step_that_does_not_fit_is_refused(bench: Bench) -> Result<()
     let lease = a.lease(&bench.name(), &a.settings().fixed()).await?;
     lease.ensure(a.ttl() / 8)?;
     let over = lease.ensure(a.ttl() * 2).err();
+    lease.check()?;
     check!(
         over.as_ref().is_some_and(|over| matches!(over.state, LeaseState::AtRisk { .. })),
         "a step of two ttls may start: {over:?}"
     );
-    lease.check()?;
     lease.release().await?;
     Ok(())
 }

@@ -9,8 +9,8 @@ use leasehold_core::{
     RenewAnswer, Renewal,
 };
 
-use super::{SOON, becomes_free, stays_taken};
-use crate::case::{check, take};
+use super::{SOON, becomes_free, deadline, stays_taken};
+use crate::case::{check, in_time, take};
 use crate::{Bench, Failed, Fate, Fault, Node, Op};
 
 /// B20, I3: when no reply comes any more the holder is told before anybody else can be granted, by
@@ -22,7 +22,7 @@ pub(crate) async fn cut_off_holder_is_told_on_time(bench: Bench) -> Result<(), F
     bench.pass(a.ttl()).await;
     a.store.set(Op::Renew, Fate::DropRequest);
     let cut = bench.now();
-    let until = lease.valid_until().ok_or_else(|| Failed::new("over before the cut"))?;
+    let until = deadline(&lease)?;
     let states = lease.states();
     let cancelled = lease.cancelled();
     let mut rival = None;
@@ -41,7 +41,7 @@ pub(crate) async fn cut_off_holder_is_told_on_time(bench: Bench) -> Result<(), F
     let told = told.unwrap_or(cut);
     // A renewal on its way at the cut may have moved the deadline once more, never beyond a ttl.
     check!(told >= until.before(a.ttl() / 10), "told {:?} early", until.since(told));
-    check!(told <= cut + a.ttl() + SOON, "told {:?} after the cut", told.since(cut));
+    in_time!(told <= cut + a.ttl() + SOON, "told {:?} after the cut", told.since(cut));
     // In real time the two are looked at one after the other; the check above is never late.
     let in_order = told <= rival.unwrap_or(cut) || bench.manual().is_none();
     check!(in_order, "told after somebody else was granted");
@@ -63,8 +63,7 @@ pub(crate) async fn five_short_cuts_lose_nothing(bench: Bench) -> Result<(), Fai
         let met = || a.store.count(Op::Renew) > before;
         bench.until_true("a renewal meets the cut", a.ttl(), met).await?;
         bench.pass(a.ttl() / 4).await;
-        let until = lease.valid_until();
-        check!(until.is_some(), "lost by cut {cut}: {:?}", lease.state());
+        let until = Some(deadline(&lease)?);
         a.store.set(Op::Renew, Fate::Pass);
         let renewed = || lease.valid_until() > until || lease.state().is_over();
         bench.until_true("it is renewed after the cut", a.ttl(), renewed).await?;
@@ -121,7 +120,7 @@ pub(super) async fn ends_before_a_rival_begins(
     });
     bench.until_true("the work begins", SOON, || at_work.load(Ordering::SeqCst)).await?;
     bench.pass(a.ttl()).await;
-    check!(at_work.load(Ordering::SeqCst), "the work was stopped under a lease that is renewed");
+    in_time!(at_work.load(Ordering::SeqCst), "the work was stopped under a lease that is renewed");
     let cut_at = bench.now();
     cut();
     let (client, settings, flag) = (b.client.clone(), b.settings(), Arc::clone(&at_work));
@@ -141,7 +140,7 @@ pub(super) async fn ends_before_a_rival_begins(
         lease.state()
     );
     let took = ended_at.since(cut_at);
-    check!(took <= bench.patient(a.ttl()), "the work went on for {took:?} after the cut");
+    in_time!(took <= bench.patient(a.ttl()), "the work went on for {took:?} after the cut");
     Ok(())
 }
 

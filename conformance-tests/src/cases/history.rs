@@ -1,5 +1,7 @@
 //! What holders believe while many contend and calls get lost, judged from its recording.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_core::{
@@ -9,11 +11,11 @@ use leasehold_core::{
 use tokio::task::JoinHandle;
 
 use super::SOON;
-use crate::case::check;
+use crate::case::in_time;
 use crate::checker::{Bounds, Property, Verdict, judge};
 use crate::history::{Action, Event, Kind, Recorder};
 use crate::seed::{numbers, seed};
-use crate::{Bench, Failed, Fate, Node, Op};
+use crate::{Bench, Failed, FailureKind, Fate, Node, Op};
 
 /// Processes that contend.
 const NODES: usize = 3;
@@ -27,11 +29,17 @@ const KEY: &str = "sum";
 /// H1 to H11: with lost, late and unclear answers, holders that stop, and callers that go away, the
 /// recorded history of what everybody believed keeps every property.
 pub(crate) async fn contention_under_faults_breaks_no_property(bench: Bench) -> Result<(), Failed> {
-    let rounds = if bench.manual().is_some() { 40 } else { 4 };
     let seed = seed()?;
     // The store sees nothing of a request that is lost on its way: whoever sent it seems to sleep.
     bench.excuse(Property::H9);
     let recorder = Recorder::new();
+    let result = contention(&bench, &recorder, seed).await;
+    verdict(&bench, &recorder, seed, result)
+}
+
+async fn contention(bench: &Bench, recorder: &Recorder, seed: u64) -> Result<(), Failed> {
+    let rounds = if bench.manual().is_some() { 40 } else { 4 };
+    let has_lost = Arc::<AtomicBool>::default();
     let mut nodes = Vec::new();
     for _ in 0..NODES {
         nodes.push(bench.node().await?);
@@ -45,6 +53,7 @@ pub(crate) async fn contention_under_faults_breaks_no_property(bench: Bench) -> 
             numbers: numbers(seed, task as u64),
             recorder: recorder.clone(),
             label: format!("t{task}"),
+            has_lost: Arc::clone(&has_lost),
         };
         contenders.push(tokio::spawn(contender.contend(rounds)));
     }
@@ -52,8 +61,12 @@ pub(crate) async fn contention_under_faults_breaks_no_property(bench: Bench) -> 
     let round = nodes[0].ttl() * 4 + Bench::OPERATION_TIMEOUT * 2;
     let all = || contenders.iter().all(JoinHandle::is_finished);
     bench.until_true("all rounds end", round * rounds, all).await?;
+    let mut failures = Vec::new();
     for contender in contenders {
-        contender.await??;
+        failures.extend(contender.await?.err());
+    }
+    if let Some(failed) = failures.into_iter().min_by_key(|failed| failed.kind() != FailureKind::Safety) {
+        return Err(failed);
     }
     // What was given up has its time, and then nothing is left.
     nodes.iter().for_each(|node| node.store.open());
@@ -61,13 +74,13 @@ pub(crate) async fn contention_under_faults_breaks_no_property(bench: Bench) -> 
     for name in &names {
         let what = format!("{name} becomes free");
         bench.until(&what, nodes[0].ttl() * 2, async || nodes[0].is_free(name).await).await?;
-        look(&recorder, &nodes[0], name).await?;
+        look(recorder, &nodes[0], name).await?;
     }
-    verdict(&bench, &recorder, seed)
+    Ok(())
 }
 
-/// Judges the recording, and asserts that there was something to judge.
-fn verdict(bench: &Bench, recorder: &Recorder, seed: u64) -> Result<(), Failed> {
+/// Judges the recording, also after a failure, and asserts that there was something to judge.
+fn verdict(bench: &Bench, recorder: &Recorder, seed: u64, result: Result<(), Failed>) -> Result<(), Failed> {
     let history = recorder.history().map_err(|e| Failed::new(e.to_string()))?;
     let history = history.ok_or_else(|| Failed::new("the recording is full"))?;
     let bounds = Bounds {
@@ -81,15 +94,16 @@ fn verdict(bench: &Bench, recorder: &Recorder, seed: u64) -> Result<(), Failed> 
         let message = format!("seed {seed} (LEASEHOLD_TEST_SEED={seed}) breaks {found}");
         return Err(Failed::new(message).with_history(&history.about(&found.name)));
     }
+    result?;
     let Verdict { grants, refusals, unknown, cancelled, losses, takeovers, .. } = verdict;
     eprintln!(
         "{}: seed {seed}: {grants} grants, {refusals} refusals, {unknown} unknown, {cancelled} given up, \
          {losses} losses, {takeovers} takeovers",
         bench.harness()
     );
-    check!(grants > 5 && refusals > 0, "nobody contended: {grants} grants, {refusals} refusals");
-    check!(losses > 0 && takeovers > 0, "nothing was lost: {losses} losses, {takeovers} takeovers");
-    check!(unknown + cancelled > 0, "every answer came");
+    in_time!(grants > 5 && refusals > 0, "nobody contended: {grants} grants, {refusals} refusals");
+    in_time!(losses > 0 && takeovers > 0, "nothing was lost: {losses} losses, {takeovers} takeovers");
+    in_time!(unknown + cancelled > 0, "every answer came");
     Ok(())
 }
 
@@ -100,6 +114,8 @@ struct Contender {
     numbers: fastrand::Rng,
     recorder: Recorder,
     label: String,
+    /// Whether a holder has let its lease expire. The first one does, so that every seed has a takeover.
+    has_lost: Arc<AtomicBool>,
 }
 
 impl Contender {
@@ -198,7 +214,7 @@ impl Contender {
             }
             self.renew(name, owner, &lease).await;
         }
-        if self.numbers.u64(..3) == 0 {
+        if self.numbers.u64(..3) == 0 || !self.has_lost.swap(true, Ordering::Relaxed) {
             // It stops renewing, and is told.
             lease.lost().await;
             self.recorder.moment(&context, Action::Lost, Kind::Ok, name, owner);

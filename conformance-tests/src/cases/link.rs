@@ -11,8 +11,8 @@ use leasehold_fault_proxy::{Direction, Proxy};
 use tokio::task::JoinHandle;
 
 use super::fault::ends_before_a_rival_begins;
-use super::{SOON, becomes_free};
-use crate::case::{check, take};
+use super::{SOON, becomes_free, deadline};
+use crate::case::{check, in_time, take};
 use crate::checker::Property;
 use crate::{Bench, Failed, Node, Op};
 
@@ -272,7 +272,7 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
         }
     }
     if bench.calls_are_one_request() {
-        check!(applied >= 4, "only {applied} of 6 requests were applied without a reply");
+        in_time!(applied >= 4, "only {applied} of 6 requests were applied without a reply");
     } else {
         check!(applied == 0, "{applied} calls of several requests were applied without any reply");
     }
@@ -306,8 +306,7 @@ pub(crate) async fn short_cuts_lose_nothing(bench: Bench) -> Result<(), Failed> 
         let met = || a.store.count(Op::Renew) > before || lease.remaining() < ttl / 5 * 3;
         bench.until_true("a renewal meets the cut", ttl, met).await?;
         bench.pass(ttl / 4).await;
-        let until = lease.valid_until();
-        check!(until.is_some(), "lost by cut {cut}: {:?}", lease.state());
+        let until = Some(deadline(&lease)?);
         link.heal();
         let renewed = || lease.valid_until() > until || lease.state().is_over();
         bench.until_true("it is renewed after the cut", ttl, renewed).await?;

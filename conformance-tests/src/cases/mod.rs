@@ -20,9 +20,9 @@ pub(crate) mod wait;
 
 use std::time::Duration;
 
-use leasehold_core::{BootTime, Expiry, LeaseName};
+use leasehold_core::{BootTime, Expiry, Lease, LeaseName, LeaseState, LostCause};
 
-use crate::case::check;
+use crate::case::{check, check_until};
 use crate::{Bench, Failed, Node};
 
 /// Bound on everything that happens "at once" in the store's time: a release that wakes a waiter, a
@@ -51,7 +51,9 @@ pub(crate) async fn stays_taken(
         if now >= end {
             return Ok(refusals);
         }
-        check!(granted.is_none(), "granted {:?} before its time", end.since(now));
+        if granted.is_some() {
+            return Err(Failed::second_grant(name, format!("granted {:?} before its time", end.since(now))));
+        }
         refusals += 1;
         let left = end.since(now);
         let last = if bench.manual().is_some() { rival.profile().ttl_granularity } else { LAST_ASKS };
@@ -78,13 +80,30 @@ pub(crate) async fn anchored(
     let left = node.store_inspect(name).await?.free_in;
     // The store looked before this reading: its countdown ends at `looked + left` at the latest.
     let looked = bench.now();
-    check!(left.is_some() || !per_record, "a grant of {ttl:?} is free at once");
+    check_until!(bench, anchor + ttl, left.is_some() || !per_record, "a grant of {ttl:?} is free at once");
     if let Some(left) = left {
         let late = (anchor + ttl).since(looked + left);
         check!(
             late <= node.profile().ttl_granularity,
             "anchor and ttl promise {late:?} more than the store keeps ({left:?} left of {ttl:?})"
         );
+    }
+    Ok(())
+}
+
+/// The deadline of a lease that must be valid; a failure has the type that the cause of its end gives it.
+#[track_caller]
+pub(crate) fn deadline(lease: &Lease) -> Result<BootTime, Failed> {
+    let until = lease.valid_until();
+    lease.check()?;
+    until.ok_or_else(|| Failed::new("a valid lease has no deadline"))
+}
+
+/// A timing failure if the lease was lost at its deadline before the end that the case expects.
+#[track_caller]
+pub(crate) fn not_expired(lease: &Lease) -> Result<(), Failed> {
+    if matches!(lease.state(), LeaseState::Lost(LostCause::Expired | LostCause::Paused { .. })) {
+        lease.check()?;
     }
     Ok(())
 }

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use crate::case::check;
-use crate::model::{Agreed, Limits, agree, agree_in_time};
+use leasehold_core::Expiry;
+
+use crate::case::{check, in_time};
+use crate::model::{Agreed, Limits, agree, agree_in_time, connect};
 use crate::seed::seed;
-use crate::{Bench, Failed};
+use crate::{Bench, Failed, Node};
 
 /// Sequences in real time: side by side they take as long as one, which is some 7 s at most.
 const TIMED: u32 = 20;
@@ -24,11 +26,12 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
         None => Limits { sequences: 40, calls: 40, time: Duration::from_secs(3) },
     };
     let seed = seed()?;
-    let is_fenced = bench.node().await?.fenced().is_ok();
+    let nodes = connect(&bench).await?;
+    let is_fenced = nodes[0].fenced().is_ok();
     let mut agreed = Agreed::default();
     // On a slow store it takes more than one go until everything has happened that could go wrong.
     for go in 0..GOES_MAX {
-        agreed.add(agree(&bench, seed.wrapping_add(go), limits).await?);
+        agreed.add(agree(&bench, &nodes, seed.wrapping_add(go), limits).await?);
         let met = agreed.grants.min(agreed.refusals).min(agreed.late) > 0;
         if met && agreed.calls >= 40 && (agreed.stale > 0 || !is_fenced) {
             break;
@@ -36,24 +39,22 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
     }
     eprintln!("{}: model and store agree, seed {seed}: {agreed:?}", bench.harness());
     // The danger was there.
-    check!(agreed.calls >= 40, "too little was run: {agreed:?}");
+    in_time!(agreed.calls >= 40, "too little was run: {agreed:?}");
     check!(agreed.grants > 0 && agreed.refusals > 0 && agreed.late > 0, "nothing happened: {agreed:?}");
     check!(agreed.stale > 0 || !is_fenced, "nothing was stale: {agreed:?}");
-    if bench.manual().is_none() {
-        ends_agree(&bench, seed).await?;
+    // A grant that lasts as long as its connection has no expiry to compare.
+    if bench.manual().is_none() && nodes[0].profile().expiry != Expiry::Connection {
+        ends_agree(&bench, &nodes, seed).await?;
     }
     Ok(())
 }
 
 /// I11: in real time too, grants run out and kept names become free when the model says so, and not before.
-async fn ends_agree(bench: &Bench, seed: u64) -> Result<(), Failed> {
+async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64) -> Result<(), Failed> {
     let harness = bench.harness();
     let (mut at_once, mut agreed) = (TIMED, Agreed::default());
     for go in 0..GOES_MAX {
-        let Some(more) = agree_in_time(bench, seed.wrapping_add(go), at_once, TIMED_CALLS).await? else {
-            eprintln!("{harness}: no sequences in real time: the store's ends are too far apart");
-            return Ok(());
-        };
+        let more = agree_in_time(bench, nodes, seed.wrapping_add(go), at_once, TIMED_CALLS).await?;
         agreed.add(more);
         if agreed.ended > 0 {
             break;
@@ -62,6 +63,6 @@ async fn ends_agree(bench: &Bench, seed: u64) -> Result<(), Failed> {
         at_once = (at_once / TIMED_FEWER).max(2);
     }
     eprintln!("{harness}: model and store agree in real time, seed {seed}: {agreed:?}");
-    check!(agreed.ended > 0, "nothing ran out: {agreed:?}");
+    in_time!(agreed.ended > 0, "nothing ran out: {agreed:?}");
     Ok(())
 }

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use leasehold_core::{Attempt, Claim, Expiry, LeaseBackend, ReleaseRequest, Token, TryAcquire};
 
-use crate::case::{check, take};
+use crate::case::{check, in_time, take};
 use crate::history::Recorder;
-use crate::{Bench, Failed, Node};
+use crate::{Bench, Failed, FailureKind, Node};
 
 /// I1: while a grant is unexpired, nobody else gets one.
 pub(crate) async fn second_holder_is_refused(bench: Bench) -> Result<(), Failed> {
@@ -129,8 +129,10 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
     let raced = race.await;
     // Before anything fails: a runtime must not be dropped within another.
     runtime.shutdown_background();
-    for raced in raced? {
-        raced?;
+    // A racer's timeout must not hide another's safety failure.
+    let failures = raced?.into_iter().filter_map(Result::err);
+    if let Some(failed) = failures.min_by_key(|failed| failed.kind() != FailureKind::Safety) {
+        return Err(failed);
     }
     let tokens = tokens.lock().expect("no panic under it");
     let refusals = refusals.load(Ordering::Relaxed);
@@ -138,7 +140,7 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
     check!(rising, "tokens do not rise in the order of the grants");
     // The danger was there.
     check!(refusals > 0, "nobody ever met anybody in {} grants", tokens.len());
-    check!(tokens.len() >= GRANTS_MIN, "only {} grants within {TIME_MAX:?}", tokens.len());
+    in_time!(tokens.len() >= GRANTS_MIN, "only {} grants within {TIME_MAX:?}", tokens.len());
     Ok(())
 }
 
@@ -166,7 +168,7 @@ pub(crate) async fn rival_with_a_shorter_ttl_does_not_steal(bench: Bench) -> Res
         tries += 1;
         bench.pass(b.ttl() / 4).await;
     }
-    check!(tries >= 4, "only {tries} tries");
+    in_time!(tries >= 4, "only {tries} tries");
     Ok(())
 }
 

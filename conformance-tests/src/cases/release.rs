@@ -7,8 +7,8 @@ use leasehold_core::{
     OwnerId, Released,
 };
 
-use super::{SOON, becomes_free, stays_taken};
-use crate::case::{check, take};
+use super::{SOON, becomes_free, not_expired, stays_taken};
+use crate::case::{check, check_until, take};
 use crate::{Bench, Failed, Fate, Op};
 
 /// A released name is free at once, and releasing again says that there was nothing to release.
@@ -87,10 +87,16 @@ pub(crate) async fn late_release_leaves_the_next_holder(bench: Bench) -> Result<
     let keeps = a.profile().keep_for == Declared::Yes;
     let keep_for = if keeps { a.long_ttl() } else { Duration::ZERO };
     let late = a.release_keeping(&old.claim(), keep_for).await?;
-    take!(late, Released::NotHeld { .. } => (), "a late release");
+    let end = new.anchor + new.ttl;
+    check_until!(bench, end, matches!(late, Released::NotHeld { .. }), "a late release: {late:?}");
     a.refused(&name, a.long_ttl()).await?;
     let seen = a.store_inspect(&name).await?;
-    check!(seen.holder().map(|h| h.token) == Some(new.token), "the next holder is gone: {seen:?}");
+    check_until!(
+        bench,
+        end,
+        seen.holder().map(|h| h.token) == Some(new.token),
+        "the next holder is gone: {seen:?}"
+    );
     check!(seen.free_in <= Some(b.ttl()), "the next holder has {:?} left", seen.free_in);
     Ok(())
 }
@@ -102,10 +108,17 @@ pub(crate) async fn kept_name_stays_taken(bench: Bench) -> Result<(), Failed> {
     let grant = a.grant(&name, (a.ttl() / 2).max(a.profile().ttl_min)).await?;
     let sent_at = bench.now();
     let keep_for = a.ttl();
-    take!(a.release_keeping(&grant.claim(), keep_for).await?, Released::Released => (), "the release");
+    let answer = a.release_keeping(&grant.claim(), keep_for).await?;
+    check_until!(
+        bench,
+        grant.anchor + grant.ttl,
+        matches!(answer, Released::Released),
+        "the release: {answer:?}"
+    );
     let seen = b.store_inspect(&name).await?;
     check!(seen.holders.is_empty(), "a kept name has a holder: {seen:?}");
-    check!(seen.free_in.is_some_and(|left| left <= keep_for), "free in {:?}", seen.free_in);
+    check_until!(bench, sent_at + keep_for, seen.free_in.is_some(), "a kept name is free");
+    check!(seen.free_in <= Some(keep_for), "free in {:?}", seen.free_in);
     stays_taken(&bench, &b, &name, sent_at + keep_for).await?;
     becomes_free(&bench, &b, &name, keep_for + SOON).await?;
     Ok(())
@@ -198,6 +211,7 @@ pub(crate) async fn lock_delay_is_kept_or_refused(bench: Bench) -> Result<(), Fa
     let start = bench.now();
     let lease = a.lease(&name, &settings.max_hold(max_hold)).await?;
     stays_taken(&bench, &b, &name, start + max_hold + delay).await?;
+    not_expired(&lease)?;
     check!(a.store.count(Op::Renew) > 0, "never renewed");
     check!(lease.state() == LeaseState::Ended(EndReason::MaxHold), "ended as {:?}", lease.state());
     becomes_free(&bench, &b, &name, a.ttl() + SOON).await?;

@@ -5,7 +5,7 @@ use leasehold_core::{
 };
 
 use super::{FLOOR_AHEAD, SOON, anchored, becomes_free, stays_taken};
-use crate::case::{check, take};
+use crate::case::{check, check_until, in_time, take};
 use crate::{Bench, Failed, Fate, Node, Op};
 
 /// B10 (i): a grant that has run out is lost to its owner, and a renewal neither revives it nor
@@ -39,10 +39,13 @@ pub(crate) async fn former_holder_disturbs_nobody(bench: Bench) -> Result<(), Fa
         check!(by.token == new.token, "taken by {} instead of {}", by.token, new.token);
     }
     let seen = b.store_inspect(&name).await?;
+    check_until!(bench, new.anchor + new.ttl, seen.holder().is_some(), "the new holder is gone");
     let holder = take!(seen.holder(), Some(h) => h, "the new holder is gone");
     check!(holder.token == new.token, "token {} instead of {}", holder.token, new.token);
     check!(holder.remaining <= Some(b.ttl()), "the new holder has {:?} left", holder.remaining);
-    take!(b.renew(&new.claim(), b.ttl()).await?, RenewAnswer::Renewed { .. } => (), "the new holder lost");
+    let answer = b.renew(&new.claim(), b.ttl()).await?;
+    let is_renewed = matches!(answer, RenewAnswer::Renewed { .. });
+    check_until!(bench, new.anchor + new.ttl, is_renewed, "the new holder lost: {answer:?}");
     Ok(())
 }
 
@@ -114,6 +117,7 @@ pub(crate) async fn each_of_a_batch_gets_what_it_asks_for(bench: Bench) -> Resul
             looked.since(sent)
         );
         check!(anchor + ttl <= looked + left + slack, "renewal {i} promises more than the {left:?} left");
+        check_until!(bench, anchor + ttl, seen.holder().is_some(), "renewal {i} shows no holder");
         let holder = take!(seen.holder(), Some(holder) => holder.token, "renewal {i} shows no holder");
         let as_asked = if renewal.token_floor.is_some() { holder > far } else { holder == token(renewal)? };
         check!(as_asked, "renewal {i}, floor {:?}, shows token {holder}", renewal.token_floor);
@@ -149,6 +153,8 @@ pub(crate) async fn answer_has_its_anchor_and_ttl(bench: Bench) -> Result<(), Fa
     bench.pass(a.ttl() / 2).await;
     let before = bench.now();
     let answer = a.renew(&grant.claim(), a.ttl()).await?;
+    let is_renewed = matches!(answer, RenewAnswer::Renewed { .. });
+    check_until!(bench, grant.anchor + grant.ttl, is_renewed, "not renewed: {answer:?}");
     let (anchor, ttl) =
         take!(answer, RenewAnswer::Renewed { anchor, ttl, .. } => (anchor, ttl), "not renewed");
     anchored(&bench, &a, &grant.name, (anchor, ttl)).await?;
@@ -169,11 +175,11 @@ pub(crate) async fn watchdog_keeps_a_lease_for_many_ttls(bench: Bench) -> Result
     let token = lease.token();
     let refusals = stays_taken(&bench, &b, &name, bench.now() + a.ttl() * TTLS).await?;
     lease.check()?;
-    check!(refusals >= TTLS, "only {refusals} tries by others");
+    in_time!(refusals >= TTLS, "only {refusals} tries by others");
     check!(lease.token() == token, "the token changed");
     // At least one in half a ttl; the least that keeps a lease.
     let renewals = a.store.count(Op::Renew);
-    check!(renewals as u32 >= TTLS * 2, "{renewals} renewals in {TTLS} ttls");
+    in_time!(renewals as u32 >= TTLS * 2, "{renewals} renewals in {TTLS} ttls");
     lease.release().await?;
     check!(b.is_free(&name).await?.is_some(), "still taken after the release");
     Ok(())
@@ -192,7 +198,7 @@ pub(crate) async fn one_failed_renewal_loses_nothing(bench: Bench) -> Result<(),
     }
     bench.pass(a.ttl() * 2).await;
     lease.check()?;
-    check!(lease.state() == LeaseState::Held, "{:?} long after the last fault", lease.state());
+    in_time!(lease.state() == LeaseState::Held, "{:?} long after the last fault", lease.state());
     Ok(())
 }
 
@@ -242,13 +248,16 @@ pub(crate) async fn nothing_is_renewed_after_its_release(bench: Bench) -> Result
     const TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
     let a = bench.node().await?;
     let started = std::time::Instant::now();
-    let mut rounds = 0;
+    let (mut rounds, mut held_long) = (0, Vec::new());
     while rounds < ROUNDS && (rounds < ROUNDS_MIN || started.elapsed() < TIME_MAX) {
-        let lease = a.lease(&bench.name(), &a.settings()).await?;
+        let (name, asked) = (bench.name(), bench.now());
+        let lease = a.lease(&name, &a.settings()).await?;
         match rounds % 3 {
             0 => drop(lease),
             _ => _ = lease.release().await?,
         }
+        // A renewal may have been due before the release.
+        held_long.extend((bench.now().since(asked) > a.ttl() / 8).then_some(name));
         rounds += 1;
     }
     // One that is renewed shows that the watchdog is awake.
@@ -256,7 +265,10 @@ pub(crate) async fn nothing_is_renewed_after_its_release(bench: Bench) -> Result
     let lease = a.lease(&kept, &a.settings()).await?;
     bench.pass(a.ttl() * 2).await;
     let strays = a.store.log().into_iter().filter(|seen| seen.op == Op::Renew && seen.name != kept);
-    check!(strays.count() == 0, "released leases are renewed");
+    let (slow, strays): (Vec<_>, Vec<_>) = strays.partition(|seen| held_long.contains(&seen.name));
+    check!(strays.is_empty(), "released leases are renewed");
+    in_time!(slow.is_empty(), "leases were renewed whose release came late");
+    lease.check()?;
     check!(a.store.count(Op::Renew) > 0, "not even the held lease is renewed");
     let held = a.watchdog.stats().held;
     check!(held == 1, "the watchdog keeps {held} leases instead of 1");
@@ -278,7 +290,7 @@ pub(crate) async fn stall_is_followed_by_no_burst(bench: Bench) -> Result<(), Fa
     lease.check()?;
     // In real time the watchdog went on renewing meanwhile.
     let most = if bench.manual().is_some() { 2 } else { 12 };
-    check!((1..=most).contains(&burst), "{burst} renewals after a stall of ten intervals");
+    in_time!((1..=most).contains(&burst), "{burst} renewals after a stall of ten intervals");
     Ok(())
 }
 

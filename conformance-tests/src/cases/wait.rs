@@ -9,7 +9,7 @@ use leasehold_core::{
 use tokio::task::JoinHandle;
 
 use super::{SOON, becomes_free};
-use crate::case::{check, take};
+use crate::case::{check, in_time, take};
 use crate::checker::Property;
 use crate::{Bench, Failed, Node, Op};
 
@@ -149,7 +149,9 @@ pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Resu
         bench.until_true("the rival waits", SOON, || b.store.count(Op::Acquire) >= before + 2).await?;
         // Long enough that a yield is owed, in real and in virtual time.
         bench.pass(a.ttl()).await;
-        check!(!rival.is_finished(), "granted beside a holder");
+        let has_rival_finished = rival.is_finished();
+        lease.check()?;
+        check!(!has_rival_finished, "granted beside a holder");
         let again = tokio::spawn({
             let (client, name, settings) = (a.client.clone(), name.clone(), a.settings());
             async move {
@@ -169,7 +171,7 @@ pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Resu
         bench.until_true("the rival", SOON, || rival.is_finished()).await?;
         rival.await??.release().await?;
     }
-    Err(Failed::new(format!("the holder that resigned was granted first {TERMS} times")))
+    Err(Failed::timing(format!("the holder that resigned was granted first {TERMS} times")))
 }
 
 async fn stood_again(
@@ -191,7 +193,7 @@ pub(crate) async fn wait_may_exceed_the_ttl(bench: Bench) -> Result<(), Failed> 
     a.release(&grant.claim()).await?;
     bench.until_true("the waiter is granted", SOON, || acquire.is_finished()).await?;
     let lease = acquire.await??;
-    check!(lease.remaining() > b.ttl() / 2, "{:?} left of {:?}", lease.remaining(), b.ttl());
+    in_time!(lease.remaining() > b.ttl() / 2, "{:?} left of {:?}", lease.remaining(), b.ttl());
     Ok(())
 }
 
@@ -231,7 +233,7 @@ pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<()
         in_line.await?;
     }
     let asked = a.store.count(Op::Acquire);
-    check!(asked <= 4, "{asked} attempts for one place in the store's line");
+    in_time!(asked <= 4, "{asked} attempts for one place in the store's line");
     first.release().await?;
     bench.until_true("all are served", a.long_ttl(), || tasks.iter().all(JoinHandle::is_finished)).await?;
     for task in tasks {

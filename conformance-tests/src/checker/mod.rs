@@ -217,5 +217,18 @@ pub fn judge(history: &History, bounds: Bounds) -> Verdict {
     verdict
 }
 
+/// Whether the grant before the last one of `name` had expired by its holder's deadline, or its kept time was over, when
+/// the last one was answered. A grant that was simply released or revoked has not expired.
+pub(crate) fn previous_grant_had_expired(history: &History, name: &str) -> bool {
+    let logs = names::of(history);
+    let Some([.., first, second]) = logs.get(name).map(|log| log.held.as_slice()) else { return false };
+    let ends = first.releases.iter().chain(&logs[name].revokes).filter_map(|end| end.ok());
+    let ended = ends
+        .filter(|end| end.released == Some(true) && end.at() > first.grant.at())
+        .min_by_key(|end| end.at());
+    let expiry = ended.map_or(Some(first.deadline()), |end| end.until_ns);
+    expiry.is_some_and(|expiry| expiry <= second.grant.at_ns)
+}
+
 #[cfg(test)]
 mod tests;

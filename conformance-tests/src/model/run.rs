@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use super::store::Store;
 use super::times::Times;
 use super::{Abilities, Call, Model, NODES, sequences};
-use crate::{Bench, Failed, Node};
+use crate::{Bench, Failed, FailureKind, Node};
 
 /// Runs of shorter sequences in search of the shortest that still fails.
 const CUTS_MAX: u32 = 400;
@@ -75,16 +75,21 @@ struct Run {
     runner: TestRunner,
 }
 
+/// The clients that all sequences of a case share.
+pub(crate) async fn connect(bench: &Bench) -> Result<Vec<Node>, Failed> {
+    let mut nodes = Vec::new();
+    for _ in 0..NODES {
+        nodes.push(bench.node().await?);
+    }
+    Ok(nodes)
+}
+
 impl Run {
-    async fn new(bench: &Bench, seed: u64) -> Result<Self, Failed> {
-        let mut nodes = Vec::new();
-        for _ in 0..NODES {
-            nodes.push(bench.node().await?);
-        }
+    fn new(bench: &Bench, nodes: &[Node], seed: u64) -> Self {
         let profile: &Profile = nodes[0].profile();
         let is_virtual = bench.manual().is_some() && profile.expiry == Expiry::Ttl;
         let abilities = Abilities {
-            times: is_virtual.then_some(Times::VIRTUAL),
+            times: is_virtual.then(|| Times::VIRTUAL.within(profile)),
             clock: is_virtual,
             keep_for: profile.keep_for == Declared::Yes,
             floors: profile.token == TokenSource::Value,
@@ -99,7 +104,7 @@ impl Run {
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
         let runner = TestRunner::new_with_rng(Config::default(), rng);
-        Ok(Run { bench: bench.clone(), nodes, abilities, seed, runner })
+        Run { bench: bench.clone(), nodes: nodes.to_vec(), abilities, seed, runner }
     }
 
     fn sequence(&mut self, calls: usize) -> Result<impl ValueTree<Value = Sequence> + use<>, Failed> {
@@ -121,6 +126,7 @@ impl Run {
             "sequence {number} of seed {seed} (LEASEHOLD_TEST_SEED={seed}), cut down to:{}\n{failed}",
             calls.concat()
         ))
+        .of_kind(failed.kind())
     }
 }
 
@@ -128,8 +134,13 @@ impl Run {
 ///
 /// # Errors
 /// The shortest sequence found on which store and model do not agree.
-pub(crate) async fn agree(bench: &Bench, seed: u64, limits: Limits) -> Result<Agreed, Failed> {
-    let mut all = Run::new(bench, seed).await?;
+pub(crate) async fn agree(
+    bench: &Bench,
+    nodes: &[Node],
+    seed: u64,
+    limits: Limits,
+) -> Result<Agreed, Failed> {
+    let mut all = Run::new(bench, nodes, seed);
     let mut agreed = Agreed::default();
     let started = Instant::now();
     while agreed.sequences < limits.sequences && started.elapsed() < limits.time {
@@ -145,18 +156,19 @@ pub(crate) async fn agree(bench: &Bench, seed: u64, limits: Limits) -> Result<Ag
 }
 
 /// As [`agree`], in real time, in which grants run out and kept names become free: all sequences side by side, each on
-/// names of its own. Nothing where a few seconds show no end of this store.
+/// names of its own.
 ///
 /// # Errors
 /// As [`agree`].
 pub(crate) async fn agree_in_time(
     bench: &Bench,
+    nodes: &[Node],
     seed: u64,
     sequences: u32,
     calls: usize,
-) -> Result<Option<Agreed>, Failed> {
-    let mut all = Run::new(bench, seed).await?;
-    let Some(times) = Times::real(all.nodes[0].profile()) else { return Ok(None) };
+) -> Result<Agreed, Failed> {
+    let mut all = Run::new(bench, nodes, seed);
+    let times = Times::real(nodes[0].profile());
     // What holds for all names would meet the sequences beside it; and fences know no time.
     all.abilities =
         Abilities { times: Some(times), floors: false, fenced: false, own: false, ..all.abilities };
@@ -179,7 +191,7 @@ pub(crate) async fn agree_in_time(
             }
         }
     }
-    Ok(Some(agreed))
+    Ok(agreed)
 }
 
 /// Cuts a failing sequence down.
@@ -198,11 +210,12 @@ async fn cut(
         let current = tree.current();
         let calls = current.1.clone();
         smaller = match run(bench, nodes, current).await {
-            Err(failed) => {
+            // A timeout while shrinking must not replace a safety failure.
+            Err(failed) if failed.kind() == FailureKind::Safety || failed.kind() == best.1.kind() => {
                 best = (calls, failed);
                 tree.simplify()
             }
-            Ok(_) => tree.complicate(),
+            _ => tree.complicate(),
         };
     }
     best

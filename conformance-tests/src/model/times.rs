@@ -12,10 +12,13 @@ pub(super) const STEPS: usize = 4;
 
 /// In real time a call may be answered so much later than it was due, before its sequence is dropped.
 pub(super) const BEHIND_MAX: Duration = Duration::from_millis(250);
-/// A store that counts in longer steps has no end that so few seconds can show: the cases about expiry look at it.
-const GRANULARITY_MAX: Duration = Duration::from_secs(1);
-/// With a longer shortest ttl too few grants run out: that of stock ZooKeeper servers.
-const TTL_MIN_MAX: Duration = Duration::from_secs(4);
+/// The steps suit a store whose granularity and shortest ttl are at most these. For a coarser one they are stretched.
+const GRANULARITY_MS: u64 = 1_000;
+const TTL_MIN_MS: u64 = 4_000;
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
 
 /// All in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,27 +46,30 @@ impl Times {
         most_ms: u64::MAX,
     };
 
-    /// A few seconds of real time, on this store; none where that shows nothing. A name may become free as late as the
-    /// cases about expiry allow, and a grant was made as late as a sequence may be behind.
-    pub(super) fn real(profile: &Profile) -> Option<Times> {
-        let fits = profile.expiry != Expiry::Connection
-            && profile.ttl_granularity <= GRANULARITY_MAX
-            && profile.ttl_min <= TTL_MIN_MAX;
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    /// A few seconds of real time, on this store. A name may become free as late as the cases about expiry allow, and a
+    /// grant was made as late as a sequence may be behind.
+    pub(super) fn real(profile: &Profile) -> Times {
         // What moves to have another ttl shares the one that it leaves.
         let are_shared = matches!(profile.expiry, Expiry::Session | Expiry::Mixed)
             || profile.ttl_change == TtlChange::Move;
         // Long enough for a while in which a grant has not run out for certain.
         let shortest = ms(profile.ttl_min).max(if are_shared { 2_003 } else { 701 });
-        fits.then(|| Times {
+        let stretch = shortest.div_ceil(TTL_MIN_MS).max(ms(profile.ttl_granularity).div_ceil(GRANULARITY_MS));
+        let times = Times {
             // The last one outlives every sequence.
-            ttls_ms: [shortest, 2 * shortest + 203, 60_013],
-            steps_ms: [97, 307, 1_009, 1_801],
+            ttls_ms: [shortest, 2 * shortest + 203, 60_013 * stretch],
+            steps_ms: [97, 307, 1_009, 1_801].map(|step| step * stretch),
             before_ms: ms(BEHIND_MAX + profile.margin) + 1,
             after_ms: ms(BEHIND_MAX + profile.ttl_granularity + SOON) + 1,
             are_shared,
-            most_ms: shortest + 2_800,
-        })
+            most_ms: shortest + 2_800 * stretch,
+        };
+        times.within(profile)
+    }
+
+    /// The same, with no ttl above the longest that the store takes.
+    pub(super) fn within(self, profile: &Profile) -> Times {
+        Times { ttls_ms: self.ttls_ms.map(|ttl| ttl.min(ms(profile.ttl_max))), ..self }
     }
 
     /// How much earlier than after its whole time a grant of this ttl may end.
@@ -86,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_shortest_grant_is_clear_for_a_while_and_then_unclear_and_then_free() {
-        let times = Times::real(&Profile::new("test")).expect("an ordinary store");
+        let times = Times::real(&Profile::new("test"));
         let end = times.ttls_ms[0];
         assert_eq!(times.early_ms(0), 0);
         assert!(times.clear_after(0, end, 0).is_none() && times.clear_after(end / 2, end, 0).is_none());
@@ -102,16 +108,25 @@ mod tests {
         let seconds = Duration::from_secs(1);
         let mut shared = Profile::new("test").with_ttl_range(seconds * 2, seconds * 9, seconds);
         shared.ttl_change = TtlChange::Move;
-        let times = Times::real(&shared).expect("a store with etcd's times");
+        let times = Times::real(&shared);
         let (end, early) = (times.ttls_ms[0], times.early_ms(0));
         assert!(
             times.clear_after(times.steps_ms[1], end, early).is_none(),
             "nothing is ever seen to be held"
         );
         assert!(times.clear_after(end / 2, end, early).is_some());
-        shared.expiry = Expiry::Connection;
-        assert_eq!(Times::real(&shared), None);
-        let slow = Profile::new("test").with_ttl_range(seconds * 5, seconds * 90, seconds);
-        assert_eq!(Times::real(&slow), None);
+    }
+
+    #[test]
+    fn ttls_keep_to_the_range_of_the_store_and_a_coarse_store_has_time_to_expire() {
+        let seconds = Duration::from_secs(1);
+        for (min, max, granularity) in [(4, 40, 1), (10, 30, 5)] {
+            let profile =
+                Profile::new("test").with_ttl_range(seconds * min, seconds * max, seconds * granularity);
+            let times = Times::real(&profile);
+            let range = ms(profile.ttl_min)..=ms(profile.ttl_max);
+            assert!(times.ttls_ms.iter().all(|ttl| range.contains(ttl)), "{times:?}");
+            assert!(times.ttls_ms[0] + times.after_ms < times.most_ms, "{times:?}");
+        }
     }
 }

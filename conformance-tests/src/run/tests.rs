@@ -165,3 +165,34 @@ fn a_set_up_is_run_whole_where_ignored_tests_are_asked_for_and_nowhere_else() {
     assert!(asks(&["--ignored"]) && asks(&["--include-ignored", "fence/"]));
     assert!(!asks(&[]) && !asks(&["fence/"]));
 }
+
+#[test]
+fn a_required_store_that_is_not_there_fails_unless_the_filter_selects_nothing() {
+    struct Required;
+    #[async_trait]
+    impl Harness for Required {
+        fn name(&self) -> &'static str {
+            "required"
+        }
+
+        async fn connect(&self, _: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+            unreachable!("it is unavailable")
+        }
+
+        fn unavailable(&self) -> Option<String> {
+            Some("its server did not start".to_owned())
+        }
+
+        fn is_required(&self) -> bool {
+            true
+        }
+    }
+    let scratch = leasehold_testkit::Scratch::new();
+    let log = scratch.join("log").display().to_string();
+    let code = |filter| {
+        table(Arguments::from_iter(["test", "--logfile", &log, filter]), Arc::new(|| Box::new(Required)))
+    };
+    assert_eq!(code("a_test_of_another_binary"), ExitCode::SUCCESS);
+    assert_ne!(code("mutex/"), ExitCode::SUCCESS);
+    assert!(scratch.read("log").contains("its server did not start"));
+}

@@ -32,7 +32,7 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
     (Defect::ConnectsForEachCall, "StrangerConnectsForEachCall", &["is over (lost: "]),
 ];
 
-/// Patience only makes the wait for what never comes longer.
+/// With and without a defect. More patience only makes the wait for what never comes longer.
 const LIMITS: Limits = Limits { case: Duration::from_secs(50), patience: Duration::from_secs(2) };
 
 fn claimed(name: &str) -> Vec<&'static Case> {
@@ -71,6 +71,6 @@ fn without_a_defect_the_same_cases_pass() {
     let factory: Factory = Arc::new(|| Box::new(store::of(None)));
     let cases = DEFECTS.iter().flat_map(|(_, name, _)| claimed(name));
     for case in cases {
-        run_case(case, &factory, Limits::default()).unwrap_or_else(|why| panic!("{}: {why}", case.name));
+        run_case(case, &factory, LIMITS).unwrap_or_else(|why| panic!("{}: {why}", case.name));
     }
 }

@@ -1,0 +1,192 @@
+//! Why a case failed, and whether a slow machine can explain it.
+
+use std::error::Error;
+use std::fmt;
+use std::panic::Location;
+
+use leasehold_core::{
+    AcquireError, BackendError, EndReason, ErrorKind, LeaseName, LeaseOver, LeaseState, LostCause,
+    RenewError, RevokeError, SettingsError, StepError,
+};
+
+use crate::checker::{Violation, previous_grant_had_expired};
+use crate::history::{History, excerpt};
+
+/// How much of a history a failure shows: what led to it, and no wall of text.
+const LINES_SHOWN: usize = 20;
+
+/// The type of a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// A wrong result, and any failure that is not known to be one of timing. Never retried.
+    Safety,
+    /// An upper time bound was missed, or a call timed out. Retried if the process stalled meanwhile.
+    Timing,
+}
+
+impl FailureKind {
+    /// `safety` or `timing`.
+    pub fn word(self) -> &'static str {
+        match self {
+            FailureKind::Safety => "safety",
+            FailureKind::Timing => "timing",
+        }
+    }
+
+    /// Timing for a timeout, and for a lease whose time ran out by its holder's own clock.
+    pub(crate) fn of_error(error: &(dyn Error + 'static)) -> Self {
+        let timeout = |error: &BackendError| error.kind() == ErrorKind::Timeout;
+        let is_timing = if let Some(error) = error.downcast_ref::<AcquireError>() {
+            match error {
+                AcquireError::Backend(error) => timeout(error),
+                AcquireError::TimedOut { .. } | AcquireError::GrantedTooLate { .. } => true,
+                AcquireError::Settings(error) => matches!(error, SettingsError::DeadlinePassed),
+                _ => false,
+            }
+        } else if let Some(RenewError::Backend(error)) = error.downcast_ref() {
+            timeout(error)
+        } else if let Some(RevokeError::Backend(error)) = error.downcast_ref() {
+            timeout(error)
+        } else if let Some(RenewError::Over(over)) = error.downcast_ref() {
+            ran_out(&over.state)
+        } else if let Some(StepError::Over(over)) = error.downcast_ref() {
+            ran_out(&over.state)
+        } else if let Some(over) = error.downcast_ref::<LeaseOver>() {
+            ran_out(&over.state)
+        } else {
+            error.downcast_ref().is_some_and(timeout)
+        };
+        if is_timing { FailureKind::Timing } else { FailureKind::Safety }
+    }
+}
+
+/// Whether a deadline caused this state. A lease that the store took away before its deadline is a wrong result.
+fn ran_out(state: &LeaseState) -> bool {
+    matches!(
+        state,
+        LeaseState::AtRisk { .. }
+            | LeaseState::Lost(LostCause::Expired | LostCause::Paused { .. })
+            | LeaseState::Ended(EndReason::MaxHold | EndReason::Deadline | EndReason::NoProgress)
+    )
+}
+
+/// Why a case failed, and where.
+pub struct Failed {
+    message: String,
+    kind: FailureKind,
+    at: &'static Location<'static>,
+    /// The name that was granted where the case expected a refusal.
+    second_grant: Option<LeaseName>,
+    /// What the store was asked and answered before, as far as it was recorded.
+    history: Option<String>,
+}
+
+impl Failed {
+    /// A safety failure at the caller's place.
+    #[track_caller]
+    pub fn new(message: impl Into<String>) -> Self {
+        let (message, at) = (message.into(), Location::caller());
+        Failed { message, kind: FailureKind::Safety, at, second_grant: None, history: None }
+    }
+
+    /// A timing failure at the caller's place: an upper time bound was missed.
+    #[track_caller]
+    pub fn timing(message: impl Into<String>) -> Self {
+        Failed::new(message).of_kind(FailureKind::Timing)
+    }
+
+    /// `name` was granted while another grant should have held it. See [`Failed::judged_by_clocks`].
+    #[track_caller]
+    pub(crate) fn second_grant(name: &LeaseName, message: impl Into<String>) -> Self {
+        Failed { second_grant: Some(name.clone()), ..Failed::new(message) }
+    }
+
+    /// The type of this failure.
+    pub fn kind(&self) -> FailureKind {
+        self.kind
+    }
+
+    #[must_use]
+    pub(crate) fn of_kind(self, kind: FailureKind) -> Self {
+        Failed { kind, ..self }
+    }
+
+    /// A second grant is a timing failure only if the recorded clocks show that the first had expired.
+    #[must_use]
+    pub(crate) fn judged_by_clocks(mut self, history: &History) -> Self {
+        if self.second_grant.as_ref().is_some_and(|name| previous_grant_had_expired(history, name.as_str())) {
+            self.message.push_str(", after the previous grant had expired");
+            self.kind = FailureKind::Timing;
+        }
+        self
+    }
+
+    /// The safety failure for a violation in `history`, after what the case itself reported.
+    #[track_caller]
+    pub(crate) fn violation(found: &Violation, history: &History, of_the_case: Option<Failed>) -> Self {
+        let message = format!("the history of this case breaks {found}");
+        let failed = match of_the_case {
+            Some(failed) => Failed { message: format!("{}; {message}", failed.message), ..failed },
+            None => Failed::new(message),
+        };
+        Failed { kind: FailureKind::Safety, second_grant: None, ..failed }
+            .with_history(&history.about(&found.name))
+    }
+
+    /// The same, with the end of a history for a person to look at.
+    #[must_use]
+    pub(crate) fn with_history(mut self, history: &History) -> Self {
+        self.history.get_or_insert_with(|| excerpt(history, LINES_SHOWN));
+        self
+    }
+}
+
+impl fmt::Display for Failed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}:{})", self.message, self.at.file(), self.at.line())?;
+        self.history.as_ref().map_or(Ok(()), |history| write!(f, "\n{history}"))
+    }
+}
+
+leasehold_core::debug_as_display!(Failed);
+
+impl<E: Error + 'static> From<E> for Failed {
+    #[track_caller]
+    fn from(error: E) -> Self {
+        Failed::new(format!("unexpected error: {error}")).of_kind(FailureKind::of_error(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_core::{Effect, Token};
+
+    use super::FailureKind::{Safety, Timing};
+    use super::*;
+
+    #[test]
+    fn only_timeouts_and_passed_deadlines_are_timing() {
+        let backend = |kind| BackendError::new(kind, Effect::None, "test", "acquire", "no");
+        let over = |cause| LeaseOver {
+            name: LeaseName::new("n").expect("legal"),
+            token: Token::new(1).expect("legal"),
+            state: LeaseState::Lost(cause),
+        };
+        let kinds: [(Failed, _); 10] = [
+            (backend(ErrorKind::Timeout).into(), Timing),
+            (AcquireError::Backend(backend(ErrorKind::Timeout)).into(), Timing),
+            (over(LostCause::Expired).into(), Timing),
+            (RenewError::Over(over(LostCause::Expired)).into(), Timing),
+            (backend(ErrorKind::Corrupt).into(), Safety),
+            (AcquireError::Backend(backend(ErrorKind::TokenRegression)).into(), Safety),
+            (over(LostCause::ExpiredInStore).into(), Safety),
+            (over(LostCause::SessionEnded).into(), Safety),
+            (fmt::Error.into(), Safety),
+            (Failed::new("too late"), Safety),
+        ];
+        for (failed, kind) in kinds {
+            assert_eq!(failed.kind(), kind, "{failed}");
+        }
+    }
+}
