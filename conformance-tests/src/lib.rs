@@ -3,6 +3,7 @@
 #![allow(clippy::future_not_send)]
 
 mod bench;
+mod budget;
 mod case;
 mod cases;
 pub mod checker;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use leasehold_core::OwnerId;
 use libtest_mimic::{Arguments, Completion, FormatSetting, Trial};
 
+use crate::budget::Budget;
 use crate::limited::{Stop, limited};
 use crate::presence::{Presence, introduced};
 use crate::retry::Retries;
@@ -138,7 +139,7 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         let run = Arc::clone(&run);
         Trial::ignorable_test(format!("{name}/{}", case.name), move || Ok(run.outcome(case)?))
     };
-    let mut trials: Vec<Trial> = CASES.iter().map(trial).collect();
+    let mut trials: Vec<Trial> = run.budget.ordered(CASES).into_iter().map(trial).collect();
     let listing = Arc::clone(&run);
     trials.push(Trial::test(format!("{name}/{LIST_IS_EXACT}"), move || Ok(listing.list_is_exact()?)));
     let conclusion = libtest_mimic::run(&arguments, trials);
@@ -187,13 +188,15 @@ struct Run {
     /// How many cases in a row were stopped by force; never less again once it is too many.
     hung: AtomicU32,
     retries: Retries,
+    budget: Budget,
 }
 
 impl Run {
     fn new(factory: Factory, presence: Presence, limits: Limits) -> Self {
         let listed = listed(presence.harness.ignored());
         let (prefix, hung, retries) = (fresh_prefix(), AtomicU32::new(0), Retries::default());
-        Run { factory, presence, listed, limits, prefix, hung, retries }
+        let budget = Budget::of(&presence);
+        Run { factory, presence, listed, limits, prefix, hung, retries, budget }
     }
 
     /// What one trial says.
@@ -219,6 +222,7 @@ impl Run {
                  see the first of them"
             ));
         }
+        let _admitted = self.budget.admit(case);
         let run = || run_limited(case, &self.factory, self.limits, &self.prefix, |_| {});
         let result = match self.presence.harness.on_context_clock() {
             true => run(),

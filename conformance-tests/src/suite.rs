@@ -26,6 +26,7 @@ use leasehold_core::{
     ReleaseRequest, Released, SystemClock, Token,
 };
 
+use crate::budget::Budget;
 use crate::history::{Action, Kind, Recorder};
 use crate::limited::{Stop, limited};
 use crate::presence::Presence;
@@ -137,7 +138,7 @@ impl Suite {
         CASES.iter().filter(|case| case.name.contains(filter)).collect()
     }
 
-    /// Runs cases, `threads` at a time, and hands each row over as it comes. When `stop` is set no
+    /// Runs cases, `threads` at a time as far as the connection budget allows, and hands each row over as it comes. When `stop` is set no
     /// other case begins, and those under way have a few seconds left.
     pub fn run(
         &self,
@@ -153,8 +154,10 @@ impl Suite {
             on_row(Row { case, outcome, took: Duration::ZERO, failure: None, flaky: None });
         }
         let stopped = Arc::new(AtomicBool::new(false));
+        let budget = Budget::of(&self.presence);
         let work = Arc::new(Work {
-            queue: Mutex::new(runnable.into_iter().map(|(case, _)| case).collect()),
+            queue: Mutex::new(budget.ordered(runnable.into_iter().map(|(case, _)| case)).into()),
+            budget,
             stop: Arc::clone(&stopped),
             hung: AtomicU32::new(0),
             factory: Arc::clone(&self.factory),
@@ -243,6 +246,7 @@ impl fmt::Debug for Suite {
 /// What the threads of a run share.
 struct Work {
     queue: Mutex<VecDeque<&'static Case>>,
+    budget: Budget,
     stop: Arc<AtomicBool>,
     /// How many cases in a row were stopped by force.
     hung: AtomicU32,
@@ -258,6 +262,10 @@ impl Work {
         while !self.stop.load(Ordering::Relaxed) {
             let next = self.queue.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
             let Some(case) = next else { return };
+            let _admitted = self.budget.admit(case);
+            if self.stop.load(Ordering::Relaxed) {
+                return;
+            }
             let started = Instant::now();
             let (outcome, failure, flaky) = match self.run(case) {
                 Ok(flaky) => (Outcome::Passed, None, flaky),

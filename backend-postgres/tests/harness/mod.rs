@@ -34,16 +34,14 @@ impl Place {
 const ROLE: &str = "app";
 
 static PLAIN: LazyLock<Result<Place, String>> = LazyLock::new(|| {
-    // Many cases at once, each with clients of its own.
-    let server = prepared(400)?;
+    let server = prepared()?;
     let proxy = Proxy::start(server.addr(), Framing::Reads).map_err(|e| e.to_string())?;
     Ok(Place { server, pooler: None, _standby: None, proxy })
 });
 
 static REPLICATED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
-    let server = prepared(400)?;
-    // A standby refuses to start with fewer than its primary.
-    let standby = PostgresOptions::new().set("max_connections", "400").standby_of(&server).start();
+    let server = prepared()?;
+    let standby = PostgresOptions::new().standby_of(&server).start();
     let standby = standby.map_err(|e| e.to_string())?;
     server.wait_for_standby_at_commit();
     let proxy = Proxy::start(server.addr(), Framing::Reads).map_err(|e| e.to_string())?;
@@ -52,16 +50,15 @@ static REPLICATED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
 
 /// Far fewer server connections than clients, so that a transaction finds another one than that before it.
 static POOLED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
-    let server = prepared(60)?;
-    let pooler = PgBouncer::start(&server, 16, "max_client_conn = 1000").map_err(|e| e.to_string())?;
+    let server = prepared()?;
+    let pooler = PgBouncer::start(&server, 16, "").map_err(|e| e.to_string())?;
     let proxy = Proxy::start(pooler.addr(), Framing::Reads).map_err(|e| e.to_string())?;
     Ok(Place { server, pooler: Some(pooler), _standby: None, proxy })
 });
 
 /// A server with the tables, and the role with the rights that are printed for it.
-fn prepared(connections: u32) -> Result<PostgresServer, String> {
-    let options = PostgresOptions::new().set("max_connections", connections.to_string());
-    let server = options.start().map_err(|e| e.to_string())?;
+fn prepared() -> Result<PostgresServer, String> {
+    let server = PostgresOptions::new().start().map_err(|e| e.to_string())?;
     let namespace = Namespace::default();
     let grants = include_str!("../../../setups/postgres/grants.sql");
     let rights = rights_sql(&namespace, ROLE).replace('"', "");

@@ -43,11 +43,7 @@ pub struct Server {
 type Running = Box<dyn Any + Send + Sync>;
 
 static PLAIN: LazyLock<Result<Server, String>> = LazyLock::new(|| {
-    let server = ZkOptions::new()
-        .sessions(ZkOptions::TICK * 2, Duration::from_secs(600))
-        .line("maxClientCnxns=0")
-        .start()
-        .map_err(|e| e.to_string())?;
+    let server = ZkOptions::new().start().map_err(|e| e.to_string())?;
     let addr = server.addr();
     Server::new(Box::new(server), addr, addr)
 });
@@ -58,7 +54,7 @@ const SHORTEST_ON_THREE: Duration = Duration::from_secs(2);
 static CLUSTER: LazyLock<Result<Server, String>> = LazyLock::new(|| {
     // A session is longer than its ttl by a tick, and by two fifths that its client may be silent.
     let shortest = SHORTEST_ON_THREE / 5 * 7 + ZkOptions::TICK;
-    let options = ZkOptions::new().sessions(shortest, Duration::from_secs(600));
+    let options = ZkOptions::new().sessions(shortest, ZkOptions::SESSION_MAX);
     let pki = Pki::new().map_err(|e| e.to_string())?;
     let options = options.tls(&pki, &pki.server(), true);
     // A member that lags for a moment is not given up: that would cut off everybody who is connected to it.
@@ -71,7 +67,7 @@ static CLUSTER: LazyLock<Result<Server, String>> = LazyLock::new(|| {
 static TLS: LazyLock<Result<Server, String>> = LazyLock::new(|| {
     let pki = Pki::new().map_err(|e| e.to_string())?;
     // A session costs a handshake with certificates of both sides: the shortest are no shorter than a few of them.
-    let options = ZkOptions::new().sessions(Duration::from_secs(1), Duration::from_secs(600));
+    let options = ZkOptions::new().sessions(Duration::from_secs(1), ZkOptions::SESSION_MAX);
     let server = options.tls(&pki, &pki.server(), true).start().map_err(|e| e.to_string())?;
     let (straight, secure) = (server.addr(), server.secure_addr());
     Server::new(Box::new(server), secure, straight)?.secured(pki)

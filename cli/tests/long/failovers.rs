@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_testkit::redis::{Keep, Persistence, RedisCluster, RedisOptions, RedisSentinels, RedisServer};
 use leasehold_testkit::{boot_now, eventually};
 
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 
 /// A primary that is silent for so long is replaced.
 const DOWN_AFTER: Duration = Duration::from_secs(1);

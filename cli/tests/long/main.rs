@@ -25,6 +25,7 @@ mod rounds_redis;
 mod rounds_sqlite;
 mod rounds_zk;
 mod setup_faults;
+mod stock_servers;
 
 /// The process that a campaign starts as a job.
 #[test]

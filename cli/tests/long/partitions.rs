@@ -11,7 +11,7 @@ use fastrand::Rng;
 use leasehold_testkit::network::{Network, Packets};
 use leasehold_testkit::{boot_now, needs};
 
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 use crate::clusters::{self, COPY_AGE, Damage, Expected, Fault, Setup};
 
 struct Partitioned<'a, S> {

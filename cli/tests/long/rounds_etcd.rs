@@ -14,7 +14,7 @@ use leasehold_testkit::boot_now;
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::proxy::{Framing, Proxy};
 
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 
 /// How old a copy has to be for tokens to rise over it, as the store's page has it.
 const COPY_AGE: Duration = Duration::from_millis(5_500);

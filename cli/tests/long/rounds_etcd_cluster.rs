@@ -9,7 +9,7 @@ use fastrand::Rng;
 use leasehold_testkit::boot_now;
 use leasehold_testkit::etcd::{EtcdCluster, EtcdOptions};
 
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 
 /// What is done to one of three members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

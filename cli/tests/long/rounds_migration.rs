@@ -22,7 +22,7 @@ use leasehold_testkit::zk::{ZkOptions, ZkServer};
 use leasehold_testkit::{Proc, Scratch, boot_now};
 
 use crate::campaign::{self, plan::seed};
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 
 /// A server, which lives as long as this does.
 #[allow(dead_code, reason = "each ends its server when it is dropped")]

@@ -13,7 +13,7 @@ use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{Keep, Persistence, RedisOptions, RedisServer};
 
 use crate::campaign::silence::Silence;
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault};
 
 /// What is done to the server and to the way to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use leasehold_testkit::Scratch;
 
-use crate::campaign::{Campaign, Outcome, Store, job};
+use crate::campaign::{Campaign, Outcome, Store};
 
 struct Sqlite(Scratch);
 

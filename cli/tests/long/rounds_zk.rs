@@ -14,7 +14,7 @@ use leasehold_testkit::proxy::{Framing, Proxy};
 use leasehold_testkit::zk::{ZkEnsemble, ZkOptions, ZkServer};
 use leasehold_testkit::{boot_now, eventually};
 
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL, job};
+use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 
 /// What is done to the servers and to the way to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -147,6 +147,7 @@ pub(super) async fn ends_before_a_rival_begins(
 /// I6: a process that stood still for two ttls finds its lease lost at the first look, and learns how long it stood.
 pub(crate) async fn standstill_is_told_with_its_length(bench: Bench) -> Result<(), Failed> {
     let (a, stand_still) = bench.node_that_stands_still().await?;
+    let asked = bench.now();
     let lease = a.lease(&bench.name(), &a.settings()).await?;
     bench.settle().await;
     let from = bench.now();
@@ -156,7 +157,9 @@ pub(crate) async fn standstill_is_told_with_its_length(bench: Bench) -> Result<(
     drop(still);
     let state = take!(over, Some(over) => over.state, "valid after two ttls");
     let paused = take!(&state, LeaseState::Lost(LostCause::Paused { paused }) => *paused, "the cause");
-    check!(paused <= stood && paused > stood / 2, "stood still for {stood:?}, and was told {paused:?}");
+    // The pause counts from when the watchdog last ran, which may be as early as the request.
+    let most = stood + from.since(asked);
+    check!(paused <= most && paused > stood / 2, "stood still for {stood:?}, and was told {paused:?}");
     Ok(())
 }
 

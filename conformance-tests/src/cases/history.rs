@@ -1,8 +1,8 @@
 //! What holders believe while many contend and calls get lost, judged from its recording.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use leasehold_core::{
     AcquireError, BackendContext, Effect, Fenced, HolderInfo, HolderView, Lease, LeaseName, Released,
@@ -23,6 +23,10 @@ const NODES: usize = 3;
 const TASKS: usize = 2;
 /// Names that they contend for.
 const NAMES: usize = 2;
+/// Fewer grants prove too little: with such a seed the contenders do up to twice their rounds.
+const GRANTS_MIN: usize = 6;
+/// With enough grants no round begins later, so that the case ends in time on a store with long ttls.
+const TIME_MAX: Duration = Duration::from_secs(25);
 /// What holders write, beside their lease.
 const KEY: &str = "sum";
 
@@ -39,7 +43,7 @@ pub(crate) async fn contention_under_faults_breaks_no_property(bench: Bench) -> 
 
 async fn contention(bench: &Bench, recorder: &Recorder, seed: u64) -> Result<(), Failed> {
     let rounds = if bench.manual().is_some() { 40 } else { 4 };
-    let has_lost = Arc::<AtomicBool>::default();
+    let so_far = Arc::<SoFar>::default();
     let mut nodes = Vec::new();
     for _ in 0..NODES {
         nodes.push(bench.node().await?);
@@ -53,14 +57,14 @@ async fn contention(bench: &Bench, recorder: &Recorder, seed: u64) -> Result<(),
             numbers: numbers(seed, task as u64),
             recorder: recorder.clone(),
             label: format!("t{task}"),
-            has_lost: Arc::clone(&has_lost),
+            so_far: Arc::clone(&so_far),
         };
         contenders.push(tokio::spawn(contender.contend(rounds)));
     }
     // Each round holds for two ttls at most, waits for as long, and may run into two time limits.
     let round = nodes[0].ttl() * 4 + Bench::OPERATION_TIMEOUT * 2;
     let all = || contenders.iter().all(JoinHandle::is_finished);
-    bench.until_true("all rounds end", round * rounds, all).await?;
+    bench.until_true("all rounds end", round * rounds * 2, all).await?;
     let mut failures = Vec::new();
     for contender in contenders {
         failures.extend(contender.await?.err());
@@ -101,7 +105,7 @@ fn verdict(bench: &Bench, recorder: &Recorder, seed: u64, result: Result<(), Fai
          {losses} losses, {takeovers} takeovers",
         bench.harness()
     );
-    in_time!(grants > 5 && refusals > 0, "nobody contended: {grants} grants, {refusals} refusals");
+    in_time!(grants >= GRANTS_MIN && refusals > 0, "nobody contended: {grants} grants, {refusals} refusals");
     in_time!(losses > 0 && takeovers > 0, "nothing was lost: {losses} losses, {takeovers} takeovers");
     in_time!(unknown + cancelled > 0, "every answer came");
     Ok(())
@@ -114,17 +118,32 @@ struct Contender {
     numbers: fastrand::Rng,
     recorder: Recorder,
     label: String,
+    so_far: Arc<SoFar>,
+}
+
+/// What all contenders have done.
+#[derive(Default)]
+struct SoFar {
+    grants: AtomicUsize,
     /// Whether a holder has let its lease expire. The first one does, so that every seed has a takeover.
-    has_lost: Arc<AtomicBool>,
+    has_lost: AtomicBool,
+    /// Whether a try was refused. Until then no contender waits, so that every seed has a refusal.
+    was_refused: AtomicBool,
 }
 
 impl Contender {
     async fn contend(mut self, rounds: u32) -> Result<(), Failed> {
-        for round in 0..rounds {
+        let began = Instant::now();
+        for round in 0..rounds * 2 {
+            let has_enough = self.so_far.grants.load(Ordering::Relaxed) >= GRANTS_MIN;
+            if has_enough && (round >= rounds || began.elapsed() > TIME_MAX) {
+                break;
+            }
             let name = self.names[self.numbers.usize(..NAMES)].clone();
             let owner = format!("{}-{round}", self.label);
             self.trouble();
             if let Some(lease) = self.acquire(&name, &owner).await? {
+                self.so_far.grants.fetch_add(1, Ordering::Relaxed);
                 self.hold(&name, &owner, lease).await?;
             }
             self.pause(4).await;
@@ -166,7 +185,8 @@ impl Contender {
         let settings: Settings = self.node.settings().fixed().holder(holder);
         let (client, context) = (self.node.client.clone(), self.context());
         let open = self.recorder.begin(&context, Action::Acquire, name, owner, None);
-        let answer = match self.numbers.u64(..4) {
+        let way = self.numbers.u64(..4);
+        let answer = match if self.so_far.was_refused.load(Ordering::Relaxed) { way } else { 0 } {
             0 => client.try_acquire(name, &settings).await.map(|tried| match tried {
                 TryAcquire::Granted(lease) => Ok(lease),
                 TryAcquire::Held(seen) => Err(Box::new(seen)),
@@ -190,7 +210,10 @@ impl Contender {
                 open.ok(|end| (end.token, end.until_ns) = (Some(lease.token().get()), until.or(Some(0))));
                 return Ok(Some(lease));
             }
-            Ok(Err(seen)) => open.fail(|end| shown(end, seen.holder.as_ref())),
+            Ok(Err(seen)) => {
+                self.so_far.was_refused.store(true, Ordering::Relaxed);
+                open.fail(|end| shown(end, seen.holder.as_ref()));
+            }
             // The client takes back what its last attempt got, or may have got.
             Err(AcquireError::TimedOut { .. } | AcquireError::GrantedTooLate { .. }) => open.cancel(),
             Err(AcquireError::Backend(error)) if error.effect() == Effect::Unknown => open.cancel(),
@@ -214,7 +237,7 @@ impl Contender {
             }
             self.renew(name, owner, &lease).await;
         }
-        if self.numbers.u64(..3) == 0 || !self.has_lost.swap(true, Ordering::Relaxed) {
+        if self.numbers.u64(..3) == 0 || !self.so_far.has_lost.swap(true, Ordering::Relaxed) {
             // It stops renewing, and is told.
             lease.lost().await;
             self.recorder.moment(&context, Action::Lost, Kind::Ok, name, owner);

@@ -1,7 +1,8 @@
 //! Renewals: what they may do, and how the watchdog makes them (I4, I6).
 
 use leasehold_core::{
-    Expiry, LeaseBackend, LeaseState, LostCause, OwnerId, RenewAnswer, Renewal, Token, TokenSource, TtlChange,
+    Expiry, LeaseBackend, LeaseName, LeaseState, LostCause, OwnerId, RenewAnswer, Renewal, Token,
+    TokenSource, TtlChange,
 };
 
 use super::{FLOOR_AHEAD, SOON, anchored, becomes_free, stays_taken};
@@ -129,11 +130,19 @@ pub(crate) async fn each_of_a_batch_gets_what_it_asks_for(bench: Bench) -> Resul
 pub(crate) async fn full_batch_is_answered(bench: Bench) -> Result<(), Failed> {
     /// A store that takes more is not asked for more: grants cost time.
     const BATCH: usize = 600;
+    /// One after the other, the grants of a slow store may outlast its longest ttl.
+    const AT_ONCE: usize = 8;
     let a = bench.node().await?;
-    let mut renewals = Vec::new();
-    for _ in 0..a.profile().batch_max.min(BATCH) {
-        let grant = a.grant(&bench.name(), a.long_ttl()).await?;
-        renewals.push(Renewal::new(grant.claim(), a.long_ttl(), bench.now()));
+    let (mut renewals, end) = (Vec::new(), bench.now() + a.long_ttl());
+    let names: Vec<_> = (0..a.profile().batch_max.min(BATCH)).map(|_| bench.name()).collect();
+    for some in names.chunks(AT_ONCE) {
+        let grant = |name: &LeaseName| {
+            let (a, name) = (a.clone(), name.clone());
+            tokio::spawn(async move { a.grant(&name, a.long_ttl()).await })
+        };
+        for granting in some.iter().map(grant).collect::<Vec<_>>() {
+            renewals.push(Renewal::new(granting.await??.claim(), a.long_ttl(), bench.now()));
+        }
     }
     let last = renewals.len() - 1;
     renewals[last].claim.owner = OwnerId::random();
@@ -141,7 +150,7 @@ pub(crate) async fn full_batch_is_answered(bench: Bench) -> Result<(), Failed> {
     check!(answers.len() == renewals.len(), "{} answers to {}", answers.len(), renewals.len());
     for (i, answer) in answers.into_iter().enumerate() {
         let renewed = matches!(answer?, RenewAnswer::Renewed { .. });
-        check!(renewed == (i != last), "answer {i} of {last}: renewed is {renewed}");
+        check_until!(bench, end, renewed == (i != last), "answer {i} of {last}: renewed is {renewed}");
     }
     Ok(())
 }
@@ -248,26 +257,30 @@ pub(crate) async fn nothing_is_renewed_after_its_release(bench: Bench) -> Result
     const TIME_MAX: std::time::Duration = std::time::Duration::from_secs(3);
     let a = bench.node().await?;
     let started = std::time::Instant::now();
-    let (mut rounds, mut held_long) = (0, Vec::new());
+    let mut rounds = 0;
     while rounds < ROUNDS && (rounds < ROUNDS_MIN || started.elapsed() < TIME_MAX) {
-        let (name, asked) = (bench.name(), bench.now());
-        let lease = a.lease(&name, &a.settings()).await?;
+        let lease = a.lease(&bench.name(), &a.settings()).await?;
         match rounds % 3 {
             0 => drop(lease),
             _ => _ = lease.release().await?,
         }
-        // A renewal may have been due before the release.
-        held_long.extend((bench.now().since(asked) > a.ttl() / 8).then_some(name));
         rounds += 1;
     }
     // One that is renewed shows that the watchdog is awake.
-    let kept = bench.name();
-    let lease = a.lease(&kept, &a.settings()).await?;
+    let lease = a.lease(&bench.name(), &a.settings()).await?;
     bench.pass(a.ttl() * 2).await;
-    let strays = a.store.log().into_iter().filter(|seen| seen.op == Op::Renew && seen.name != kept);
-    let (slow, strays): (Vec<_>, Vec<_>) = strays.partition(|seen| held_long.contains(&seen.name));
-    check!(strays.is_empty(), "released leases are renewed");
-    in_time!(slow.is_empty(), "leases were renewed whose release came late");
+    // On a slow store a renewal may be due before the release: only those that were sent after it count.
+    let (mut released, mut late) = (std::collections::HashMap::new(), None);
+    for seen in a.store.log() {
+        if seen.op == Op::Release {
+            released.entry(seen.name).or_insert(seen.at);
+        } else if seen.op == Op::Renew {
+            late = late.max(released.get(&seen.name).map(|at| seen.at.since(*at)));
+        }
+    }
+    check!(late <= Some(a.ttl() / 4), "released leases are renewed, {late:?} later");
+    // A watchdog that stalled may send a renewal that was ordered just before the release.
+    in_time!(late.is_none(), "released leases are renewed, {late:?} later");
     lease.check()?;
     check!(a.store.count(Op::Renew) > 0, "not even the held lease is renewed");
     let held = a.watchdog.stats().held;

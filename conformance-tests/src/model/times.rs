@@ -55,14 +55,17 @@ impl Times {
         // Long enough for a while in which a grant has not run out for certain.
         let shortest = ms(profile.ttl_min).max(if are_shared { 2_003 } else { 701 });
         let stretch = shortest.div_ceil(TTL_MIN_MS).max(ms(profile.ttl_granularity).div_ceil(GRANULARITY_MS));
+        // Servers end sessions on a tick of their own, which is up to half of the shortest session: 2 s on a stock ZooKeeper.
+        let has_sessions = matches!(profile.expiry, Expiry::Session | Expiry::Mixed);
+        let tick = if has_sessions { ms(profile.ttl_min) / 2 } else { 0 };
         let times = Times {
             // The last one outlives every sequence.
             ttls_ms: [shortest, 2 * shortest + 203, 60_013 * stretch],
             steps_ms: [97, 307, 1_009, 1_801].map(|step| step * stretch),
             before_ms: ms(BEHIND_MAX + profile.margin) + 1,
-            after_ms: ms(BEHIND_MAX + profile.ttl_granularity + SOON) + 1,
+            after_ms: ms(BEHIND_MAX + profile.ttl_granularity + SOON) + tick + 1,
             are_shared,
-            most_ms: shortest + 2_800 * stretch,
+            most_ms: shortest + 2_800 * stretch + tick,
         };
         times.within(profile)
     }
@@ -115,6 +118,14 @@ mod tests {
             "nothing is ever seen to be held"
         );
         assert!(times.clear_after(end / 2, end, early).is_some());
+    }
+
+    #[test]
+    fn a_session_may_end_a_stock_tick_late() {
+        let seconds = Duration::from_secs(1);
+        let mut profile = Profile::new("test").with_ttl_range(seconds * 4, seconds * 40, seconds / 1_000);
+        profile.expiry = Expiry::Session;
+        assert!(Times::real(&profile).clear_after(6_000, 4_000, 0).is_some());
     }
 
     #[test]

@@ -1,0 +1,122 @@
+//! The connection budget: a case starts only when the connections that it may open fit beside those of the running ones.
+//!
+//! A default ZooKeeper takes 60 connections from one address, and a default PostgreSQL 100 in all. A run stays within 56,
+//! or within 80 where every lease has a connection of its own. `cli/tests/long/stock_servers.rs` measures that.
+
+use std::cmp::Reverse;
+use std::sync::{Condvar, Mutex, PoisonError};
+
+use crate::Case;
+use crate::presence::Presence;
+
+/// Connections where leases share them, and where every lease has its own.
+type Connections = [usize; 2];
+
+/// For all running cases. The rest of the budget is for the run's own client, and for connections that are closing.
+const ROOM: Connections = [48, 72];
+/// Of a case with two clients and a few leases.
+const USUAL: Connections = [6, 8];
+/// The cases that need more, by their measured peaks on the shipped backends.
+const HEAVY: &[(&str, Connections)] = &[
+    ("name/distinct_names_are_independent", [6, 64]),
+    ("name/names_round_trip_through_a_list", [6, 56]),
+    ("model/random_calls_agree_with_the_model", [24, 40]),
+    ("mutex/racing_tasks_are_inside_one_by_one", [20, 40]),
+    ("fault/calls_left_alone_delay_no_renewal", [6, 32]),
+    ("cancel/shutdown_waits_for_clean_ups", [10, 26]),
+    ("bounds/watchdog_keeps_to_the_batch_size", [6, 24]),
+    ("history/contention_under_faults_breaks_no_property", [16, 24]),
+    ("name/list_keeps_to_prefix_and_page", [6, 14]),
+    ("link/terminated_connection_is_made_anew", [12, 12]),
+    ("wait/waiters_of_two_processes_are_all_granted", [10, 12]),
+    ("renew/full_batch_is_answered", [10, 8]),
+];
+
+/// While one case waits for room no other is admitted, so that light ones do not starve a heavy one.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    /// The index into [`Connections`]; none for a store in virtual time, which has no server.
+    column: Option<usize>,
+    /// Held by the case that is next.
+    next: Mutex<()>,
+    used: Mutex<usize>,
+    freed: Condvar,
+}
+
+/// The connections of a running case.
+pub(crate) struct Admitted<'a>(&'a Budget, usize);
+
+impl Budget {
+    pub(crate) fn of(presence: &Presence) -> Self {
+        let harness = &presence.harness;
+        let per_lease = harness.over_tcp().is_ok_and(|tcp| !tcp.leases_outlive_connections())
+            || presence.backend.as_ref().is_ok_and(|backend| backend.profile().name == "postgres-advisory");
+        Budget::new((!harness.on_context_clock()).then_some(usize::from(per_lease)))
+    }
+
+    fn new(column: Option<usize>) -> Self {
+        Budget { column, next: Mutex::new(()), used: Mutex::new(0), freed: Condvar::new() }
+    }
+
+    fn needs(&self, case: &Case) -> usize {
+        let heavy = HEAVY.iter().find(|(name, _)| *name == case.name);
+        self.column.map_or(0, |column| heavy.map_or(USUAL, |(_, needs)| *needs)[column])
+    }
+
+    /// Heavy cases first: later they would wait for the slowest of the running ones, and hold up all behind them.
+    pub(crate) fn ordered(&self, cases: impl IntoIterator<Item = &'static Case>) -> Vec<&'static Case> {
+        let mut cases: Vec<_> = cases.into_iter().collect();
+        cases.sort_by_key(|case| Reverse(self.needs(case)));
+        cases
+    }
+
+    /// Waits until the case fits.
+    pub(crate) fn admit(&self, case: &Case) -> Admitted<'_> {
+        let (needs, room) = (self.needs(case), ROOM[self.column.unwrap_or(0)]);
+        let _next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        *self.freed.wait_while(used, |used| *used + needs > room).unwrap_or_else(PoisonError::into_inner) +=
+            needs;
+        Admitted(self, needs)
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        *self.0.used.lock().unwrap_or_else(PoisonError::into_inner) -= self.1;
+        self.0.freed.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::CASES;
+
+    #[test]
+    fn every_heavy_case_exists() {
+        for (name, _) in HEAVY {
+            assert!(CASES.iter().any(|case| case.name == *name), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_case_is_admitted_and_the_running_ones_fit() {
+        for (column, room) in ROOM.into_iter().enumerate() {
+            let (budget, running) = (Budget::new(Some(column)), AtomicUsize::new(0));
+            std::thread::scope(|scope| {
+                for case in CASES {
+                    scope.spawn(|| {
+                        let (_admitted, needs) = (budget.admit(case), budget.needs(case));
+                        assert!(running.fetch_add(needs, Ordering::SeqCst) + needs <= room);
+                        std::thread::sleep(Duration::from_millis(2));
+                        running.fetch_sub(needs, Ordering::SeqCst);
+                    });
+                }
+            });
+        }
+    }
+}
