@@ -9,7 +9,8 @@ pub enum Framing {
     /// piece and a large one in several, and the reply to a request is the next thing that comes back.
     Reads,
     /// The protocol of Redis, RESP2 and RESP3: every command and every answer is a message, and the n-th
-    /// answer on a connection is the one to its n-th command. Push messages (`>`) are answers to nothing.
+    /// answer on a connection is the one to its n-th command. Push messages (`>`) are answers to nothing,
+    /// except the acknowledgement of a `SUBSCRIBE` or `UNSUBSCRIBE` of one channel.
     /// On a RESP2 connection that has subscribed, what is published counts as answers: use
     /// [`When::reply`](crate::When::reply) there.
     Resp,
@@ -90,7 +91,8 @@ enum Measured {
 /// come instead of recursion.
 fn measure(bytes: &[u8]) -> Measured {
     let (mut at, mut to_come) = (0_usize, 1_u64);
-    let push = bytes.first() == Some(&b'>');
+    let acknowledgements: [&[u8]; 2] = [b">3\r\n$9\r\nsubscribe\r\n", b">3\r\n$11\r\nunsubscribe\r\n"];
+    let push = bytes.first() == Some(&b'>') && !acknowledgements.iter().any(|start| bytes.starts_with(start));
     while to_come > 0 {
         let Some(rest) = bytes.get(at..) else { return Measured::Partial };
         let Some(end) = rest.windows(2).position(|pair| pair == b"\r\n") else {
