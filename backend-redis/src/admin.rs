@@ -193,7 +193,8 @@ impl RedisBackend {
         for name in names {
             slots.entry(self.slot(name)).or_default().push(name);
         }
-        slots.values().flat_map(|names| names.chunks(NAMES_AT_ONCE)).map(<[_]>::to_vec).collect()
+        let at_once = self.store.keys.names_per_request(slots.values().flatten().copied()).min(NAMES_AT_ONCE);
+        slots.values().flat_map(|names| names.chunks(at_once)).map(<[_]>::to_vec).collect()
     }
 
     /// Raises the namespace's floor, in all its copies. Whether the first one was lower.

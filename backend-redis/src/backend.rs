@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, join_all, select};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Durability, Facets, Inspection, LeaseBackend,
@@ -16,15 +16,17 @@ use redis::{Cmd, Value};
 use crate::cluster::{All, Cluster, Pending};
 use crate::core::{Counters, Request, Store};
 use crate::error::{Does, strange, timed_out};
-use crate::hub::Hub;
-use crate::keys::What;
 use crate::link::Purpose;
 use crate::record::Snapshot;
+use crate::resharding::is_migrating;
 use crate::waiter::RedisWaiter;
 use crate::{RedisConfig, SCHEME};
 
 /// How often a call follows a name of a cluster that moves. One move is usual, and another one a coincidence.
-const MOVES_MAX: usize = 3;
+const MOVES_MAX: u32 = 3;
+/// How often a call is repeated while the keys of its name are being migrated, and the first pause. The pauses double.
+const MIGRATION_TRIES: u32 = 5;
+const MIGRATION_PAUSE: Duration = Duration::from_millis(5);
 /// A batch is answered when this part of the shortest ttl has passed and one node has answered: what others owe is
 /// unknown then. The core gives a batch a sixth, and a node that hangs must not cost the leases of the others.
 const OTHERS_AWAITED: u32 = 9;
@@ -33,13 +35,21 @@ const OTHERS_AWAITED: u32 = 9;
 macro_rules! at {
     ($backend:expr, $op:expr, $slot:expr, $store:ident => $call:expr) => {{
         let slot = $slot;
-        let mut moves = 0;
+        let (mut moves, mut tries) = (0, 0);
         loop {
-            let answer = match $backend.server($op, slot).await {
+            let mut answer = match $backend.server($op, slot).await {
                 Ok($store) => $call.await,
                 Err(error) => Err(error),
             };
+            if let Some($store) = answer.as_ref().err().and_then(|error| $backend.importing(slot, error)) {
+                answer = Box::pin($call).await;
+            }
             match answer {
+                Err(error) if is_migrating(&error) && tries < MIGRATION_TRIES => {
+                    let store = &$backend.store;
+                    store.context.sleep_until(store.now() + MIGRATION_PAUSE * (1 << tries)).await;
+                    tries += 1;
+                }
                 Err(error) if $backend.has_moved(slot, &error) && moves < MOVES_MAX => moves += 1,
                 answer => break answer,
             }
@@ -57,7 +67,7 @@ macro_rules! at {
 ///   time limit is refused there.
 #[derive(Clone, Debug)]
 pub struct RedisBackend {
-    /// The server. Of a cluster what all its nodes have in common, and the subscription.
+    /// The server. Of a cluster what all its nodes have in common.
     pub(crate) store: Arc<Store>,
     pub(crate) cluster: Option<Arc<Cluster>>,
 }
@@ -148,6 +158,11 @@ impl RedisBackend {
         self.cluster.as_ref().is_some_and(|cluster| cluster.has_moved(slot, error))
     }
 
+    /// The node that an `ASK` names.
+    fn importing(&self, slot: u16, error: &BackendError) -> Option<Arc<Store>> {
+        self.cluster.as_ref()?.importing(slot, error)
+    }
+
     /// The slot of a name.
     pub(crate) fn slot(&self, name: &LeaseName) -> u16 {
         self.store.keys.slot_of(name)
@@ -187,6 +202,12 @@ impl RedisBackend {
         })
     }
 
+    /// Renews a lease whose slot is being migrated, on the node that has its key.
+    async fn renew_migrating(&self, slot: u16, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
+        let answer = at!(self, "renew", slot, server => server.renew_one(renewal));
+        answer.map_err(|e| e.with_name(&renewal.claim.name))
+    }
+
     /// One script for each slot, all at once.
     async fn renew_by_slot(
         &self,
@@ -201,6 +222,13 @@ impl RedisBackend {
         let asked = slots.into_iter().map(|(slot, places)| async move {
             let batch: Vec<Renewal> = places.iter().map(|at| renewals[*at].clone()).collect();
             let answers = renew_in(cluster, slot, &batch).await;
+            let answers = batch.iter().zip(answers).map(|(renewal, answer)| async move {
+                match answer {
+                    Err(error) if is_migrating(&error) => Box::pin(self.renew_migrating(slot, renewal)).await,
+                    answer => answer,
+                }
+            });
+            let answers = join_all(answers).await;
             places.into_iter().zip(answers).collect::<Vec<_>>()
         });
         let mut asked: FuturesUnordered<_> = asked.collect();
@@ -287,11 +315,10 @@ impl LeaseBackend for RedisBackend {
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         Self::PROFILE.refuse(request)?;
-        let store = &self.store;
-        let channel = store.keys.of(&request.name).key(What::Channel);
-        let give_up = store.now() + store.config.op_timeout;
-        let seat = Hub::join(store, channel, give_up).await.map_err(|e| e.with_name(&request.name))?;
-        Ok(Box::new(RedisWaiter::new(store, seat)))
+        let name = &request.name;
+        let store = self.server("waiter", self.slot(name)).await.map_err(|e| e.with_name(name))?;
+        let waiter = RedisWaiter::new(store, self.cluster.clone(), name.clone()).await;
+        Ok(Box::new(waiter.map_err(|e| e.with_name(name))?))
     }
 
     fn facets(&self) -> Facets<'_> {

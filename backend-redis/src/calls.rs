@@ -12,7 +12,7 @@ use redis::Value;
 
 use crate::SCHEME;
 use crate::core::{Request, Store};
-use crate::error::{Does, refused, strange};
+use crate::error::{Does, refused, strange, unconfirmed_answer};
 use crate::keys::What;
 use crate::link::Purpose;
 use crate::record::{self, KEPT, Note, Snapshot, TextRecord};
@@ -26,6 +26,8 @@ pub(crate) const FLOOR_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 const LONG_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How often an attempt is made when the server's clock was not known well enough to date it.
 const DATINGS_MAX: usize = 2;
+/// Between two tries of a release during a failover.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
 /// Longest `keep_for`: what is longer is for ever.
 const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
@@ -60,10 +62,10 @@ impl Store {
             self.context.sleep_until(until.min(give_up)).await;
         }
         if !self.clock.is_known() || !self.renewals.was_connected() {
-            // The first attempt on a node of a cluster. Without its clock it could be granted at any time; and by the first
-            // renewal the node may take no more connections.
+            // The first attempt on a node of a cluster, or after idle connections were dropped. Without the server's clock it
+            // could be granted at any time; and by the first renewal the server may take no more connections.
             let [calls, renewals] =
-                [Purpose::Calls, Purpose::Renewals].map(|of| Box::pin(self.wire(OP, of, give_up)));
+                [Purpose::Attempt, Purpose::Renewals].map(|of| Box::pin(self.wire(OP, of, give_up)));
             futures_util::future::try_join(calls, renewals).await?;
         }
         let keys = self.keys.of(&request.name);
@@ -94,9 +96,10 @@ impl Store {
             if is_long {
                 run.arg("");
             }
-            let answer = self.run(OP, Does::Write, Purpose::Calls, &run, give_up).await?;
+            let answer = self.run(OP, Does::Write, Purpose::Attempt, &run, give_up).await?;
             match Answer::read(OP, answer)? {
                 Answer::Granted { token, server_us, namespace } => {
+                    self.holds_for(request.store_ttl);
                     // The ordinary answer is a token alone, and that may be ahead of the clock.
                     if !has_time || namespace.is_some() {
                         self.clock.learn(server_us, self.now());
@@ -121,15 +124,23 @@ impl Store {
         Err(BackendError::new(ErrorKind::Timeout, Effect::None, SCHEME, OP, message))
     }
 
-    /// Renews a batch of one slot in one script; what is gone is looked at again, to tell why.
+    /// Renews a batch of one slot: in one script, unless long names make that too large.
     pub(crate) async fn renew_all(
         self: &Arc<Self>,
         renewals: &[Renewal],
     ) -> Vec<Result<RenewAnswer, BackendError>> {
+        let at_once = self.keys.names_per_request(renewals.iter().map(|renewal| &renewal.claim.name));
+        let parts = renewals.chunks(at_once).map(|part| self.renew_part(part));
+        futures_util::future::join_all(parts).await.into_iter().flatten().collect()
+    }
+
+    /// Renews in one script; what is gone is looked at again, to tell why.
+    async fn renew_part(self: &Arc<Self>, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
         const OP: &str = "renew";
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
         let give_up = self.now() + self.config.op_timeout.min(shortest);
         self.renewals.pauses.hurry(shortest);
+        self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
         let mut run = Request::new(
             &scripts::RENEW,
             1 + 2 * renewals.len(),
@@ -206,22 +217,42 @@ impl Store {
         }
     }
 
-    /// Ends the grant of one owner.
+    /// Ends the grant of one owner. During a failover by Sentinels it is repeated until the new primary has it, or the name
+    /// would stay taken there for the rest of its ttl.
     pub(crate) async fn release(
         self: &Arc<Self>,
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
+        let give_up = self.now() + self.config.op_timeout;
+        let mut answer = self.release_once(request, give_up).await;
+        let Some(first) = answer.as_ref().err().and_then(unconfirmed_answer) else { return answer };
+        while answer.as_ref().is_err_and(BackendError::is_retryable) && self.now() + FAILOVER_PAUSE < give_up
+        {
+            self.context.sleep_until(self.now() + FAILOVER_PAUSE).await;
+            answer = Box::pin(self.release_once(request, give_up)).await;
+        }
+        match answer {
+            // The first try found the grant, and may have reached the replica.
+            Ok(_) if matches!(first, 1 | 3) => Ok(Released::Released),
+            answer => answer.map_err(BackendError::with_unknown_effect),
+        }
+    }
+
+    async fn release_once(
+        self: &Arc<Self>,
+        request: &ReleaseRequest,
+        give_up: BootTime,
+    ) -> Result<Released, BackendError> {
         const OP: &str = "release";
         let claim = &request.claim;
         let keys = self.keys.of(&claim.name);
-        let give_up = self.now() + self.config.op_timeout;
         // The ordinary one has a script of its own: every argument costs the server time.
         if request.keep_for.is_zero() {
             let mut run = Request::new(&scripts::RELEASE, 1, 2, claim.name.as_str().len() + 96);
             // Forgotten, the name stays taken until the grant's time is over.
             run.is_forgettable = true;
             run.arg(keys.key(What::Lease)).arg(record::unwanted(&claim.owner));
-            return match self.run(OP, Does::Write, Purpose::Calls, &run, give_up).await? {
+            return match self.run(OP, Does::Write, Purpose::Release, &run, give_up).await? {
                 Value::Int(2) => self.not_released(claim, give_up).await,
                 Value::Int(3) => {
                     self.handover.told(&claim.name, self.now());
@@ -238,7 +269,7 @@ impl Store {
             .arg(keep_millis(request.keep_for))
             .arg(KEPT)
             .arg(floor_millis(request.keep_for));
-        released(OP, self.run(OP, Does::Write, Purpose::Calls, &run, give_up).await?)
+        released(OP, self.run(OP, Does::Write, Purpose::Release, &run, give_up).await?)
     }
 
     /// Who has the name of a grant that was not there. That it was not is known: a look that fails changes the words
@@ -248,7 +279,11 @@ impl Store {
         claim: &Claim,
         give_up: BootTime,
     ) -> Result<Released, BackendError> {
-        let looked = self.look("release", Purpose::Calls, &[&claim.name], give_up).await;
+        // The floor, which tells the holder's token, may not have been imported yet.
+        if self.config.is_importing {
+            return Ok(Released::NotHeld { by: None });
+        }
+        let looked = self.look("release", Purpose::Release, &[&claim.name], give_up).await;
         let Some(seen) = looked.ok().and_then(|(_, mut seen)| seen.pop()) else {
             return Ok(Released::NotHeld { by: None });
         };
@@ -288,6 +323,11 @@ impl Store {
             .collect();
         if seen.len() == names.len() { Ok((namespace, seen)) } else { Err(strange()) }
     }
+}
+
+/// Whether this is the acquire script's answer that another owner has the name.
+pub(crate) fn is_refusal(answer: &Value) -> bool {
+    matches!(answer.as_sequence(), Some([Value::BulkString(word), ..]) if word == b"held")
 }
 
 /// What the acquire script answers.

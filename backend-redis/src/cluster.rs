@@ -5,18 +5,16 @@
 //! 2. Each primary is a [`Store`] of its own, with its connections and its clock.
 //! 3. A call that fails there makes the next one for this node ask anew: a replica may have taken over. Where a node says
 //!    that the name has moved, the call is made again at once ([`crate::backend`]). Nobody else waits for that.
-//! 4. Notifications reach every node, so that all waiters share one subscription, on any of them.
+//! 4. A waiter subscribes on the node that has its name.
 //! 5. Whoever visits all names makes sure that the primaries have all slots between them, before and after ([`All`]).
 //!
 //! What can go wrong, and where it is handled:
-//! * A slot is moved to another node: our scripts read keys that do not exist, which both nodes refuse meanwhile. That
-//!   is told as unavailable, and over when the slot has arrived.
+//! * A slot is being migrated to another node: [`crate::resharding`].
 //! * Nobody answers: what was known last is tried again.
 //! * Many callers fail at once: one asks for all, and not more often than every [`LOOK_EVERY`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -25,11 +23,13 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
+use redis::Value;
 
 use crate::core::{Store, code};
 use crate::error::{Does, closed, refused, strange};
-use crate::guides::{Guides, Told, newest};
+use crate::guides::{Told, newest};
 use crate::keys::SLOTS;
+use crate::resharding::{asked_node, is_migrating};
 use crate::wire::Wire;
 use crate::{Address, RedisConfig};
 
@@ -43,6 +43,17 @@ const NOBODY: u16 = u16::MAX;
 
 /// Host and port of a node.
 type Node = (String, u16);
+/// By node, and by whether it is asked for slots that it imports.
+type Stores = HashMap<(Node, bool), Arc<Store>>;
+
+/// The cluster's `cluster-preferred-endpoint-type`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Endpoint {
+    Ip,
+    Hostname,
+    /// The host that was asked, with the node's own port.
+    Unknown,
+}
 
 /// What is known of a cluster, and a store for each of its primaries.
 #[derive(Debug)]
@@ -53,15 +64,13 @@ pub(crate) struct Cluster {
     named: Vec<Node>,
     places: Mutex<Arc<Places>>,
     /// None once it is closed.
-    stores: Mutex<Option<HashMap<Node, Arc<Store>>>>,
+    stores: Mutex<Option<Stores>>,
     /// Certificates are read once for each node.
     ways: Mutex<HashMap<Node, Transport>>,
     /// Those of the owners whose calls have failed: another node may have taken over.
     doubted: Mutex<BTreeSet<u16>>,
     /// When they may be asked for again; whoever asks keeps the others waiting.
     asking: tokio::sync::Mutex<BootTime>,
-    /// Counts the connections for notifications.
-    turn: AtomicUsize,
 }
 
 /// Who has which slots.
@@ -69,6 +78,8 @@ pub(crate) struct Cluster {
 struct Places {
     /// Primaries and replicas.
     nodes: Vec<Node>,
+    /// The IP address of each.
+    ips: Vec<String>,
     /// For each slot its primary among the nodes, or [`NOBODY`]; empty before the first answer.
     owners: Vec<u16>,
     /// The most replicas that a primary has.
@@ -76,7 +87,7 @@ struct Places {
 }
 
 impl Cluster {
-    /// Connects to the cluster that the configuration names, if it names one. The first store is for waiters alone.
+    /// Connects to the cluster that the configuration names, if it names one. The first store never connects.
     pub(crate) async fn connect(
         config: &RedisConfig,
         context: &BackendContext,
@@ -92,10 +103,8 @@ impl Cluster {
             ways: Mutex::default(),
             doubted: Mutex::default(),
             asking: tokio::sync::Mutex::new(BootTime::ZERO),
-            turn: AtomicUsize::new(0),
         });
-        let guides = Guides::Cluster(Arc::clone(&cluster));
-        let common = Store::new(config.clone(), context.clone(), Some(guides))?;
+        let common = Store::new(config.clone(), context.clone())?;
         // One of them stands for all: settings and access lists are each node's own, and are to be alike.
         cluster.look(OP).await?;
         let one = cluster.begin_with_any(OP).await?;
@@ -108,7 +117,8 @@ impl Cluster {
     async fn begin_with_any(self: &Arc<Self>, op: &'static str) -> Result<Arc<Store>, BackendError> {
         let places = self.places();
         let mut seen = BTreeSet::from([NOBODY]);
-        let slots = (0..SLOTS).filter(|slot| seen.insert(places.owner(*slot))).take(PRIMARIES_TRIED);
+        // From the top: a resharding moves a node's lowest slots first.
+        let slots = (0..SLOTS).rev().filter(|slot| seen.insert(places.owner(*slot))).take(PRIMARIES_TRIED);
         let began = self.context.now();
         let mut tries: FuturesUnordered<_> = (0..)
             .zip(slots)
@@ -136,7 +146,7 @@ impl Cluster {
         self.doubted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn stores(&self) -> MutexGuard<'_, Option<HashMap<Node, Arc<Store>>>> {
+    fn stores(&self) -> MutexGuard<'_, Option<Stores>> {
         self.stores.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -153,7 +163,30 @@ impl Cluster {
         }
         let places = self.places();
         let node = places.nodes.get(usize::from(places.owner(slot))).ok_or_else(|| without_owner(op))?;
-        self.store_at(op, node)
+        self.store_at(op, node, false)
+    }
+
+    /// The primary that had a slot when the cluster was last asked.
+    pub(crate) fn known_store(&self, slot: u16) -> Option<Arc<Store>> {
+        let places = self.places();
+        self.store_at("waiter", places.nodes.get(usize::from(places.owner(slot)))?, false).ok()
+    }
+
+    /// The node that imports a slot, if the error is an `ASK`.
+    pub(crate) fn importing(&self, slot: u16, error: &BackendError) -> Option<Arc<Store>> {
+        let (places, (host, port)) = (self.places(), asked_node(error)?);
+        let by_ip = places.nodes.iter().zip(&places.ips).find(|(node, ip)| *ip == host && node.1 == port);
+        let host = match by_ip {
+            _ if matches!(host, "" | "?") => &places.nodes.get(usize::from(places.owner(slot)))?.0,
+            Some((node, _)) => &node.0,
+            None => host,
+        };
+        self.store_at(error.op(), &(host.to_owned(), port), true).ok()
+    }
+
+    /// As [`Store::drop_idle_connections`], on all nodes.
+    pub(crate) fn drop_idle_connections(&self) {
+        self.stores().iter().flat_map(HashMap::values).for_each(|store| store.drop_idle_connections());
     }
 
     /// All primaries, as far as it is known. None may be missing: it has names of its own.
@@ -168,7 +201,7 @@ impl Cluster {
         let places = self.places();
         let owners: BTreeSet<u16> = places.owners.iter().copied().collect();
         let nodes = owners.iter().map(|owner| places.nodes.get(usize::from(*owner)));
-        nodes.map(|node| self.store_at(op, node.ok_or_else(|| without_owner(op))?)).collect()
+        nodes.map(|node| self.store_at(op, node.ok_or_else(|| without_owner(op))?, false)).collect()
     }
 
     /// All primaries, for whoever visits all names.
@@ -184,23 +217,21 @@ impl Cluster {
         Ok(All { servers, shares })
     }
 
-    fn store_at(&self, op: &'static str, node: &Node) -> Result<Arc<Store>, BackendError> {
+    fn store_at(
+        &self,
+        op: &'static str,
+        node: &Node,
+        is_importing: bool,
+    ) -> Result<Arc<Store>, BackendError> {
         let mut stores = self.stores();
         let stores = stores.as_mut().ok_or_else(|| closed(op))?;
-        if let Some(store) = stores.get(node) {
+        let key = (node.clone(), is_importing);
+        if let Some(store) = stores.get(&key) {
             return Ok(Arc::clone(store));
         }
-        let store = Store::new(self.config.for_node(&node.0, node.1), self.context.clone(), None)?;
-        stores.insert(node.clone(), Arc::clone(&store));
+        let store = Store::new(self.config.for_node(&node.0, node.1, is_importing), self.context.clone())?;
+        stores.insert(key, Arc::clone(&store));
         Ok(store)
-    }
-
-    /// The way to one of the nodes, to another one each time.
-    pub(crate) fn any(&self) -> Result<Transport, BackendError> {
-        let (places, turn) = (self.places(), self.turn.fetch_add(1, Ordering::Relaxed));
-        // There is one at least: the configuration names it.
-        let node = places.nodes.get(turn % places.nodes.len().max(1)).unwrap_or(&self.named[0]);
-        Ok(self.way_to(node)?)
     }
 
     fn way_to(&self, node: &Node) -> Result<Transport, ConfigError> {
@@ -216,7 +247,7 @@ impl Cluster {
     /// Learns from the error of a call for a slot. Whether it is to be made again: the name has moved, and nothing was
     /// done.
     pub(crate) fn has_moved(&self, slot: u16, error: &BackendError) -> bool {
-        if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) {
+        if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) && !is_migrating(error) {
             self.doubt(slot);
         }
         code(error) == Some("MOVED")
@@ -279,10 +310,10 @@ impl Cluster {
         newest(op, &self.context, limit, ways.len(), asked).await
     }
 
-    /// Lets go what belongs to nodes that have gone.
+    /// Lets go what belongs to nodes that have gone, and to migrations, which may be over.
     fn forget_others(&self, places: &Places) {
         if let Some(stores) = self.stores().as_mut() {
-            stores.retain(|node, _| places.nodes.contains(node));
+            stores.retain(|(node, is_importing), _| !is_importing && places.nodes.contains(node));
         }
         let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
         ways.retain(|node, _| places.nodes.contains(node) || self.named.contains(node));
@@ -384,10 +415,31 @@ async fn ask(
     config: &RedisConfig,
 ) -> Result<Told<Places>, BackendError> {
     let question = redis::cmd("CLUSTER").arg("NODES").take();
-    let answer = Wire::connect(op, way).await?.ask(op, way, config, &[question]).await?.pop();
+    let wire = Wire::connect(op, way).await?;
+    let answer = wire.ask(op, way, config, &[question]).await?.pop();
     let text: Option<String> = answer.and_then(|answer| redis::from_redis_value(answer).ok());
-    let places = text.and_then(|text| Places::read(&text, host, config.is_encrypted()));
-    places.ok_or_else(|| strange(op, Does::Read))
+    // Only this command shows the preference, and the user may lack the right to it.
+    let slots = wire.ask(op, way, config, &[redis::cmd("CLUSTER").arg("SLOTS").take()]).await;
+    let endpoint = match slots.ok().and_then(|slots| preferred_endpoint(slots.first()?)) {
+        // A certificate is more likely to have the name.
+        Some(Endpoint::Ip) | None if config.is_encrypted() => Endpoint::Hostname,
+        preferred => preferred.unwrap_or(Endpoint::Ip),
+    };
+    text.and_then(|text| Places::read(&text, host, endpoint)).ok_or_else(|| strange(op, Does::Read))
+}
+
+/// The kind of the first endpoint in an answer to `CLUSTER SLOTS`: `[[first, last, [endpoint, port, …], …], …]`.
+fn preferred_endpoint(slots: &Value) -> Option<Endpoint> {
+    let primary = slots.as_sequence()?.first()?.as_sequence()?.get(2)?;
+    match primary.as_sequence()?.first()? {
+        Value::Nil => Some(Endpoint::Unknown),
+        Value::BulkString(text) => {
+            let is_ip =
+                text.is_empty() || std::str::from_utf8(text).ok()?.parse::<std::net::IpAddr>().is_ok();
+            Some(if is_ip { Endpoint::Ip } else { Endpoint::Hostname })
+        }
+        _ => None,
+    }
 }
 
 impl Places {
@@ -398,7 +450,7 @@ impl Places {
     /// Reads the answer to `CLUSTER NODES` of the node at `asked`, which may not know its own address.
     ///
     /// `<id> <ip:port@bus[,hostname]> <flags> <primary's id> <ping> <pong> <epoch> <link> <slot> <slot-slot> …`
-    fn read(text: &str, asked: &str, encrypted: bool) -> Option<Told<Self>> {
+    fn read(text: &str, asked: &str, endpoint: Endpoint) -> Option<Told<Self>> {
         let mut places = Places { owners: vec![NOBODY; usize::from(SLOTS)], ..Places::default() };
         let (mut epoch, mut replicas) = (0_u64, HashMap::<&str, u32>::new());
         for line in text.lines() {
@@ -415,7 +467,9 @@ impl Places {
                 continue;
             }
             let at = u16::try_from(places.nodes.len()).ok()?;
-            places.nodes.push(node(address, asked, encrypted)?);
+            let (node, ip) = node(address, asked, endpoint)?;
+            places.nodes.push(node);
+            places.ips.push(ip.to_owned());
             if is("master") {
                 epoch = epoch.max(number.parse().ok()?);
                 for slots in slots.iter().filter(|slots| !slots.starts_with('[')) {
@@ -428,13 +482,17 @@ impl Places {
     }
 }
 
-/// `ip:port@bus`, and behind a comma the host's name, which a certificate is more likely to have.
-fn node(address: &str, asked: &str, encrypted: bool) -> Option<Node> {
+/// Reads `ip:port@bus[,hostname]`: where to connect, and the IP address.
+fn node<'a>(address: &'a str, asked: &str, endpoint: Endpoint) -> Option<(Node, &'a str)> {
     let (address, more) = address.split_once(',').unwrap_or((address, ""));
     let (ip, port) = address.split('@').next()?.rsplit_once(':')?;
-    let name = more.split(',').next().filter(|name| encrypted && !name.is_empty() && !name.contains('='));
-    let host = name.unwrap_or(if ip.is_empty() { asked } else { ip });
-    Some((host.to_owned(), port.parse().ok()?))
+    let name = more.split(',').next().filter(|name| !name.is_empty() && !name.contains('='));
+    let host = match (endpoint, name) {
+        (Endpoint::Hostname, Some(name)) => name,
+        _ if endpoint == Endpoint::Unknown || ip.is_empty() => asked,
+        _ => ip,
+    };
+    Some(((host.to_owned(), port.parse().ok()?), ip))
 }
 
 #[cfg(test)]
@@ -452,22 +510,25 @@ e7d1eec :30001@31001 myself,master - 0 0 7 connected 0-5460
 
     #[test]
     fn the_places_of_names_are_read() {
-        let Told { epoch, what: places } = Places::read(NODES, "asked", false).expect("an answer of a node");
+        let Told { epoch, what: places } =
+            Places::read(NODES, "asked", Endpoint::Ip).expect("an answer of a node");
         let here = |port: u16| ("127.0.0.1".to_owned(), port);
         assert_eq!(places.nodes, [here(30004), here(30002), here(30003), ("asked".to_owned(), 30001)]);
         let owners = [0, 5460, 5461, 10922, 10923, 16383].map(|slot: usize| places.owners[slot]);
         assert_eq!(owners, [3, 3, 1, 1, 2, 2]);
         assert_eq!((epoch, places.replicas), (7, 2), "a replica that is away may be back");
 
-        let named = Places::read(NODES, "asked", true).expect("an answer of a node").what;
+        let named = Places::read(NODES, "asked", Endpoint::Hostname).expect("an answer of a node").what;
         let hosts: Vec<&str> = named.nodes.iter().map(|(host, _)| host.as_str()).collect();
         assert_eq!(hosts, ["h4", "h2", "h3", "asked"]);
+        let unknown = Places::read(NODES, "asked", Endpoint::Unknown).expect("an answer of a node").what;
+        assert!(unknown.nodes.iter().all(|(host, _)| host == "asked"), "{:?}", unknown.nodes);
 
         // A primary that is down and has no replica.
         let down = NODES.replace("master - 0 1426238316232", "master,fail - 0 1426238316232");
-        assert_eq!(Places::read(&down, "asked", false).expect("an answer").what.owners[5461], NOBODY);
+        assert_eq!(Places::read(&down, "asked", Endpoint::Ip).expect("an answer").what.owners[5461], NOBODY);
         for wrong in ["x", "a b master - 0 0 1 connected", "a b:1 master - 0 0 1 connected 0-16384"] {
-            assert!(Places::read(wrong, "asked", false).is_none(), "{wrong}");
+            assert!(Places::read(wrong, "asked", Endpoint::Ip).is_none(), "{wrong}");
         }
     }
 

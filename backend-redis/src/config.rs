@@ -9,6 +9,7 @@ use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, ti
 use leasehold_core::LeaseName;
 
 use crate::SCHEME;
+use crate::aliases::{self, Aliases};
 
 /// How to reach the server. Made by [`RedisConfig::new`] or [`RedisConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]
@@ -20,6 +21,10 @@ pub struct RedisConfig {
     pub user: Option<String>,
     /// The user's password.
     pub password: Option<Secret>,
+    /// The user of the Sentinels' access list, with [`RedisConfig::sentinel_password`]; their default user when none.
+    pub sentinel_user: Option<String>,
+    /// The password of the Sentinels. Default: they get the login of the server.
+    pub sentinel_password: Option<Secret>,
     /// The number of the database. Default 0.
     pub db: u32,
     /// Leases of different namespaces do not know each other. Default `default`.
@@ -29,7 +34,8 @@ pub struct RedisConfig {
     /// How long one call may take; an acquire at most its ttl. No longer than the operation timeout of the
     /// client, so that an attempt that was given up is refused by the server when it arrives at last. Default 2 s.
     pub op_timeout: Duration,
-    /// Which version of the protocol to speak. Default: 2.
+    /// Which version of the protocol to speak. Default: 2. Renewals use 3 where the server has it, so that notifications can
+    /// share their connection; only `protocol=resp2` in a URL prevents that.
     pub protocol: Protocol,
     /// Accepts a server that may evict leases when its memory is full. **Gives mutual exclusion up** at that
     /// moment; the fence still refuses late writers. Default: no.
@@ -41,6 +47,10 @@ pub struct RedisConfig {
     pub tls: TlsConfig,
     /// Whether the address is that of one node of a cluster.
     is_node: bool,
+    /// Whether that node is asked for a slot that it imports.
+    pub(crate) is_importing: bool,
+    /// Whether the URL asks for RESP2 on all connections.
+    pub(crate) forbids_resp3: bool,
 }
 
 /// Where a server listens.
@@ -93,7 +103,7 @@ pub enum Protocol {
 }
 
 /// What the store knows.
-const PARAMS: Params = Params::new(SCHEME, RedisConfig::PARAMS);
+pub(crate) const PARAMS: Params = Params::new(SCHEME, RedisConfig::PARAMS);
 const NAMESPACE: &str = "1 to 64 bytes without control characters";
 
 impl RedisConfig {
@@ -121,6 +131,9 @@ impl RedisConfig {
         "wait_replicas",
         "db",
         "password_file",
+        "sentinel_user",
+        "sentinel_password",
+        "sentinel_password_file",
         "tls_ca",
         "tls_cert",
         "tls_key",
@@ -134,6 +147,8 @@ impl RedisConfig {
             address,
             user: None,
             password: None,
+            sentinel_user: None,
+            sentinel_password: None,
             db: 0,
             // A constant that is legal.
             namespace: LeaseName::new("default").unwrap_or_else(|_| unreachable!("a legal namespace")),
@@ -144,7 +159,15 @@ impl RedisConfig {
             wait_replicas: 0,
             tls: TlsConfig::default(),
             is_node: false,
+            is_importing: false,
+            forbids_resp3: false,
         }
+    }
+
+    /// Whether `name` is a URL parameter of another Redis client that [`RedisConfig::from_params`] knows: it honours it,
+    /// ignores it as that client's tuning, or refuses it with what to write instead.
+    pub fn is_alias(name: &str) -> bool {
+        aliases::is_known(name)
     }
 
     /// The configuration that address, user information and parameters of a URL ask for. Reads `password_file`.
@@ -158,6 +181,7 @@ impl RedisConfig {
     /// | `wait_replicas` | a number | `0` |
     /// | `db` | a number, where the path does not hold it | `0` |
     /// | `password_file` | a file whose first line is the password | |
+    /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | the login of the Sentinels | the server's |
     /// | `tls_ca`, `tls_cert`, `tls_key` | PEM files | |
     /// | `tls_server_name` | the name in the server's certificate | the host |
     /// | `tls_insecure` | `0`, `1` | `0` |
@@ -174,9 +198,21 @@ impl RedisConfig {
             config.user = Some(user).filter(|user| !user.is_empty());
             config.password = password.map(Secret::new);
         }
-        for param in PARAMS.read(params) {
+        let params: Vec<(K, V)> = params.into_iter().collect();
+        let (mut aliases, mut own) = (Aliases::default(), Vec::new());
+        for (name, value) in &params {
+            if let Some(name) = aliases.take(&mut config, name.as_ref(), value.as_ref())? {
+                if name != "db" && own.iter().any(|(known, other)| *known == name && *other != value.as_ref())
+                {
+                    return Err(PARAMS.contradiction("the URL gives one setting under two names: keep one"));
+                }
+                own.push((name, value.as_ref()));
+            }
+        }
+        for param in PARAMS.read(own) {
             config.set(&param?)?;
         }
+        aliases.settle(&mut config)?;
         config.validate()?;
         Ok(config)
     }
@@ -194,6 +230,7 @@ impl RedisConfig {
                     ("3", Protocol::Resp3),
                 ];
                 self.protocol = param.choice(&words, "resp2 or resp3")?;
+                self.forbids_resp3 = self.protocol == Protocol::Resp2;
             }
             "allow_eviction" => self.allow_eviction = param.flag()?,
             "wait_replicas" => self.wait_replicas = param.number("a number from 0")?,
@@ -205,6 +242,9 @@ impl RedisConfig {
                 self.db = db;
             }
             "password_file" => self.password = Some(param.password_file()?),
+            "sentinel_user" => self.sentinel_user = Some(param.value().to_owned()),
+            "sentinel_password" => self.sentinel_password = Some(Secret::new(param.value())),
+            "sentinel_password_file" => self.sentinel_password = Some(param.password_file()?),
             _ => self.tls.set(param)?,
         }
         Ok(())
@@ -223,6 +263,16 @@ impl RedisConfig {
         if self.user.is_some() && self.password.is_none() {
             return Err(PARAMS.contradiction(
                 "a user was given without a password: write redis://USER:PASSWORD@HOST (or redis://:PASSWORD@HOST for the default user), or give password_file",
+            ));
+        }
+        if self.sentinel_user.is_some() && self.sentinel_password.is_none() {
+            return Err(
+                PARAMS.contradiction("sentinel_user needs sentinel_password_file or sentinel_password")
+            );
+        }
+        if self.sentinel_password.is_some() && !matches!(self.address, Address::Sentinel { .. }) {
+            return Err(PARAMS.contradiction(
+                "a login for Sentinels was given, and the URL names none: write redis+sentinel://HOST,HOST,HOST/NAME",
             ));
         }
         if let Address::Sentinel { sentinels, primary, .. } = &self.address
@@ -256,14 +306,23 @@ impl RedisConfig {
         self.is_node || matches!(self.address, Address::Cluster { .. })
     }
 
+    /// The same with the login of the Sentinels.
+    pub(crate) fn for_sentinels(&self) -> Self {
+        let mut config = self.clone();
+        if self.sentinel_password.is_some() {
+            (config.user, config.password) = (self.sentinel_user.clone(), self.sentinel_password.clone());
+        }
+        config
+    }
+
     /// The same for one node of a cluster.
-    pub(crate) fn for_node(&self, host: &str, port: u16) -> Self {
+    pub(crate) fn for_node(&self, host: &str, port: u16, is_importing: bool) -> Self {
         let host = host.to_owned();
         let address = match self.is_encrypted() {
             true => Address::Tls { host, port },
             false => Address::Tcp { host, port },
         };
-        RedisConfig { address, is_node: true, ..self.clone() }
+        RedisConfig { address, is_node: true, is_importing, ..self.clone() }
     }
 
     /// How to make streams to the server, or to whoever has to be asked for it first. Reads certificates and keys.
@@ -295,6 +354,7 @@ impl fmt::Debug for RedisConfig {
         f.debug_struct("RedisConfig")
             .field("address", &self.address)
             .field("login", &(self.user.is_some() || self.password.is_some()))
+            .field("sentinel_login", &self.sentinel_password.is_some())
             .field("db", &self.db)
             .field("namespace", &self.namespace)
             .field("connect_timeout", &self.connect_timeout)

@@ -1,14 +1,14 @@
 //! Connections and calls: what all clones of a backend share.
 //!
-//! * **Renewals** have a connection of their own, opened on the watchdog's I/O thread: nothing of a user's stands
+//! * **Renewals** have a connection of their own, opened on the watchdog's I/O thread: no long request of a user stands
 //!   before them, and a user's runtime that is blocked cuts nobody off.
 //! * **Calls** have one connection for each runtime that asks, driven by that runtime: an answer wakes nobody but
 //!   its caller. When a runtime has gone, so has its connection, and another runtime makes its own. Beyond
 //!   [`RUNTIMES_MAX`] runtimes they share one connection, driven by the I/O thread.
-//! * **Waiters** share one subscription ([`crate::hub`]).
+//! * **Waiters** subscribe on the connection of renewals ([`crate::hub`]). A backend that only waits sends its attempts
+//!   there too, and keeps no other connection: so it is never granted a lease without a connection to renew it on.
 //!
-//! A store is one server. A cluster is as many of them as it has primaries ([`crate::cluster`]), and one more for
-//! its waiters.
+//! A store is one server. A cluster is as many of them as it has primaries ([`crate::cluster`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
 //! moment, by the server's clock, at which it may be granted ([`crate::server::ServerClock`]). One that arrives
@@ -17,8 +17,9 @@
 //! What can go wrong, and where it is handled:
 //! * The connection breaks, or is silent: [`crate::wire`]; it is made anew with pauses: [`crate::link`].
 //! * The server does not know a script: it is sent again by its text, in [`Store::run`].
-//! * The server became a replica: its connection is closed, so that the next one looks for the primary.
-//! * A failover would forget what was just answered: [`Store::replicated`] waits for replicas where that is asked for.
+//! * The server became a replica: its connection is closed, and the script is sent again on a new one.
+//! * A failover would forget what was just answered: [`Store::replicated`] waits for replicas where that is asked for,
+//!   and [`Store::confirmed`] asks the Sentinels.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -34,16 +35,15 @@ use tokio::runtime::{Handle, Id};
 use crate::RedisConfig;
 use crate::calls::millis;
 use crate::error::{
-    Does, closed, code_and_detail, cut_off, few_replicas, native, stopped, strange, timed_out,
+    Does, closed, code_and_detail, cut_off, few_replicas, in_failover, native, stopped, strange, timed_out,
 };
 use crate::examine::setting;
-use crate::guides::Guides;
 use crate::handover::Handover;
 use crate::hub::Hub;
 use crate::keys::Keys;
 use crate::link::{Link, Purpose};
 use crate::scripts::Script;
-use crate::sentinel::{Sentinels, Watched};
+use crate::sentinel::{Reports, Sentinels, Watched};
 use crate::server::{Look, ServerClock};
 use crate::wire::{Unanswered, Wire};
 
@@ -53,6 +53,8 @@ const RUNTIMES_MAX: usize = 8;
 /// How long replicas have to acknowledge what was written. The server answers nothing else on that connection
 /// meanwhile: less than the silence after which it is given up.
 const REPLICATED_WITHIN: Duration = Duration::from_millis(500);
+/// A process that is woken often, and makes other calls meanwhile, must not reconnect for each of them.
+const DROP_EVERY: Duration = Duration::from_secs(2);
 
 /// What was sent so far, for tests and measurements.
 #[doc(hidden)]
@@ -72,8 +74,8 @@ pub(crate) struct Store {
     pub(crate) context: BackendContext,
     /// To the address of the configuration.
     pub(crate) transport: Transport,
-    /// Who know where the server is, where that address is theirs.
-    guides: Option<Guides>,
+    /// They know where the server is, where that address is theirs.
+    pub(crate) sentinels: Option<Sentinels>,
     pub(crate) clock: ServerClock,
     pub(crate) keys: Keys,
     /// The epoch that the namespace was seen in.
@@ -87,6 +89,10 @@ pub(crate) struct Store {
     closed: AtomicBool,
     /// Whether neither a restart nor a failover forgets what was told.
     is_replicated: AtomicBool,
+    /// Until when a lease that was granted or renewed here may last, on the boot clock in µs.
+    holds_until: AtomicU64,
+    /// When idle connections may be dropped again, in the same unit.
+    next_drop: AtomicU64,
     requests: AtomicU64,
     past_connects: AtomicU64,
 }
@@ -95,6 +101,7 @@ pub(crate) struct Store {
 pub(crate) struct Request {
     script: &'static Script,
     command: Cmd,
+    keys: usize,
     /// Whether a failover may forget it, and do no harm.
     pub(crate) is_forgettable: bool,
 }
@@ -105,25 +112,19 @@ impl Store {
         config: RedisConfig,
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
-        let sentinels = Sentinels::of(&config)?;
-        let guides = sentinels.map(|sentinels| Guides::Sentinels(Box::new(sentinels)));
-        let store = Store::new(config, context, guides)?;
-        store.begin(0).await?;
-        if let Some(Guides::Sentinels(sentinels)) = &store.guides {
-            sentinels.follow_failovers(&store);
+        let store = Store::new(config, context)?;
+        if let Some(sentinels) = &store.sentinels {
+            sentinels.start(&store);
         }
+        store.begin(0).await?;
         Ok(store)
     }
 
     /// Connects to nobody yet. Reads certificates and keys.
-    pub(crate) fn new(
-        config: RedisConfig,
-        context: BackendContext,
-        guides: Option<Guides>,
-    ) -> Result<Arc<Self>, BackendError> {
+    pub(crate) fn new(config: RedisConfig, context: BackendContext) -> Result<Arc<Self>, BackendError> {
         Ok(Arc::new(Store {
             transport: config.transport()?,
-            guides,
+            sentinels: Sentinels::of(&config)?,
             clock: ServerClock::default(),
             keys: Keys::new(&config.namespace).with_slots(config.in_cluster()),
             epoch: AtomicU32::new(0),
@@ -134,6 +135,8 @@ impl Store {
             shared: Arc::new(Link::new()),
             closed: AtomicBool::new(false),
             is_replicated: AtomicBool::new(false),
+            holds_until: AtomicU64::new(0),
+            next_drop: AtomicU64::new(0),
             requests: AtomicU64::new(0),
             past_connects: AtomicU64::new(0),
             config,
@@ -146,7 +149,7 @@ impl Store {
         const OP: &str = "connect";
         let allow_eviction = self.config.allow_eviction;
         // A replica where others say that the primary is: a failover is under way.
-        let is_told = self.guides.is_some() || self.config.in_cluster();
+        let is_told = self.sentinels.is_some() || self.config.in_cluster();
         let look = if is_told { Look::Later { allow_eviction } } else { Look::First { allow_eviction } };
         let wire = self.open_looking(OP, Purpose::Calls, look).await?;
         let give_up = self.now() + self.config.connect_timeout;
@@ -167,12 +170,11 @@ impl Store {
         self.context.now()
     }
 
-    /// The way to the server: where Sentinels watch it, to the primary of this moment; to a cluster's next node.
+    /// The way to the server: where Sentinels watch it, to the primary of this moment.
     pub(crate) async fn way(&self, op: &'static str) -> Result<(Transport, Watched), BackendError> {
-        let way = match &self.guides {
+        let way = match &self.sentinels {
             None => Ok((self.transport.clone(), Watched::default())),
-            Some(Guides::Sentinels(sentinels)) => sentinels.way(op, &self.config, &self.context).await,
-            Some(Guides::Cluster(cluster)) => cluster.any().map(|way| (way, Watched::default())),
+            Some(sentinels) => sentinels.way(op, &self.config, &self.context).await,
         };
         way.without_secret(self.config.password.as_ref())
     }
@@ -260,14 +262,60 @@ impl Store {
         self.refuse_closed(op)?;
         match purpose {
             Purpose::Renewals => self.renewals.wire(op, self, purpose, give_up).await,
-            Purpose::Calls | Purpose::SharedCalls => {
-                let (link, purpose) = self.link();
-                link.wire(op, self, purpose, give_up).await
+            _ => {
+                let (link, own) = self.link();
+                if let Some(wire) = link.open_wire() {
+                    return Ok(wire);
+                }
+                let look = Look::Later { allow_eviction: self.config.allow_eviction };
+                let is_fit = |wire: &Arc<Wire>| {
+                    !wire.is_doubted() && wire.server.judge(op, look, self.config.in_cluster()).is_ok()
+                };
+                if (purpose == Purpose::Release || (purpose == Purpose::Attempt && self.only_waits()))
+                    && let Some(wire) = self.renewals.open_wire().filter(is_fit)
+                {
+                    return Ok(wire);
+                }
+                link.wire(op, self, own, give_up).await
             }
         }
     }
 
-    /// Runs a script: by its hash, and by its text when the server does not know it.
+    /// Notes a grant or a renewal.
+    pub(crate) fn holds_for(&self, ttl: Duration) {
+        self.holds_until.fetch_max((self.now() + ttl).as_micros(), Ordering::Relaxed);
+    }
+
+    /// Whether every lease that was granted or renewed here has run out.
+    pub(crate) fn holds_nothing(&self) -> bool {
+        self.now().as_micros() >= self.holds_until.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn only_waits(&self) -> bool {
+        self.holds_nothing() && self.hub.has_waiters()
+    }
+
+    /// Whether the server was near its `maxclients` when the connection of renewals was opened.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.renewals.open_wire().is_some_and(|wire| wire.server.is_crowded())
+    }
+
+    /// Without leases, lets go of all connections but that of the subscriptions. Calls open them again.
+    pub(crate) fn drop_idle_connections(&self) {
+        if !self.holds_nothing() {
+            return;
+        }
+        let now = self.now().as_micros();
+        if !self.hub.has_waiters() {
+            self.renewals.let_go();
+        } else if now < self.next_drop.load(Ordering::Relaxed) {
+            return;
+        }
+        self.next_drop.store((self.now() + DROP_EVERY).as_micros(), Ordering::Relaxed);
+        self.links().iter().map(|(_, link)| link).chain([&self.shared]).for_each(|link| link.let_go());
+    }
+
+    /// Runs a script, and returns when a failover should keep what it wrote.
     pub(crate) async fn run(
         self: &Arc<Self>,
         op: &'static str,
@@ -276,21 +324,85 @@ impl Store {
         request: &Request,
         give_up: BootTime,
     ) -> Result<Value, BackendError> {
-        let wire = self.wire(op, purpose, give_up).await?;
-        let answer = self.ask(op, does, &wire, &request.command, give_up, &request.script.text).await;
+        let mut wire = self.wire(op, purpose, give_up).await?;
+        let mut answer = self.evaluate(op, does, &wire, request, give_up).await;
+        if answer.as_ref().is_err_and(is_demoted) {
+            // Nothing was written, and the same address may lead to the new primary by now. No borrowed connection: it
+            // would lead to the same replica.
+            let purpose = if purpose == Purpose::Renewals { purpose } else { Purpose::Calls };
+            wire = self.wire(op, purpose, give_up).await?;
+            answer = Box::pin(self.evaluate(op, does, &wire, request, give_up)).await;
+        }
         let answer = match answer {
-            Err(e) if is_unknown_script(&e) => {
-                self.ask(op, does, &wire, &request.by_text(), give_up, &request.script.text).await
+            Ok(value) if does == Does::Write => {
+                self.secured(op, &wire, request, &value, give_up).await.map(|()| value)
             }
-            answer => answer,
-        };
-        let answer = match answer {
-            Ok(value) if does == Does::Write && !request.is_forgettable => {
-                self.replicated(op, does, &wire, REPLICATED_WITHIN, give_up).await.map(|()| value)
+            Err(e) if code(&e) == Some("ASK") => {
+                Err(Box::pin(self.checked_redirect(op, &wire, request, e, give_up)).await)
             }
             answer => answer,
         };
         answer.without_secret(self.config.password.as_ref())
+    }
+
+    /// Sends a script by its hash, and by its text when the server does not know it.
+    async fn evaluate(
+        &self,
+        op: &'static str,
+        does: Does,
+        wire: &Wire,
+        request: &Request,
+        give_up: BootTime,
+    ) -> Result<Value, BackendError> {
+        let importing = self.config.is_importing.then(|| request.for_importing());
+        let request = importing.as_ref().unwrap_or(request);
+        match self.ask(op, does, wire, &request.command, give_up, &request.script.text).await {
+            Err(e) if is_unknown_script(&e) => {
+                self.ask(op, does, wire, &request.by_text(), give_up, &request.script.text).await
+            }
+            answer => answer,
+        }
+    }
+
+    /// Waits for replicas and asks Sentinels, as far as each applies to this write.
+    async fn secured(
+        &self,
+        op: &'static str,
+        wire: &Wire,
+        request: &Request,
+        answer: &Value,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        let mut waited_for = 0;
+        if !request.is_forgettable {
+            self.replicated(op, Does::Write, wire, REPLICATED_WITHIN, give_up).await?;
+            waited_for = self.config.wait_replicas;
+        }
+        // Whichever replica is promoted has it.
+        let is_everywhere = waited_for > 0 && waited_for >= wire.server.replicas.max(wire.watched.replicas);
+        match &self.sentinels {
+            Some(sentinels) if !is_everywhere && !crate::calls::is_refusal(answer) => {
+                Box::pin(self.confirmed(op, sentinels, wire, answer, give_up)).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if a replica may have been promoted before the last write of this connection.
+    async fn confirmed(
+        &self,
+        op: &'static str,
+        sentinels: &Sentinels,
+        wire: &Wire,
+        answer: &Value,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        let reports = sentinels.ask_now(give_up, &self.context).await;
+        if !reports.doubt(&wire.watched) {
+            return Ok(());
+        }
+        self.leave_replaced(&reports);
+        Err(in_failover(op, answer))
     }
 
     /// Returns when as many replicas as are asked for have everything that was done before the last command of this
@@ -348,7 +460,7 @@ impl Store {
     }
 
     /// An error still has all that the server said: it belongs to the callers above alone.
-    async fn ask(
+    pub(crate) async fn ask(
         &self,
         op: &'static str,
         does: Does,
@@ -358,7 +470,24 @@ impl Store {
         source: &str,
     ) -> Result<Value, BackendError> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        match wire.call(command, give_up, &self.context).await {
+        self.exchange(op, does, wire, command, give_up, source).await
+    }
+
+    /// As [`Store::ask`], without counting the request.
+    pub(crate) async fn exchange(
+        &self,
+        op: &'static str,
+        does: Does,
+        wire: &Wire,
+        command: &Cmd,
+        give_up: BootTime,
+        source: &str,
+    ) -> Result<Value, BackendError> {
+        let answer = match self.config.is_importing {
+            true => Box::pin(wire.call_asking(command, give_up, &self.context)).await,
+            false => wire.call(command, give_up, &self.context).await,
+        };
+        match answer {
             Ok(Value::ServerError(e)) => {
                 let error = native(op, does, source, e.into());
                 if is_demoted(&error) {
@@ -374,19 +503,19 @@ impl Store {
         }
     }
 
-    /// Closes the connections that were opened before the Sentinels' failover of this `epoch`.
-    pub(crate) fn leave_primaries_before(&self, epoch: u64) {
+    /// Closes the connections to a primary that the Sentinels have replaced.
+    pub(crate) fn leave_replaced(&self, reports: &Reports) {
         let links = self.links();
         let all = links.iter().map(|(_, link)| &**link).chain([&*self.shared, &self.renewals]);
         all.filter_map(Link::open_wire)
-            .filter(|wire| wire.watched.epoch < epoch)
+            .filter(|wire| reports.replace(&wire.watched))
             .for_each(|wire| wire.close());
     }
 
     /// Ends all connections.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
-        if let Some(Guides::Sentinels(sentinels)) = &self.guides {
+        if let Some(sentinels) = &self.sentinels {
             sentinels.close();
         }
         self.hub.close();
@@ -420,7 +549,7 @@ impl Request {
         let script = crate::planted::instead_of(script);
         let mut command = Cmd::with_capacity(arguments + 3, bytes + 64);
         command.arg("EVALSHA").arg(&script.hash).arg(keys);
-        Request { script, command, is_forgettable: false }
+        Request { script, command, keys, is_forgettable: false }
     }
 
     /// One more key or argument.
@@ -429,16 +558,32 @@ impl Request {
         self
     }
 
+    /// Its keys, then its arguments.
+    fn words(&self) -> impl Iterator<Item = &[u8]> {
+        self.command.args_iter().skip(3).filter_map(|word| match word {
+            redis::Arg::Simple(bytes) => Some(bytes),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.words().take(self.keys)
+    }
+
     /// The same with the script's text.
     fn by_text(&self) -> Cmd {
         let mut command = Cmd::new();
-        command.arg("EVAL").arg(&self.script.text);
-        for argument in self.command.args_iter().skip(2) {
-            if let redis::Arg::Simple(bytes) = argument {
-                command.arg(bytes);
-            }
-        }
+        command.arg("EVAL").arg(&self.script.text).arg(self.keys);
+        self.words().for_each(|word| _ = command.arg(word));
         command
+    }
+
+    /// The same for a node that imports the slot ([`crate::resharding`]).
+    fn for_importing(&self) -> Self {
+        let mut request = Request::new(self.script.for_importing(), 1, 0, 0);
+        request.arg(self.keys().next().unwrap_or_default()).arg(self.keys.to_string());
+        self.words().for_each(|word| _ = request.arg(word));
+        request
     }
 }
 

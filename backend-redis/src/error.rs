@@ -136,10 +136,21 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
             none,
             "this server is a replica that has lost its primary; nothing was changed. Connect to the primary".to_owned(),
         ),
-        "CLUSTERDOWN" | "TRYAGAIN" | "ASK" => (
+        "CLUSTERDOWN" => (
             ErrorKind::Unavailable,
             none,
-            format!("the cluster cannot serve this name now, or is moving it ({detail}); nothing was changed"),
+            format!("the cluster cannot serve this name now ({detail}); nothing was changed"),
+        ),
+        "TRYAGAIN" | "ASK" => (
+            ErrorKind::Unavailable,
+            none,
+            format!("the cluster is migrating the slot of this name ({detail}); nothing was changed. If the resharding was interrupted, finish it with redis-cli --cluster fix"),
+        ),
+        // A slot began to move in the middle of a script, which may have written before.
+        _ if in_script("non local key") => (
+            ErrorKind::Unavailable,
+            Effect::Unknown,
+            "the cluster is migrating the slot of this name, and the script could not reach one of its keys".to_owned(),
         ),
         "MOVED" => (
             ErrorKind::Unavailable,
@@ -179,7 +190,7 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "ERR" if in_script("max number of clients") => (
             ErrorKind::Unavailable,
             none,
-            "the server has as many clients as it takes (maxclients); nothing was changed".to_owned(),
+            "the server has reached its limit of connections (maxclients); nothing was changed. Raise maxclients, or close other clients".to_owned(),
         ),
         "ERR" if in_script("without any password configured") => (
             ErrorKind::PermissionDenied,
@@ -212,7 +223,7 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "ERR" | "NOPROTO" if in_script("unknown command") || code == "NOPROTO" || in_script("unsupported protocol") => (
             ErrorKind::ConfigInvalid,
             none,
-            format!("the server lacks a command or protocol that leasehold needs ({detail}): Redis 6.2 or later is needed"),
+            format!("the server lacks a command or protocol that leasehold needs ({detail}): it was renamed or disabled, a proxy does not forward it, or the server is older than Redis 6.2"),
         ),
         // A script may have written before this.
         _ => (ErrorKind::Other, Effect::Unknown, format!("the server answers {code}: {detail}")),
@@ -269,6 +280,36 @@ fn unanswered(op: &'static str, does: Does, error: RedisError) -> BackendError {
 /// The call's own time limit passed.
 pub(crate) fn timed_out(op: &'static str, does: Does, after: std::time::Duration) -> BackendError {
     ERRORS.timed_out(op, does, after)
+}
+
+/// The server has done it, and the Sentinels may have promoted a replica that lacks it. A numeric answer is kept for
+/// [`unconfirmed_answer`].
+pub(crate) fn in_failover(op: &'static str, answer: &redis::Value) -> BackendError {
+    let message = "the Sentinels are replacing the primary, and the new one may lack this write. Try again when the failover is over, which takes a few seconds";
+    let number = if let redis::Value::Int(number) = answer { *number } else { -1 };
+    let source = redis::make_extension_error(IN_FAILOVER.to_owned(), Some(number.to_string()));
+    ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message).with_source(source)
+}
+
+const IN_FAILOVER: &str = "FAILOVER";
+
+/// What the old primary answered, if this is an error of [`in_failover`].
+pub(crate) fn unconfirmed_answer(error: &BackendError) -> Option<i64> {
+    let native = std::error::Error::source(error)?.downcast_ref()?;
+    code_and_detail(native).filter(|(code, _)| *code == IN_FAILOVER)?.1.parse().ok()
+}
+
+/// Names the limit in an error of a handshake that the server cut: a full server often does before its words arrive.
+pub(crate) fn naming_maxclients(error: BackendError) -> BackendError {
+    use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let io = std::error::Error::source(&error).and_then(|source| source.downcast_ref::<std::io::Error>());
+    match io.map(std::io::Error::kind) {
+        Some(kind @ (BrokenPipe | ConnectionReset | UnexpectedEof)) => {
+            let message = format!("{} (check maxclients)", error.message());
+            ERRORS.refused(error.op(), error.kind(), message).with_source(std::io::Error::from(kind))
+        }
+        _ => error,
+    }
 }
 
 /// The server has done it, and fewer replicas than are asked for have heard of it.

@@ -24,8 +24,18 @@ use crate::wire::{Unanswered, Wire, micros};
 const OP: &str = "examine";
 
 /// Everything that can be found here.
-pub const DIAGNOSES: &[&Diagnosis] =
-    &[&EVICTS, &FORGETS, &LAST_SECOND, &HAS_REPLICAS, &MEMORY_IS_FULL, &CANNOT_SAVE, &NO_FENCED_VALUES];
+pub const DIAGNOSES: &[&Diagnosis] = &[
+    &EVICTS,
+    &FORGETS,
+    &LAST_SECOND,
+    &HAS_REPLICAS,
+    &MEMORY_IS_FULL,
+    &CANNOT_SAVE,
+    &NO_FENCED_VALUES,
+    &MIGRATING,
+    &NO_INFO,
+    &CROWDED,
+];
 
 const EVICTS: Diagnosis = Diagnosis::new(
     "LH201",
@@ -48,8 +58,8 @@ const LAST_SECOND: Diagnosis = Diagnosis::new(
 const HAS_REPLICAS: Diagnosis = Diagnosis::new(
     "LH204",
     Severity::Note,
-    "The server has replicas, which are told after the answer: a failover may cost the last grants, and the new primary gives those names to others.",
-    "Let the resource compare tokens; or wait for all of them (wait_replicas), or keep leases on etcd or ZooKeeper.",
+    "The server replicates asynchronously: a failover, also a planned one, loses the grants that the promoted replica lacks, and those names get a second holder.",
+    "Set wait_replicas in the URL to the number of replicas; or let the resource compare tokens, or keep leases on etcd or ZooKeeper.",
 );
 const MEMORY_IS_FULL: Diagnosis = Diagnosis::new(
     "LH205",
@@ -68,6 +78,24 @@ const NO_FENCED_VALUES: Diagnosis = Diagnosis::new(
     Severity::Note,
     "Leases work; this login may not use fenced values, which steps, revocation and migration need.",
     "Grant what the message names, if this login is to use them.",
+);
+const MIGRATING: Diagnosis = Diagnosis::new(
+    "LH208",
+    Severity::Warning,
+    "A slot of the cluster is being migrated. Its leases are renewed and released, but a name with keys left on the source cannot be acquired, and listing is refused.",
+    "Wait for the resharding, or finish an interrupted one with redis-cli --cluster fix. The login needs +asking to follow keys that have moved.",
+);
+const NO_INFO: Diagnosis = Diagnosis::new(
+    "LH209",
+    Severity::Note,
+    "The server does not answer INFO, so its persistence, replicas, memory and connections were not checked.",
+    "Enable INFO, or check these settings by hand.",
+);
+const CROWDED: Diagnosis = Diagnosis::new(
+    "LH210",
+    Severity::Warning,
+    "The server is near its limit of connections. Waiting clients poll instead of subscribing, and at the limit no new client can connect.",
+    "Raise maxclients, or close other clients.",
 );
 
 #[async_trait]
@@ -94,7 +122,29 @@ impl RedisBackend {
         let save = self.told(&wire, redis::cmd("CONFIG").arg("GET").arg("save").take()).await?;
         let fsync = self.told(&wire, redis::cmd("CONFIG").arg("GET").arg("appendfsync").take()).await?;
         let (save, fsync) = (save.as_ref().and_then(setting), fsync.as_ref().and_then(setting));
-        let mut found = judge(&info, save, fsync, store.config.wait_replicas);
+        let mut found = Vec::new();
+        if wire.server.hides_info {
+            found.push(NO_INFO.found("INFO is renamed or disabled"));
+            found.extend(evicts(&wire.server.policy));
+        } else {
+            found = judge(&info, save, fsync, store.config.wait_replicas, wire.watched.replicas);
+        }
+        if wire.server.is_crowded() {
+            found
+                .push(CROWDED.found("less than a tenth of maxclients, or less than 8 connections, are free"));
+        }
+        if store.config.in_cluster() {
+            let nodes = self.told(&wire, redis::cmd("CLUSTER").arg("NODES").take()).await?;
+            let nodes: String =
+                nodes.and_then(|value| redis::from_redis_value(value).ok()).unwrap_or_default();
+            let leaving = |field: &str| field.strip_prefix('[')?.split_once("->-")?.0.parse::<u16>().ok();
+            found.extend(
+                nodes
+                    .split_whitespace()
+                    .find_map(leaving)
+                    .map(|slot| MIGRATING.found(format!("slot {slot}"))),
+            );
+        }
         // In a cluster only the node that has the key answers.
         let (key, channel) = store.keys.probe(0);
         let probe =
@@ -135,8 +185,12 @@ pub(crate) fn setting(answer: &Value) -> Option<String> {
     }
 }
 
-/// What `INFO` and two settings show, where so many replicas are waited for.
-fn judge(info: &str, save: Option<String>, fsync: Option<String>, waited: u32) -> Vec<Finding> {
+fn evicts(policy: &str) -> Option<Finding> {
+    (!matches!(policy, "" | "noeviction")).then(|| EVICTS.found(format!("maxmemory-policy is {policy}")))
+}
+
+/// What `INFO` and two settings show, where so many replicas are waited for, and so many are known to Sentinels.
+fn judge(info: &str, save: Option<String>, fsync: Option<String>, waited: u32, watched: u32) -> Vec<Finding> {
     let info: HashMap<&str, &str> = info
         .lines()
         .filter_map(|line| line.split_once(':'))
@@ -144,11 +198,7 @@ fn judge(info: &str, save: Option<String>, fsync: Option<String>, waited: u32) -
         .collect();
     let text = |name: &str| info.get(name).copied().unwrap_or_default();
     let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);
-    let mut found = Vec::new();
-    let policy = text("maxmemory_policy");
-    if !matches!(policy, "" | "noeviction") {
-        found.push(EVICTS.found(format!("maxmemory-policy is {policy}")));
-    }
+    let mut found = Vec::from_iter(evicts(text("maxmemory_policy")));
     let appends = text("aof_enabled") == "1";
     // An empty `save` is no snapshots at all.
     if !appends && save.as_deref() == Some("") {
@@ -158,9 +208,13 @@ fn judge(info: &str, save: Option<String>, fsync: Option<String>, waited: u32) -
     } else if let Some(fsync) = fsync.filter(|fsync| fsync != "always") {
         found.push(LAST_SECOND.found(format!("appendfsync is {fsync}")));
     }
-    let replicas = number("connected_slaves");
+    let replicas = number("connected_slaves").max(watched.into());
     if replicas > u64::from(waited) {
-        found.push(HAS_REPLICAS.found(format!("{replicas} connected")));
+        found.push(
+            HAS_REPLICAS.found(format!(
+                "wait_replicas is {waited}, and wait_replicas={replicas} covers every replica"
+            )),
+        );
     }
     let (used, most) = (number("used_memory"), number("maxmemory"));
     if most > 0 && used / 9 >= most / 10 {
@@ -179,7 +233,7 @@ mod tests {
     use super::*;
 
     fn ids(info: &str, save: &str, fsync: &str) -> Vec<&'static str> {
-        let found = judge(info, Some(save.to_owned()), Some(fsync.to_owned()), 1);
+        let found = judge(info, Some(save.to_owned()), Some(fsync.to_owned()), 1, 0);
         found.iter().map(|finding| finding.diagnosis.id).collect()
     }
 
@@ -199,7 +253,7 @@ mod tests {
         assert_eq!(ids(&memory(950), "", "always"), ["LH205"]);
         assert_eq!(ids(&format!("{good}rdb_last_bgsave_status:err\r\n"), "", "always"), ["LH206"]);
         // Who may not read the configuration is not told of what nobody knows.
-        assert_eq!(judge(good, None, None, 0), []);
+        assert_eq!(judge(good, None, None, 0, 0), []);
     }
 
     #[test]

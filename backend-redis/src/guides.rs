@@ -1,9 +1,8 @@
-//! Those who know where servers are: Sentinels, and the nodes of a cluster.
+//! The newest of several answers about where servers are.
 //!
-//! All are asked at once. One that was cut off tells what was true before: each answer has a number that grows with
-//! every change, and the largest one counts. The login is for whoever wants one.
+//! All nodes are asked at once. One that was cut off tells what was true before: each answer has a number that grows with
+//! every change, and the largest one counts.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -11,21 +10,10 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{BackendContext, BackendError, ErrorKind};
 
-use crate::cluster::Cluster;
 use crate::error::refused;
-use crate::sentinel::Sentinels;
 
 /// Once one has answered, the others have so long: one that hangs is not waited for by every connection.
-const OTHERS_AWAITED: Duration = Duration::from_millis(500);
-
-/// Who is asked for the way to the server.
-#[derive(Debug)]
-pub(crate) enum Guides {
-    /// They watch a primary.
-    Sentinels(Box<Sentinels>),
-    /// Any of its nodes will do.
-    Cluster(Arc<Cluster>),
-}
+pub(crate) const OTHERS_AWAITED: Duration = Duration::from_millis(500);
 
 /// One answer.
 #[derive(Debug)]

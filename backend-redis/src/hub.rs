@@ -1,11 +1,12 @@
-//! One subscription for all waiters of a backend.
+//! One subscription for all waiters of a server. It shares the connection of renewals, which takes RESP3; without that
+//! it has a connection of its own.
 //!
 //! 1. A waiter joins the channel of its name, and is made only when the server has acknowledged the subscription.
 //! 2. A message rings the channel's bell. Nobody trusts it: whoever is woken asks for the name.
 //! 3. The connection breaks: every bell rings once, since nobody knows what was missed, and once more when the new
 //!    connection has subscribed to everything again.
 //! 4. The last waiter of a channel leaves: its subscription is given up [`LINGER`] later, so that the next one finds
-//!    it still there. Without channels the connection is closed.
+//!    it still there. Without channels a connection of its own is closed.
 //!
 //! What can go wrong, and where it is handled:
 //! * The connection is half-open and silent: it is pinged every [`PING_EVERY`].
@@ -20,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, select, try_join_all};
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
@@ -29,14 +30,16 @@ use tokio::sync::{Notify, watch};
 
 use crate::core::Store;
 use crate::error::{Does, closed, login_refused, native, refused, timed_out};
+use crate::link::Purpose;
+use crate::wire::Wire;
 use crate::{Protocol, RedisConfig};
 
 /// How long a channel without waiters stays subscribed.
 const LINGER: Duration = Duration::from_secs(2);
 /// How often a quiet connection is asked for a sign of life.
 const PING_EVERY: Duration = Duration::from_secs(2);
-/// Channels in one command.
-const CHANNELS_AT_ONCE: usize = 500;
+/// Channels in one command: less than 512 KiB with the longest names.
+const CHANNELS_AT_ONCE: usize = 250;
 
 /// The channels that somebody waits on, and the task that listens.
 #[derive(Debug, Default)]
@@ -44,6 +47,7 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     changed: Notify,
     connects: AtomicU64,
+    seats: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -91,6 +95,10 @@ impl Hub {
         self.connects.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        self.seats.load(Ordering::Relaxed) > 0
+    }
+
     /// How many channels are kept, for tests.
     pub(crate) fn channels(&self) -> usize {
         self.state().channels.len()
@@ -105,7 +113,6 @@ impl Hub {
         channel: String,
         give_up: BootTime,
     ) -> Result<Seat, BackendError> {
-        const OP: &str = "waiter";
         store.refuse_closed(OP)?;
         let hub = &store.hub;
         let (mut seat, failures) = {
@@ -120,6 +127,7 @@ impl Hub {
                 empty_since: BootTime::ZERO,
             });
             entry.waiters += 1;
+            hub.seats.fetch_add(1, Ordering::Relaxed);
             let bell = entry.bell.subscribe();
             if !state.is_listening {
                 state.is_listening = true;
@@ -142,7 +150,7 @@ impl Hub {
     }
 
     /// Rings one bell.
-    fn ring(&self, channel: &str) {
+    pub(crate) fn ring(&self, channel: &str) {
         let bell = self.state().channels.get(channel).map(|channel| channel.bell.clone());
         change(bell, |bell| bell.rings += 1);
     }
@@ -259,6 +267,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
+        self.hub.seats.fetch_sub(1, Ordering::Relaxed);
         // Outside the lock: it may be the last that keeps the store.
         let now = self.store.upgrade().map_or(BootTime::ZERO, |store| store.now());
         let mut state = self.hub.state();
@@ -294,7 +303,7 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
         let connected = connect(&strong).await;
         drop(strong);
         let end = match connected {
-            Ok((sink, stream)) => match attend(&store, &hub, sink, stream, is_again, &mut failures).await {
+            Ok(line) => match attend(&store, &hub, line, is_again, &mut failures).await {
                 Ok(end) | Err(end) => end,
             },
             Err(error) => End::Broken(error),
@@ -315,32 +324,98 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
     }
 }
 
-/// Opens the connection. Its login was tried by the others before.
-async fn connect(store: &Arc<Store>) -> Result<(PubSubSink, PubSubStream), BackendError> {
-    const OP: &str = "waiter";
+const OP: &str = "waiter";
+
+/// The connection that subscribes.
+enum Line {
+    /// That of renewals. Its driver rings the bells.
+    Shared(Arc<Wire>),
+    Own(PubSubSink, PubSubStream),
+}
+
+impl Line {
+    async fn subscribe(&mut self, store: &Store, channels: &[String]) -> Result<(), BackendError> {
+        match self {
+            Line::Shared(wire) => each(store, wire, "SUBSCRIBE", channels).await,
+            Line::Own(sink, _) => within(store, sink.subscribe(channels)).await,
+        }
+    }
+
+    async fn unsubscribe(&mut self, store: &Store, channels: &[String]) -> Result<(), BackendError> {
+        match self {
+            Line::Shared(wire) => each(store, wire, "UNSUBSCRIBE", channels).await,
+            Line::Own(sink, _) => within(store, sink.unsubscribe(channels)).await,
+        }
+    }
+
+    async fn ping(&mut self, store: &Store) -> Result<(), BackendError> {
+        match self {
+            // Renewals have moved on to another connection.
+            Line::Shared(wire) if store.renewals.open_wire().is_none_or(|used| !Arc::ptr_eq(&used, wire)) => {
+                Err(lost())
+            }
+            Line::Shared(wire) => send(store, wire, redis::cmd("PING")).await,
+            Line::Own(sink, _) => within(store, sink.ping::<redis::Value>()).await.map(drop),
+        }
+    }
+
+    /// The next message; none when the connection has ended.
+    async fn next(&mut self) -> Option<redis::Msg> {
+        match self {
+            Line::Shared(wire) => {
+                wire.ended().await;
+                None
+            }
+            Line::Own(_, stream) => stream.next().await,
+        }
+    }
+}
+
+/// One command for each channel: the server acknowledges each channel, and requests are paired with answers one to one.
+async fn each(store: &Store, wire: &Wire, command: &str, channels: &[String]) -> Result<(), BackendError> {
+    let sent = channels.iter().map(|channel| send(store, wire, redis::cmd(command).arg(channel).take()));
+    try_join_all(sent).await.map(drop)
+}
+
+async fn send(store: &Store, wire: &Wire, command: redis::Cmd) -> Result<(), BackendError> {
+    let answer =
+        store.exchange(OP, Does::Read, wire, &command, store.now() + store.config.op_timeout, "").await;
+    answer.map(drop).without_secret(store.config.password.as_ref())
+}
+
+fn lost() -> BackendError {
+    refused(OP, ErrorKind::Unavailable, "the connection for notifications was lost; it is made anew")
+}
+
+/// Finds or opens the connection.
+async fn connect(store: &Arc<Store>) -> Result<Line, BackendError> {
+    let wire = store.wire(OP, Purpose::Renewals, store.now() + store.config.connect_timeout).await?;
+    if wire.can_subscribe {
+        return Ok(Line::Shared(wire));
+    }
     let opening = std::pin::pin!(async {
         let stream = store.way(OP).await?.0.connect(OP).await?;
-        PubSub::new(&login(&store.config), stream).await.map_err(|e| match e.code() {
+        PubSub::new(&login(&store.config, Protocol::Resp2), stream).await.map_err(|e| match e.code() {
             // An error of the handshake may be one of the login, and repeat it: nothing of it is kept.
             Some(_) => login_refused(OP, &e),
             None if e.kind() == redis::ErrorKind::AuthenticationFailed => refused(
                 OP,
                 ErrorKind::Unavailable,
-                "the server refused the connection for notifications: it has too many clients, or the login was changed",
+                "the server refused the connection for notifications: it has too many clients (maxclients), or the login was changed",
             ),
             None => native(OP, Does::Read, "", e).without_secret(store.config.password.as_ref()),
         })
     });
     let limit = store.context.sleep_until(store.now() + store.config.connect_timeout);
     match select(opening, limit).await {
-        Either::Left((opened, _)) => opened.map(PubSub::split),
+        Either::Left((opened, _)) => opened.map(PubSub::split).map(|(sink, stream)| Line::Own(sink, stream)),
         Either::Right(_) => Err(timed_out(OP, Does::Read, store.config.connect_timeout)),
     }
 }
 
-fn login(config: &RedisConfig) -> RedisConnectionInfo {
+pub(crate) fn login(config: &RedisConfig, protocol: Protocol) -> RedisConnectionInfo {
     let mut login = RedisConnectionInfo::default().set_skip_set_lib_name();
-    if config.protocol == Protocol::Resp3 {
+    if protocol == Protocol::Resp3 {
         login = login.set_protocol(redis::ProtocolVersion::RESP3);
     }
     if let Some(user) = &config.user {
@@ -356,8 +431,7 @@ fn login(config: &RedisConfig) -> RedisConnectionInfo {
 async fn attend(
     store: &Weak<Store>,
     hub: &Hub,
-    mut sink: PubSubSink,
-    mut stream: PubSubStream,
+    mut line: Line,
     mut is_again: bool,
     failures: &mut u32,
 ) -> Result<End, End> {
@@ -367,13 +441,13 @@ async fn attend(
         let Some(strong) = store.upgrade() else { return Ok(End::Nobody) };
         let (wanted, over) = hub.differences(strong.now());
         for channels in wanted.chunks(CHANNELS_AT_ONCE) {
-            within(&strong, sink.subscribe(channels)).await?;
+            line.subscribe(&strong, channels).await?;
             hub.up(channels, is_again);
             *failures = 0;
         }
         is_again = false;
         for channels in over.chunks(CHANNELS_AT_ONCE) {
-            within(&strong, sink.unsubscribe(channels)).await?;
+            line.unsubscribe(&strong, channels).await?;
         }
         if hub.is_idle() {
             return Ok(End::Nobody);
@@ -384,23 +458,24 @@ async fn attend(
         let time = strong.context.sleep_until(ping_at);
         drop(strong);
         let changed = std::pin::pin!(hub.changed.notified());
-        match select(stream.next(), select(changed, time)).await {
-            Either::Left((Some(message), _)) => {
+        let woken = match select(std::pin::pin!(line.next()), select(changed, time)).await {
+            Either::Left((message, _)) => Either::Left(message),
+            Either::Right((other, _)) => Either::Right(matches!(other, Either::Right(_))),
+        };
+        match woken {
+            Either::Left(Some(message)) => {
                 hub.ring(message.get_channel_name());
                 ping_at = BootTime::ZERO;
             }
-            Either::Left((None, _)) => {
-                let lost = "the connection for notifications was lost; it is made anew";
-                return Err(refused("waiter", ErrorKind::Unavailable, lost).into());
-            }
-            Either::Right((Either::Left(_), _)) => {}
-            Either::Right((Either::Right(_), _)) => {
+            Either::Left(None) => return Err(lost().into()),
+            Either::Right(is_time) if !is_time => {}
+            Either::Right(_) => {
                 let Some(strong) = store.upgrade() else { return Ok(End::Nobody) };
                 if strong.now() < ping_at {
                     hub.close();
                     return Ok(End::Nobody);
                 }
-                within(&strong, sink.ping::<redis::Value>()).await?;
+                line.ping(&strong).await?;
                 ping_at = BootTime::ZERO;
             }
         }
@@ -412,7 +487,6 @@ async fn within<T>(
     store: &Store,
     asked: impl Future<Output = Result<T, RedisError>>,
 ) -> Result<T, BackendError> {
-    const OP: &str = "waiter";
     let limit = store.context.sleep_until(store.now() + store.config.op_timeout);
     match select(std::pin::pin!(asked), limit).await {
         Either::Left((answer, _)) => {

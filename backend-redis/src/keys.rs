@@ -15,6 +15,9 @@ use leasehold_core::LeaseName;
 /// How many slots a cluster has.
 pub(crate) const SLOTS: u16 = 16_384;
 
+/// Half of the least that `client-query-buffer-limit` and `proto-max-bulk-len` can be set to.
+const REQUEST_BYTES_MAX: usize = 512 * 1024;
+
 /// Of each slot the smallest number whose digits are in it.
 static NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     let mut numbers = vec![u32::MAX; usize::from(SLOTS)];
@@ -114,6 +117,13 @@ impl Keys {
         let tag =
             if self.in_cluster { format!("{{{}}}?", NUMBERS[usize::from(slot)]) } else { "{?}".to_owned() };
         (format!("{}{tag}:l", self.prefix), format!("{}{tag}:c", self.prefix))
+    }
+
+    /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with three keys and some arguments each.
+    pub(crate) fn names_per_request<'a>(&self, names: impl Iterator<Item = &'a LeaseName>) -> usize {
+        // Percent-encoding triples a name at most.
+        let longest = names.map(|name| 3 * name.as_str().len()).max().unwrap_or(0);
+        REQUEST_BYTES_MAX / (3 * (self.prefix.len() + longest + 16) + 160)
     }
 
     pub(crate) fn of(&self, name: &LeaseName) -> NameKeys {

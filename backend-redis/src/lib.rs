@@ -3,6 +3,7 @@
 #![doc = include_str!("../docs.md")]
 
 mod admin;
+mod aliases;
 mod backend;
 mod calls;
 mod cluster;
@@ -21,6 +22,7 @@ mod link;
 #[cfg(leasehold_mutants)]
 mod planted;
 mod record;
+mod resharding;
 mod rights;
 mod scripts;
 mod sentinel;

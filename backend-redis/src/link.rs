@@ -75,8 +75,12 @@ pub(crate) enum Purpose {
     Calls,
     /// The same for runtimes without a connection of their own, driven by the I/O thread.
     SharedCalls,
-    /// Renewals, and nothing else.
+    /// Renewals and subscriptions.
     Renewals,
+    /// An acquire: a call, which takes the connection of renewals while the backend only waits.
+    Attempt,
+    /// A release: a call, which takes the connection of renewals rather than opening one.
+    Release,
 }
 
 impl Purpose {
@@ -127,6 +131,11 @@ impl Link {
         }
         self.put(None);
         self.drop_handshake();
+    }
+
+    /// Lets go of the connection. It ends when the calls under way have their answers.
+    pub(crate) fn let_go(&self) {
+        self.put(None);
     }
 
     /// Ends a handshake that nobody waits for.
@@ -199,7 +208,7 @@ impl Link {
         self.tries.fetch_add(1, Ordering::Relaxed);
         let opened = match purpose {
             Purpose::Renewals => making.open_for_renewals(op, store).await,
-            Purpose::Calls | Purpose::SharedCalls => store.open(op, purpose).await,
+            _ => store.open(op, purpose).await,
         };
         match opened {
             Ok(wire) => {
@@ -241,8 +250,8 @@ impl Store {
     async fn open(self: &Arc<Self>, op: &'static str, purpose: Purpose) -> Result<Wire, BackendError> {
         let allow_eviction = self.config.allow_eviction;
         let look = match purpose {
-            Purpose::Calls | Purpose::SharedCalls => Look::Later { allow_eviction },
             Purpose::Renewals => Look::Renewals,
+            _ => Look::Later { allow_eviction },
         };
         self.open_looking(op, purpose, look).await
     }
@@ -259,13 +268,13 @@ impl Store {
         match (purpose, tokio::runtime::Handle::try_current()) {
             // Only a panic tells that a runtime has no I/O: not where that would abort the program.
             (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
-                match self.open_on(&own, op, look, limit).await {
+                match self.open_on(&own, op, purpose, look, limit).await {
                     // A runtime that was built without I/O: the watchdog's has it.
-                    Err(Unopened::Panicked) => self.open_on(io, op, look, limit).await,
+                    Err(Unopened::Panicked) => self.open_on(io, op, purpose, look, limit).await,
                     opened => opened,
                 }
             }
-            _ => self.open_on(io, op, look, limit).await,
+            _ => self.open_on(io, op, purpose, look, limit).await,
         }
         .map_err(|unopened| match unopened {
             Unopened::Failed(error) => error.without_secret(self.config.password.as_ref()),
@@ -277,13 +286,17 @@ impl Store {
         self: &Arc<Self>,
         handle: &tokio::runtime::Handle,
         op: &'static str,
+        purpose: Purpose,
         look: Look,
         limit: BootTime,
     ) -> Result<Wire, Unopened> {
         let store = Arc::clone(self);
         let opening = handle.spawn(async move {
             let (way, watched) = store.way(op).await?;
-            let mut wire = Wire::open(op, &way, &store.config, look, &store.clock, &store.context).await?;
+            let subscribes = purpose == Purpose::Renewals && !store.config.forbids_resp3;
+            let hub = subscribes.then(|| Arc::downgrade(&store.hub));
+            let mut wire =
+                Wire::open(op, &way, &store.config, look, &store.clock, &store.context, hub).await?;
             wire.watched = watched;
             Ok(wire)
         });

@@ -81,7 +81,7 @@ impl Store {
             let mut config = self.config.clone();
             config.protocol = Protocol::Resp2;
             let (way, _) = self.way(OP).await?;
-            opened = Wire::open(OP, &way, &config, look, &self.clock, &self.context).await?;
+            opened = Wire::open(OP, &way, &config, look, &self.clock, &self.context, None).await?;
             &opened
         } else {
             wire

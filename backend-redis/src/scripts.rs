@@ -1,11 +1,12 @@
 //! The scripts: each operation is one of them, sent by its hash, and by its text when the server does not know it
 //! (a restart, SCRIPT FLUSH, a failover).
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use leasehold_core::AcquireRequest;
 
 use crate::calls::FLOOR_TTL;
+use crate::resharding::KEYS_FROM_ARGV;
 
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
 /// functions cost the server time where they are made.
@@ -16,6 +17,7 @@ const COMMON: &str = include_str!("lua/common.lua");
 pub(crate) struct Script {
     pub(crate) text: String,
     pub(crate) hash: String,
+    importing: OnceLock<Box<Script>>,
 }
 
 impl Script {
@@ -25,7 +27,12 @@ impl Script {
         let ahead = AcquireRequest::TOKEN_TIME_AHEAD_US.to_string();
         let text = text.replace("${TOKEN_TIME_AHEAD_US}", &ahead);
         let hash = redis::Script::new(&text).get_hash().to_owned();
-        Script { text, hash }
+        Script { text, hash, importing: OnceLock::new() }
+    }
+
+    /// The same for a node that imports the slot.
+    pub(crate) fn for_importing(&self) -> &Script {
+        self.importing.get_or_init(|| Box::new(Script::new(format!("{KEYS_FROM_ARGV}{}", self.text))))
     }
 }
 
@@ -44,6 +51,7 @@ macro_rules! scripts {
 scripts! {
     ACQUIRE = "acquire.lua";
     RENEW = "renew.lua";
+    RENEW_ONE = "renew_one.lua";
     RELEASE = "release.lua";
     RELEASE_KEEPING = "release_keeping.lua";
     LOOK = "look.lua";

@@ -1,9 +1,11 @@
 //! What the server is: looked at when a connection is made, before anything is asked on it.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use leasehold_core::{BackendError, BootTime, ErrorKind};
+use redis::Value;
 
 use crate::error::refused;
 
@@ -18,7 +20,12 @@ pub(crate) struct Server {
     mode: String,
     role: String,
     loading: bool,
-    policy: String,
+    pub(crate) policy: String,
+    /// Whether `INFO` was renamed or disabled.
+    pub(crate) hides_info: bool,
+    clients: u64,
+    /// Zero where it is not known.
+    max_clients: u64,
     /// Whether it writes a log of what it does.
     pub(crate) appends: bool,
     /// Those that are connected.
@@ -51,17 +58,39 @@ impl Server {
             let value = value.trim();
             match field {
                 "redis_version" => server.version = value.to_owned(),
-                "redis_mode" => server.mode = value.to_owned(),
+                "redis_mode" | "server_mode" => server.mode = value.to_owned(),
                 "run_id" => server.run_id = value.to_owned(),
                 "role" => server.role = value.to_owned(),
                 "loading" => server.loading = value == "1",
                 "maxmemory_policy" => server.policy = value.to_owned(),
+                "connected_clients" => server.clients = value.parse().unwrap_or(0),
+                "maxclients" => server.max_clients = value.parse().unwrap_or(0),
                 "aof_enabled" => server.appends = value == "1",
                 "connected_slaves" => server.replicas = value.parse().unwrap_or(0),
                 _ => {}
             }
         }
         server
+    }
+
+    /// What `HELLO` and the setting `maxmemory-policy` tell of a server without `INFO`. One that does not tell its role is
+    /// taken for a primary: a replica refuses the first write.
+    pub(crate) fn without_info(hello: Value, policy: Option<String>) -> Self {
+        let hello: HashMap<String, Value> = redis::from_redis_value(hello).unwrap_or_default();
+        let text = |name: &str| redis::from_redis_value::<String>(hello.get(name)?.clone()).ok();
+        Server {
+            version: text("version").unwrap_or_default(),
+            mode: text("mode").unwrap_or_default(),
+            role: text("role").unwrap_or_else(|| "master".to_owned()),
+            policy: policy.unwrap_or_default(),
+            hides_info: true,
+            ..Server::default()
+        }
+    }
+
+    /// Whether less than a tenth of `maxclients` was free, or less than eight connections.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.max_clients > 0 && self.max_clients.saturating_sub(self.clients) < (self.max_clients / 10).max(8)
     }
 
     /// Refuses a server that cannot keep leases.
@@ -102,6 +131,12 @@ impl Server {
             return Err(refused(op, kind, message));
         }
         let (Look::First { allow_eviction } | Look::Later { allow_eviction }) = look else { return Ok(()) };
+        if !allow_eviction && self.hides_info && self.policy.is_empty() {
+            return wrong(
+                "INFO is renamed or disabled on this server or its proxy, and CONFIG GET is not available either, so leasehold cannot check that it never evicts leases. Enable one of them, or make sure that maxmemory-policy is noeviction and give allow_eviction=1"
+                    .to_owned(),
+            );
+        }
         if !allow_eviction && !matches!(self.policy.as_str(), "noeviction" | "") {
             let policy = &self.policy;
             return wrong(format!(
@@ -182,6 +217,8 @@ mod tests {
             ("7.0.15", "5.0", FIRST, ConfigInvalid, "6.2"),
             ("standalone", "cluster", FIRST, ConfigInvalid, "cluster"),
             ("standalone", "sentinel", FIRST, ConfigInvalid, "Sentinel"),
+            ("redis_mode:standalone", "server_mode:cluster", FIRST, ConfigInvalid, "redis+cluster://"),
+            ("redis_mode:standalone", "server_mode:sentinel", FIRST, ConfigInvalid, "redis+sentinel://"),
             ("role:master", "role:slave", FIRST, ConfigInvalid, "replica"),
             ("role:master", "role:slave", Look::Renewals, Unavailable, "replica"),
             ("loading:0", "loading:1", FIRST, Unavailable, "loading"),

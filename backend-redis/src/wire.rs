@@ -7,20 +7,23 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
 use leasehold_backend_common::Secret;
-use leasehold_backend_common::net::{Transport, tls_trouble};
+use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
 use leasehold_core::{BackendContext, BackendError, BootTime};
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Cmd, RedisConnectionInfo, RedisError, Value};
+use redis::aio::{MultiplexedConnection, SendError};
+use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::config::SCHEMES;
-use crate::error::{self, Does, login_refused, native};
+use crate::error::{self, Does, login_refused, naming_maxclients, native};
+use crate::examine::setting;
+use crate::hub::{self, Hub};
 use crate::sentinel::Watched;
 use crate::server::{Look, Server, ServerClock};
 use crate::{Protocol, RedisConfig};
@@ -37,6 +40,10 @@ pub(crate) struct Wire {
     driver: AbortHandle,
     /// Set before the driver has noticed.
     closed: AtomicBool,
+    /// Its sender ends with the driver.
+    ended: watch::Receiver<()>,
+    /// Whether it speaks RESP3 and passes messages on to the hub, so that it can subscribe beside its calls.
+    pub(crate) can_subscribe: bool,
     pub(crate) server: Server,
     /// What Sentinels said when they named this server.
     pub(crate) watched: Watched,
@@ -61,7 +68,8 @@ pub(crate) enum Unanswered {
 }
 
 impl Wire {
-    /// Connects and looks at the server, on the runtime that polls this. Bounded by the caller.
+    /// Connects and looks at the server, on the runtime that polls this. Bounded by the caller. With a `hub` it can
+    /// subscribe, if the server has RESP3.
     pub(crate) async fn open(
         op: &'static str,
         transport: &Transport,
@@ -69,14 +77,36 @@ impl Wire {
         look: Look,
         clock: &ServerClock,
         context: &BackendContext,
+        hub: Option<Weak<Hub>>,
     ) -> Result<Self, BackendError> {
-        let mut wire = Wire::connect(op, transport).await?;
-        wire.server = wire.shake_hands(op, transport, config).await?;
-        let time = wire.probe("TIME", context).await.map_err(|e| handshake_error(op, transport, e))?;
-        if let Some(us) = micros(&accepted(op, time)?) {
+        let broken = |e| handshake_error(op, transport, e);
+        let mut subscribing = None;
+        if let Some(hub) = hub {
+            let stream = transport.connect(op).await.map_err(naming_maxclients)?;
+            // Its error may repeat the password. The ordinary login below reports what is wrong.
+            subscribing = Wire::over(stream, &hub::login(config, Protocol::Resp3), Some(hub)).await.ok();
+        }
+        let mut wire = match subscribing {
+            Some(wire) => wire,
+            None => {
+                let wire = Wire::connect(op, transport).await?;
+                if let Some(command) = login(config, config.protocol) {
+                    let answer = wire.plain(command).await.map_err(broken)?;
+                    answer.extract_error().map_err(|e| login_refused(op, &e))?;
+                }
+                wire
+            }
+        };
+        wire.server = wire.describe(op, transport).await?;
+        // Before anything that a Sentinel or a node of a cluster would refuse in other words.
+        wire.server.judge(op, look, config.in_cluster())?;
+        if config.db != 0 {
+            let select = redis::cmd("SELECT").arg(config.db).take();
+            accepted(op, wire.plain(select).await.map_err(broken)?)?;
+        }
+        if let Some(us) = micros(&accepted(op, wire.probe("TIME", context).await.map_err(broken)?)?) {
             clock.learn(us, context.now());
         }
-        wire.server.judge(op, look, config.in_cluster())?;
         Ok(wire)
     }
 
@@ -108,23 +138,44 @@ impl Wire {
 
     /// Connects, and asks nothing.
     pub(crate) async fn connect(op: &'static str, transport: &Transport) -> Result<Self, BackendError> {
-        let stream = transport.connect(op).await?;
-        // Without an answer timeout: calls are bounded on the watchdog's clock. Without a login: an answer to that is
-        // worth more than the two words that the library makes of it.
-        let settings = AsyncConnectionConfig::new()
+        let stream = transport.connect(op).await.map_err(naming_maxclients)?;
+        // Without a login: an answer to that is worth more than the two words that the library makes of it.
+        let plain = RedisConnectionInfo::default().set_skip_set_lib_name();
+        Wire::over(stream, &plain, None).await.map_err(|e| handshake_error(op, transport, e))
+    }
+
+    async fn over(
+        stream: Stream,
+        login: &RedisConnectionInfo,
+        hub: Option<Weak<Hub>>,
+    ) -> Result<Self, RedisError> {
+        // Without an answer timeout: calls are bounded on the watchdog's clock.
+        let mut settings = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(QUEUE);
-        let plain = RedisConnectionInfo::default().set_skip_set_lib_name();
-        let broken = |e| handshake_error(op, transport, e);
-        let (connection, driver) =
-            MultiplexedConnection::new_with_config(&plain, stream, settings).await.map_err(broken)?;
+        let can_subscribe = hub.is_some();
+        if let Some(hub) = hub {
+            settings = settings.set_push_sender(move |push: PushInfo| {
+                if let (Some(message), Some(hub)) = (Msg::from_push_info(push), hub.upgrade()) {
+                    hub.ring(message.get_channel_name());
+                }
+                Ok::<(), SendError>(())
+            });
+        }
+        let (connection, driver) = MultiplexedConnection::new_with_config(login, stream, settings).await?;
         let waiting = Arc::new(AtomicUsize::new(0));
-        let driver = tokio::spawn(gathering(driver, Arc::clone(&waiting))).abort_handle();
+        let ((alive, ended), driver) = (watch::channel(()), gathering(driver, Arc::clone(&waiting)));
+        let driver = tokio::spawn(async move {
+            let _alive = alive;
+            driver.await;
+        });
         Ok(Wire {
             connection,
-            driver,
+            driver: driver.abort_handle(),
             closed: AtomicBool::new(false),
+            ended,
+            can_subscribe,
             server: Server::default(),
             watched: Watched::default(),
             waiting,
@@ -134,25 +185,28 @@ impl Wire {
         })
     }
 
-    /// Login, database, and what the server is.
-    async fn shake_hands(
-        &self,
-        op: &'static str,
-        transport: &Transport,
-        config: &RedisConfig,
-    ) -> Result<Server, BackendError> {
+    /// What the server is.
+    async fn describe(&self, op: &'static str, transport: &Transport) -> Result<Server, BackendError> {
         let broken = |e| handshake_error(op, transport, e);
-        if let Some(command) = login(config, config.protocol) {
-            let answer = self.plain(command).await.map_err(broken)?;
-            answer.extract_error().map_err(|e| login_refused(op, &e))?;
+        match self.plain(redis::cmd("INFO")).await.map_err(broken)?.extract_error() {
+            Ok(info) => {
+                let info: String =
+                    redis::from_redis_value(info).map_err(|_| error::strange(op, Does::Read))?;
+                Ok(Server::read(&info))
+            }
+            Err(e) if is_unknown_command(&e) => {
+                let hello = self.plain(redis::cmd("HELLO")).await.map_err(broken)?;
+                let policy = redis::cmd("CONFIG").arg("GET").arg("maxmemory-policy").take();
+                Ok(Server::without_info(hello, setting(&self.plain(policy).await.map_err(broken)?)))
+            }
+            Err(e) => Err(native(op, Does::Read, "", e)),
         }
-        if config.db != 0 {
-            let select = redis::cmd("SELECT").arg(config.db).take();
-            accepted(op, self.plain(select).await.map_err(broken)?)?;
-        }
-        let info = accepted(op, self.plain(redis::cmd("INFO")).await.map_err(broken)?)?;
-        let info: String = redis::from_redis_value(info).map_err(|_| error::strange(op, Does::Read))?;
-        Ok(Server::read(&info))
+    }
+
+    /// Returns when the connection has ended.
+    pub(crate) async fn ended(&self) {
+        // Nothing is ever sent: the error is the signal.
+        let _ = self.ended.clone().changed().await;
     }
 
     async fn plain(&self, command: Cmd) -> Result<Value, RedisError> {
@@ -206,10 +260,39 @@ impl Wire {
         give_up: BootTime,
         context: &BackendContext,
     ) -> Result<Value, Unanswered> {
+        let mut connection = self.connection.clone();
+        self.bounded(connection.send_packed_command(command), give_up, context).await
+    }
+
+    /// As [`Wire::call`], right behind `ASKING`, which holds for the next request of the connection.
+    pub(crate) async fn call_asking(
+        &self,
+        command: &Cmd,
+        give_up: BootTime,
+        context: &BackendContext,
+    ) -> Result<Value, Unanswered> {
+        let (mut connection, mut both) = (self.connection.clone(), redis::pipe());
+        both.cmd("ASKING").add_command(command.clone());
+        let call = async {
+            let mut answers = connection.send_packed_commands(&both, 0, 2).await?.into_iter();
+            Ok(match (answers.next(), answers.next()) {
+                // The node has redirected the request then; the missing right is the cause.
+                (Some(refusal @ Value::ServerError(_)), Some(Value::ServerError(_))) => refusal,
+                (_, answer) => answer.unwrap_or(Value::Nil),
+            })
+        };
+        self.bounded(call, give_up, context).await
+    }
+
+    async fn bounded(
+        &self,
+        call: impl Future<Output = Result<Value, RedisError>>,
+        give_up: BootTime,
+        context: &BackendContext,
+    ) -> Result<Value, Unanswered> {
         let sent_at = context.now();
         let mut counted = Counted::new(self, context, sent_at);
-        let mut connection = self.connection.clone();
-        let mut call = pin!(connection.send_packed_command(command));
+        let mut call = pin!(call);
         // The sleep is made only when the first poll brought no answer.
         let mut sleep = None;
         let answer = poll_fn(|cx| {
@@ -319,6 +402,12 @@ fn login(config: &RedisConfig, protocol: Protocol) -> Option<Cmd> {
     }
 }
 
+/// In the words of Redis, and of proxies.
+fn is_unknown_command(error: &RedisError) -> bool {
+    let words = error.to_string();
+    words.contains("unknown command") || words.contains("unsupported command")
+}
+
 /// The value, unless the server refused.
 fn accepted(op: &'static str, value: Value) -> Result<Value, BackendError> {
     value.extract_error().map_err(|e| native(op, Does::Read, "", e))
@@ -329,7 +418,7 @@ fn handshake_error(op: &'static str, transport: &Transport, error: RedisError) -
         Some(io) if tls_trouble(io, SCHEMES).is_some() || error.is_io_error() => {
             match tls_trouble(io, SCHEMES) {
                 Some((kind, message)) => error::refused(op, kind, message).with_source(error),
-                None => transport.trouble(op, io.kind().into()),
+                None => naming_maxclients(transport.trouble(op, io.kind().into())),
             }
         }
         _ => native(op, Does::Read, "", error),

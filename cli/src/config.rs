@@ -30,8 +30,19 @@ pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
 /// The variable that names a file to read instead of `./leasehold.toml`.
 pub(crate) const CONFIG_VAR: &str = "LEASEHOLD_CONFIG";
 /// URL parameters that name a file.
-const FILE_PARAMS: &[&str] =
-    &["password_file", "sslcert", "sslkey", "sslrootcert", "tls_ca", "tls_cert", "tls_key"];
+const FILE_PARAMS: &[&str] = &[
+    "password_file",
+    "sentinel_password_file",
+    "ssl_ca_certs",
+    "ssl_certfile",
+    "ssl_keyfile",
+    "sslcert",
+    "sslkey",
+    "sslrootcert",
+    "tls_ca",
+    "tls_cert",
+    "tls_key",
+];
 /// Default and maximum of the URL parameters `connect_timeout` and `op_timeout`.
 const TRY_DEFAULT: Duration = Duration::from_secs(2);
 const TRY_MAX: Duration = Duration::from_secs(60);

@@ -135,7 +135,11 @@ async fn postgres(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn Lea
 #[cfg(feature = "redis")]
 async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_redis::{Address, RedisBackend, RedisConfig};
-    refuse_unknown(url, RedisConfig::PARAMS)?;
+    let aliases = url.params().iter().filter(|(name, _)| RedisConfig::is_alias(name));
+    refuse_unknown(
+        &aliases.fold(url.clone(), |own, (name, _)| own.without_param(name)),
+        RedisConfig::PARAMS,
+    )?;
     let path = url.path().trim_start_matches('/').trim_end_matches('/');
     let hosts = url.hosts()?;
     let (address, db) = match url.scheme() {

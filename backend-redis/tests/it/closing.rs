@@ -43,10 +43,10 @@ async fn a_closed_store_has_nothing_open_whatever_was_under_way() {
     }
 }
 
-/// Cuts every connection again and again.
+/// Cuts every connection again and again. The pauses grow, so that a handshake fits into one on a busy machine too.
 async fn cutting(proxy: &Proxy) {
-    loop {
-        tokio::time::sleep(CUT_EVERY).await;
+    for cut in 4.. {
+        tokio::time::sleep(CUT_EVERY * cut / 4).await;
         proxy.cut();
     }
 }

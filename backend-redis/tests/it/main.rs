@@ -4,6 +4,8 @@
 mod support;
 
 mod closing;
+mod connections;
+mod deployments;
 mod errors;
 mod events;
 mod secrets;

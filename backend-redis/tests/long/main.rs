@@ -5,5 +5,6 @@ mod support;
 
 mod native;
 mod setup_failover;
+mod setup_resharding;
 mod starvation;
 mod waiting;

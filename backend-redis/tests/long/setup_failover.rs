@@ -107,6 +107,65 @@ async fn a_replaced_primary_that_still_answers_is_left() {
     assert_eq!(old.info("replication")["role"], "master", "the danger: two primaries");
 }
 
+/// Between the promotion and the moment at which Sentinels name the new primary, the old one still takes writes.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn a_planned_failover_loses_no_grant_and_no_release() {
+    let all = RedisSentinels::start(&RedisOptions::new(), 1, SOON).expect("apt-get install redis-server");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let backend = connect(&all, &watchdog, 0).await;
+    let [_, new] = all.servers() else { panic!("a primary and its replica") };
+    let early = grant(&backend, "early", TTL * 2).await;
+    until("the replica has the lease", SOON, async || new.must(["GET", &key("early", 'l')]).text()).await;
+    let is_accepted = async || {
+        let answer = all.sentinels()[2].command(["SENTINEL", "FAILOVER", RedisSentinels::NAME]).ok()?;
+        (!answer.is_error()).then_some(())
+    };
+    until("a failover begins", SOON, is_accepted).await;
+    let (mut granted, mut withheld, mut early) = (Vec::new(), 0, Some(early));
+    let is_over = async || {
+        let text = format!("n{}", granted.len() + withheld);
+        let is_promoted = new.info("replication")["role"] == "master";
+        match try_attempt(&backend, &request(&text, TTL * 2)).await {
+            Ok(_) => granted.push(text.clone()),
+            Err(_) => withheld += 1,
+        }
+        if let Some(early) = early.take_if(|_| is_promoted) {
+            release(&backend, &early).await;
+        }
+        (is_promoted && granted.last() == Some(&text)).then_some(())
+    };
+    until("a grant after the promotion", SOON, is_over).await;
+    assert!(withheld > 0, "the danger: calls met the failover");
+    for text in granted {
+        assert!(new.must(["GET", &key(&text, 'l')]).text().is_some(), "{text} can be granted again");
+    }
+    assert_eq!(new.must(["GET", &key("early", 'l')]).text(), None, "the release was lost");
+}
+
+/// Sentinels that were set up anew count epochs from the start.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn a_primary_is_left_when_a_majority_names_another_in_the_same_epoch() {
+    let (all, watchdog) = (start(), Watchdog::start().expect("a watchdog"));
+    let backend = connect(&all, &watchdog, 0).await;
+    let other = RedisOptions::new().start().expect("a server");
+    for sentinel in all.sentinels() {
+        sentinel.must(["SENTINEL", "REMOVE", RedisSentinels::NAME]);
+        sentinel.must([
+            "SENTINEL",
+            "MONITOR",
+            RedisSentinels::NAME,
+            "127.0.0.1",
+            &other.port().to_string(),
+            "2",
+        ]);
+    }
+    let answered = async || try_attempt(&backend, &request("n", Duration::from_secs(5))).await.ok();
+    until("a grant", FOLLOWED_WITHIN, answered).await;
+    assert!(other.must(["GET", &key("n", 'l')]).text().is_some(), "the old primary granted it");
+}
+
 /// A replica that is away may be back in time to take over, without the grants that it missed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a set-up of its own: `cargo xtask test setups`"]

@@ -172,11 +172,7 @@ async fn a_silent_subscription_is_made_anew() {
     let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
     fixture.proxy.half_open(leasehold_testkit::proxy::Peer::Server);
     assert!(woken_within(&mut waiter, TTL).await, "nobody noticed");
-    assert_eq!(
-        fixture.proxy.counts().half_open,
-        3,
-        "the danger was there: two for calls, one for notifications"
-    );
+    assert_eq!(fixture.proxy.counts().half_open, 2, "the danger was there: for calls, and for notifications");
     let rival = fixture.rival().await;
     until("subscribed again", SOON, async || {
         let held = grant(&rival, "n", TTL).await;

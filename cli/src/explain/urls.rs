@@ -66,7 +66,13 @@ const PARAMS: &[Param] = &[
         "`full`",
         "there is no other: a grant is on the disk when it is told",
     ),
-    param("Redis", "protocol", "`resp2`, `resp3`", "`resp2`", "the version of the protocol"),
+    param(
+        "Redis",
+        "protocol",
+        "`resp2`, `resp3`",
+        "`resp2`",
+        "the version of the protocol; when not given, renewals and waiters share one RESP3 connection",
+    ),
     param(
         "Redis",
         "allow_eviction",
@@ -82,6 +88,9 @@ const PARAMS: &[Param] = &[
         "how many replicas must have a grant or a renewal before it is told",
     ),
     param("Redis", "db", "a number", "`0`", "the database, where the path does not name it"),
+    param("Redis", "sentinel_user", "a name", "their default user", "the user of the Sentinels"),
+    param("Redis", "sentinel_password", "a password", "the server's login", "the password of the Sentinels"),
+    param("Redis", "sentinel_password_file", "a file", "", "its first line is the password of the Sentinels"),
     param(
         "PostgreSQL",
         "namespace",
