@@ -135,11 +135,10 @@ async fn postgres(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn Lea
 #[cfg(feature = "redis")]
 async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_redis::{Address, RedisBackend, RedisConfig};
-    let aliases = url.params().iter().filter(|(name, _)| RedisConfig::is_alias(name));
-    refuse_unknown(
-        &aliases.fold(url.clone(), |own, (name, _)| own.without_param(name)),
-        RedisConfig::PARAMS,
-    )?;
+    let aliases =
+        url.params().iter().map(|(name, _)| name.as_str()).filter(|name| RedisConfig::is_alias(name));
+    let known: Vec<&str> = RedisConfig::PARAMS.iter().copied().chain(aliases).collect();
+    refuse_unknown(url, &known)?;
     let path = url.path().trim_start_matches('/').trim_end_matches('/');
     let hosts = url.hosts()?;
     let (address, db) = match url.scheme() {
