@@ -37,7 +37,7 @@ use crate::error::{Does, ERRORS, strange};
 use crate::record::{Look, get};
 use crate::session::Purpose;
 use crate::sessions::Seat;
-use crate::statements::Statements;
+use crate::statements::{Literal, Statements};
 
 /// How long a session may be silent, in whole ms, rounded up: as long as its row says that the name is taken.
 fn cut_off_ms(store_ttl: Duration) -> u64 {
@@ -84,7 +84,11 @@ impl Store {
         }
         if !get::<bool>(op, row, "present")? {
             let query = || self.statements.lock_name.query().bind(request.name.as_str().to_owned());
-            self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+            let (statement, name) = (&self.statements.lock_name, [Literal::Name(&request.name)]);
+            // The prepared statement also repeats itself where a number was taken.
+            if !matches!(self.run_unprepared(op, Does::Write, give_up, statement, &name).await, Some(Ok(_))) {
+                self.run(op, Does::Write, self.idle_purpose(), give_up, query).await?;
+            }
             return tried;
         }
         let is_own = Look::read(op, row)?.row.is_some_and(|row| row.live && row.owner == Some(request.owner));

@@ -22,6 +22,7 @@ impl PostgresBackend {
 impl AuditLog for PostgresBackend {
     async fn create(&self) -> Result<(), BackendError> {
         const OP: &str = "create_history";
+        schema::refuse_foreign_history(OP, &self.store).await?;
         match self.may_write_history(OP).await? {
             Some(true) => Ok(()),
             Some(false) => {
@@ -30,7 +31,7 @@ impl AuditLog for PostgresBackend {
             }
             None => {
                 let what = "the tables of the audit trail are missing (`leasehold init --print` shows them)";
-                schema::create(OP, &self.store, self.store.give_up(), what).await
+                schema::create(OP, &self.store, Purpose::Calls, self.store.give_up(), what).await
             }
         }
     }

@@ -11,7 +11,6 @@ use leasehold_core::{
 
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::hub::Hub;
 use crate::waiter::PostgresWaiter;
 use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 
@@ -67,7 +66,7 @@ impl PostgresBackend {
     /// # Errors
     /// | kind | when |
     /// |---|---|
-    /// | [`ConfigInvalid`](leasehold_core::ErrorKind::ConfigInvalid) | a setting is wrong; certificates do not fit; tables are missing and must not be made, or newer; the server is too old, or a pooler stands between that was not declared |
+    /// | [`ConfigInvalid`](leasehold_core::ErrorKind::ConfigInvalid) | a setting is wrong; certificates do not fit; tables are missing and must not be made, or newer; the server is too old, or a pooler stands between that was not declared, in [`Mode::Advisory`]; the schema has objects of others under our names |
     /// | [`PermissionDenied`](leasehold_core::ErrorKind::PermissionDenied) | the login or a right is refused |
     /// | [`Unavailable`](leasehold_core::ErrorKind::Unavailable) | nobody listens there, no host is a primary, the server is starting or full |
     /// | [`Closed`](leasehold_core::ErrorKind::Closed) | the watchdog behind `context` has stopped |
@@ -110,7 +109,9 @@ impl PostgresBackend {
 impl LeaseBackend for PostgresBackend {
     fn profile(&self) -> &Profile {
         match (self.store.config.mode, self.store.config.pooler) {
+            (Mode::Advisory, Pooler::Session) => const { &Self::ADVISORY.with_wait(WaitMode::Poll) },
             (Mode::Advisory, _) => &Self::ADVISORY,
+            (Mode::Rows, Pooler::Session) => const { &Self::PROFILE.with_wait(WaitMode::Poll) },
             (Mode::Rows, Pooler::None) => &Self::PROFILE,
             (Mode::Rows, Pooler::Transaction) => &Self::POOLED,
         }
@@ -142,14 +143,12 @@ impl LeaseBackend for PostgresBackend {
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         self.profile().refuse(request)?;
         let store = &self.store;
-        if store.config.pooler == Pooler::Transaction {
-            store.refuse_closed("waiter")?;
+        store.refuse_closed("waiter")?;
+        if store.config.pooler == Pooler::Transaction && !store.found_pooler {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }
-        let give_up = store.give_up();
-        let subscription = Hub::join(store, request.name.as_str(), give_up).await;
-        let subscription = subscription.map_err(|e| e.with_name(&request.name))?;
-        Ok(Box::new(PostgresWaiter::new(store, subscription, request.name.clone())))
+        let waiter = PostgresWaiter::new(store, request.name.clone()).await;
+        Ok(Box::new(waiter.map_err(|e| e.with_name(&request.name))?))
     }
 
     fn facets(&self) -> Facets<'_> {

@@ -11,10 +11,10 @@ use sqlx::postgres::PgRow;
 
 use crate::Mode;
 use crate::core::Store;
-use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, standby, strange};
+use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, strange};
 use crate::record::{Look, get};
 use crate::session::Purpose;
-use crate::statements::{PgQuery, Statement};
+use crate::statements::{Literal, PgQuery, Statement};
 
 /// Longest `keep_for`: what is longer is for ever.
 const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
@@ -96,6 +96,8 @@ impl Store {
         loop {
             match self.attempt_once(OP, request, give_up).await? {
                 Tried::Granted(token) => {
+                    self.holds_for(request.store_ttl);
+                    self.warm_up();
                     self.upkeep.after_grant(self);
                     return Ok(Attempt::Granted(Grant::of(request, token)));
                 }
@@ -189,6 +191,7 @@ impl Store {
         const OP: &str = "renew";
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
         self.renewals.pauses.hurry(shortest);
+        self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
         if self.config.mode == Mode::Advisory {
             return self.renew_locks(OP, renewals).await;
         }
@@ -300,12 +303,17 @@ impl Store {
         op: &'static str,
         names: &[&LeaseName],
     ) -> Result<Vec<Result<Look, BackendError>>, BackendError> {
+        let (statement, give_up) = (&self.statements.look, self.give_up());
+        let unprepared = match names {
+            [name] => self.run_unprepared(op, Does::Read, give_up, statement, &[Literal::Names(name)]).await,
+            _ => None,
+        };
         let names: Vec<String> = names.iter().map(|name| name.as_str().to_owned()).collect();
-        let query = || self.statements.look.query().bind(names.clone());
-        let rows = self.run(op, Does::Read, Purpose::Calls, self.give_up(), query).await?;
-        if rows.is_empty() {
-            return Err(standby(op));
-        }
+        let query = || statement.query().bind(names.clone());
+        let rows = match unprepared {
+            Some(rows) => rows?,
+            None => self.run(op, Does::Read, Purpose::Calls, give_up, query).await?,
+        };
         Ok(rows.iter().map(|row| Look::read(op, row)).collect())
     }
 

@@ -4,9 +4,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
+use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, did_you_mean, timeout};
 
 use crate::SCHEME;
+use crate::dialects::{self, Dialect};
 
 /// How to reach the server. Made by [`PostgresConfig::new`] or [`PostgresConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]
@@ -41,8 +42,16 @@ pub struct PostgresConfig {
     /// Whether the connection is encrypted, and what is checked. Default: [`SslMode::VerifyFull`], and
     /// [`SslMode::Prefer`] on this machine.
     pub ssl_mode: Option<SslMode>,
-    /// Whom to trust, and with which certificate to log in. Authorities of a file are trusted beside the system's.
+    /// Whom to trust, and with which certificate to log in. Authorities of a file replace the system's, and are
+    /// checked in every mode that encrypts.
     pub tls: TlsConfig,
+    /// `sslrootcert=system`: the system's authorities are trusted whatever `PGSSLROOTCERT` says, and the mode is
+    /// [`SslMode::VerifyFull`].
+    pub system_roots: bool,
+    /// The name of all connections in `pg_stat_activity`. Default: `leasehold` and the connection's purpose.
+    pub application_name: Option<String>,
+    /// Command-line options for the server's session, as in libpq. leasehold's own settings win.
+    pub options: Option<String>,
 }
 
 /// Where a server listens.
@@ -80,12 +89,16 @@ pub enum Mode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Pooler {
-    /// Nothing, or a pooler that gives each client a connection of its own for as long as it stays.
+    /// Nothing, or a proxy that passes everything on. In [`Mode::Rows`], a pooler that is found all the same is used as
+    /// with [`Pooler::Transaction`], which is safe in each of its modes.
     #[default]
     None,
     /// PgBouncer in transaction mode, or the like: each operation is one explicit transaction (four round trips
     /// instead of one), no statement is prepared by name, and waiters look again and again instead of being notified.
     Transaction,
+    /// PgBouncer in session mode, or the like: a client keeps its server connection. Calls take one round trip,
+    /// [`Mode::Advisory`] works, and waiters poll without keeping a connection.
+    Session,
 }
 
 /// What to do about tables that are missing.
@@ -105,10 +118,10 @@ pub enum SchemaMode {
 pub enum SslMode {
     /// Never encrypted.
     Disable,
-    /// Encrypted where the server offers it; nobody's certificate is checked.
+    /// Encrypted where the server offers it; the certificate is checked only if an authority is given.
     Prefer,
-    /// Encrypted; nobody's certificate is checked, so that **anyone on the network path can read and change
-    /// everything**.
+    /// Encrypted. With an authority it is [`SslMode::VerifyCa`]; without one no certificate is checked, so that **anyone
+    /// on the network path can read and change everything**.
     Require,
     /// Encrypted; the certificate is signed by somebody trusted, for whichever host.
     VerifyCa,
@@ -122,7 +135,10 @@ pub enum SslMode {
 pub struct Namespace(String);
 
 /// The parameters of every Postgres store.
-const PARAMS: Params = Params::new(SCHEME, PostgresConfig::PARAMS);
+pub(crate) const PARAMS: Params = Params::new(SCHEME, PostgresConfig::PARAMS);
+const OTHER_PARAMS: Params = Params::new(SCHEME, PostgresConfig::OTHER_PARAMS);
+/// The server refuses a startup message above 10,000 bytes, and our own settings need some.
+const STARTUP_BYTES_MAX: usize = 8_192;
 const NAMESPACE: &str =
     "1 to 48 lower-case letters, digits and underscores, beginning with neither a digit nor pg_";
 
@@ -189,6 +205,9 @@ impl PostgresConfig {
         "sslcert",
         "sslkey",
     ];
+    /// The parameters of libpq, sqlx, JDBC, Prisma and others that [`PostgresConfig::from_params`] knows as well. The
+    /// [crate's documentation](crate#parameters-of-other-clients) says what each does.
+    pub const OTHER_PARAMS: &'static [&'static str] = dialects::NAMES;
 
     /// The defaults for the server at `host`.
     pub fn new(host: Host, database: impl Into<String>, user: impl Into<String>) -> Self {
@@ -206,6 +225,9 @@ impl PostgresConfig {
             op_timeout: Self::OP_TIMEOUT,
             ssl_mode: None,
             tls: TlsConfig::default(),
+            system_roots: false,
+            application_name: None,
+            options: None,
         }
     }
 
@@ -215,7 +237,7 @@ impl PostgresConfig {
     /// |---|---|---|
     /// | `namespace` | 1 to 48 lower-case letters, digits, underscores | `leasehold` |
     /// | `mode` | `rows`, `advisory` | `rows` |
-    /// | `pooler` | `none`, `transaction` | `none` |
+    /// | `pooler` | `none`, `session`, `transaction` | `none` |
     /// | `schema` | `auto`, `refuse` | `auto` |
     /// | `connections` | 1 to 1000 | `8`, with `mode=advisory` `64` |
     /// | `connect_timeout` | `5s`, `250ms`, or seconds, as in libpq | `2s` |
@@ -234,12 +256,20 @@ impl PostgresConfig {
         params: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, ConfigError> {
         let (user, password) = login.unwrap_or_default();
-        let database = database.filter(|name| !name.is_empty()).unwrap_or_else(|| user.clone());
-        let mut config = PostgresConfig::new(Host::Tcp { host: String::new(), port: 0 }, database, user);
+        let unknown = Host::Tcp { host: String::new(), port: 0 };
+        let mut config = PostgresConfig::new(unknown, database.unwrap_or_default(), user);
         config.hosts = hosts;
         config.password = password.map(Secret::new);
-        for param in PARAMS.read(params) {
-            config.set(&param?)?;
+        let mut dialect = Dialect::default();
+        for (name, value) in params {
+            let is_other = Self::OTHER_PARAMS.contains(&name.as_ref());
+            for param in if is_other { OTHER_PARAMS } else { PARAMS }.read([(name, value)]) {
+                if is_other { dialect.set(&mut config, &param?)? } else { config.set(&param?)? }
+            }
+        }
+        dialect.finish(&mut config)?;
+        if config.database.is_empty() {
+            config.database.clone_from(&config.user);
         }
         config.validate()?;
         Ok(config)
@@ -253,43 +283,39 @@ impl PostgresConfig {
                 self.mode = param.choice(&words, "rows or advisory")?;
             }
             "pooler" => {
-                let words = [("none", Pooler::None), ("transaction", Pooler::Transaction)];
-                self.pooler = param.choice(&words, "none or transaction")?;
+                let words = [
+                    ("none", Pooler::None),
+                    ("session", Pooler::Session),
+                    ("transaction", Pooler::Transaction),
+                ];
+                self.pooler = param.choice(&words, "none, session or transaction")?;
             }
+            // Prisma names the application's schema so. Leases stay in their own, where all clients meet.
+            "schema" if did_you_mean(param.value(), ["auto", "refuse"]).is_none() => {}
             "schema" => {
                 let words = [("auto", SchemaMode::Auto), ("refuse", SchemaMode::Refuse)];
                 self.schema = param.choice(&words, "auto or refuse")?;
             }
             "connections" => self.connections = Some(param.number("a number from 1 to 1000")?),
-            "connect_timeout" => {
-                let time = param.time()?;
-                // The name is libpq's, where a bare number is seconds.
-                let is_bare = param.value().bytes().all(|byte| byte.is_ascii_digit());
-                self.connect_timeout = if is_bare { time.saturating_mul(1_000) } else { time };
-            }
+            "connect_timeout" => self.connect_timeout = dialects::seconds(param)?,
             "op_timeout" => self.op_timeout = param.time()?,
             "password_file" => self.password = Some(param.password_file()?),
             // Leases are kept on the primary only: the other values of libpq would be a mistake.
             "target_session_attrs" => {
-                param.choice(&[("read-write", ()), ("primary", ())], "read-write or primary")?;
+                param.choice(&[("read-write", ()), ("primary", ()), ("any", ())], "read-write or primary")?;
             }
-            "sslmode" => {
-                let words = [
-                    ("disable", SslMode::Disable),
-                    ("prefer", SslMode::Prefer),
-                    ("require", SslMode::Require),
-                    ("verify-ca", SslMode::VerifyCa),
-                    ("verify-full", SslMode::VerifyFull),
-                ];
-                let expected = "disable, prefer, require, verify-ca or verify-full";
-                self.ssl_mode = Some(param.choice(&words, expected)?);
-            }
-            "sslrootcert" => self.tls.ca = Some(param.value().into()),
+            "sslmode" => self.ssl_mode = Some(dialects::ssl_mode(param)?),
+            "sslrootcert" | "tls_ca" => self.set_authority(param.value()),
             "sslcert" => self.tls.cert = Some(param.value().into()),
             "sslkey" => self.tls.key = Some(param.value().into()),
             _ => self.tls.set(param)?,
         }
         Ok(())
+    }
+
+    pub(crate) fn set_authority(&mut self, file: &str) {
+        self.system_roots = file == "system";
+        self.tls.ca = (!self.system_roots).then(|| file.into());
     }
 
     /// Refuses what cannot work, before any I/O.
@@ -302,7 +328,8 @@ impl PostgresConfig {
         if self.connections.is_some_and(|n| !(1..=Self::CONNECTIONS_MAX).contains(&n)) {
             return Err(PARAMS.bad_value("connections", "a number from 1 to 1000"));
         }
-        if self.hosts.is_empty() || self.hosts.len() > Self::HOSTS_MAX {
+        let is_unnamed = |host: &Host| matches!(host, Host::Tcp { host, .. } if host.is_empty());
+        if self.hosts.is_empty() || self.hosts.iter().any(is_unnamed) || self.hosts.len() > Self::HOSTS_MAX {
             return Err(
                 PARAMS.place("a Postgres store has 1 to 16 hosts: postgres://USER@HOST:5432/DATABASE")
             );
@@ -318,13 +345,27 @@ impl PostgresConfig {
             ));
         }
         let is_plain = self.hosts.iter().any(|host| self.ssl_mode_of(host) == SslMode::Disable);
-        if is_plain && self.tls != TlsConfig::default() {
+        let has_files = self.tls.ca.is_some() || self.tls.cert.is_some() || self.tls.key.is_some();
+        if is_plain && has_files {
             return Err(PARAMS.contradiction(
                 "TLS parameters were given for a connection without TLS: take them away, or set sslmode=verify-full",
             ));
         }
         if self.tls.cert.is_some() != self.tls.key.is_some() {
-            return Err(PARAMS.contradiction("a client certificate needs both tls_cert and tls_key"));
+            return Err(PARAMS.contradiction("a client certificate needs both tls_cert and tls_key (sslcert and sslkey); for the server's authority write sslrootcert"));
+        }
+        if self.system_roots && self.ssl_mode.is_some_and(|mode| mode != SslMode::VerifyFull) {
+            return Err(PARAMS.contradiction(
+                "anyone can get a certificate from the system's authorities, so sslrootcert=system needs sslmode=verify-full",
+            ));
+        }
+        let texts =
+            [Some(&self.user), Some(&self.database), self.application_name.as_ref(), self.options.as_ref()];
+        let startup = || texts.iter().flatten().flat_map(|text| text.bytes());
+        if startup().any(|byte| byte == 0) || startup().count() > STARTUP_BYTES_MAX {
+            return Err(PARAMS.contradiction(
+                "role, database, application_name and options may hold no NUL, and at most 8192 bytes together",
+            ));
         }
         Ok(())
     }
@@ -333,7 +374,7 @@ impl PostgresConfig {
     pub(crate) fn ssl_mode_of(&self, host: &Host) -> SslMode {
         let checked = || match (&self.tls.ca, host.is_local()) {
             // Whoever names an authority wants it to be asked.
-            (None, true) => SslMode::Prefer,
+            (None, true) if !self.system_roots => SslMode::Prefer,
             _ => SslMode::VerifyFull,
         };
         match host {
@@ -362,6 +403,15 @@ impl PostgresConfig {
 }
 
 impl Host {
+    /// The host that libpq means by `name`: the directory of a socket if it begins with a slash.
+    pub fn named(name: &str, port: u16) -> Self {
+        if name.starts_with('/') {
+            Host::Unix { dir: name.into(), port }
+        } else {
+            Host::Tcp { host: name.to_owned(), port }
+        }
+    }
+
     /// Whether nothing between leaves this machine.
     fn is_local(&self) -> bool {
         match self {
@@ -390,6 +440,9 @@ impl fmt::Debug for PostgresConfig {
             .field("op_timeout", &self.op_timeout)
             .field("ssl_mode", &self.ssl_mode)
             .field("tls", &self.tls)
+            .field("system_roots", &self.system_roots)
+            .field("application_name", &self.application_name)
+            .field("options", &self.options.is_some())
             .finish()
     }
 }
@@ -449,7 +502,7 @@ mod tests {
             &[("connections", "1001")],
             &[("op_timeout", "1ms")],
             &[("target_session_attrs", "standby")],
-            &[("sslmode", "allow")],
+            &[("sslmode", "yes")],
             &[("mode", "advisory"), ("pooler", "transaction")],
             &[("sslmode", "disable"), ("tls_ca", "ca.pem")],
             &[("tls_cert", "c.pem")],

@@ -4,7 +4,8 @@
 //!   before them, neither a pool that is exhausted nor a runtime that is blocked.
 //! * **Calls** have a few connections for each runtime that asks, driven by their callers. When a runtime has gone, so
 //!   have its connections, and another runtime makes its own.
-//! * **Waiters** share one connection that listens ([`crate::hub`]).
+//! * **Waiters** share one connection that listens ([`crate::hub`]). A client that only waits has no other
+//!   ([`crate::room`]).
 //! * **Leases that are session-level locks** have a connection of their own each ([`crate::advisory`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
@@ -29,21 +30,28 @@ use leasehold_core::{BackendContext, BackendError, BootTime};
 use sqlx::postgres::PgRow;
 use tokio::runtime::{Handle, Id};
 
+use crate::abandoned::Abandoned;
 use crate::error::{Does, ERRORS, Spoiled};
 use crate::hub::Hub;
+use crate::login::begin;
 use crate::pool::{Asking, Pool};
 use crate::released::ReleasedNames;
-use crate::server::ServerClock;
-use crate::session::{Purpose, Session, begin};
+use crate::room::Budget;
+use crate::server::{ServerClock, behind_pooler};
+use crate::session::{Purpose, Session};
 use crate::sessions::Sessions;
-use crate::statements::{PgQuery, Statements};
+use crate::statements::{Literal, PgQuery, Statement, Statements};
 use crate::upkeep::Upkeep;
-use crate::{Mode, PostgresConfig, Secret};
+use crate::{Mode, Pooler, PostgresConfig, Secret};
 
 /// Runtimes whose connections are kept. More at once take turns.
 const RUNTIMES_MAX: usize = 8;
 /// How often a statement is sent that others were faster than.
 const TRIES_MAX: u32 = 5;
+/// So many statements at the start of a client may be sent unprepared.
+const UNPREPARED_MAX: u64 = 6;
+/// How long closing may spend on ending abandoned server processes.
+const REAP_LIMIT: Duration = Duration::from_millis(400);
 
 /// What was sent so far, for tests and measurements.
 #[doc(hidden)]
@@ -76,6 +84,12 @@ pub(crate) struct Store {
     pub(crate) primary: AtomicUsize,
     pub(crate) renewals: Arc<Pool>,
     calls: Mutex<Vec<(Id, Arc<Pool>)>>,
+    pub(crate) budget: Budget,
+    pub(crate) abandoned: Abandoned,
+    /// A pooler was found that the configuration does not name. It may be in session mode.
+    pub(crate) found_pooler: bool,
+    /// The tables were not looked at yet.
+    is_new: AtomicBool,
     closed: AtomicBool,
     pub(crate) sent: AtomicU64,
     past_connects: AtomicU64,
@@ -87,13 +101,32 @@ impl Store {
         mut config: PostgresConfig,
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
-        const OP: &str = "connect";
         config.validate()?;
         if config.password.is_none() {
             // The client would take it from there by itself, and errors are searched for the one that is known here.
             config.password = std::env::var("PGPASSWORD").ok().map(Secret::new);
         }
+        let may_fall_back = config.pooler == Pooler::None && config.mode == Mode::Rows;
+        match Self::open(config.clone(), context.clone(), false).await {
+            // A client cannot tell a pooler's mode. Explicit transactions are safe in each.
+            Err(error) if may_fall_back && error.message() == behind_pooler() => {
+                config.pooler = Pooler::Transaction;
+                Self::open(config, context, true).await
+            }
+            opened => opened,
+        }
+    }
+
+    async fn open(
+        config: PostgresConfig,
+        context: BackendContext,
+        found_pooler: bool,
+    ) -> Result<Arc<Self>, BackendError> {
         let store = Arc::new(Store {
+            budget: Budget::default(),
+            abandoned: Abandoned::default(),
+            found_pooler,
+            is_new: AtomicBool::new(true),
             clock: ServerClock::default(),
             statements: Statements::new(&config.namespace, config.mode),
             sessions: Sessions::new(config.connections_max()),
@@ -113,14 +146,32 @@ impl Store {
             context,
         });
         let give_up = store.now() + crate::hosts::limit(&store.config) + store.config.op_timeout;
-        crate::schema::ensure(OP, &store, give_up).await?;
-        // Renewals begin within a third of a ttl: their connection is there by then, and tells now what is wrong.
-        store.renewals.take(OP, &store, give_up).await?.put_back();
-        if store.config.mode == Mode::Advisory {
-            // So is the session of the first lease: on a slow link it takes longer to open than an acquire may.
-            store.sessions.free.take(OP, &store, give_up).await?.put_back();
+        // On the connection that the first attempt will take.
+        let purpose = if store.config.mode == Mode::Advisory { Purpose::Lock } else { Purpose::Calls };
+        {
+            let ensuring = std::pin::pin!(crate::schema::ensure("connect", &store, purpose, give_up));
+            // Side by side, so that it costs no round trip. A lease then survives a server that fills up. If this
+            // fails, it is tried again after the first grant.
+            let renewals = std::pin::pin!(async {
+                if let Ok(taken) = store.renewals.take("connect", &store, give_up).await {
+                    taken.put_back();
+                }
+            });
+            match select(ensuring, renewals).await {
+                Either::Left((ensured, renewals)) => {
+                    ensured?;
+                    select(renewals, store.context.sleep_until(store.now() + store.config.op_timeout / 2))
+                        .await;
+                }
+                Either::Right(((), ensuring)) => ensuring.await?,
+            }
         }
+        store.is_new.store(false, Ordering::Relaxed);
         Ok(store)
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::Relaxed)
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -146,7 +197,7 @@ impl Store {
     }
 
     /// The connections of the runtime that polls this; the I/O thread's for callers without one.
-    fn pool(&self) -> Arc<Pool> {
+    pub(crate) fn pool(&self) -> Arc<Pool> {
         let id = Handle::try_current().map_or_else(|_| self.context.io().id(), |handle| handle.id());
         let most = self.config.calls_max();
         let mut pools = self.pools();
@@ -155,7 +206,7 @@ impl Store {
         }
         if pools.len() >= RUNTIMES_MAX {
             // One that holds no connection gives way, else the oldest.
-            let at = pools.iter().position(|(_, pool)| pool.is_empty(most)).unwrap_or(0);
+            let at = pools.iter().position(|(_, pool)| pool.is_empty()).unwrap_or(0);
             let (_, gone) = pools.remove(at);
             self.past_connects.fetch_add(gone.tries(), Ordering::Relaxed);
         }
@@ -188,6 +239,16 @@ impl Store {
         give_up: BootTime,
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Vec<PgRow>, BackendError> {
+        if purpose == Purpose::Calls && self.is_lean() && !self.pool().has_idle() {
+            self.refuse_closed(op)?;
+            match self.hub.call(self, op, does, give_up, query()).await {
+                Some(Ok(rows)) => return Ok(rows),
+                Some(Err(failure)) if !failure.retried => {
+                    return Err(failure.error.without_secret(self.config.password.as_ref()));
+                }
+                _ => {}
+            }
+        }
         self.with_session(op, does, purpose, give_up, async |session: &mut Session| {
             let mut tries = 1;
             loop {
@@ -205,6 +266,33 @@ impl Store {
         .await
     }
 
+    /// Runs one of a client's first statements as text, on the connection that it has: one round trip instead of the two
+    /// of a prepared statement's first use. None once the client has lived long enough for preparing to pay.
+    pub(crate) async fn run_unprepared(
+        self: &Arc<Self>,
+        op: &'static str,
+        does: Does,
+        give_up: BootTime,
+        statement: &Statement,
+        arguments: &[Literal<'_>],
+    ) -> Option<Result<Vec<PgRow>, BackendError>> {
+        if self.sent.load(Ordering::Relaxed) >= UNPREPARED_MAX || self.is_lean() {
+            return None;
+        }
+        self.sent.fetch_add(1, Ordering::Relaxed);
+        let mut text = statement.with(arguments);
+        if self.config.pooler == Pooler::Transaction {
+            text = format!("{}; {text}; COMMIT", self.begin);
+        }
+        let run = async |session: &mut Session| session.run_text(op, does, text).await;
+        Some(self.with_session(op, does, self.idle_purpose(), give_up, run).await)
+    }
+
+    /// An idle session for locks where there is one, which spares a login; else a connection for calls.
+    pub(crate) fn idle_purpose(&self) -> Purpose {
+        if self.sessions.free.has_idle() { Purpose::Lock } else { Purpose::Calls }
+    }
+
     /// Does something on a connection, which is closed when that takes too long, or breaks it.
     pub(crate) async fn with_session<T>(
         self: &Arc<Self>,
@@ -217,7 +305,8 @@ impl Store {
         self.refuse_closed(op)?;
         let pool = match purpose {
             Purpose::Renewals => Arc::clone(&self.renewals),
-            Purpose::Calls | Purpose::Waiting | Purpose::Lock => self.pool(),
+            Purpose::Lock => Arc::clone(&self.sessions.free),
+            Purpose::Calls | Purpose::Waiting => self.pool(),
         };
         let started = self.now();
         let mut taken = pool.take(op, self, give_up).await?;
@@ -259,26 +348,43 @@ impl Store {
         }
     }
 
+    pub(crate) fn all_pools(&self) -> Vec<Arc<Pool>> {
+        let calls = self.pools();
+        calls.iter().map(|(_, pool)| pool).chain([&self.renewals, &self.sessions.free]).cloned().collect()
+    }
+
     /// Gives up every connection that lies idle.
     pub(crate) fn give_up_idle(&self) {
-        let pools: Vec<Arc<Pool>> = self.pools().iter().map(|(_, pool)| Arc::clone(pool)).collect();
-        for pool in pools.iter().chain([&self.renewals, &self.sessions.free]) {
-            pool.give_up_idle();
-        }
+        self.all_pools().iter().for_each(|pool| pool.give_up_idle());
     }
 
     /// Ends all connections in order.
-    pub(crate) async fn close(&self) {
+    pub(crate) async fn close(self: &Arc<Self>) {
+        Upkeep::before_close(self).await;
         self.closed.store(true, Ordering::Release);
         self.hub.close();
         self.sessions.close();
-        let pools: Vec<Arc<Pool>> = self.pools().drain(..).map(|(_, pool)| pool).collect();
-        let limit = self.now() + self.config.op_timeout;
-        for pool in pools.iter().chain([&self.renewals, &self.sessions.free]) {
-            for session in pool.close() {
-                let closing = std::pin::pin!(session.close());
-                select(closing, self.context.sleep_until(limit)).await;
-            }
+        let sessions = self.all_pools().iter().flat_map(|pool| pool.close()).collect();
+        self.pools().clear();
+        self.close_all(sessions, self.config.op_timeout).await;
+        if !self.abandoned.is_empty() {
+            let store = Arc::clone(self);
+            let reaping = self.context.io().spawn(async move {
+                if let Ok(session) = Session::open("close", &store, Purpose::Calls).await {
+                    session.close().await;
+                }
+            });
+            let task = reaping.abort_handle();
+            select(reaping, self.context.sleep_until(self.now() + REAP_LIMIT)).await;
+            task.abort();
+        }
+    }
+
+    /// Closes connections in order, or drops them after `limit`.
+    pub(crate) async fn close_all(&self, sessions: Vec<Session>, limit: Duration) {
+        let limit = self.now() + limit;
+        for session in sessions {
+            select(std::pin::pin!(session.close()), self.context.sleep_until(limit)).await;
         }
     }
 }

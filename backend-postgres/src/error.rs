@@ -87,6 +87,16 @@ pub(crate) fn is_disk_full(error: &BackendError) -> bool {
     error.effect() == Effect::None && error.message() == DISK_FULL
 }
 
+const FULL: &str = "the server has no connection left (max_connections, or the CONNECTION LIMIT of this role or database); nothing was changed. Raise the limit, or find the clients in pg_stat_activity";
+
+/// What to do about objects of others in our schema.
+pub(crate) const FOREIGN: &str = "Nothing was changed. Choose another namespace, or leave that parameter out";
+
+/// Whether a login was refused for want of a connection slot.
+pub(crate) fn is_full(error: &BackendError) -> bool {
+    error.message() == FULL
+}
+
 fn is_fatal(error: &PgDatabaseError) -> bool {
     matches!(error.severity(), PgSeverity::Fatal | PgSeverity::Panic)
 }
@@ -171,10 +181,9 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         ),
         "53100" => told(Unavailable, DISK_FULL),
         "53200" => told(Unavailable, "the server is out of memory; nothing was changed"),
-        "53300" => told(
-            Unavailable,
-            "the server has as many connections as it takes (max_connections, or the limit of this role or database); nothing was changed",
-        ),
+        "53300" => told(Unavailable, FULL),
+        // Raised by schema.sql.
+        "LH004" => (ConfigInvalid, format!("{detail}. {FOREIGN}")),
         "57P01" | "57P02" => {
             told(Unavailable, "the server, or an operator, ended the connection; it is made anew")
         }
@@ -208,15 +217,18 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
     let (kind, message) = match (&error, said(&error)) {
         (_, Some(said)) => judge_login(said),
         (sqlx::Error::Io(io), _) => io_trouble(io, encrypted),
-        (sqlx::Error::Tls(tls), _) => tls_trouble(&**tls, SCHEMES).unwrap_or_else(|| {
+        // Errors of the handshake come as I/O errors: these are about the files of this side.
+        (sqlx::Error::Tls(tls) | sqlx::Error::Configuration(tls), _) => {
             let text = tls.to_string();
             let message = if text.contains("does not support TLS") {
                 "the server offers no TLS: set ssl = on in its configuration, or give sslmode=disable where nobody can listen in"
+            } else if text.contains("UnsupportedCertVersion") {
+                "the certificate of tls_cert or tls_ca is X.509 version 1, and version 3 is needed: sign it again with an extension, such as `openssl x509 -req -extfile` with basicConstraints=CA:FALSE"
             } else {
-                "the TLS settings cannot be used: look at the PEM files of tls_ca, tls_cert and tls_key"
+                "the TLS settings cannot be used: tls_ca and tls_cert need certificates in PEM, and tls_key the unencrypted key of tls_cert"
             };
             (ErrorKind::ConfigInvalid, message.to_owned())
-        }),
+        }
         // sqlx takes the end of the stream for an answer of zero.
         (sqlx::Error::Protocol(text), _) if text.contains("SSLRequest: 0x00") => {
             (ErrorKind::Unavailable, "the server closed the connection before it answered; retry".to_owned())
@@ -256,9 +268,12 @@ fn judge_login(error: &PgDatabaseError) -> (ErrorKind, String) {
             "the server has no such database: create it, or mend the path of the store URL (without one it is called like the role)",
         ),
         "08P01" if error.message().contains("startup parameter") => return (ConfigInvalid, behind_pooler()),
-        "42704" => (
+        "08P01" if error.message().contains("max_client_conn") => {
+            (Unavailable, "the pooler has no connection left: raise its max_client_conn")
+        }
+        "42704" | "42601" | "22023" | "55P02" => (
             ConfigInvalid,
-            "the server does not know a setting that leasehold needs: PostgreSQL 14 or later is needed",
+            "the server refuses a setting of the session: check the parameter options and PGOPTIONS. PostgreSQL 14 or later is needed",
         ),
         "53300" | "57P01" | "57P02" | "57P03" => return judge(error),
         _ => (Unavailable, "the server refuses the connection: its log tells why"),
@@ -303,13 +318,6 @@ pub(crate) fn unconnected(op: &'static str) -> BackendError {
 /// An answer that no statement of ours gives.
 pub(crate) fn strange(op: &'static str, does: Does) -> BackendError {
     ERRORS.unanswered(op, does, ErrorKind::Other, "the server's answer is not one of leasehold's statements")
-}
-
-/// The server is no primary any more.
-pub(crate) fn standby(op: &'static str) -> BackendError {
-    let message =
-        "this server is a standby now, whose data are old; the connection is made anew, to find the primary";
-    ERRORS.refused(op, ErrorKind::Unavailable, message)
 }
 
 /// The floor of all names is missing, or is none.

@@ -79,7 +79,7 @@ impl Examine for PostgresBackend {
         let server_us: i64 = get(OP, row, "server_us")?;
         let mut found = judge(settings);
         if store.config.pooler == Pooler::Transaction {
-            found.push(POOLED.found("pooler=transaction"));
+            found.push(POOLED.found(if store.found_pooler { "a pooler was found and is used as with pooler=transaction; in session mode, pooler=session is faster" } else { "pooler=transaction" }));
         }
         if self.may_write_history(OP).await? == Some(false) {
             found.push(NO_HISTORY.found("it needs SELECT, INSERT and DELETE on the table history"));

@@ -19,8 +19,8 @@ use sqlx::{Executor as _, Postgres, Row as _, Transaction};
 use crate::backend::PostgresBackend;
 use crate::error::{Does, ERRORS, corrupt, strange};
 use crate::record::get;
-use crate::session::Purpose;
-use crate::statements::{PgQuery, Statement, in_schema};
+use crate::session::{Purpose, Session};
+use crate::statements::{Literal, PgQuery, Statement, in_schema};
 use crate::{Namespace, SCHEME};
 
 const ADVANCE: &str = include_str!("sql/fence_advance.sql");
@@ -164,7 +164,8 @@ impl Fence {
 
     /// The statements that make `table` refuse stale tokens by itself: whoever inserts or updates a row has to write
     /// the token of the lease `name` into its column `column` (of type bigint), and is refused with the error
-    /// [`Fence::stale`] reads when it is smaller than one seen before. Deleting rows is not checked.
+    /// [`Fence::stale`] reads when it is smaller than one seen before. An `UPDATE` that does not set the column is
+    /// refused too. Deleting rows is not checked. A table may have one fence for each column.
     ///
     /// Writers need no right on leasehold's tables: the trigger's function runs with the rights of the role that ran these
     /// statements. Run them only for tables whose owner may have those rights.
@@ -174,10 +175,24 @@ impl Fence {
         let quoted = |text: &str| format!("\"{}\"", text.replace('"', "\"\""));
         let literal = |text: &str| format!("'{}'", text.replace('\'', "''"));
         let table: Vec<String> = table.split('.').map(quoted).collect();
-        in_schema(TRIGGER, &self.namespace)
-            .replace("{table}", &table.join("."))
-            .replace("{name}", &literal(name.as_str()))
-            .replace("{column}", &literal(column))
+        let table = table.join(".");
+        let hex = |text: &str| text.bytes().map(|byte| format!("{byte:02x}")).collect::<String>();
+        // FNV-1a: a trigger's name has 63 bytes, and has to stay the same in every release.
+        let id =
+            column.bytes().fold(0x811c_9dc5_u32, |id, byte| (id ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        // In one pass, so that a user's text is never taken for a placeholder.
+        let template = in_schema(TRIGGER, &self.namespace);
+        let parts = template.split(['{', '}']).map(|part| match part {
+            "table" => table.clone(),
+            "table_hex" => hex(&table),
+            "name" => literal(name.as_str()),
+            "column" => literal(column),
+            "column_hex" => hex(column),
+            "quoted_column" => quoted(column),
+            "id" => format!("{id:08x}"),
+            text => text.to_owned(),
+        });
+        parts.collect()
     }
 
     /// Reads the error of a trigger that refused `presented`; none for any other error.
@@ -220,8 +235,19 @@ impl PostgresBackend {
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Fenced, BackendError> {
         let store = &self.store;
-        let give_up = store.give_up();
-        let rows = store.run(op, Does::Write, Purpose::Calls, give_up, query).await;
+        let rows = store.run(op, Does::Write, Purpose::Calls, store.give_up(), query).await;
+        self.verdict(op, name, presented, rows).await
+    }
+
+    /// A row means that the token was accepted; without one, the mark tells why not.
+    async fn verdict(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        presented: Token,
+        rows: Result<Vec<PgRow>, BackendError>,
+    ) -> Result<Fenced, BackendError> {
+        let store = &self.store;
         if !rows.map_err(|e| e.with_name(name))?.is_empty() {
             return Ok(Fenced::Accepted);
         }
@@ -288,7 +314,11 @@ impl FencedStore for PostgresBackend {
         }
         let statement = &self.store.statements.fence_get;
         let query = || statement.query().bind(name.as_str().to_owned()).bind(key.to_owned());
-        let rows = self.fenced_rows(OP, name, query).await?;
+        let (store, arguments) = (&self.store, [Literal::Name(name), Literal::Text(key)]);
+        let rows = match store.run_unprepared(OP, Does::Read, store.give_up(), statement, &arguments).await {
+            Some(rows) => rows.map_err(|e| e.with_name(name))?,
+            None => self.fenced_rows(OP, name, query).await?,
+        };
         let Some(row) = rows.first() else { return Ok(None) };
         let token: i64 = get(OP, row, "token")?;
         let token = Token::try_from(token)
@@ -307,8 +337,12 @@ impl FencedStore for PostgresBackend {
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        let statement = &self.store.statements.fence_purge;
-        let query = || statement.query().bind(name.as_str().to_owned()).bind(token.as_i64());
-        self.fenced("purge", name, token, query).await
+        const OP: &str = "purge";
+        let (store, arguments) = (&self.store, [Literal::Name(name), Literal::Token(token)]);
+        let (advance, purge) = (&store.statements.fence_advance, &store.statements.fence_purge);
+        let text = format!("{}; {}", advance.with(&arguments), purge.with(&arguments));
+        let run = async |session: &mut Session| session.run_to_commit(OP, &text).await;
+        let rows = store.with_session(OP, Does::Write, Purpose::Calls, store.give_up(), run).await;
+        self.verdict(OP, name, token, rows).await
     }
 }

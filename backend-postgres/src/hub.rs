@@ -6,6 +6,8 @@
 //! 3. The connection breaks: every bell rings once, since nobody knows what was missed, and once more when the new
 //!    connection listens.
 //! 4. Nobody has waited for [`LINGER`]: the connection is closed.
+//! 5. A client that has no other connection sends its statements over this one ([`Hub::call`]).
+//! 6. The server is nearly full: the waiters are woken and leave, and the connection is closed at once.
 //!
 //! What can go wrong, and where it is handled:
 //! * The connection is half-open and silent: it is asked for a sign of life every [`PING_EVERY`].
@@ -14,21 +16,25 @@
 //! * Whoever is woken runs code of the user: nobody is woken under the lock, which that code may want.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind, events};
-use sqlx::postgres::{PgListener, PgPoolOptions};
-use tokio::sync::{Notify, watch};
+use sqlx::Executor as _;
+use sqlx::postgres::{PgListener, PgNotification, PgPoolOptions, PgRow};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::SCHEME;
+use crate::abandoned::{InFlight, Process};
 use crate::core::Store;
-use crate::error::{Does, ERRORS, connecting, native};
+use crate::error::{Does, ERRORS, Spoiled, connecting, native, spoils};
 use crate::hosts::first_primary;
-use crate::session::{Purpose, Session, options};
+use crate::login::log_in;
+use crate::session::{Failure, Purpose, Session};
+use crate::statements::PgQuery;
 
 /// How long the connection stays when nobody waits.
 const LINGER: Duration = Duration::from_secs(2);
@@ -41,6 +47,17 @@ pub(crate) struct Hub {
     state: Mutex<State>,
     changed: Notify,
     connects: AtomicU64,
+    is_crowded: AtomicBool,
+}
+
+/// A statement for the listener's connection.
+struct Call {
+    op: &'static str,
+    does: Does,
+    give_up: BootTime,
+    query: PgQuery,
+    /// None if it was not sent.
+    answer: oneshot::Sender<Option<Result<Vec<PgRow>, Failure>>>,
 }
 
 #[derive(Debug)]
@@ -48,6 +65,8 @@ struct State {
     bells: HashMap<String, Bell>,
     /// What the task is doing. Watched by those who join.
     listening: watch::Sender<Listening>,
+    /// Closed while no connection listens.
+    calls: Option<mpsc::Sender<Call>>,
     is_running: bool,
     is_closed: bool,
     /// Since when nobody waits.
@@ -75,6 +94,7 @@ impl Default for State {
         State {
             bells: HashMap::new(),
             listening: watch::Sender::new(Listening::default()),
+            calls: None,
             is_running: false,
             is_closed: false,
             empty_since: BootTime::ZERO,
@@ -98,6 +118,39 @@ impl Hub {
 
     pub(crate) fn connects(&self) -> u64 {
         self.connects.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_up(&self) -> bool {
+        self.state().listening.borrow().is_up
+    }
+
+    /// Whether the server was nearly full when the listener last asked.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.is_crowded.load(Ordering::Relaxed)
+    }
+
+    /// Runs a statement on the listener's connection. None if that is down or busy: nothing was sent then.
+    ///
+    /// # Cancel safety
+    /// A statement that was sent runs to its end.
+    pub(crate) async fn call(
+        &self,
+        store: &Store,
+        op: &'static str,
+        does: Does,
+        give_up: BootTime,
+        query: PgQuery,
+    ) -> Option<Result<Vec<PgRow>, Failure>> {
+        let (answer, answered) = oneshot::channel();
+        let calls = self.state().calls.clone()?;
+        calls.try_send(Call { op, does, give_up, query, answer }).ok()?;
+        let limit = give_up.since(store.now());
+        let error = match select(answered, store.context.sleep_until(give_up)).await {
+            Either::Left((Ok(answer), _)) => return answer,
+            _ if store.now() < give_up => ERRORS.stopped(op, does),
+            _ => ERRORS.timed_out(op, does, limit),
+        };
+        Some(Err(Failure { error, spoiled: Spoiled::ThisOne, retried: false }))
     }
 
     /// How many names are waited for, for tests.
@@ -195,7 +248,8 @@ impl Hub {
     /// Whether the listener may go: nobody has waited lately. It is gone for whoever joins then.
     fn may_stop(&self, now: BootTime) -> bool {
         let mut state = self.state();
-        let stops = state.is_closed || (state.bells.is_empty() && now >= state.empty_since + LINGER);
+        let has_lingered = self.is_crowded() || now >= state.empty_since + LINGER;
+        let stops = state.is_closed || (state.bells.is_empty() && has_lingered);
         if stops {
             state.is_running = false;
             // Wakes nobody: whoever joins looks at it first.
@@ -244,6 +298,10 @@ impl Drop for Subscription {
         }
         if state.bells.is_empty() {
             state.empty_since = now;
+            drop(state);
+            if self.hub.is_crowded() {
+                self.hub.changed.notify_one();
+            }
         }
     }
 }
@@ -254,6 +312,13 @@ enum End {
     Nobody,
     /// The connection is of no more use.
     Broken(BackendError),
+}
+
+/// What ended a listener's sleep.
+enum Event {
+    Heard(Result<Option<PgNotification>, sqlx::Error>),
+    Called(Call),
+    Slept,
 }
 
 /// Listens as long as somebody waits: one connection after another.
@@ -269,13 +334,20 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
         let connected = connect(&strong).await;
         drop(strong);
         let end = match connected {
-            Ok(listener) => {
+            Ok((listener, process)) => {
                 failures = 0;
+                let (sender, mut calls) = mpsc::channel(1);
+                hub.state().calls = Some(sender);
+                hub.is_crowded.store(false, Ordering::Relaxed);
                 hub.up();
                 if was_lost {
                     events::reconnected(SCHEME, "the connection that listens");
                 }
-                let end = attend(&store, &hub, listener).await;
+                let end = attend(&store, &hub, listener, process, &mut calls).await;
+                calls.close();
+                while let Some(unsent) = calls.recv().await {
+                    let _ = unsent.answer.send(None);
+                }
                 // A try that failed loses none.
                 was_lost = matches!(end, End::Broken(_));
                 end
@@ -298,32 +370,41 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
 }
 
 /// Opens the connection and has it listen. Only a primary tells of releases.
-async fn connect(store: &Arc<Store>) -> Result<PgListener, BackendError> {
+async fn connect(store: &Arc<Store>) -> Result<(PgListener, Process), BackendError> {
     const OP: &str = "waiter";
     first_primary(OP, store, |host| async move {
         let mark = format!("{:016x}", fastrand::u64(..));
-        let options = options(store, host, Purpose::Waiting, &mark);
-        let pool = PgPoolOptions::new()
-            .max_connections(1)
-            .acquire_timeout(store.config.connect_timeout)
-            .max_lifetime(None)
-            .idle_timeout(None)
-            .test_before_acquire(false)
-            .connect_lazy_with(options);
-        let mut listener = PgListener::connect_with(&pool).await.map_err(|e| connecting(OP, false, e))?;
+        let connected = log_in(&store.config, host, Purpose::Waiting, &mark, |options| async move {
+            let pool = PgPoolOptions::new()
+                .max_connections(1)
+                .acquire_timeout(store.config.connect_timeout)
+                .max_lifetime(None)
+                .idle_timeout(None)
+                .test_before_acquire(false)
+                .connect_lazy_with(options);
+            PgListener::connect_with(&pool).await
+        });
+        let mut listener = connected.await.map_err(|e| connecting(OP, false, e))?;
         listener.eager_reconnect(false);
-        Session::prove_primary(OP, store, &mut listener, &mark).await?;
+        let process = Session::prove_primary(OP, store, &mut listener, &mark).await?;
         listener.listen(&store.channel).await.map_err(|e| native(OP, Does::Read, e))?;
-        Ok(listener)
+        Ok((listener, process))
     })
     .await
 }
 
 /// Rings bells until the connection is of no more use, or nobody waits.
-async fn attend(store: &Weak<Store>, hub: &Hub, mut listener: PgListener) -> End {
+async fn attend(
+    store: &Weak<Store>,
+    hub: &Hub,
+    mut listener: PgListener,
+    process: Process,
+    calls: &mut mpsc::Receiver<Call>,
+) -> End {
     const OP: &str = "waiter";
     // Kept over the turns: a notification is a sign of life too.
     let mut ping_at = BootTime::ZERO;
+    let mut may_see_room = true;
     loop {
         let Some(strong) = store.upgrade() else { return End::Nobody };
         let now = strong.now();
@@ -334,10 +415,21 @@ async fn attend(store: &Weak<Store>, hub: &Hub, mut listener: PgListener) -> End
             ping_at = now + PING_EVERY;
         }
         if now >= ping_at {
-            let asked = std::pin::pin!(sqlx::Executor::execute(&mut listener, "SELECT 1"));
+            let ping = if may_see_room { strong.statements.room.query() } else { sqlx::query("SELECT 1") };
+            let asked = listener.fetch_all(ping);
             let limit = strong.context.sleep_until(now + strong.config.op_timeout);
             match select(asked, limit).await {
-                Either::Left((Ok(_), _)) => ping_at = BootTime::ZERO,
+                Either::Left((Ok(rows), _)) => {
+                    ping_at = BootTime::ZERO;
+                    let is_crowded = strong.is_crowded(&rows, true);
+                    if !hub.is_crowded.swap(is_crowded, Ordering::Relaxed) && is_crowded {
+                        hub.ring_all();
+                    }
+                }
+                // The statistics are hidden from this role.
+                Either::Left((Err(e), _)) if may_see_room && spoils(&e) == Spoiled::No => {
+                    may_see_room = false
+                }
                 Either::Left((Err(e), _)) => return End::Broken(native(OP, Does::Read, e)),
                 Either::Right(_) => {
                     return End::Broken(ERRORS.timed_out(OP, Does::Read, strong.config.op_timeout));
@@ -347,25 +439,73 @@ async fn attend(store: &Weak<Store>, hub: &Hub, mut listener: PgListener) -> End
         }
         let (context, time) = (strong.context.clone(), strong.context.sleep_until(ping_at));
         drop(strong);
-        let changed = std::pin::pin!(hub.changed.notified());
-        let heard = std::pin::pin!(listener.try_recv());
-        match select(heard, select(changed, time)).await {
-            Either::Left((Ok(Some(told)), _)) => {
+        let event = {
+            let changed = std::pin::pin!(hub.changed.notified());
+            let (heard, called) = (std::pin::pin!(listener.try_recv()), std::pin::pin!(calls.recv()));
+            match select(select(heard, called), select(changed, time)).await {
+                Either::Left((Either::Left((heard, _)), _)) => Event::Heard(heard),
+                Either::Left((Either::Right((Some(call), _)), _)) => Event::Called(call),
+                Either::Right((Either::Right(_), _)) => Event::Slept,
+                // Another listener has taken this one's place.
+                Either::Left((Either::Right((None, _)), _)) => return End::Nobody,
+                Either::Right((Either::Left(_), _)) => continue,
+            }
+        };
+        match event {
+            Event::Heard(Ok(Some(told))) => {
                 hub.ring(told.payload());
                 ping_at = BootTime::ZERO;
             }
-            Either::Left((Ok(None), _)) => {
+            Event::Heard(Ok(None)) => {
                 let lost = "the connection for notifications was lost; it is made anew";
                 return End::Broken(ERRORS.refused(OP, ErrorKind::Unavailable, lost));
             }
-            Either::Left((Err(e), _)) => return End::Broken(native(OP, Does::Read, e)),
-            Either::Right((Either::Left(_), _)) => {}
+            Event::Heard(Err(e)) => return End::Broken(native(OP, Does::Read, e)),
+            Event::Called(call) => {
+                let Some(strong) = store.upgrade() else { return End::Nobody };
+                if let Err(error) = serve(&strong, &mut listener, process, call).await {
+                    return End::Broken(error);
+                }
+            }
             // Sleeps end at once when the watchdog has stopped: so does this.
-            Either::Right((Either::Right(_), _)) if context.now() < ping_at => {
+            Event::Slept if context.now() < ping_at => {
                 hub.close();
                 return End::Nobody;
             }
-            Either::Right((Either::Right(_), _)) => {}
+            Event::Slept => {}
         }
     }
+}
+
+/// Runs a call; sqlx keeps the notifications that arrive meanwhile. An error means that the connection is of no more use.
+async fn serve(
+    store: &Store,
+    listener: &mut PgListener,
+    process: Process,
+    call: Call,
+) -> Result<(), BackendError> {
+    let Call { op, does, give_up, query, answer } = call;
+    if answer.is_closed() {
+        return Ok(());
+    }
+    store.sent.fetch_add(1, Ordering::Relaxed);
+    let (limit, in_flight) = (give_up.since(store.now()), InFlight(Some((&store.abandoned, process))));
+    let result = match select(listener.fetch_all(query), store.context.sleep_until(give_up)).await {
+        Either::Left((result, _)) => {
+            in_flight.answered();
+            result.map_err(|e| Failure::of(op, does, e))
+        }
+        Either::Right(_) => {
+            drop(in_flight);
+            Err(Failure {
+                error: ERRORS.timed_out(op, does, limit),
+                spoiled: Spoiled::ThisOne,
+                retried: false,
+            })
+        }
+    };
+    let broken = result.as_ref().err().filter(|failure| failure.spoiled != Spoiled::No);
+    let broken = broken.map(|failure| failure.error.clone());
+    let _ = answer.send(Some(result));
+    broken.map_or(Ok(()), Err)
 }

@@ -2,6 +2,7 @@
 //!
 #![doc = include_str!("../docs.md")]
 
+mod abandoned;
 mod admin;
 mod advisory;
 mod audit;
@@ -9,22 +10,26 @@ mod backend;
 mod calls;
 mod config;
 mod core;
+mod dialects;
 mod error;
 pub mod examine;
 mod fence;
 mod hosts;
 mod hub;
+mod login;
 mod lookout;
 mod member;
 mod movable;
 mod pool;
 mod record;
 mod released;
+mod room;
 mod schema;
 mod server;
 mod session;
 mod sessions;
 mod statements;
+mod tls;
 mod upkeep;
 mod waiter;
 pub mod xact;

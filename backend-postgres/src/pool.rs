@@ -109,8 +109,17 @@ impl Pool {
     }
 
     /// Whether nobody uses it, and nothing lies in it.
-    pub(crate) fn is_empty(&self, most: usize) -> bool {
-        self.room.available_permits() == most && self.idle().sessions.is_empty()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.room.available_permits() == self.idle_max && !self.has_idle()
+    }
+
+    pub(crate) fn has_idle(&self) -> bool {
+        !self.idle().sessions.is_empty()
+    }
+
+    /// Takes out the idle connections, to be closed in order.
+    pub(crate) fn drain(&self) -> Vec<Session> {
+        std::mem::take(&mut self.idle().sessions)
     }
 
     /// Gives up what lies idle, and what is in use when it comes back.

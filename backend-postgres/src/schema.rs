@@ -1,18 +1,22 @@
 //! Tables: made on first use, brought forward, mended where one is missing, and refused when they are newer than this
 //! version.
 //!
+//! A table or function that has one of our names but was not created by leasehold is never used or altered
+//! (`sql/foreign.sql`).
+//!
 //! The catalogue, which everybody may read, tells what is there and which rights are missing; the version is a row of
 //! `meta`. Any number of programs may start on one new database at once: each takes a lock of the whole transaction,
 //! and finds the work done.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 
 use crate::core::Store;
-use crate::error::{Does, ERRORS, Spoiled, bad_floor, strange};
+use crate::error::{Does, ERRORS, FOREIGN, bad_floor, strange};
 use crate::record::get;
-use crate::session::{Failure, Purpose, Session};
+use crate::session::{Purpose, Session};
 use crate::statements::in_schema;
 use crate::{Namespace, SchemaMode};
 
@@ -53,12 +57,14 @@ pub fn rights_sql(namespace: &Namespace, role: &str) -> String {
 pub(crate) async fn ensure(
     op: &'static str,
     store: &Arc<Store>,
+    purpose: Purpose,
     give_up: BootTime,
 ) -> Result<(), BackendError> {
-    let found = Found::look(op, store, give_up).await?;
+    let found = Found::look(op, store, purpose, give_up).await?;
+    store.upkeep.names.store(found.names, Ordering::Relaxed);
     let Some(what) = found.judge(op)? else { return Ok(()) };
-    create(op, store, give_up, &what).await?;
-    match Found::look(op, store, give_up).await?.judge(op)? {
+    create(op, store, purpose, give_up, &what).await?;
+    match Found::look(op, store, purpose, give_up).await?.judge(op)? {
         None => Ok(()),
         Some(what) => Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what)),
     }
@@ -68,6 +74,7 @@ pub(crate) async fn ensure(
 pub(crate) async fn create(
     op: &'static str,
     store: &Arc<Store>,
+    purpose: Purpose,
     give_up: BootTime,
     what: &str,
 ) -> Result<(), BackendError> {
@@ -76,12 +83,13 @@ pub(crate) async fn create(
         return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
     }
     let text = format!(
-        "BEGIN; SELECT pg_advisory_xact_lock({LOCK}); {}; COMMIT",
+        "{}; SELECT pg_advisory_xact_lock({LOCK}); {} COMMIT",
+        store.begin,
         schema_sql(&store.config.namespace)
     );
     let made = store
-        .with_session(op, Does::Write, Purpose::Calls, give_up, async |session: &mut Session| {
-            session.run_text(op, Does::Write, text).await
+        .with_session(op, Does::Write, purpose, give_up, async |session: &mut Session| {
+            session.run_text(op, Does::Write, text).await.map(drop)
         })
         .await;
     made.map_err(|e| match e.kind() {
@@ -93,6 +101,17 @@ pub(crate) async fn create(
     })
 }
 
+/// Refuses a table `history` that is not ours. Leases work beside one.
+pub(crate) async fn refuse_foreign_history(op: &'static str, store: &Arc<Store>) -> Result<(), BackendError> {
+    let found = Found::look(op, store, Purpose::Calls, store.give_up()).await?;
+    if found.foreign.is_empty() { Ok(()) } else { Err(found.refuse_foreign(op)) }
+}
+
+/// The statements that answer one row for [`Found`].
+pub(crate) fn look_sql(store: &Store) -> String {
+    format!("{}; {}", store.statements.found_meta.with(&[]), store.statements.found.with(&[]))
+}
+
 /// What is in the database.
 #[derive(Clone, Debug, Default)]
 struct Found {
@@ -100,6 +119,10 @@ struct Found {
     tables: Vec<String>,
     no_usage: bool,
     missing_rights: Vec<String>,
+    /// Objects of others under our names.
+    foreign: Vec<String>,
+    /// The server's estimate of the rows of leases.
+    names: i64,
     /// Rows of `meta`, where they may be read.
     version: Option<i64>,
     floor: Option<i64>,
@@ -107,47 +130,36 @@ struct Found {
 }
 
 impl Found {
-    async fn look(op: &'static str, store: &Arc<Store>, give_up: BootTime) -> Result<Self, BackendError> {
-        store
-            .with_session(op, Does::Read, Purpose::Calls, give_up, async |session: &mut Session| {
-                Self::look_on(op, store, session).await
-            })
-            .await
+    async fn look(
+        op: &'static str,
+        store: &Arc<Store>,
+        purpose: Purpose,
+        give_up: BootTime,
+    ) -> Result<Self, BackendError> {
+        let ask = async |session: &mut Session| match session.found.take().filter(|_| store.is_new()) {
+            Some(row) => Ok(vec![row]),
+            None => session.run_text(op, Does::Read, look_sql(store)).await,
+        };
+        let rows = store.with_session(op, Does::Read, purpose, give_up, ask).await?;
+        let row = rows.first().ok_or_else(|| strange(op, Does::Read))?;
+        Ok(Found {
+            schema: get(op, row, "schema")?,
+            tables: get(op, row, "tables")?,
+            no_usage: get(op, row, "no_usage")?,
+            missing_rights: get(op, row, "missing")?,
+            foreign: get(op, row, "foreign_objects")?,
+            names: get(op, row, "names")?,
+            version: get(op, row, "version")?,
+            floor: get(op, row, "floor")?,
+            namespace: store.config.namespace.as_str().to_owned(),
+        })
     }
 
-    async fn look_on(op: &'static str, store: &Store, session: &mut Session) -> Result<Self, Failure> {
-        let whole = |error: BackendError| Failure { error, spoiled: Spoiled::No, retried: false };
-        let namespace = store.config.namespace.as_str().to_owned();
-        let query = store.statements.found.query().bind(namespace.clone());
-        let rows = session.run(op, Does::Read, query).await?;
-        let row = rows.first().ok_or_else(|| whole(strange(op, Does::Read)))?;
-        let read = || {
-            Ok(Found {
-                schema: get(op, row, "schema")?,
-                tables: get(op, row, "tables")?,
-                no_usage: get(op, row, "no_usage")?,
-                missing_rights: get(op, row, "missing")?,
-                version: None,
-                floor: None,
-                namespace,
-            })
-        };
-        let mut found: Found = read().map_err(whole)?;
-        found.tables.sort_unstable();
-        found.tables.dedup();
-        let may_read = !found.no_usage && !found.missing_rights.iter().any(|right| right == "SELECT on meta");
-        if may_read && found.has("meta") {
-            for row in session.run(op, Does::Read, store.statements.version.query()).await? {
-                let pair = || Ok((get::<String>(op, &row, "key")?, get::<i64>(op, &row, "value")?));
-                let (key, value) = pair().map_err(whole)?;
-                match key.as_str() {
-                    "schema" => found.version = Some(value),
-                    "floor" => found.floor = Some(value),
-                    _ => {}
-                }
-            }
-        }
-        Ok(found)
+    fn refuse_foreign(&self, op: &'static str) -> BackendError {
+        let (schema, objects) = (&self.namespace, self.foreign.join(", "));
+        let message =
+            format!("the schema {schema} has objects that leasehold did not create: {objects}. {FOREIGN}");
+        ERRORS.refused(op, ErrorKind::ConfigInvalid, message)
     }
 
     fn has(&self, table: &str) -> bool {
@@ -166,6 +178,16 @@ impl Found {
             );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         };
+        let is_own_meta = !self.foreign.iter().any(|object| object == "meta");
+        if let Some(version) = self.version.filter(|version| is_own_meta && *version > CURRENT) {
+            let message = format!(
+                "the tables of leasehold in schema {schema} are of version {version}, and this program knows versions up to {CURRENT}: nothing was changed. Update this program"
+            );
+            return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
+        }
+        if self.foreign.iter().any(|object| object != "history") {
+            return Err(self.refuse_foreign(op));
+        }
         if self.no_usage {
             return Err(denied(&format!("USAGE on schema {schema}")));
         }
@@ -175,12 +197,6 @@ impl Found {
         let missing: Vec<&str> = TABLES.into_iter().filter(|table| !self.has(table)).collect();
         if missing.is_empty() && !self.missing_rights.is_empty() {
             return Err(denied(&format!("{} (in schema {schema})", self.missing_rights.join(", "))));
-        }
-        if let Some(version) = self.version.filter(|version| *version > CURRENT) {
-            let message = format!(
-                "the tables of leasehold in schema {schema} are of version {version}, and this program knows versions up to {CURRENT}: nothing was changed. Update this program"
-            );
-            return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
         }
         if self.floor.is_some_and(|floor| floor < 0) {
             return Err(bad_floor(op));

@@ -7,6 +7,7 @@ use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 
 use crate::Pooler;
+use crate::abandoned::Process;
 use crate::error::{Does, ERRORS, native};
 
 /// Oldest server: idle sessions can be given an end since then.
@@ -22,7 +23,7 @@ pub(crate) struct Server {
     /// What this session was given when it began; something else where a pooler hands out sessions of its own.
     session: String,
     /// The server's process for it.
-    pub(crate) pid: i32,
+    pub(crate) process: Process,
     pub(crate) server_us: u64,
 }
 
@@ -35,7 +36,11 @@ impl Server {
                 read_only: row.try_get("read_only")?,
                 encoding: row.try_get("encoding")?,
                 session: row.try_get("session")?,
-                pid: row.try_get("pid")?,
+                process: Process {
+                    pid: row.try_get("pid")?,
+                    login_us: row.try_get("server_us")?,
+                    server_started_us: row.try_get("started_us")?,
+                },
                 server_us: u64::try_from(row.try_get::<i64, _>("server_us")?).unwrap_or(0),
             })
         };
@@ -76,7 +81,7 @@ impl Server {
 
 /// What to do about a pooler that was not declared.
 pub(crate) fn behind_pooler() -> String {
-    "a pooler stands between this program and the server, and gives out sessions that are not this program's own: connect to the server itself, or give pooler=transaction (leases in rows only)"
+    "a pooler stands between this program and the server, and gives out sessions that are not this program's own: give pooler=session if it is in session mode, else pooler=transaction (leases in rows only), and remove the parameter options and PGOPTIONS; or connect to the server itself"
         .to_owned()
 }
 

@@ -7,20 +7,17 @@
 use std::sync::Arc;
 
 use leasehold_core::BackendError;
-use sqlx::postgres::{PgConnectOptions, PgConnection, PgListener, PgRow, PgSslMode};
+use sqlx::postgres::{PgConnection, PgListener, PgRow};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 
+use crate::abandoned::{Abandoned, InFlight, Process};
 use crate::core::Store;
 use crate::error::{Does, Spoiled, connecting, is_locked, is_retried, native, spoils, strange};
 use crate::hosts::first_primary;
+use crate::login::{log_in, set_up};
 use crate::server::Server;
 use crate::statements::PgQuery;
-use crate::{Host, Pooler, PostgresConfig, SslMode};
-
-/// A statement waits for a lock at most so much of its time, in percent: what is left is for its answer.
-const LOCK_PERCENT: u32 = 75;
-/// How often a statement looks whether its client is still there.
-const CLIENT_LOOKED_AT_EVERY: &str = "500ms";
+use crate::{Host, Pooler, SslMode};
 
 /// What a connection is for, as an operator sees it in `pg_stat_activity`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +33,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    fn application(self) -> &'static str {
+    pub(crate) fn application(self) -> &'static str {
         match self {
             Purpose::Calls => "leasehold calls",
             Purpose::Renewals => "leasehold renewals",
@@ -50,7 +47,10 @@ impl Purpose {
 pub(crate) struct Session {
     connection: PgConnection,
     /// The server's process for it; behind a pooler one of those.
-    pub(crate) pid: i32,
+    pub(crate) process: Process,
+    /// The answer of `sql/found.sql`, which a backend's first connection asks for along with its settings.
+    pub(crate) found: Option<PgRow>,
+    abandoned: Abandoned,
     pooler: Pooler,
     /// What each transaction is told first, where a pooler stands between.
     begin: Arc<str>,
@@ -63,6 +63,13 @@ pub(crate) struct Failure {
     pub(crate) spoiled: Spoiled,
     /// Nothing was done, and doing it again at once makes sense.
     pub(crate) retried: bool,
+}
+
+impl Failure {
+    /// Of a statement outside an explicit transaction.
+    pub(crate) fn of(op: &'static str, does: Does, error: sqlx::Error) -> Self {
+        Failure { spoiled: spoils(&error), retried: is_retried(&error), error: native(op, does, error) }
+    }
 }
 
 impl Session {
@@ -82,25 +89,43 @@ impl Session {
         purpose: Purpose,
     ) -> Result<Self, BackendError> {
         let mark = format!("{:016x}", fastrand::u64(..));
-        let options = options(store, host, purpose, &mark);
-        let is_encrypted = store.config.ssl_mode_of(host) != SslMode::Disable;
-        let connection = options.connect().await.map_err(|e| connecting(op, is_encrypted, e))?;
-        let pooler = store.config.pooler;
-        let mut session = Session { connection, pid: 0, pooler, begin: Arc::clone(&store.begin) };
-        let rows = session.run(op, Does::Read, store.statements.session.query()).await;
-        session.pid = judge(op, store, &rows.map_err(|failure| failure.error)?, &mark)?.pid;
+        let config = &store.config;
+        let is_encrypted = config.ssl_mode_of(host) != SslMode::Disable;
+        let connected =
+            log_in(config, host, purpose, &mark, |options| async move { options.connect().await });
+        let mut connection = connected.await.map_err(|e| connecting(op, is_encrypted, e))?;
+        let mut text = greeting(store);
+        if store.is_new() && purpose != Purpose::Renewals {
+            text = format!("{text}; {}", crate::schema::look_sql(store));
+        }
+        let rows = connection.fetch_all(AssertSqlSafe(text)).await.map_err(|e| native(op, Does::Read, e))?;
+        let mut session = Session {
+            connection,
+            process: judge(op, store, &rows, &mark)?.process,
+            found: rows.into_iter().nth(1),
+            abandoned: store.abandoned.clone(),
+            pooler: config.pooler,
+            begin: Arc::clone(&store.begin),
+        };
+        if let Some(reap) = store.abandoned.take(&store.statements.reap) {
+            match session.run(op, Does::Read, reap).await {
+                Err(failure) if failure.spoiled != Spoiled::No => return Err(failure.error),
+                // A role that may not end them can still keep leases.
+                _ => {}
+            }
+        }
         Ok(session)
     }
 
-    /// Looks at the server behind a listener.
+    /// Sets up the session of a listener, and looks at its server.
     pub(crate) async fn prove_primary(
         op: &'static str,
         store: &Store,
         listener: &mut PgListener,
         mark: &str,
-    ) -> Result<(), BackendError> {
-        let rows = listener.fetch_all(store.statements.session.query()).await;
-        judge(op, store, &rows.map_err(|e| native(op, Does::Read, e))?, mark).map(drop)
+    ) -> Result<Process, BackendError> {
+        let rows = listener.fetch_all(AssertSqlSafe(greeting(store))).await;
+        Ok(judge(op, store, &rows.map_err(|e| native(op, Does::Read, e))?, mark)?.process)
     }
 
     /// Runs one statement: one round trip, or four behind a pooler.
@@ -110,9 +135,12 @@ impl Session {
         does: Does,
         query: PgQuery,
     ) -> Result<Vec<PgRow>, Failure> {
+        // Behind a pooler in transaction mode the process is not ours.
+        let is_ours = matches!(does, Does::Write) && self.pooler != Pooler::Transaction;
+        let in_flight = InFlight(is_ours.then_some((&self.abandoned, self.process)));
         let run = async {
             match self.pooler {
-                Pooler::None => self.connection.fetch_all(query).await,
+                Pooler::None | Pooler::Session => self.connection.fetch_all(query).await,
                 Pooler::Transaction => {
                     self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
                     let rows = self.connection.fetch_all(query.persistent(false)).await?;
@@ -121,7 +149,9 @@ impl Session {
                 }
             }
         };
-        let error = match run.await {
+        let answer = run.await;
+        in_flight.answered();
+        let error = match answer {
             Ok(rows) => return Ok(rows),
             Err(error) => error,
         };
@@ -129,7 +159,7 @@ impl Session {
         if self.pooler == Pooler::Transaction {
             return Err(self.failed_within(op, does, error, may_retry).await);
         }
-        Err(Failure { spoiled: spoils(&error), retried: may_retry, error: native(op, does, error) })
+        Err(Failure::of(op, does, error))
     }
 
     /// Runs a text of several statements, which is one transaction.
@@ -138,9 +168,9 @@ impl Session {
         op: &'static str,
         does: Does,
         text: String,
-    ) -> Result<(), Failure> {
-        let ran = self.connection.execute(AssertSqlSafe(text)).await;
-        ran.map(drop).map_err(|error| Failure {
+    ) -> Result<Vec<PgRow>, Failure> {
+        let ran = self.connection.fetch_all(AssertSqlSafe(text)).await;
+        ran.map_err(|error| Failure {
             spoiled: spoils(&error).max(Spoiled::ThisOne),
             retried: is_retried(&error),
             error: native(op, does, error),
@@ -155,11 +185,15 @@ impl Session {
         op: &'static str,
         text: &str,
     ) -> Result<Vec<PgRow>, Failure> {
+        let is_ours = self.pooler != Pooler::Transaction;
+        let in_flight = InFlight(is_ours.then_some((&self.abandoned, self.process)));
         let run = async {
             self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
             self.connection.fetch_all(AssertSqlSafe(format!("{text}; COMMIT"))).await
         };
-        let error = match run.await {
+        let answer = run.await;
+        in_flight.answered();
+        let error = match answer {
             Ok(rows) => return Ok(rows),
             Err(error) => error,
         };
@@ -192,73 +226,9 @@ impl Session {
     }
 }
 
-/// How to connect to one host.
-pub(crate) fn options(store: &Store, host: &Host, purpose: Purpose, mark: &str) -> PgConnectOptions {
-    let config = &store.config;
-    let ssl_mode = match config.ssl_mode_of(host) {
-        SslMode::Disable => PgSslMode::Disable,
-        SslMode::Prefer => PgSslMode::Prefer,
-        SslMode::Require => PgSslMode::Require,
-        SslMode::VerifyCa => PgSslMode::VerifyCa,
-        SslMode::VerifyFull => PgSslMode::VerifyFull,
-    };
-    // What is not set here comes from libpq's variables: PGPASSWORD, PGSSLROOTCERT, PGSSLCERT, PGSSLKEY, PGOPTIONS.
-    let mut options = PgConnectOptions::new_without_pgpass()
-        .username(&config.user)
-        .database(&config.database)
-        .ssl_mode(ssl_mode)
-        .application_name(purpose.application())
-        .extra_float_digits(None)
-        .disable_statement_logging();
-    options = match host {
-        Host::Tcp { host, port } => options.host(host).port(*port),
-        Host::Unix { dir, port } => options.socket(dir).port(*port),
-    };
-    if let Some(password) = &config.password {
-        options = options.password(password.current().expose());
-    }
-    if let Some(ca) = &config.tls.ca {
-        options = options.ssl_root_cert(ca);
-    }
-    if let (Some(cert), Some(key)) = (&config.tls.cert, &config.tls.key) {
-        options = options.ssl_client_cert(cert).ssl_client_key(key);
-    }
-    match config.pooler {
-        Pooler::None => options.options(session_settings(store, mark)),
-        Pooler::Transaction => options,
-    }
-}
-
-/// What a session of our own is told when it begins.
-fn session_settings(store: &Store, mark: &str) -> Vec<(&'static str, String)> {
-    let mut settings = vec![("leasehold.session", mark.to_owned())];
-    settings.extend(limits(&store.config));
-    settings.push(("idle_session_timeout", "0".to_owned()));
-    settings.push(("default_transaction_isolation", "read committed".to_owned()));
-    settings
-}
-
-/// The time limits of a statement.
-fn limits(config: &PostgresConfig) -> [(&'static str, String); 3] {
-    let limit_ms = config.op_timeout.as_millis().max(1);
-    let lock_ms = (limit_ms * u128::from(LOCK_PERCENT) / 100).max(1);
-    [
-        ("statement_timeout", format!("{limit_ms}ms")),
-        ("lock_timeout", format!("{lock_ms}ms")),
-        ("client_connection_check_interval", CLIENT_LOOKED_AT_EVERY.to_owned()),
-    ]
-}
-
-/// How each transaction begins behind a pooler: with the limits, which end with it. The server also ends one whose
-/// client has gone silent, and would keep its locks for ever: soon enough for the statements that wait for them.
-pub(crate) fn begin(config: &PostgresConfig) -> String {
-    let idle_ms = (config.op_timeout.as_millis() / 2).max(1);
-    let idle = ("idle_in_transaction_session_timeout", format!("{idle_ms}ms"));
-    let limits = limits(config).into_iter().chain([idle]);
-    let limits: String = limits.map(|(name, value)| format!("; SET LOCAL {name} = '{value}'")).collect();
-    format!(
-        "BEGIN ISOLATION LEVEL READ COMMITTED{limits}; SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') IN ('off', 'local')"
-    )
+/// The first message of a connection. It answers the row of `sql/session.sql`.
+fn greeting(store: &Store) -> String {
+    format!("{} {}", set_up(&store.config), store.statements.session.with(&[]))
 }
 
 /// Refuses a server that cannot keep leases, by what it answered on this session.

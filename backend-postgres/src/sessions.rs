@@ -87,7 +87,7 @@ impl Sessions {
         let lease = |(owner, seat): (&OwnerId, &Arc<Seat>)| {
             let mut session = seat.session.try_lock().ok()?;
             let held = session.as_mut().filter(|held| held.has_lease)?;
-            Some((*owner, held.taken.session().pid))
+            Some((*owner, held.taken.session().process.pid))
         };
         self.state().held.iter().filter_map(lease).collect()
     }
@@ -239,7 +239,7 @@ impl Store {
             return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
         };
         let mut held = Held { taken, has_lease: false, cut_off_ms: 0 };
-        let pid = held.taken.session().pid;
+        let pid = held.taken.session().process.pid;
         let seat =
             Arc::new(Seat { session: tokio::sync::Mutex::new(Some(held)), wanted: Notify::new(), pid });
         let mut state = self.sessions.state();

@@ -20,7 +20,7 @@ pub(crate) struct Statement(Arc<str>);
 
 impl Statement {
     pub(crate) fn new(text: &str, namespace: &Namespace) -> Self {
-        Statement(in_schema(&bare(text), namespace).into())
+        Statement(bare(&in_schema(text, namespace)).into())
     }
 
     /// The statement without its arguments.
@@ -45,15 +45,21 @@ pub(crate) enum Literal<'a> {
     Token(Token),
     /// Written in hexadecimal, so that no character of it is read as SQL.
     Name(&'a LeaseName),
+    /// The same for any text without NUL.
+    Text(&'a str),
+    /// An array of one name.
+    Names(&'a LeaseName),
 }
 
 impl fmt::Display for Literal<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Literal::Token(token) => write!(f, "{}::bigint", token.as_i64()),
-            Literal::Name(name) => {
+            Literal::Name(name) => write!(f, "{}", Literal::Text(name.as_str())),
+            Literal::Names(name) => write!(f, "ARRAY[{}]", Literal::Name(name)),
+            Literal::Text(text) => {
                 f.write_str("convert_from(decode('")?;
-                name.as_str().bytes().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+                text.bytes().try_for_each(|byte| write!(f, "{byte:02x}"))?;
                 f.write_str("', 'hex'), 'UTF8')")
             }
         }
@@ -63,7 +69,9 @@ impl fmt::Display for Literal<'_> {
 /// The schema's name in quotes, and the role's where one is named.
 pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
     let name = namespace.as_str();
-    sql.replace("SCHEMA IF NOT EXISTS leasehold;", &format!("SCHEMA IF NOT EXISTS \"{name}\";"))
+    sql.replace("{foreign}", include_str!("sql/foreign.sql").trim_end())
+        .replace("{schema}", name)
+        .replace("SCHEMA IF NOT EXISTS leasehold;", &format!("SCHEMA IF NOT EXISTS \"{name}\";"))
         .replace("ON SCHEMA leasehold ", &format!("ON SCHEMA \"{name}\" "))
         .replace("leasehold.session", "leasehold\u{0}session")
         .replace("leasehold.", &format!("\"{name}\"."))
@@ -118,6 +126,7 @@ statements! {
     fence_put = "sql/fence_put.sql",
     force_release = "sql/force_release.sql",
     found = "sql/found.sql",
+    found_meta = "sql/found_meta.sql",
     highest = "sql/highest.sql",
     history_append = "sql/history_append.sql",
     history_found = "sql/history_found.sql",
@@ -140,8 +149,10 @@ statements! {
     raise_floor = "sql/raise_floor.sql",
     raise_floor_while = "sql/raise_floor_while.sql",
     reacquire = "sql/reacquire.sql",
+    reap = "sql/reap.sql",
     release = "sql/release.sql",
     renew = "sql/renew.sql",
+    room = "sql/room.sql",
     session = "sql/session.sql",
     settle = "sql/settle.sql",
     version = "sql/version.sql",

@@ -5,8 +5,11 @@
 //! [`KEPT_FOR`]; a trigger on the table raises the floor of all names to their tokens in the same transaction. What it
 //! looks at is four times what was granted meanwhile, so that the walk catches up with any churn; what it does at once
 //! is bounded. The caller of the grant waits for none of it.
+//!
+//! A short process never gets that far. So where the table is large, closing makes one pass by chance, the more likely
+//! the larger the table is.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,16 +31,30 @@ const WINDOW: i64 = 1024;
 /// makes no smaller token of what it saw.
 const KEPT_FOR: Duration = Duration::from_secs(300);
 
+/// With so many rows, every process that was granted a name makes a pass when it closes.
+const ALWAYS_FROM: i64 = 16 * WINDOW;
+
 /// Where the walk is.
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     grants: AtomicU32,
     running: Flag,
+    /// The server's estimate of the rows, when this client connected.
+    pub(crate) names: AtomicI64,
     /// The last name that was walked over.
     after: Mutex<String>,
 }
 
 impl Upkeep {
+    /// Makes the pass that this client had too few grants for.
+    pub(crate) async fn before_close(store: &Arc<Store>) {
+        let is_short = (1..EVERY).contains(&store.upkeep.grants.load(Ordering::Relaxed));
+        if is_short && store.upkeep.names.swap(0, Ordering::Relaxed) > fastrand::i64(WINDOW..ALWAYS_FROM) {
+            // A pass that fails is made up for by another process.
+            let _ = pass(store, KEPT_FOR).await;
+        }
+    }
+
     /// Starts a pass if it is time for one and none is under way.
     pub(crate) fn after_grant(&self, store: &Arc<Store>) {
         let is_due = self.grants.fetch_add(1, Ordering::Relaxed) % EVERY == EVERY - 1;

@@ -108,19 +108,15 @@ async fn sqlite(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn Lease
 }
 
 /// `postgres://role:password@h1:5432,h2/database`, or `postgresql:`; a host that begins with a slash, which is written
-/// `%2F`, is the directory of a server's socket.
+/// `%2F`, is the directory of a server's socket. The host may also be a parameter, or missing, as in libpq.
 #[cfg(feature = "postgres")]
 async fn postgres(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use crate::url::decode;
     use leasehold_postgres::{Host, PostgresBackend, PostgresConfig};
-    refuse_unknown(url, PostgresConfig::PARAMS)?;
+    refuse_unknown(url, &[PostgresConfig::PARAMS, PostgresConfig::OTHER_PARAMS].concat())?;
     let mut hosts = Vec::new();
     for (host, port) in url.hosts()? {
-        let (host, port) = (decode(&host, "host")?, port.unwrap_or(PostgresConfig::PORT));
-        hosts.push(match host.starts_with('/') {
-            true => Host::Unix { dir: host.into(), port },
-            false => Host::Tcp { host, port },
-        });
+        hosts.push(Host::named(&decode(&host, "host")?, port.unwrap_or(PostgresConfig::PORT)));
     }
     let path = url.path();
     let database = decode(path.strip_prefix('/').unwrap_or(path), "path")?;

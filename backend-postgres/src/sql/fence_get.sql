@@ -1,2 +1,2 @@
 -- $1 name  $2 key
-SELECT v.value, v.token FROM leasehold.fence_values AS v WHERE v.name = $1 AND v.key = $2 AND NOT pg_is_in_recovery()
+SELECT v.value, v.token FROM leasehold.fence_values AS v WHERE v.name = $1 AND v.key = $2

@@ -1,16 +1,8 @@
--- Advances the mark and deletes all values under the name.
+-- Deletes all values under a name if its mark stands at the token. It follows fence_advance.sql in one transaction, as a
+-- statement of its own: so it sees the values of a writer that the mark had to wait for.
 --
 -- $1 name  $2 token
--- Returns: one row if the token was accepted.
-WITH mark AS (
-    INSERT INTO leasehold.fence AS f (name, highest)
-    SELECT $1, $2 WHERE NOT EXISTS (SELECT FROM leasehold.meta AS m WHERE m.key = 'schema' AND m.value > 1)
-        ON CONFLICT (name) DO UPDATE SET highest = excluded.highest
-     WHERE excluded.highest >= f.highest
-    RETURNING f.highest
-), purged AS (
-    DELETE FROM leasehold.fence_values AS v
-     USING mark
-     WHERE v.name = $1
-)
-SELECT m.highest FROM mark AS m
+DELETE FROM leasehold.fence_values AS v
+ WHERE v.name = $1
+   AND EXISTS (SELECT FROM leasehold.fence AS f WHERE f.name = $1 AND f.highest = $2)
+   AND NOT EXISTS (SELECT FROM leasehold.meta AS m WHERE m.key = 'schema' AND m.value > 1)

@@ -1,12 +1,15 @@
 -- Which of our tables are there, and which rights on them this role lacks; from the catalogue, which everybody may read.
---
--- $1 schema
+-- It follows found_meta.sql in one message.
 SELECT n.oid IS NOT NULL AS schema,
        coalesce(array_agg(c.relname::text) FILTER (WHERE c.oid IS NOT NULL), '{}') AS tables,
        coalesce(n.oid IS NOT NULL AND NOT has_schema_privilege(n.oid, 'USAGE'), false) AS no_usage,
        coalesce(array_agg(r.what || ' on ' || c.relname::text ORDER BY r.nr)
-                FILTER (WHERE c.oid IS NOT NULL AND NOT has_table_privilege(c.oid, r.what)), '{}') AS missing
-  FROM (SELECT $1::text AS schema) AS w
+                FILTER (WHERE c.oid IS NOT NULL AND NOT has_table_privilege(c.oid, r.what)), '{}') AS missing,
+       ARRAY({foreign}) AS foreign_objects,
+       coalesce(max(c.reltuples) FILTER (WHERE c.relname IN ('leases', 'locks')), 0)::bigint AS names,
+       nullif(current_setting('leasehold_found.schema', true), '')::bigint AS version,
+       nullif(current_setting('leasehold_found.floor', true), '')::bigint AS floor
+  FROM (SELECT '{schema}'::text AS schema) AS w
   LEFT JOIN pg_namespace AS n ON n.nspname = w.schema
   LEFT JOIN (VALUES (1, 'leases', 'SELECT'), (2, 'leases', 'INSERT'), (3, 'leases', 'UPDATE'), (4, 'leases', 'DELETE'),
                     (5, 'meta', 'SELECT'), (6, 'meta', 'UPDATE'),

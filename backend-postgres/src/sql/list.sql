@@ -14,6 +14,5 @@ SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.valu
   FROM leasehold.leases AS l
  WHERE l.name >= $1 AND l.name <= $2 AND starts_with(l.name, $1) AND l.name > $3
    AND (l.expires_at > clock_timestamp() OR l.format <> 1)
-   AND NOT pg_is_in_recovery()
  ORDER BY l.name
  LIMIT $4

@@ -12,5 +12,4 @@ SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.valu
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM unnest($1::text[]) WITH ORDINALITY AS w (name, nr)
   LEFT JOIN leasehold.leases AS l ON l.name = w.name
- WHERE NOT pg_is_in_recovery()
  ORDER BY w.nr

@@ -1,6 +1,19 @@
 -- The tables of leasehold, version 1. Everything is in one schema, which is the namespace; nothing else is touched.
--- Running it again changes nothing.
-CREATE SCHEMA IF NOT EXISTS leasehold;
+-- Running it again changes nothing. It is one statement, so that a refusal leaves nothing behind.
+DO $schema$
+DECLARE
+    taken text := array_to_string(ARRAY(
+    {foreign}), ', ');
+BEGIN
+IF taken <> '' THEN
+    RAISE EXCEPTION 'the schema {schema} has objects that leasehold did not create: %', taken
+          USING ERRCODE = 'LH004', HINT = 'Choose another namespace.';
+END IF;
+
+-- CREATE SCHEMA needs a right on the database even if the schema exists.
+IF to_regnamespace('"{schema}"') IS NULL THEN
+    CREATE SCHEMA IF NOT EXISTS leasehold;
+END IF;
 
 -- 'schema': the version of the tables. 'floor': every token that is granted from now on is larger.
 CREATE TABLE IF NOT EXISTS leasehold.meta (
@@ -99,3 +112,5 @@ SELECT 'floor', coalesce(max(t.token), 0)
 
 INSERT INTO leasehold.meta (key, value) VALUES ('schema', 1)
     ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE meta.value < excluded.value;
+END
+$schema$;

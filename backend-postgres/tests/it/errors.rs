@@ -69,10 +69,10 @@ async fn addresses() {
     says(&refused(nowhere).await, ErrorKind::Unavailable, "no address");
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("bound").port();
-    let answering = std::thread::spawn(move || {
+    // Ends with the test program.
+    std::thread::spawn(move || {
         use std::io::{Read, Write};
-        for _ in 0..2 {
-            let (mut stream, _) = listener.accept().expect("accepted");
+        for mut stream in listener.incoming().flatten() {
             // No message of PostgreSQL's begins so.
             let _ = stream.write_all(&[0xff; 64]);
             let _ = stream.read_to_end(&mut Vec::new());
@@ -83,7 +83,8 @@ async fn addresses() {
         wrong.ssl_mode = Some(mode);
         says(&refused(wrong).await, ErrorKind::ConfigInvalid, "PostgreSQL's protocol");
     }
-    answering.join().expect("no panic");
+    let port =
+        TcpListener::bind("127.0.0.1:0").and_then(|closed| closed.local_addr()).expect("a port").port();
     says(&refused(tcp("127.0.0.1", port)).await, ErrorKind::Unavailable, "nothing listens");
     let dir = std::env::temp_dir();
     let socket = PostgresConfig::new(Host::Unix { dir, port: 1 }, "d", "u");

@@ -173,3 +173,67 @@ async fn a_fence_that_was_not_prepared_says_so() {
     let error = other.check(&mut tx, &name("n"), token(1)).await.expect_err("no tables");
     assert!(matches!(error, FenceError::NotPrepared), "{error}");
 }
+
+/// The row's own token must not stand in for the writer's; and a second fence leaves the first in place.
+#[tokio::test]
+async fn an_update_has_to_write_the_token_of_every_fence() {
+    let fixture = Fixture::new().await;
+    let mut user = fixture.user().await;
+    run(&mut user, "CREATE TABLE r (id int PRIMARY KEY, v text, a bigint, \"{name} b\" bigint)").await;
+    run(&mut user, &Fence::default().trigger_sql("r", "a", &name("{column}"))).await;
+    // As earlier versions made it.
+    run(&mut user, "CREATE TRIGGER leasehold_fence BEFORE INSERT ON r FOR EACH ROW EXECUTE FUNCTION leasehold.reject_stale('old', 'a')").await;
+    let old = "SELECT count(*) FROM pg_trigger WHERE tgname = 'leasehold_fence'";
+    run(&mut user, &Fence::default().trigger_sql("r", "{name} b", &name("second"))).await;
+    assert_eq!(fixture.server.sql(old), "1", "it fences another column");
+    run(&mut user, &Fence::default().trigger_sql("r", "a", &name("{column}"))).await;
+    assert_eq!(fixture.server.sql(old), "0");
+    run(&mut user, "INSERT INTO r VALUES (1, 'one', 8, 8), (2, 'two', 8, 8)").await;
+    run(&mut user, "UPDATE r SET v = 'same token', a = 8, \"{name} b\" = 8").await;
+    for (sql, word) in [
+        ("UPDATE r SET v = 'x'", "no fencing token"),
+        ("UPDATE r SET v = 'x', a = 8", "no fencing token"),
+        ("UPDATE r SET a = 8, \"{name} b\" = 8; UPDATE r SET v = 'x'", "no fencing token"),
+        ("INSERT INTO r VALUES (1, 'x', 8, 8) ON CONFLICT (id) DO UPDATE SET v = 'x'", "no fencing token"),
+        ("INSERT INTO r VALUES (3, 'x', 7, 8)", "stale"),
+        ("INSERT INTO r VALUES (3, 'x', 8, 7)", "stale"),
+    ] {
+        let error = user.execute(sql).await.expect_err(sql);
+        assert!(error.to_string().contains(word), "{sql}: {error}");
+    }
+    assert_eq!(
+        fixture.server.sql("SELECT string_agg(name, ' ' ORDER BY name) FROM leasehold.fence"),
+        "second {column}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_purge_removes_the_value_of_a_writer_that_it_waited_for() {
+    let fixture = Fixture::patient(leasehold_postgres::Mode::Rows).await;
+    let mut user = fixture.user().await;
+    let mut tx = user.begin().await.expect("begun");
+    Fence::default().put(&mut tx, &name("n"), "key", b"late", token(7)).await.expect("accepted");
+    let backend = fixture.backend.clone();
+    let purging = tokio::spawn(async move { backend.purge(&name("n"), token(8)).await });
+    until_blocked(&fixture.server, Duration::ZERO).await;
+    tx.commit().await.expect("committed");
+    assert!(matches!(purging.await.expect("no panic"), Ok(Fenced::Accepted)));
+    assert!(fixture.backend.get(&name("n"), "key").await.expect("answered").is_none());
+}
+
+/// An index row has 2,704 bytes and a notification 8,000. Random text does not compress.
+#[tokio::test]
+async fn the_largest_name_key_and_value_fit_the_servers_limits() {
+    use leasehold_core::{FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, LeaseName};
+    let fixture = Fixture::patient(leasehold_postgres::Mode::Rows).await;
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut text = |bytes| (0..bytes).map(|_| random.alphanumeric()).collect::<String>();
+    let (long, key, value) =
+        (text(LeaseName::BYTES_MAX), text(FENCED_KEY_BYTES_MAX), text(FENCED_VALUE_BYTES_MAX));
+    let held = grant(&fixture.backend, &long, TTL).await;
+    fixture.backend.put(&held.name, &key, value.as_bytes(), held.token).await.expect("written");
+    let read = fixture.backend.get(&held.name, &key).await.expect("answered").expect("there");
+    assert_eq!(read.value, value.as_bytes());
+    fixture.server.sql("UPDATE leasehold.leases SET waited = true");
+    release(&fixture.backend, &held).await;
+}

@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod budget;
 mod closing;
 mod errors;
 mod events;
@@ -10,3 +11,4 @@ mod fence;
 mod golden;
 mod reacquire;
 mod secrets;
+mod shared_database;

@@ -92,15 +92,18 @@ fn shows(error: &BackendError) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_error_repeats_the_password() {
     let watchdog = Watchdog::start().expect("a watchdog");
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = listener.local_addr().expect("bound").port();
     for at in [At::Login, At::FirstStatement] {
         for code in CODES {
             for pooler in [Pooler::None, Pooler::Transaction] {
-                let listener = listener.try_clone().expect("a descriptor");
-                let serving = std::thread::spawn(move || {
-                    let (stream, _) = listener.accept().expect("accepted");
-                    serve(stream, at, code)
+                let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+                let port = listener.local_addr().expect("bound").port();
+                let (tell, told) = std::sync::mpsc::channel();
+                // A client opens two connections side by side.
+                std::thread::spawn(move || {
+                    for stream in listener.incoming().flatten().take(2) {
+                        let tell = tell.clone();
+                        std::thread::spawn(move || tell.send(serve(stream, at, code)));
+                    }
                 });
                 let host = Host::Tcp { host: "127.0.0.1".to_owned(), port };
                 let mut config = PostgresConfig::new(host, "d", "u");
@@ -109,7 +112,8 @@ async fn no_error_repeats_the_password() {
                 let error =
                     PostgresBackend::connect(config, watchdog.context()).await.expect_err("it is hostile");
                 assert!(!shows(&error), "{at:?}, {code}: {error} {error:?}");
-                assert!(serving.join().expect("no panic"), "{at:?}, {code}: it never said it");
+                let said = std::iter::from_fn(|| told.recv_timeout(SOON).ok()).any(|said| said);
+                assert!(said, "{at:?}, {code}: it never said it");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Behind PgBouncer in transaction mode: found where it was not declared, and usable where it was.
+//! Behind PgBouncer, declared or not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use leasehold_core::{
     ErrorKind, LeaseBackend, LeaseClient, Released, RenewAnswer, Settings, Wait, WaitMode, Watchdog,
 };
 use leasehold_postgres::xact::{Xact, XactAttempt};
-use leasehold_postgres::{Fence, Pooler, PostgresBackend, PostgresConfig};
+use leasehold_postgres::{Fence, Mode, Pooler, PostgresBackend, PostgresConfig};
 use leasehold_testkit::postgres::{PgBouncer, PostgresServer};
 use sqlx::{ConnectOptions, Connection};
 
@@ -23,17 +23,22 @@ fn pooled(pooler: &PgBouncer) -> PostgresConfig {
     config
 }
 
-/// A pooler that was not declared is refused, whether it refuses what a session is told or swallows it.
+/// A pooler that was not declared is found, whether it refuses startup options or drops them. Rows work through it;
+/// session-level locks are refused.
 #[tokio::test]
 async fn an_undeclared_pooler_is_found() {
     let server = server();
     let watchdog = Watchdog::start().expect("a watchdog");
     for settings in ["", "ignore_startup_parameters = options"] {
         let pooler = PgBouncer::start(&server, 2, settings).expect("apt-get install pgbouncer");
-        let error =
-            PostgresBackend::connect(config(pooler.addr()), watchdog.context()).await.expect_err("refused");
+        let mut config = config(pooler.addr());
+        let backend = PostgresBackend::connect(config.clone(), watchdog.context()).await.expect("connect");
+        assert_eq!(backend.profile().name, PostgresBackend::POOLED.name);
+        release(&backend, &grant(&backend, "n", TTL).await).await;
+        config.mode = Mode::Advisory;
+        let error = PostgresBackend::connect(config, watchdog.context()).await.expect_err("refused");
         assert_eq!(error.kind(), ErrorKind::ConfigInvalid, "{error}");
-        assert!(error.message().contains("pooler=transaction"), "{error}");
+        assert!(error.message().contains("pooler=session"), "{error}");
     }
 }
 
@@ -187,4 +192,63 @@ async fn a_server_that_is_down_behind_its_pooler_is_retryable() {
         error.message().contains("08P01").then_some(())
     })
     .await;
+}
+
+/// Waiters give their connections up, so that more of them than the pool has leave room for the holder.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pooler_in_session_mode_serves() {
+    let server = server();
+    let watchdog = Watchdog::start().expect("a watchdog");
+    for (declared, mode) in
+        [(Pooler::None, Mode::Rows), (Pooler::Session, Mode::Rows), (Pooler::Session, Mode::Advisory)]
+    {
+        let pooler = PgBouncer::start(&server, 4, "pool_mode = session").expect("apt-get install pgbouncer");
+        let mut config = config(pooler.addr());
+        be_patient(&mut config, mode);
+        config.pooler = declared;
+        let connect =
+            async || PostgresBackend::connect(config.clone(), watchdog.context()).await.expect("connect");
+        let holder = connect().await;
+        let held = grant(&holder, "n", TTL).await;
+        let mut tasks = Vec::new();
+        for _ in 0..6 {
+            let client = LeaseClient::new(connect().await, &watchdog);
+            tasks.push(tokio::spawn(async move {
+                let lease = client.acquire(&name("n"), &Settings::new(), Wait::AtMost(TTL * 2)).await;
+                lease.expect("granted").release().await.expect("released");
+                client.shutdown(SOON).await;
+            }));
+        }
+        assert!(matches!(renew(&holder, &held).await, RenewAnswer::Renewed { .. }));
+        release(&holder, &held).await;
+        holder.close().await;
+        for task in tasks {
+            task.await.expect("no panic");
+        }
+    }
+}
+
+/// The client's connection to the pooler outlives the server's, so the look at the login proves nothing.
+#[tokio::test]
+async fn a_standby_behind_a_pooler_answers_no_read() {
+    use leasehold_core::{FencedStore, LeaseAdmin, Page};
+    let server = server();
+    let pooler = PgBouncer::start(&server, 2, "server_login_retry = 1").expect("apt-get install pgbouncer");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let mut backends = Vec::new();
+    for _ in 0..3 {
+        let mut config = pooled(&pooler);
+        be_patient(&mut config, Mode::Rows);
+        backends.push(PostgresBackend::connect(config, watchdog.context()).await.expect("connect"));
+    }
+    backends[0].put(&name("n"), "key", b"value", token(1)).await.expect("written");
+    std::fs::write(format!("{}/standby.signal", server.sql("SHOW data_directory")), "").expect("written");
+    server.restart().expect("it starts again");
+    for error in [
+        backends[0].get(&name("n"), "key").await.expect_err("get"),
+        FencedStore::list(&backends[1], &name("n"), "").await.expect_err("keys"),
+        LeaseAdmin::list(&backends[2], "", &Page::first()).await.expect_err("names"),
+    ] {
+        assert!(error.is_retryable() && error.message().contains("standby"), "{error}");
+    }
 }

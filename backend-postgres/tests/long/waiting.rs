@@ -121,7 +121,7 @@ async fn waiters_survive_the_loss_of_their_connection() {
             );
         let listening = || {
             fixture.server.try_sql(
-                "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold waiting' AND query LIKE 'LISTEN%'",
+                "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold waiting' AND state = 'idle' AND query <> ''",
             )
         };
         for _ in 0..3 {

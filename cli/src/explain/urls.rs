@@ -108,9 +108,9 @@ const PARAMS: &[Param] = &[
     param(
         "PostgreSQL",
         "pooler",
-        "`none`, `transaction`",
+        "`none`, `session`, `transaction`",
         "`none`",
-        "whether a pooler stands between that gives each transaction another connection",
+        "the mode of a pooler in between; with leases in rows, an undeclared one is used as with `transaction`",
     ),
     param(
         "PostgreSQL",

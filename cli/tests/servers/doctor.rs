@@ -334,7 +334,7 @@ mod postgres {
         let pooler = PgBouncer::start(&server, 4, "").expect("apt-get install pgbouncer");
         let plain = url("postgres", pooler.addr());
         let found = doctor(&bench, &plain, &[]);
-        found.assert("a pooler that was not declared", "LH013", 2);
+        found.assert("a pooler that was not declared", "LH304", 0);
         assert!(found.ran.stdout.contains("pooler=transaction"), "{found:?}");
         doctor(&bench, &format!("{plain}&pooler=transaction"), &[]).assert("declared", "LH304", 0);
         let locks = format!("{plain}&mode=advisory");

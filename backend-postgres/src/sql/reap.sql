@@ -1,0 +1,10 @@
+-- Ends server processes of this client that wait for a standby although their connections are closed.
+--
+-- $1 pids  $2 the server's time when each logged in, µs  $3 when each one's server had started, µs
+-- The times exclude a later process with the same pid, and a process of another server.
+SELECT pg_terminate_backend(a.pid)
+  FROM unnest($1::int[], $2::bigint[], $3::bigint[]) AS w (pid, login_us, started_us)
+  JOIN pg_stat_activity AS a ON a.pid = w.pid
+ WHERE a.wait_event = 'SyncRep' AND a.usename = session_user
+   AND extract(epoch FROM a.backend_start) * 1000000 <= w.login_us
+   AND (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint = w.started_us

@@ -1,0 +1,232 @@
+//! TLS with a given certificate authority.
+//!
+//! sqlx always trusts the system's roots as well, and takes neither a verifier nor a stream. So where an authority or a
+//! server name is given, TLS is done here, and sqlx connects to it through an abstract Unix socket that accepts one
+//! connection, from this process only.
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::future::{Either, select};
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixListener};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+
+use crate::{Host, PostgresConfig, SslMode};
+
+/// The protocol's SSLRequest: its length, and the code 80877103.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+
+/// A connection to one host whose certificate is verified here.
+pub(crate) struct Tunnel<'a> {
+    config: &'a PostgresConfig,
+    host: &'a str,
+    port: u16,
+    mode: SslMode,
+    /// None for the system's roots.
+    ca: Option<PathBuf>,
+}
+
+impl<'a> Tunnel<'a> {
+    /// None where sqlx's own TLS does what was asked for.
+    pub(crate) fn of(config: &'a PostgresConfig, host: &'a Host) -> Option<Self> {
+        let mode = config.ssl_mode_of(host);
+        let Host::Tcp { host, port } = host else { return None };
+        let from_environment = || {
+            let is_asked = !config.system_roots && mode != SslMode::Prefer;
+            variable("PGSSLROOTCERT").filter(|path| is_asked && path != OsStr::new("system"))
+        };
+        let ca = config.tls.ca.clone().or_else(from_environment);
+        let has_name = mode == SslMode::VerifyFull && config.tls.server_name.is_some();
+        let host = host.trim_start_matches('[').trim_end_matches(']');
+        (mode != SslMode::Disable && (ca.is_some() || has_name)).then_some(Tunnel {
+            config,
+            host,
+            port: *port,
+            mode,
+            ca,
+        })
+    }
+
+    /// Opens the TLS connection and has `connect` log in through it. The errors are those that sqlx would give.
+    pub(crate) async fn connect<T, F: Future<Output = Result<T, sqlx::Error>>>(
+        self,
+        options: PgConnectOptions,
+        connect: impl FnOnce(PgConnectOptions) -> F,
+    ) -> Result<T, sqlx::Error> {
+        let connector = TlsConnector::from(Arc::new(self.client_config()?));
+        let name = self.config.tls.server_name.as_deref().unwrap_or(self.host);
+        let name = ServerName::try_from(name.to_owned()).map_err(unusable)?;
+        let mut stream = TcpStream::connect((self.host, self.port)).await?;
+        stream.set_nodelay(true)?;
+        stream.write_all(&SSL_REQUEST).await?;
+        let options = options.ssl_mode(PgSslMode::Disable);
+        match stream.read_u8().await? {
+            b'S' => relay(connector.connect(name, stream).await?, options, connect).await,
+            b'N' if self.mode == SslMode::Prefer => relay(stream, options, connect).await,
+            b'N' => Err(sqlx::Error::Tls("server does not support TLS".into())),
+            _ => Err(sqlx::Error::Protocol("unexpected answer to the request for TLS".to_owned())),
+        }
+    }
+
+    /// Reads the files for each connection, so that rotated certificates are used.
+    fn client_config(&self) -> Result<ClientConfig, sqlx::Error> {
+        let provider = Arc::new(ring::default_provider());
+        let given = self.ca.as_deref().map(certificates).transpose()?.unwrap_or_default();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(match self.ca {
+            Some(_) => given.clone(),
+            None => rustls_native_certs::load_native_certs().certs,
+        });
+        let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+        let (chain, checks_name) = (chain.build().map_err(unusable)?, self.mode == SslMode::VerifyFull);
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(unusable)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier { chain, given, checks_name }));
+        let tls = &self.config.tls;
+        let cert = tls.cert.clone().or_else(|| variable("PGSSLCERT"));
+        match (cert, tls.key.clone().or_else(|| variable("PGSSLKEY"))) {
+            (Some(cert), Some(key)) => {
+                let key = PrivateKeyDer::from_pem_slice(&pem(&key)?).map_err(unusable)?;
+                builder.with_client_auth_cert(certificates(&cert)?, key).map_err(unusable)
+            }
+            (None, None) => Ok(builder.with_no_client_auth()),
+            _ => Err(sqlx::Error::Tls("a client certificate needs its key".into())),
+        }
+    }
+}
+
+fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> sqlx::Error {
+    sqlx::Error::Tls(Box::new(error))
+}
+
+fn variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// The content of a file. As with sqlx, a variable may hold the PEM text itself.
+fn pem(path: &Path) -> io::Result<Vec<u8>> {
+    match path.to_str().filter(|text| text.trim_start().starts_with("-----BEGIN")) {
+        Some(text) => Ok(text.into()),
+        None => std::fs::read(path),
+    }
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, sqlx::Error> {
+    CertificateDer::pem_slice_iter(&pem(path)?).collect::<Result<_, _>>().map_err(unusable)
+}
+
+/// Has `connect` open a local connection, and copies between that and `server` until one of them ends.
+async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
+    mut server: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    options: PgConnectOptions,
+    connect: impl FnOnce(PgConnectOptions) -> F,
+) -> Result<T, sqlx::Error> {
+    let directory = format!("\0leasehold-{}-{:016x}", std::process::id(), fastrand::u64(..));
+    let listener = UnixListener::bind(format!("{directory}/.s.PGSQL.{}", options.get_port()))?;
+    let accepting = async move {
+        loop {
+            let (local, _) = listener.accept().await?;
+            if local.peer_cred()?.pid() == i32::try_from(std::process::id()).ok() {
+                return io::Result::Ok(local);
+            }
+        }
+    };
+    let mut connecting = std::pin::pin!(connect(options.socket(directory)));
+    let mut local = match select(std::pin::pin!(accepting), &mut connecting).await {
+        Either::Left((local, _)) => local?,
+        Either::Right((ended, _)) => return ended,
+    };
+    let copying = tokio::spawn(async move {
+        let (mut from_local, mut to_local) = local.split();
+        let (mut from_server, mut to_server) = tokio::io::split(&mut server);
+        // The end of either direction ends both: a silent server must not keep the connection open.
+        let up = std::pin::pin!(async {
+            tokio::io::copy(&mut from_local, &mut to_server).await?;
+            to_server.shutdown().await
+        });
+        match select(up, std::pin::pin!(tokio::io::copy(&mut from_server, &mut to_local))).await {
+            Either::Left((ended, _)) => ended,
+            Either::Right((ended, _)) => ended.map(drop),
+        }
+    });
+    match connecting.await {
+        // In TLS 1.3 the server refuses a client certificate after the handshake, and only the copy hears why.
+        Err(sqlx::Error::Io(local)) => Err(copying.await.ok().and_then(Result::err).unwrap_or(local).into()),
+        connected => connected,
+    }
+}
+
+/// Verifies as libpq does: the chain always, the name with `sslmode=verify-full`.
+#[derive(Debug)]
+struct Verifier {
+    chain: Arc<WebPkiServerVerifier>,
+    /// The certificates in the authority's file.
+    given: Vec<CertificateDer<'static>>,
+    checks_name: bool,
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        use CertificateError::{NotValidForName, NotValidForNameContext, Other};
+        match self.chain.verify_server_cert(cert, intermediates, name, ocsp, now) {
+            // The name is checked after the chain.
+            Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
+                if !self.checks_name => {}
+            // `openssl req -x509` marks a self-signed certificate as an authority, which webpki refuses for a server,
+            // after it has checked the dates. The user trusts exactly this certificate.
+            Err(Error::InvalidCertificate(Other(why)))
+                if self.given.contains(cert) && format!("{why:?}").contains("CaUsedAsEndEntity") =>
+            {
+                if self.checks_name {
+                    verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
+                }
+            }
+            verdict => return verdict,
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls12_signature(message, cert, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chain.verify_tls13_signature(message, cert, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chain.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,130 @@
+//! Connections of waiters, and what a client leaves behind on the server.
+
+use std::time::Duration;
+
+use leasehold_core::{FencedStore, LeaseBackend, LeaseClient, Settings, Wait, Watchdog};
+use leasehold_postgres::{Mode, Namespace, PostgresBackend, schema_sql};
+use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
+
+use crate::support::*;
+
+async fn connect(server: &PostgresServer, watchdog: &Watchdog, mode: Mode, role: &str) -> PostgresBackend {
+    let mut config = config(server.addr());
+    be_patient(&mut config, mode);
+    config.user = role.to_owned();
+    PostgresBackend::connect(config, watchdog.context()).await.expect("connect")
+}
+
+async fn until_connections(server: &PostgresServer, role: &str, expected: &str) {
+    let sql = format!(
+        "SELECT coalesce(string_agg(application_name, ', ' ORDER BY application_name), '')
+           FROM pg_stat_activity WHERE usename = '{role}'"
+    );
+    until(&format!("{role} has {expected:?}"), SOON, async || (server.sql(&sql) == expected).then_some(()))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_keeps_one_connection_and_a_holder_two() {
+    let (server, watchdog) =
+        (PostgresServer::plain().expect("a server"), Watchdog::start().expect("threads"));
+    server.sql("CREATE ROLE waiter LOGIN SUPERUSER");
+    for (mode, holding) in [
+        (Mode::Rows, "leasehold calls, leasehold renewals"),
+        (Mode::Advisory, "leasehold lock, leasehold renewals"),
+    ] {
+        let holder = connect(&server, &watchdog, mode, "postgres").await;
+        let held = grant(&holder, "n", TTL).await;
+        let backend = connect(&server, &watchdog, mode, "waiter").await;
+        let mut waiter = backend.waiter(&request("n", TTL)).await.expect("listening");
+        let before = backend.counters().connects;
+        let seen = refusal(&backend, "n", TTL).await;
+        let waiting = tokio::spawn(async move { waiter.wait(&seen).await });
+        until_connections(&server, "waiter", "leasehold waiting").await;
+        if mode == Mode::Rows {
+            assert_eq!(backend.counters().connects, before, "the attempt went over the listener");
+        }
+        release(&holder, &held).await;
+        waiting.await.expect("woken");
+        grant(&backend, "n", TTL).await;
+        until_connections(&server, "waiter", holding).await;
+        backend.close().await;
+    }
+}
+
+/// The limit of a role counts like that of the server.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_keeps_no_connection_near_the_limit() {
+    let (server, watchdog) =
+        (PostgresServer::plain().expect("a server"), Watchdog::start().expect("threads"));
+    let holder = connect(&server, &watchdog, Mode::Rows, "postgres").await;
+    server.sql("CREATE ROLE waiter LOGIN CONNECTION LIMIT 3");
+    server.sql(&leasehold_postgres::rights_sql(&Namespace::default(), "waiter"));
+    let held = grant(&holder, "n", TTL).await;
+    let backend = connect(&server, &watchdog, Mode::Rows, "waiter").await;
+    let client = LeaseClient::new(backend.clone(), &watchdog);
+    let waiting =
+        tokio::spawn(async move { client.acquire(&name("n"), &Settings::new(), Wait::AtMost(TTL)).await });
+    until_connections(&server, "waiter", "").await;
+    assert_eq!(backend.counters().listener_connects, 0);
+    // It listens when there is room, and stops when there is none again.
+    server.sql("ALTER ROLE waiter CONNECTION LIMIT 20");
+    until_connections(&server, "waiter", "leasehold waiting").await;
+    server.sql("ALTER ROLE waiter CONNECTION LIMIT 3");
+    until_connections(&server, "waiter", "").await;
+    release(&holder, &held).await;
+    assert!(waiting.await.expect("no panic").expect("granted").token() > held.token);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_process_stays_behind_waiting_for_a_standby() {
+    const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let options = PostgresOptions::new().set("synchronous_standby_names", "away");
+    let server = options.set("synchronous_commit", "local").start().expect("a server");
+    server.sql(&schema_sql(&Namespace::default()));
+    let watchdog = Watchdog::start().expect("threads");
+    let backend = connect(&server, &watchdog, Mode::Rows, "postgres").await;
+    let caller = backend.clone();
+    let writing = tokio::spawn(async move { caller.advance(&name("n"), token(1)).await });
+    until("the commit waits", SOON, async || (server.sql(WAITING) == "1").then_some(())).await;
+    writing.abort();
+    writing.await.expect_err("given up");
+    backend.inspect(&name("n")).await.expect("answered on a new connection");
+    until("the process ends", SOON, async || (server.sql(WAITING) == "0").then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_reload_does_not_switch_synchronous_commit_off() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    fixture.server.sql(
+        "CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS
+         $$ BEGIN NEW.revoked_by := current_setting('synchronous_commit') || ' ' || current_setting('work_mem'); RETURN NEW; END $$;
+         CREATE TRIGGER note BEFORE INSERT ON leasehold.leases FOR EACH ROW EXECUTE FUNCTION note()",
+    );
+    fixture.server.sql("ALTER SYSTEM SET synchronous_commit = off");
+    fixture.server.sql("ALTER SYSTEM SET work_mem = '77MB'");
+    fixture.server.sql("SELECT pg_reload_conf()");
+    let mut round = 0;
+    let (seen, _) = until("the session has reloaded", SOON, async || {
+        round += 1;
+        grant(&fixture.backend, &format!("n{round}"), TTL).await;
+        Some(fixture.field(&format!("n{round}"), "revoked_by")).filter(|seen| seen.ends_with("77MB"))
+    })
+    .await;
+    assert_eq!(seen, "on 77MB");
+}
+
+#[tokio::test]
+async fn short_processes_collect_old_rows() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    fixture.server.sql(
+        "INSERT INTO leasehold.leases (name, token, token_at, expires_at, acquired_at)
+         SELECT 'old' || n, n, 'epoch', 'epoch', 'epoch' FROM generate_series(1, 17000) AS n;
+         ANALYZE leasehold.leases",
+    );
+    let backend = connect(&fixture.server, &fixture.watchdog, Mode::Rows, "postgres").await;
+    grant(&backend, "n", Duration::from_secs(60)).await;
+    backend.close().await;
+    let left: u32 = fixture.server.sql("SELECT count(*) FROM leasehold.leases").parse().expect("a number");
+    assert!(left < 16_000, "{left} rows are left");
+}
