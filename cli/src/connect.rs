@@ -71,6 +71,9 @@ pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Dur
 /// Pause between two tries of a [`Patience::Retry`].
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// The longest timeout that a store takes.
+const GIVEN_MAX: Duration = Duration::from_secs(60);
+
 /// What to do when the store refuses the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
@@ -89,7 +92,9 @@ pub(crate) async fn client(
     patience: Patience,
 ) -> Result<LeaseClient, Failure> {
     let context = watchdog.context();
-    let until = context.now() + op_timeout;
+    let limit = op_timeout.max(given_timeout(store, &["connect_timeout", "connectTimeout", "loginTimeout"]));
+    let op_timeout_of_calls = op_timeout.max(given_timeout(store, &["op_timeout"]));
+    let until = context.now() + limit;
     let registry = Registry::default();
     let mut refused = None;
     loop {
@@ -99,7 +104,7 @@ pub(crate) async fn client(
             () = context.sleep_until(until) => match refused {
                 // What was told before says more than the silence since.
                 Some(refused) => Err(refused),
-                None => return Err(silent(store, op_timeout)),
+                None => return Err(silent(store, limit)),
             },
         };
         match connected {
@@ -109,9 +114,24 @@ pub(crate) async fn client(
                 refused = Some(ConnectError::Backend(e));
                 context.sleep_until(context.now() + RETRY_PAUSE).await;
             }
-            connected => return made(connected, store, watchdog, op_timeout),
+            connected => return made(connected, store, watchdog, op_timeout_of_calls),
         }
     }
+}
+
+/// The longest of these timeouts that the URL sets: the program's own limit must not cut it short. The store refuses a
+/// bad value.
+fn given_timeout(store: &Store, names: &[&str]) -> Duration {
+    let is_postgres = store.url.scheme().starts_with("postgres");
+    let given = store.url.params().iter().filter(|(name, _)| names.contains(&name.as_str()));
+    let times = given.filter_map(|(name, value)| match value.parse() {
+        // As in libpq and JDBC: seconds, and zero for no limit.
+        Ok(0) if is_postgres && name != "op_timeout" => Some(GIVEN_MAX),
+        Ok(seconds) if is_postgres && name != "op_timeout" => Some(Duration::from_secs(seconds)),
+        Ok(ms) => Some(Duration::from_millis(ms)),
+        Err(_) => crate::duration::parse(value).ok(),
+    });
+    times.max().unwrap_or_default().min(GIVEN_MAX)
 }
 
 fn silent(store: &Store, op_timeout: Duration) -> Failure {

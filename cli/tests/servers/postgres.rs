@@ -204,3 +204,15 @@ fn a_server_is_judged_in_every_mode() {
         assert!(ran.code == 0 && ran.stdout.contains("7 passed; 0 failed; 0 ignored"), "{url}: {ran:?}");
     }
 }
+
+/// A server that wakes up on demand answers later than the program's own limit; the URL allows for that.
+#[test]
+fn a_connect_timeout_in_the_url_is_honoured() {
+    use leasehold_testkit::proxy::{Action, When};
+    let (bench, server) = (Bench::new(), server());
+    let link = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
+    let late = link.once(When::request(), Action::Delay(std::time::Duration::from_secs(6)));
+    let url = format!("postgres:///?host=127.0.0.1&port={}&user=postgres&connect_timeout=20", link.port());
+    let ran = ran(&bench, &url, &["-n", "j", "--", "true"]);
+    assert_eq!((ran.code, late.hits()), (0, 1), "{ran:?}");
+}
