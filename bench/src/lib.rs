@@ -24,6 +24,7 @@ pub mod memory;
 mod packets;
 pub mod place;
 pub mod postgres;
+pub mod postgres_budget;
 pub mod redis;
 pub mod report;
 pub mod sqlite;

@@ -15,6 +15,7 @@ const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
 
+postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
 Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
 etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with each COUNT
 
@@ -33,6 +34,7 @@ const STORES: &[(&str, Measure)] = &[
     ("etcd", etcd::measure),
     ("zk", zk::measure),
     ("postgres", postgres::measure),
+    ("postgres-budget", leasehold_bench::postgres_budget::measure),
 ];
 
 #[derive(Debug, Default)]
