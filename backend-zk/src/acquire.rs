@@ -17,6 +17,7 @@ use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::decide::{Decision, Line};
 use crate::error::{Does, Failure, busy, exhausted, refused};
 use crate::keys::{Place, Tag};
+use crate::pool::{Seat, millis};
 use crate::record::NodeRecord;
 use crate::session::Session;
 use crate::table::{Entry, Kind, Unclear};
@@ -135,7 +136,7 @@ impl Store {
                 }
             };
         }
-        let session = self.pool.join(&self.link, OP, request.store_ttl, give_up).await?;
+        let session = self.join(OP, request, asking, give_up).await?;
         if self.table.is_unclear(tag) || self.contended.is_met(name, self.link.now()) {
             let line = match self.line(&session, OP, name, true, give_up).await {
                 Err(Failure::SessionOver) => return Ok(Tried::SessionEnded),
@@ -153,6 +154,14 @@ impl Store {
             self.outdated(OP, made.known, made.seen.as_ref(), give_up).await?;
             return Ok(Tried::Again);
         }
+        if made.entry.place.is_worn() {
+            let line = self.leave_worn(OP, made, give_up).await?;
+            let occupant = self.occupant(&session, OP, name, &line, give_up).await;
+            return Ok(match occupant.map_err(|failure| failure.into_error(OP))? {
+                Occupant::Nobody => Tried::Freed,
+                occupant => Tried::Held(occupant.contention()),
+            });
+        }
         let Made { entry, line, sent, .. } = made;
         match line.decide(entry.place) {
             Decision::Granted if line.foreign.is_none() => self.grant(request, entry, sent, give_up).await,
@@ -168,6 +177,42 @@ impl Store {
                 self.refuse(request, entry, &line, give_up).await
             }
         }
+    }
+
+    /// The session that has room for this owner's node. After an unknown outcome that is the lane of the earlier attempt.
+    async fn join(
+        &self,
+        op: &'static str,
+        request: &AcquireRequest,
+        asking: &mut Asking<'_>,
+        give_up: BootTime,
+    ) -> Result<Arc<Session>, BackendError> {
+        let earlier = asking.seat.clone().or_else(|| self.table.unclear_seat(asking.tag));
+        let seat = match earlier.filter(|seat| seat.key.ttl_ms == millis(request.store_ttl)) {
+            Some(seat) => seat,
+            None => self.pool.seat(
+                op,
+                request.store_ttl,
+                self.keys.dir(&request.name).len() + 1 + Place::BYTES_MAX,
+            )?,
+        };
+        let key = asking.seat.insert(seat).key;
+        self.pool.join(&self.link, op, key, give_up).await
+    }
+
+    /// Deletes a node at the end of the sequence counter, and its directory if that is empty. Returns the rest of the queue.
+    async fn leave_worn(
+        &self,
+        op: &'static str,
+        made: Made,
+        give_up: BootTime,
+    ) -> Result<Line, BackendError> {
+        let Made { entry, mut line, .. } = made;
+        line.places.retain(|place| *place != entry.place);
+        let (session, name) = (Arc::clone(&entry.session), entry.name.clone());
+        self.take_back(entry, give_up).await?;
+        self.renew_directory(op, &session, &name, &line, give_up).await?;
+        Ok(line)
     }
 
     /// Forgets this owner's last node if it is gone, and fails if not. Others see a delete before the sweeper gets its reply.
@@ -187,12 +232,12 @@ impl Store {
         }
     }
 
-    /// Stands in line, without asking whether that is enough.
+    /// Stands in line, without asking whether that is enough. None while the directory takes no waiters ([`crate::wear`]).
     pub(crate) async fn queue(
         self: &Arc<Self>,
         op: &'static str,
         request: &AcquireRequest,
-    ) -> Result<Place, BackendError> {
+    ) -> Result<Option<Place>, BackendError> {
         let give_up = self.link.give_up(Duration::MAX);
         let (name, tag) = (&request.name, Tag::of(&request.owner));
         let mut asking = Asking::new(self, tag, false);
@@ -200,7 +245,7 @@ impl Store {
             if let Some(entry) = self.table.entry(tag, name) {
                 self.forget_deleted(op, &entry, give_up).await?;
             }
-            let session = self.pool.join(&self.link, op, request.store_ttl, give_up).await?;
+            let session = self.join(op, request, &mut asking, give_up).await?;
             if self.table.is_unclear(tag) {
                 let line =
                     self.line(&session, op, name, true, give_up).await.map_err(|f| f.into_error(op))?;
@@ -208,15 +253,18 @@ impl Store {
                 if let Some(entry) = self.find_own(op, request, tag, &session, &line, give_up).await? {
                     let place = entry.place;
                     self.table.put(entry);
-                    return Ok(place);
+                    return Ok(Some(place));
                 }
             }
             let Some(made) = self.make(op, request, &session, &mut asking, give_up).await? else { continue };
             asking.settled();
+            if made.entry.place.is_worn() {
+                return self.leave_worn(op, made, give_up).await.map(|_| None);
+            }
             if made.is_current() {
                 let place = made.entry.place;
                 self.table.put(made.entry);
-                return Ok(place);
+                return Ok(Some(place));
             }
             self.take_back(made.entry, give_up).await?;
             self.outdated(op, made.known, made.seen.as_ref(), give_up).await?;
@@ -240,7 +288,7 @@ impl Store {
         }
         let record = NodeRecord {
             meta: known.meta,
-            ttl_ms: session.class,
+            ttl_ms: session.key.ttl_ms,
             acquired_ms: self.link.context.clock().unix_micros() / 1_000,
             granted: None,
             info: request.holder_info.clone(),
@@ -282,6 +330,7 @@ impl Store {
                     })?;
                     let place = Place { tag, session: session.id, sequence };
                     let entry = self.entry(request, place, &stat, known, session)?;
+                    let entry = Entry { _seat: asking.seat.clone(), ..entry };
                     return match looked.map_err(|error| self.link.told(op, Does::Read, error)) {
                         Ok((children, seen)) => {
                             Ok(Some(Made { entry, line: Line::new(children), sent, known, seen }))
@@ -347,6 +396,7 @@ impl Store {
             token: token.unwrap_or(Token::new(1).map_err(|_| exhausted(OP))?),
             meta_zxid: known.mzxid,
             session: Arc::clone(session),
+            _seat: None,
             expires: BootTime::MAX,
             kind: Kind::Waiting,
             was_held: false,
@@ -464,8 +514,10 @@ impl Store {
             return Ok(None);
         };
         let known = self.known(op, give_up).await?;
+        let seat = self.table.unclear_seat(tag);
         self.table.settled(tag);
-        Ok(Some(Entry {
+        let entry = Entry {
+            _seat: seat,
             name: name.clone(),
             path: self.path(name, found.place),
             place: found.place,
@@ -477,7 +529,11 @@ impl Store {
             kind: Kind::Waiting,
             was_held: false,
             keep_until: BootTime::ZERO,
-        }))
+        };
+        if entry.place.is_worn() {
+            return self.take_back(entry, give_up).await.map(|()| None);
+        }
+        Ok(Some(entry))
     }
 
     /// Looks before anything is written: for nodes of this owner that nobody has seen, and for others.
@@ -530,6 +586,7 @@ struct Asking<'a> {
     tag: Tag,
     /// The session over which a node was asked for, as long as nobody knows what came of it.
     open: Option<Arc<Session>>,
+    seat: Option<Arc<Seat>>,
     /// The caller learns that the outcome is unknown. Whoever dropped the attempt learns nothing, and asks for nothing.
     is_told: bool,
     /// Whether it asks for the name, and not for a place in its line alone.
@@ -539,7 +596,7 @@ struct Asking<'a> {
 impl<'a> Asking<'a> {
     fn new(store: &'a Store, tag: Tag, may_hold: bool) -> Self {
         store.table.asking(tag);
-        Asking { store, tag, open: None, is_told: false, may_hold }
+        Asking { store, tag, open: None, seat: None, is_told: false, may_hold }
     }
 
     fn on(&mut self, session: &Arc<Session>) {
@@ -557,7 +614,12 @@ impl Drop for Asking<'_> {
         let unclear = self.open.as_ref().map(|session| {
             // As long as a grant stays that nobody renews.
             let kept_for = if self.is_told { session.granted } else { Duration::ZERO };
-            Unclear { since: now, kept_until: now + kept_for, may_hold: self.may_hold }
+            Unclear {
+                seat: self.seat.clone(),
+                since: now,
+                kept_until: now + kept_for,
+                may_hold: self.may_hold,
+            }
         });
         self.store.table.asked(self.tag, unclear);
         if let Some(session) = &self.open {

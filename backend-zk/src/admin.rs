@@ -12,6 +12,7 @@ use crate::backend::ZkBackend;
 use crate::calls::{not_ours, shown};
 use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
+use crate::kept::refuse_long_note;
 use crate::record::Meta;
 use crate::tokens::{HEADROOM, raised};
 
@@ -128,12 +129,20 @@ impl Store {
         if request.keep_for > self.profile.ttl_max {
             return Err(self.keeps_not_so_long(OP, request.keep_for));
         }
+        refuse_long_note(OP, request)?;
         for _ in 0..TRIES_MAX {
             let session = self.pool.control(&self.link, OP, give_up).await?;
             let line = self.line(&session, OP, name, true, give_up).await.map_err(|f| f.into_error(OP))?;
             let occupant = self.occupant(&session, OP, name, &line, give_up).await;
             let found = match occupant.map_err(|failure| failure.into_error(OP))? {
                 Occupant::Holder(found) if found.token == request.token => found,
+                Occupant::Kept(_, token) if token == request.token => {
+                    match self.force_kept(OP, &session, request, give_up).await {
+                        Ok(released) => return Ok(released),
+                        Err(Failure::NoNode | Failure::BadVersion) => continue,
+                        Err(failure) => return Err(failure.into_error(OP)),
+                    }
+                }
                 other => return Ok(not_ours(other)),
             };
             // A session for each node that is to outlive us; both at once, since sessions take their time.

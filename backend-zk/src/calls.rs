@@ -81,6 +81,11 @@ impl Store {
                 ending.gone();
                 self.release_unknown(request, tag, give_up).await
             }
+            // No session could be opened for the kept name. The node stays, and the sweeper tries again.
+            Err(Failure::Error(error)) if !keep_for.is_zero() && error.is_retryable() => {
+                drop(ending);
+                Err(error.with_unknown_effect())
+            }
             Err(failure) => {
                 if failure.is_unknown() {
                     drop(ending);
@@ -187,7 +192,9 @@ pub(crate) fn shown(name: LeaseName, line: &Line, occupant: &Occupant) -> Inspec
             inspection.free_in = Some(found.record.ttl());
             inspection.holders.push(found.view());
         }
-        Occupant::Kept(left) => inspection.free_in = Some(*left),
+        Occupant::Kept(left, token) => {
+            (inspection.free_in, inspection.token_floor) = (Some(*left), Some(*token))
+        }
     }
     inspection
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
 
 use crate::SCHEME;
+use crate::foreign::Foreign;
 
 /// How to reach the servers. Made by [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]
@@ -25,6 +26,9 @@ pub struct ZkConfig {
     /// The servers' `tickTime`. On an ensemble a session is longer than its ttl by so much, and by the time that its client
     /// may be silent (2 s at most). Default 2 s.
     pub tick: Duration,
+    /// The servers' `maxClientCnxns`, or 0 for no limit. Waiters give up their connection when other processes of this host
+    /// use two thirds of it. Default 60.
+    pub max_client_cnxns: u32,
     /// How long one try to connect may take. Default 2 s.
     pub connect_timeout: Duration,
     /// How long one call may take; an acquire at most its ttl. Default 2 s.
@@ -70,11 +74,14 @@ impl ZkConfig {
     pub const ROOT: &'static str = "/leasehold";
     /// Default of [`ZkConfig::tick`]: that of the servers.
     pub const TICK: Duration = Duration::from_secs(2);
+    /// Default of [`ZkConfig::max_client_cnxns`]: that of the servers.
+    pub const MAX_CLIENT_CNXNS: u32 = 60;
     /// The port of an endpoint that names none.
     pub const PORT: u16 = 2181;
     /// The parameters that [`ZkConfig::from_params`] knows.
     pub const PARAMS: &'static [&'static str] = &[
         "connect_timeout",
+        "max_client_cnxns",
         "op_timeout",
         "password_file",
         "tick",
@@ -94,6 +101,7 @@ impl ZkConfig {
             password: None,
             root: Self::ROOT.to_owned(),
             tick: Self::TICK,
+            max_client_cnxns: Self::MAX_CLIENT_CNXNS,
             connect_timeout: Self::CONNECT_TIMEOUT,
             op_timeout: Self::OP_TIMEOUT,
             tls: TlsConfig::default(),
@@ -107,11 +115,14 @@ impl ZkConfig {
     /// | parameter | values | default |
     /// |---|---|---|
     /// | `connect_timeout`, `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
+    /// | `max_client_cnxns` | the servers' `maxClientCnxns`; `0` for no limit | `60` |
     /// | `password_file` | a file whose first line is the password | |
     /// | `tick` | the servers' `tickTime`, as the times above | `2s` |
     /// | `tls_ca`, `tls_cert`, `tls_key` | PEM files | |
     /// | `tls_server_name` | the name in the servers' certificates | the host |
     /// | `tls_insecure` | `1` trusts any certificate | `0` |
+    ///
+    /// The [crate's documentation](crate) lists the parameters of other clients that are understood too.
     ///
     /// # Errors
     /// [`ConfigError`].
@@ -138,17 +149,33 @@ impl ZkConfig {
             config.user = Some(user).filter(|user| !user.is_empty());
             config.password = password.map(Secret::new);
         }
-        for param in PARAMS.read(params) {
-            config.set(&param?)?;
+        let (foreign, own): (Vec<_>, Vec<_>) =
+            params.into_iter().partition(|(name, _)| Self::is_foreign_param(name.as_ref()));
+        config.set_all(own)?;
+        for (name, value) in foreign {
+            Foreign::of(name.as_ref()).map_or(Ok(()), |param| param.apply(&mut config, value.as_ref()))?;
         }
         config.validate()?;
         Ok(config)
+    }
+
+    /// Whether this is a parameter of another ZooKeeper client that [`ZkConfig::from_params`] honours, or refuses with a remedy.
+    pub fn is_foreign_param(name: &str) -> bool {
+        Foreign::of(name).is_some()
+    }
+
+    pub(crate) fn set_all<K: AsRef<str>, V: AsRef<str>>(
+        &mut self,
+        params: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<(), ConfigError> {
+        PARAMS.read(params).try_for_each(|param| self.set(&param?))
     }
 
     fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
         match param.name() {
             "connect_timeout" => self.connect_timeout = param.time()?,
             "op_timeout" => self.op_timeout = param.time()?,
+            "max_client_cnxns" => self.max_client_cnxns = param.number("a number, or 0 for no limit")?,
             "tick" => self.tick = param.time()?,
             "password_file" => self.password = Some(param.password_file()?),
             _ => self.tls.set(param)?,
@@ -204,6 +231,7 @@ impl fmt::Debug for ZkConfig {
             .field("login", &self.user.is_some())
             .field("root", &self.root)
             .field("tick", &self.tick)
+            .field("max_client_cnxns", &self.max_client_cnxns)
             .field("connect_timeout", &self.connect_timeout)
             .field("op_timeout", &self.op_timeout)
             .field("tls", &self.tls)

@@ -6,7 +6,7 @@
 //! searched for what nobody knows ([`crate::sweep`]), which is deleted (I7).
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{join, join4};
@@ -18,6 +18,7 @@ use leasehold_core::{
 use zookeeper_client::Client;
 
 use crate::ZkConfig;
+use crate::bounds::recheck;
 use crate::decide::Line;
 use crate::error::{Does, Failure, exhausted, refused};
 use crate::keys::{KEPT, Keys, NOTE, Place, Tag};
@@ -35,9 +36,11 @@ pub(crate) const TRIES_MAX: usize = 5;
 const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The shortest session that is asked for: below it an ordinary network looks dead.
 const SESSION_MIN: Duration = Duration::from_millis(250);
-/// What is asked for instead where the servers do not answer in that time. Bounds are round numbers, and the longest that
-/// is usual is that of stock servers: who is asked for a little less says its own.
-const SESSIONS_MIN: [Duration; 3] = [SESSION_MIN, Duration::from_millis(990), Duration::from_millis(3_900)];
+/// Asked for first: a little less than the shortest session of stock servers, which answer with their bound. A client connects
+/// within its session's time or not at all, so shorter ones fail when many clients start at once.
+const BELOW_STOCK: Duration = Duration::from_millis(3_900);
+/// Asked for next. Bounds are round numbers; the shortest is repeated, since the servers may have been slow just then.
+const SESSIONS_MIN: [Duration; 3] = [SESSION_MIN, Duration::from_millis(990), SESSION_MIN];
 /// No node has this version: a write that expects it is refused, for want of a right or for its version.
 const NO_VERSION: i32 = -2;
 
@@ -50,6 +53,8 @@ pub(crate) struct Store {
     pub(crate) table: Arc<Table>,
     pub(crate) profile: Profile,
     pub(crate) contended: Contended,
+    /// Whether this host is short of connections, and until when waiters trust that.
+    pub(crate) crowded: Mutex<(bool, BootTime)>,
     /// For tests: ends are not carried out, as if their answers were lost.
     pub(crate) keeps_ends: std::sync::atomic::AtomicBool,
     /// Tells waiters that the backend is closed.
@@ -78,8 +83,8 @@ impl Found {
 pub(crate) enum Occupant {
     Nobody,
     Holder(Found),
-    /// Nobody has it, and it stays taken so long.
-    Kept(Duration),
+    /// Nobody has it, and it stays taken so long after the grant with this token.
+    Kept(Duration, Token),
 }
 
 impl Occupant {
@@ -95,7 +100,7 @@ impl Occupant {
             // It was freed while we looked.
             Occupant::Nobody => Contention::default(),
             Occupant::Holder(found) => Contention::new(Some(found.view()), Some(found.record.ttl())),
-            Occupant::Kept(left) => Contention::new(None, Some(*left)),
+            Occupant::Kept(left, _) => Contention::new(None, Some(*left)),
         }
     }
 }
@@ -109,19 +114,20 @@ impl Store {
     ) -> Result<Arc<Self>, BackendError> {
         const OP: &str = CONNECT;
         let link = Arc::new(Link::new(config, context.clone()).await?);
+        // One after the other, so that the server counts one connection at a time.
+        let shortest = shortest_session(&link, link.now() + link.config.connect_timeout).await?;
         let give_up = link.now() + link.config.connect_timeout;
         let sent = link.now();
         let wanted = Wanted { timeout: SESSION_MAX, silence: None, is_detached: false };
         let first = link.connect(OP, wanted, give_up).await?;
         let longest = first.session_timeout();
         let give_up = link.now() + link.config.connect_timeout;
-        let shortest = shortest_session(&link, give_up).await?;
-        let give_up = link.now() + link.config.connect_timeout;
         let slack = match is_ensemble(&link, &first, give_up).await? {
             true => Slack::of_ensemble(link.config.tick, link.config.op_timeout),
             false => Slack::NONE,
         };
         refuse_old(&link, &first, link.now() + link.config.connect_timeout).await?;
+        crate::acl::inherit(&link, &first, link.now() + link.config.connect_timeout).await?;
         let profile = bounded(profile, shortest, longest, slack)?;
         let store = Arc::new(Store {
             keys: Keys::new(&link.config.root),
@@ -130,6 +136,7 @@ impl Store {
             table: Arc::default(),
             profile,
             contended: Contended::default(),
+            crowded: Mutex::new((false, BootTime::ZERO)),
             keeps_ends: std::sync::atomic::AtomicBool::new(false),
             closing: tokio::sync::watch::Sender::new(false),
             link,
@@ -139,6 +146,7 @@ impl Store {
         store.try_rights(OP, give_up).await?;
         drop(context.io().spawn(sweep(Arc::downgrade(&store), Arc::clone(&store.table), context.clone())));
         drop(context.io().spawn(mend(Arc::downgrade(&store), Arc::clone(&store.link))));
+        drop(context.io().spawn(recheck(Arc::downgrade(&store), Arc::clone(&store.link))));
         Ok(store)
     }
 
@@ -276,7 +284,7 @@ impl Store {
         // By the wall clocks of a server and of ours: for people, and for a waiter that is told of the end anyway.
         let now_ms = self.link.context.clock().unix_micros() / 1_000;
         let since_ms = now_ms.saturating_sub(u64::try_from(stat.ctime).unwrap_or(0));
-        Ok(Occupant::Kept(Duration::from_millis(kept.for_ms.saturating_sub(since_ms).max(1))))
+        Ok(Occupant::Kept(Duration::from_millis(kept.for_ms.saturating_sub(since_ms).max(1)), kept.token))
     }
 
     pub(crate) fn path(&self, name: &LeaseName, place: Place) -> String {
@@ -320,6 +328,7 @@ impl Drop for Store {
         // Those who work in the background sleep without a hold on the store.
         self.table.ring();
         self.link.unanswered.notify_one();
+        self.link.reconnected.notify_one();
     }
 }
 
@@ -331,45 +340,36 @@ pub(crate) fn lacking(error: BackendError, op: &'static str, right: &str) -> Bac
 /// This login lacks these rights.
 fn lacks(op: &'static str, rights: &str) -> BackendError {
     let message = format!(
-        "this login may not {rights}: it needs create, read, write and delete on all nodes of the store (cdrw). Give it what is missing, or use the login that made them"
+        "this login may not {rights}: it needs create, read, write and delete on all nodes of the store (cdrw). Give it what is missing, or use the login that made them. New nodes inherit the root's ACL; its digest entries only if their creator has the admin permission on the root (cdrwa)"
     );
     refused(op, ErrorKind::PermissionDenied, message)
 }
 
 /// The shortest session that the servers give, or [`SESSION_MIN`] where that is not known.
 async fn shortest_session(link: &Link, give_up: BootTime) -> Result<Duration, BackendError> {
-    let mut last = None;
-    for (tried, asked) in SESSIONS_MIN.into_iter().enumerate() {
-        // Each has its share of the time that is left.
-        let now = link.now();
-        let share = give_up.since(now) / (SESSIONS_MIN.len() - tried) as u32;
-        match session_given(link, asked, now + share).await {
+    let given = session_given(link, BELOW_STOCK, give_up).await?;
+    if given > BELOW_STOCK {
+        return Ok(given);
+    }
+    let give_up = link.now() + link.config.connect_timeout;
+    for asked in SESSIONS_MIN {
+        // Where two tries of that length fail, more of them only keep the servers busy.
+        match session_given(link, asked, give_up.min(link.now() + asked * 2)).await {
             Ok(given) if given > asked => return Ok(given),
-            Ok(_) => {
-                // Their bound is not above. Those before had no answer, since the servers or the way to them were slow just
-                // then, or always are: once more.
-                for asked in SESSIONS_MIN[..tried].iter().rev() {
-                    match session_given(link, *asked, give_up).await {
-                        Ok(given) if given > *asked => return Ok(given),
-                        Ok(_) => {}
-                        Err(_) => break,
-                    }
-                }
-                return Ok(SESSION_MIN);
-            }
-            Err(error) => last = Some(error),
+            Ok(_) if asked == SESSION_MIN => break,
+            Ok(_) | Err(_) => {}
         }
     }
-    Err(last.unwrap_or_else(|| refused(CONNECT, ErrorKind::Other, "no session was asked for")))
+    Ok(SESSION_MIN)
 }
 
 /// How long a session is that the servers give to whom asks for `asked`.
 async fn session_given(link: &Link, asked: Duration, give_up: BootTime) -> Result<Duration, BackendError> {
-    // The client connects within the session's time or not at all: where two tries of that length fail, more of them only
-    // keep the servers busy.
-    let give_up = give_up.min(link.now() + asked * 2);
     let wanted = Wanted { timeout: asked, silence: None, is_detached: false };
-    Ok(link.connect(CONNECT, wanted, give_up).await?.session_timeout())
+    let client = link.connect(CONNECT, wanted, give_up).await?;
+    let given = client.session_timeout();
+    link.hang_up(client, link.now() + link.config.connect_timeout / 4).await;
+    Ok(given)
 }
 
 /// Refuses a server older than 3.6. Clients are not told the version, so this tries a multi-read, which every acquire needs.

@@ -1,7 +1,7 @@
 //! Who holds a name, from the names of its nodes alone: no I/O.
 //!
-//! The place with the lowest sequence holds. Sequences are numbers of the directory: 32 bits that wrap around, so that
-//! "lower" is told by their distance. All that live at one time are far closer together than half of the numbers.
+//! The place with the lowest sequence holds. At the end of its counter a directory also gives out negative sequences
+//! ([`crate::wear`]), which come last: so "lower" is told by distance.
 //! A name that is kept without an owner comes before all places.
 
 use crate::keys::{KEPT, NOTE, Place, Tag};
@@ -110,7 +110,7 @@ mod tests {
             (&[4, 3], &[KEPT], 4, behind(3, 2)),
             (&[5], &[], 3, Decision::Gone),
             (&[], &[], 3, Decision::Gone),
-            // The numbers wrap around: the last of them comes before the first.
+            // The counter overflows: the last of them comes before the first.
             (&[i32::MIN, i32::MAX], &[], i32::MAX, Decision::Granted),
             (&[i32::MIN, i32::MAX], &[], i32::MIN, behind(i32::MAX, 1)),
             (&[-1, 0, -2], &[], 0, behind(-1, 2)),

@@ -79,7 +79,7 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
         Error::AuthFailed => (
             PermissionDenied,
             refused,
-            "the servers refuse the login, or want one: write zk://USER:PASSWORD@HOST",
+            "the servers require authentication: write zk://USER:PASSWORD@HOST for the digest scheme. SASL (Kerberos, DIGEST-MD5) is not supported",
         ),
         // why: there was no connection to send it on.
         Error::NoHosts => {
@@ -125,6 +125,12 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
         _ => (Other, does.unanswered(), "the client of ZooKeeper failed"),
     };
     Failure::Error(BackendError::new(kind, effect, SCHEME, op, message).with_source(error))
+}
+
+/// The servers refuse the user and password that were given.
+pub(crate) fn login_refused(op: &'static str) -> BackendError {
+    let message = "the servers refuse digest authentication. They may require SASL (Kerberos, DIGEST-MD5), which is not supported: allow the digest scheme in enforce.auth.schemes";
+    refused(op, ErrorKind::PermissionDenied, message)
 }
 
 /// The session that a call needs is over.

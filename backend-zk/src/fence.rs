@@ -2,8 +2,8 @@
 //!
 //! 1. `ROOT/fence/NAME` names the mark that counts: a node below it with a name of its own, drawn at random when it was
 //!    made. Mark and name are made in one transaction.
-//! 2. The mark holds the highest token seen. Every write sets it, comparing its version, in one transaction with the
-//!    value.
+//! 2. The mark holds the highest token seen. Every write compares its version in one transaction with the value, and only a
+//!    larger token changes it: writes under one token do not conflict.
 //! 3. A version begins at zero again when a node is deleted and made anew, and a late writer that had read version 0
 //!    would meet it. But the new mark has another name: such a write finds no node, and reads again.
 //!
@@ -17,7 +17,7 @@ use leasehold_core::{
     BackendError, BootTime, Fenced, FencedStore, FencedValue, LeaseName, OwnerId, Stale, Token, async_trait,
     refuse_fenced,
 };
-use zookeeper_client::{Client, CreateMode, MultiWriteError};
+use zookeeper_client::{Client, CreateMode, MultiWriteError, MultiWriter};
 
 pub use multi::{FenceError, fenced_multi};
 
@@ -35,6 +35,16 @@ struct Mark {
     path: String,
     highest: Token,
     version: i32,
+}
+
+impl Mark {
+    /// Adds the operation that fails the transaction if the mark has changed, and raises the mark to `token`.
+    fn guard(&self, writer: &mut MultiWriter<'_>, token: Token) -> Result<(), zookeeper_client::Error> {
+        if token == self.highest {
+            return writer.add_check_version(&self.path, self.version);
+        }
+        writer.add_set_data(&self.path, digits(token.get()).as_bytes(), Some(self.version))
+    }
 }
 
 /// What is to be written beside the mark.
@@ -133,33 +143,28 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Option<Mark>, BackendError> {
         let fence = self.keys.fence(name);
-        for _ in 0..TRIES_MAX {
-            let naming = async {
-                let (synced, read) =
-                    futures_util::future::join(client.sync(&fence), client.get_data(&fence)).await;
-                synced.and(read)
-            };
-            let id = match self.link.call(op, Does::Read, give_up, naming).await {
-                Ok((text, _)) => text,
-                Err(Failure::NoNode) => return Ok(None),
-                Err(failure) => return Err(failure.into_error(op).with_name(name)),
-            };
-            let id = String::from_utf8(id).ok().filter(|id| is_id(id));
-            let id = id.ok_or_else(|| corrupt(op, "node of the fencing mark").with_name(name))?;
-            let path = format!("{fence}/{id}");
-            let reading = async { client.get_data(&path).await };
-            match self.link.call(op, Does::Read, give_up, reading).await {
-                Ok((text, stat)) => {
-                    let highest =
-                        undigits(&text).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
-                    return Ok(Some(Mark { path, highest, version: stat.version }));
-                }
-                // Made anew in between.
-                Err(Failure::NoNode) => {}
-                Err(failure) => return Err(failure.into_error(op).with_name(name)),
+        let naming = async {
+            let (synced, read) =
+                futures_util::future::join(client.sync(&fence), client.get_data(&fence)).await;
+            synced.and(read)
+        };
+        let id = match self.link.call(op, Does::Read, give_up, naming).await {
+            Ok((text, _)) => text,
+            Err(Failure::NoNode) => return Ok(None),
+            Err(failure) => return Err(failure.into_error(op).with_name(name)),
+        };
+        let id = String::from_utf8(id).ok().filter(|id| is_id(id));
+        let id = id.ok_or_else(|| corrupt(op, "node of the fencing mark").with_name(name))?;
+        let path = format!("{fence}/{id}");
+        let reading = async { client.get_data(&path).await };
+        match self.link.call(op, Does::Read, give_up, reading).await {
+            Ok((text, stat)) => {
+                let highest = undigits(&text).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
+                Ok(Some(Mark { path, highest, version: stat.version }))
             }
+            Err(Failure::NoNode) => Ok(None),
+            Err(failure) => Err(failure.into_error(op).with_name(name)),
         }
-        Err(busy(op).with_name(name))
     }
 
     async fn values(
@@ -192,7 +197,12 @@ impl Store {
             let client = self.reader(op, give_up).await?;
             let Some(mark) = self.mark(op, &client, name, give_up).await? else {
                 match self.make_mark(op, &client, name, token, give_up).await {
-                    Ok(()) | Err(Failure::NodeExists) => {}
+                    Ok(()) => {}
+                    Err(Failure::NodeExists) => {
+                        // Succeeds only if the node is left from a deleted mark: a mark is its child.
+                        let deleting = async { client.delete(&self.keys.fence(name), None).await };
+                        let _ = self.link.call(op, Does::Write, give_up, deleting).await;
+                    }
                     Err(Failure::NoNode) => self.prepare(op, give_up).await?,
                     Err(failure) => return Err(failure.into_error(op).with_name(name)),
                 }
@@ -248,7 +258,7 @@ impl Store {
         let persistent = CreateMode::Persistent.with_acls(self.link.acls());
         let writing = async {
             let mut writer = client.new_multi_writer();
-            writer.add_set_data(&mark.path, digits(token.get()).as_bytes(), Some(mark.version))?;
+            mark.guard(&mut writer, token)?;
             match then {
                 Then::Nothing => {}
                 Then::Put { key, value } => {

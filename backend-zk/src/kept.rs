@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{BackendError, BootTime, ErrorKind, ForceRelease, LeaseName, Token};
+use leasehold_core::{BackendError, BootTime, ErrorKind, ForceRelease, LeaseName, Released, Token};
 use zookeeper_client::{Client, CreateMode};
 
 use crate::core::Store;
@@ -15,9 +15,24 @@ use crate::keys::{KEPT, NOTE, Place};
 use crate::link::Wanted;
 use crate::pool::millis;
 use crate::record::{Kept, Note};
+use crate::session::Session;
 
 /// How long a note is there, where the servers give sessions of that length.
 const NOTE_FOR: Duration = Duration::from_secs(120);
+/// Most bytes of author and reason. Escaped, they stay below the servers' `jute.maxbuffer`.
+const NOTE_BYTES_MAX: usize = 128 * 1024;
+
+/// A server closes the connection on a request that is too large, without saying why.
+pub(crate) fn refuse_long_note(op: &'static str, request: &ForceRelease) -> Result<(), BackendError> {
+    let bytes = request.by.len() + request.reason.len();
+    if bytes <= NOTE_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "author and reason have {bytes} bytes, and the limit is {NOTE_BYTES_MAX} (jute.maxbuffer): shorten the reason; nothing was released"
+    );
+    Err(refused(op, ErrorKind::ConfigInvalid, message))
+}
 
 impl Store {
     /// Ends the holder's place and leaves the name taken without an owner, in one transaction: the name is never free
@@ -59,6 +74,42 @@ impl Store {
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };
         self.link.call(op, Does::Write, give_up, writing).await.map(drop)
+    }
+
+    /// Frees a name that is kept after the grant with the request's token, or keeps it for the request's `keep_for` instead.
+    pub(crate) async fn force_kept(
+        &self,
+        op: &'static str,
+        session: &Session,
+        request: &ForceRelease,
+        give_up: BootTime,
+    ) -> Result<Released, Failure> {
+        let client = match request.keep_for.is_zero() {
+            true => session.client()?,
+            false => self.alone(op, request.keep_for, give_up).await?,
+        };
+        let path = format!("{}/{KEPT}", self.keys.dir(&request.name));
+        let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
+        let forcing = async {
+            let (text, read) = client.get_data(&path).await?;
+            if Kept::from_text(&text).is_none_or(|kept| kept.token != request.token) {
+                return Ok(Released::AlreadyReleased);
+            }
+            // The `kept` of a later grant has version 0 too. This write marks the node, and its reply tells which one it is.
+            let marked = client.set_data(&path, &text, Some(read.version)).await?;
+            if marked.czxid != read.czxid {
+                return Ok(Released::AlreadyReleased);
+            }
+            let mut writer = client.new_multi_writer();
+            writer.add_delete(&path, Some(marked.version))?;
+            if !request.keep_for.is_zero() {
+                let kept = Kept { token: request.token, for_ms: millis(request.keep_for) };
+                writer.add_create(&path, kept.to_text().as_bytes(), &ephemeral)?;
+            }
+            writer.commit().await?;
+            Ok(Released::Released)
+        };
+        self.link.call(op, Does::Write, give_up, forcing).await
     }
 
     /// Nothing was done: the servers keep nothing for so long.

@@ -40,11 +40,14 @@ pub(crate) struct Place {
     pub(crate) tag: Tag,
     /// The session that made it.
     pub(crate) session: i64,
-    /// Its place: wraps around at 2³¹, and says nothing about order in time beyond that. Never a token.
+    /// Its position in the queue. The counter ends at 2³¹ - 1 ([`crate::wear`]). Never a token.
     pub(crate) sequence: i32,
 }
 
 impl Place {
+    /// The longest name of a node: tag, session, two separators and a signed sequence.
+    pub(crate) const BYTES_MAX: usize = 16 + 16 + 2 + 11;
+
     /// What comes before the sequence in its name.
     pub(crate) fn prefix(tag: Tag, session: i64) -> String {
         format!("{:016x}.{session:016x}-", tag.0)

@@ -2,9 +2,11 @@
 //!
 #![doc = include_str!("../docs.md")]
 
+mod acl;
 mod acquire;
 mod admin;
 mod backend;
+mod bounds;
 mod calls;
 mod config;
 mod core;
@@ -12,6 +14,7 @@ mod decide;
 mod error;
 pub mod examine;
 mod fence;
+mod foreign;
 #[cfg(test)]
 mod golden;
 mod kept;
@@ -23,12 +26,14 @@ mod pool;
 mod record;
 mod relay;
 mod renew;
+mod servers;
 mod session;
 mod sweep;
 mod table;
 mod tokens;
 mod turn;
 mod waiter;
+mod wear;
 
 pub use backend::ZkBackend;
 pub use config::{Endpoint, ZkConfig};

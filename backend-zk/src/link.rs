@@ -9,6 +9,8 @@
 //!   bounded for sessions that keep names ([`crate::session::Slack`]).
 //! * The client keeps a request while it is not connected, and sends it later: its caller has given up by then, and
 //!   treats the outcome as unknown.
+//! * A silent server takes the client's whole time to connect: a second client tries the servers that answer.
+//! * A server at `maxClientCnxns` closes the connection: it is asked again with backoff, and the error names the limit.
 //! * A server that is there is called not there, because the client gives a short session a short time to connect: whoever
 //!   was there once is asked again.
 //! * A server with Netty (as with TLS) may answer a login before the session that it comes with, which the client does not
@@ -22,8 +24,8 @@
 use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -31,16 +33,21 @@ use futures_util::future::{Either, select};
 use leasehold_backend_common::WithoutSecret;
 use leasehold_core::{BackendContext, BackendError, BootTime, events};
 use tokio::sync::Notify;
-use zookeeper_client::{Acls, Client, SessionState, StateWatcher};
+use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 
-use crate::error::{Does, Failure, closed, native, stopped, timed_out, unreadable};
+use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
 use crate::relay::Relay;
+use crate::servers::{Health, full, jittered, refusal};
 use crate::{SCHEME, ZkConfig};
 
 /// What errors call the making of a store.
 pub(crate) const CONNECT: &str = "connect";
 /// Between two tries of a connect.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The longest pause while the server is at its connection limit.
+const FULL_PAUSE_MAX: Duration = Duration::from_millis(800);
+/// How long a server may take before it counts as silent.
+const SILENT_AFTER: Duration = Duration::from_millis(250);
 
 /// How often a login is tried before nobody is said to be there: half of the tries may be misunderstood.
 const LOGIN_TRIES_MAX: u32 = 12;
@@ -49,8 +56,12 @@ const LOGIN_TRIES_MAX: u32 = 12;
 pub(crate) struct Link {
     pub(crate) config: ZkConfig,
     pub(crate) context: BackendContext,
-    /// As the client wants them: `h1:p1,h2:p2`.
-    endpoints: String,
+    /// What the client connects to, as `host:port`.
+    pub(crate) endpoints: Vec<String>,
+    /// The ACL of new nodes, where the root has one to inherit.
+    pub(crate) acl: OnceLock<Vec<Acl>>,
+    /// Notified when a session has a new connection.
+    pub(crate) reconnected: Arc<Notify>,
     /// What speaks TLS for the client.
     relay: Option<Relay>,
     /// Whether sessions come with their login, because the servers take nothing else before it.
@@ -83,7 +94,9 @@ impl Link {
         Ok(Link {
             config,
             context,
-            endpoints: endpoints.join(","),
+            endpoints,
+            acl: OnceLock::new(),
+            reconnected: Arc::default(),
             relay,
             logs_in_at_once: AtomicBool::new(false),
             unanswered: Arc::default(),
@@ -112,6 +125,7 @@ impl Link {
 
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
+        self.reconnected.notify_one();
     }
 
     /// Calls that were made so far, and sessions.
@@ -120,8 +134,12 @@ impl Link {
     }
 
     /// Whose the nodes are that are made.
-    pub(crate) fn acls(&self) -> Acls<'static> {
-        if self.config.user.is_some() { Acls::creator_all() } else { Acls::anyone_all() }
+    pub(crate) fn acls(&self) -> Acls<'_> {
+        match self.acl.get() {
+            Some(acl) => Acls::new(acl),
+            None if self.config.user.is_some() => Acls::creator_all(),
+            None => Acls::anyone_all(),
+        }
     }
 
     /// One call, until it answers or its time is over. Dropping it leaves at most this request under way.
@@ -138,6 +156,9 @@ impl Link {
 
     /// What an error of the client means. Its words may be the server's, which may repeat the login (I12).
     pub(crate) fn told(&self, op: &'static str, does: Does, error: zookeeper_client::Error) -> Failure {
+        if matches!(error, zookeeper_client::Error::AuthFailed) && self.config.user.is_some() {
+            return login_refused(op).into();
+        }
         match native(op, does, error) {
             Failure::Error(error) => error.without_secret(self.config.password.as_ref()).into(),
             failure => failure,
@@ -194,21 +215,23 @@ impl Link {
     ) -> Result<Client, BackendError> {
         self.refuse_closed(op)?;
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
-        let (mut last, mut tries) = (None, 0);
+        let (mut last, mut tries, mut health) = (None, 0, None);
+        let mut full_pause = None;
         loop {
             if self.now() >= give_up {
                 let late = || timed_out(op, Does::Read, self.config.connect_timeout);
-                return Err(trouble().or(last).unwrap_or_else(late));
+                return Err(full_pause.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
-            let endpoints = self.endpoints.clone();
-            let connector = self.connector(wanted);
-            let opening = self.context.io().spawn(async move { connector.connect(&endpoints).await });
-            let abort = opening.abort_handle();
-            let error = match select(opening, self.context.sleep_until(give_up)).await {
-                Either::Left((Ok(Ok(client)), _)) => match self.log_in(op, client, give_up).await {
+            let began = self.now();
+            let error = match select(pin!(self.open(wanted)), self.context.sleep_until(give_up)).await {
+                Either::Left((Some(Ok(client)), _)) => match self.log_in(op, client, give_up).await {
                     Ok(client) => {
                         self.sessions.fetch_add(1, Ordering::Relaxed);
-                        let following = follow(client.state_watcher(), Arc::clone(&self.unanswered));
+                        let following = follow(
+                            client.state_watcher(),
+                            Arc::clone(&self.unanswered),
+                            Arc::clone(&self.reconnected),
+                        );
                         drop(self.context.io().spawn(following));
                         return Ok(client);
                     }
@@ -218,11 +241,10 @@ impl Link {
                         continue;
                     }
                 },
-                Either::Left((Ok(Err(error)), _)) => error,
+                Either::Left((Some(Err(error)), _)) => error,
                 // The I/O runtime is gone.
-                Either::Left((Err(_), _)) => return Err(stopped(op, Does::Read)),
+                Either::Left((None, _)) => return Err(stopped(op, Does::Read)),
                 Either::Right(_) => {
-                    abort.abort();
                     if self.now() < give_up {
                         return Err(stopped(op, Does::Read));
                     }
@@ -235,18 +257,99 @@ impl Link {
             {
                 continue;
             }
+            // The client reports a server that it gave up waiting for like one that refuses it.
+            let has_failed = matches!(error, zookeeper_client::Error::NoHosts);
+            let patience = wanted.silence.unwrap_or(self.config.op_timeout).min(wanted.timeout / 5 * 2);
+            let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
+            let is_refused = has_failed && !is_slow;
+            if is_refused && (full_pause.is_some() || self.is_near_limit().await) {
+                let pause = full_pause.map_or(PAUSE, |pause: Duration| (pause * 2).min(FULL_PAUSE_MAX));
+                full_pause = Some(pause);
+                self.context.sleep_until((self.now() + jittered(pause)).min(give_up)).await;
+                self.refuse_closed(op)?;
+                continue;
+            }
+            // Through the relay, every failure looks the same, and the relay knows the cause.
+            if is_refused && health.is_none() && self.relay.is_none() {
+                health = Some(self.health((self.now() + SILENT_AFTER).min(give_up)).await);
+            }
             tries += 1;
             let at_once = self.logs_in_at_once.load(Ordering::Acquire);
-            let is_unsure = self.counters().1 > 0 || at_once && tries < LOGIN_TRIES_MAX;
-            let is_silent = matches!(error, zookeeper_client::Error::Timeout);
-            let goes_on = is_silent || matches!(error, zookeeper_client::Error::NoHosts) && is_unsure;
-            let error = self.told(op, Does::Read, error).into_error(op);
+            let is_unsure =
+                self.counters().1 > 0 || full_pause.is_some() || at_once && tries < LOGIN_TRIES_MAX;
+            let refusal = health.as_deref().filter(|_| is_refused).and_then(|health| refusal(op, health));
+            let is_frozen =
+                is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);
+            let is_silent = is_slow || is_frozen || matches!(error, zookeeper_client::Error::Timeout);
+            let goes_on = is_silent || is_refused && is_unsure;
+            let error = refusal.unwrap_or_else(|| self.told(op, Does::Read, error).into_error(op));
             if !goes_on {
                 return Err(trouble().unwrap_or(error));
             }
             // Where nobody answers to the end, it is the time limit that is told.
             last = (!is_silent).then_some(error);
             self.pause(give_up).await;
+        }
+    }
+
+    /// One try to connect. The client picks a server at random and stays with a silent one for its whole timeout, so a second
+    /// client is started without the silent servers. None when the I/O runtime is gone.
+    async fn open(&self, wanted: Wanted) -> Opened {
+        let second = async {
+            let mut patience = SILENT_AFTER;
+            while self.endpoints.len() > 1 && patience <= ZkConfig::TIMEOUT_MAX {
+                self.context.sleep_until(self.now() + SILENT_AFTER).await;
+                let health = self.health(self.now() + patience).await;
+                let heard =
+                    self.endpoints.iter().zip(&health).filter(|(_, health)| **health != Health::Silent);
+                let heard: Vec<&str> = heard.map(|(endpoint, _)| endpoint.as_str()).collect();
+                // The session keeps this list for its reconnects: half of the servers include a member of every quorum.
+                if (health.len().div_ceil(2)..health.len()).contains(&heard.len())
+                    && let opened @ Some(Ok(_)) = self.open_at(heard.join(","), wanted).await
+                {
+                    return opened;
+                }
+                patience *= 2;
+            }
+            std::future::pending().await
+        };
+        let first = self.open_at(self.endpoints.join(","), wanted);
+        select(pin!(first), pin!(second)).await.factor_first().0
+    }
+
+    async fn open_at(&self, endpoints: String, wanted: Wanted) -> Opened {
+        let connector = self.connector(wanted);
+        let opening = self.context.io().spawn(async move { connector.connect(&endpoints).await });
+        let _abort = AbortOnDrop(opening.abort_handle());
+        opening.await.ok()
+    }
+
+    /// A short-lived session on one server, in one try.
+    pub(crate) async fn connect_to(
+        &self,
+        endpoint: &str,
+        wanted: Wanted,
+        give_up: BootTime,
+    ) -> Option<Client> {
+        self.refuse_closed(CONNECT).ok()?;
+        match select(pin!(self.open_at(endpoint.to_owned(), wanted)), self.context.sleep_until(give_up)).await
+        {
+            Either::Left((opened, _)) => self.log_in(CONNECT, opened?.ok()?, give_up).await.ok(),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// Closes a session, and waits until its connection is gone or until `give_up`.
+    pub(crate) async fn hang_up(&self, client: Client, give_up: BootTime) {
+        let mut states = client.state_watcher();
+        let mut is_over = client.state().is_terminated();
+        // With the last clone, the client tells the servers.
+        drop(client);
+        while !is_over && self.now() < give_up {
+            match select(pin!(states.changed()), self.context.sleep_until(give_up)).await {
+                Either::Left((state, _)) => is_over = state.is_terminated(),
+                Either::Right(_) => return,
+            }
         }
     }
 
@@ -283,12 +386,25 @@ impl Link {
     }
 }
 
+type Opened = Option<Result<Client, zookeeper_client::Error>>;
+
+struct AbortOnDrop(tokio::task::AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
 /// Follows the connections that the client makes for one session, until it is over.
-async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>) {
+async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: Arc<Notify>) {
     loop {
         match states.changed().await {
             SessionState::Disconnected => unanswered.notify_one(),
-            SessionState::SyncConnected => events::reconnected(SCHEME, "the connection of a session"),
+            SessionState::SyncConnected => {
+                reconnected.notify_one();
+                events::reconnected(SCHEME, "the connection of a session");
+            }
             _ => return,
         }
     }

@@ -11,8 +11,6 @@
 //! * The name was released, or ran out, while it moved: the new node is deleted.
 //! * The process is gone in the middle: both sessions end by themselves.
 
-use std::time::Duration;
-
 use leasehold_core::BootTime;
 use zookeeper_client::CreateMode;
 
@@ -46,8 +44,7 @@ impl Store {
         old: &Entry,
         give_up: BootTime,
     ) -> Result<Option<Moved>, Failure> {
-        let ttl = Duration::from_millis(old.session.class);
-        let session = self.pool.join(&self.link, op, ttl, give_up).await?;
+        let session = self.pool.join(&self.link, op, old.session.key, give_up).await?;
         let place = Place { session: session.id, ..old.place };
         let path = self.path(&old.name, place);
         let entry = Entry { path, place, session, ..old.clone() };

@@ -1,7 +1,11 @@
-//! All sessions of a backend: one for the names of each ttl, and one for everything that keeps no name.
+//! All sessions of a backend. Each is a connection, so there are as few as possible:
+//!
+//! * Names of one ttl share a session, up to [`PATH_BYTES_MAX`]. Further names go to further sessions, the lanes of that ttl.
+//! * Calls that keep no name borrow one of those sessions. The control session exists only while there is none to borrow.
 
 use std::collections::HashMap;
 use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,12 +20,43 @@ use crate::session::{Session, Slack, too_short};
 
 /// Most sessions at a time: each is a connection, and a server takes only so many of a host.
 const CLASSES_MAX: usize = 64;
-/// The class of the session that keeps no name.
-const CONTROL: u64 = u64::MAX;
+/// Most bytes of node paths on one session. The servers write all paths of a session that ends into one transaction, and cannot
+/// replicate it or restart once that exceeds what `jute.maxbuffer` (1 MiB) lets them read.
+const PATH_BYTES_MAX: usize = 512 * 1024;
+/// A shorter session is not borrowed: its client gives up on a slow reply too soon.
+const BORROWED_MIN: Duration = Duration::from_secs(2);
 
-/// The session of one ttl, if there is one.
+/// Identifies a slot of the pool. A session that replaces another has the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Key {
+    pub(crate) ttl_ms: u64,
+    lane: usize,
+}
+
+impl Key {
+    /// Of the session that keeps no name.
+    pub(crate) const CONTROL: Key = Key { ttl_ms: u64::MAX, lane: 0 };
+}
+
+/// Room for one node in a lane, reserved before the node is created and for as long as it may exist.
+#[derive(Debug)]
+pub(crate) struct Seat {
+    pub(crate) key: Key,
+    class: Arc<Class>,
+    bytes: usize,
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        self.class.path_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// The session of one key, if there is one.
 #[derive(Debug, Default)]
 struct Class {
+    /// The sum of its seats.
+    path_bytes: AtomicUsize,
     session: Mutex<Option<Arc<Session>>>,
     /// Held by whoever makes the next one.
     making: tokio::sync::Mutex<()>,
@@ -45,7 +80,7 @@ impl Class {
         self: Arc<Self>,
         link: Arc<Link>,
         op: &'static str,
-        key: u64,
+        key: Key,
         ttl: Duration,
         slack: Slack,
         give_up: BootTime,
@@ -55,7 +90,7 @@ impl Class {
         if let Some(session) = self.join(link.now()) {
             return Ok(session);
         }
-        let keeps_names = key != CONTROL;
+        let keeps_names = key != Key::CONTROL;
         let timeout = slack.session(ttl);
         let silence = slack.silence(ttl).filter(|_| keeps_names);
         let sent = link.now();
@@ -80,7 +115,7 @@ impl Class {
 
 #[derive(Debug)]
 pub(crate) struct Pool {
-    classes: Mutex<HashMap<u64, Arc<Class>>>,
+    classes: Mutex<HashMap<Key, Arc<Class>>>,
     slack: Slack,
     /// The ttl of the session that keeps no name: the longest that the servers have sessions for.
     control: Duration,
@@ -90,27 +125,28 @@ impl Pool {
     /// With the first session, that was asked for at `sent` and is as long as the servers give: it keeps no name.
     pub(crate) fn new(slack: Slack, first: Client, sent: BootTime) -> Self {
         let control = slack.ttl(first.session_timeout());
-        let session = Session::new(first, CONTROL, control, sent);
-        let class = Class { session: Mutex::new(Some(Arc::new(session))), making: Default::default() };
-        Pool { classes: Mutex::new(HashMap::from([(CONTROL, Arc::new(class))])), slack, control }
+        let session = Session::new(first, Key::CONTROL, control, sent);
+        let class = Class { session: Mutex::new(Some(Arc::new(session))), ..Class::default() };
+        Pool { classes: Mutex::new(HashMap::from([(Key::CONTROL, Arc::new(class))])), slack, control }
     }
 
     pub(crate) fn slack(&self) -> Slack {
         self.slack
     }
 
-    fn classes(&self) -> MutexGuard<'_, HashMap<u64, Arc<Class>>> {
+    fn classes(&self) -> MutexGuard<'_, HashMap<Key, Arc<Class>>> {
         self.classes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn class(&self, op: &'static str, key: u64) -> Result<Arc<Class>, BackendError> {
+    fn class(&self, op: &'static str, key: Key) -> Result<Arc<Class>, BackendError> {
         let mut classes = self.classes();
         if classes.len() >= CLASSES_MAX && !classes.contains_key(&key) {
             // Whoever is about to make a session has the class, too.
             classes.retain(|_, class| Arc::strong_count(class) > 1 || class.slot().is_some());
             if classes.len() >= CLASSES_MAX {
                 let message = format!(
-                    "leases of {CLASSES_MAX} different ttls are held already, and each ttl is a session of its own: use fewer"
+                    "this client has {CLASSES_MAX} sessions already, one for each ttl and for each {} KiB of node paths (jute.maxbuffer): use fewer ttls, fewer leases or shorter names",
+                    PATH_BYTES_MAX / 1024
                 );
                 return Err(refused(op, ErrorKind::Unavailable, message));
             }
@@ -118,7 +154,27 @@ impl Pool {
         Ok(Arc::clone(classes.entry(key).or_default()))
     }
 
-    /// The session of the names of this ttl.
+    /// Reserves room for a path of this length in the first lane of this ttl that has it.
+    pub(crate) fn seat(
+        &self,
+        op: &'static str,
+        ttl: Duration,
+        path_len: usize,
+    ) -> Result<Arc<Seat>, BackendError> {
+        // A path is serialized with its length.
+        let bytes = path_len + size_of::<i32>();
+        let mut key = Key { ttl_ms: millis(ttl), lane: 0 };
+        loop {
+            let class = self.class(op, key)?;
+            let add = |used: usize| Some(used + bytes).filter(|used| *used <= PATH_BYTES_MAX);
+            if class.path_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok() {
+                return Ok(Arc::new(Seat { key, class, bytes }));
+            }
+            key.lane += 1;
+        }
+    }
+
+    /// The session of this key.
     ///
     /// # Errors
     /// Why there is none. Nothing is left behind but a session without nodes, which is closed when nobody uses it.
@@ -126,28 +182,64 @@ impl Pool {
         &self,
         link: &Arc<Link>,
         op: &'static str,
-        ttl: Duration,
+        key: Key,
         give_up: BootTime,
     ) -> Result<Arc<Session>, BackendError> {
-        let key = millis(ttl);
-        self.session(link, op, key, Duration::from_millis(key), give_up).await
+        self.session(link, op, key, Duration::from_millis(key.ttl_ms), give_up).await
     }
 
-    /// The session that keeps no name.
+    /// A session for calls that keep no name.
     pub(crate) async fn control(
         &self,
         link: &Arc<Link>,
         op: &'static str,
         give_up: BootTime,
     ) -> Result<Arc<Session>, BackendError> {
-        self.session(link, op, CONTROL, self.control, give_up).await
+        let Some(session) = self.borrowable() else {
+            return self.session(link, op, Key::CONTROL, self.control, give_up).await;
+        };
+        session.used(link.now());
+        drop(self.take_control());
+        Ok(session)
+    }
+
+    fn borrowable(&self) -> Option<Arc<Session>> {
+        let sessions = self.sessions().into_iter();
+        let sessions = sessions.filter(|it| it.keeps_names() && it.timeout >= BORROWED_MIN && it.is_kept());
+        sessions.max_by_key(|session| (session.timeout, std::cmp::Reverse(session.key.lane)))
+    }
+
+    /// Takes the control session out. It closes when the calls that use it have ended.
+    fn take_control(&self) -> Option<Arc<Session>> {
+        let class = self.classes().get(&Key::CONTROL).cloned()?;
+        class.slot().take()
+    }
+
+    /// Closes the sessions that no node and no call uses.
+    pub(crate) fn close_unused(&self, now: BootTime) {
+        for class in self.classes().values() {
+            drop(
+                class
+                    .slot()
+                    .take_if(|session| Arc::strong_count(session) == 1 && session.strays_until() <= now),
+            );
+        }
+    }
+
+    /// The longest timeout of the sessions that keep names.
+    pub(crate) fn longest_timeout(&self) -> Option<Duration> {
+        let sessions = self.sessions().into_iter();
+        sessions
+            .filter(|session| session.keeps_names() && session.is_kept())
+            .map(|session| session.timeout)
+            .max()
     }
 
     async fn session(
         &self,
         link: &Arc<Link>,
         op: &'static str,
-        key: u64,
+        key: Key,
         ttl: Duration,
         give_up: BootTime,
     ) -> Result<Arc<Session>, BackendError> {
@@ -155,13 +247,20 @@ impl Pool {
         if let Some(session) = class.join(link.now()) {
             return Ok(session);
         }
+        let replaces_control = key != Key::CONTROL && self.slack.session(ttl) >= BORROWED_MIN;
+        if replaces_control && let Some(control) = self.take_control().and_then(Arc::into_inner) {
+            // Closed first, so that the server counts one connection at a time.
+            let now = link.now();
+            control.close(link, now + give_up.since(now) / 4).await;
+        }
         // On the I/O thread: a caller that is not polled any more would keep the session from everybody.
         let making = class.make(Arc::clone(link), op, key, ttl, self.slack, give_up);
-        match link.context.io().spawn(making).await {
-            Ok(made) => made,
-            // The I/O runtime is gone.
-            Err(_) => Err(stopped(op, Does::Read)),
+        // An error means that the I/O runtime is gone.
+        let made = link.context.io().spawn(making).await.map_err(|_| stopped(op, Does::Read))?;
+        if self.borrowable().is_some() {
+            drop(self.take_control());
         }
+        made
     }
 
     /// The sessions that are there.
@@ -185,10 +284,10 @@ impl Pool {
 
     /// Takes a session out that nobody has joined since `before`; none when somebody has.
     pub(crate) fn take_idle(&self, session: &Arc<Session>, before: BootTime) -> Option<Arc<Session>> {
-        if session.class == CONTROL {
+        if !session.keeps_names() {
             return None;
         }
-        let class = self.classes().get(&session.class).cloned()?;
+        let class = self.classes().get(&session.key).cloned()?;
         let is_idle = |found: &mut Arc<Session>| Arc::ptr_eq(found, session) && found.last_used() <= before;
         class.slot().take_if(is_idle)
     }

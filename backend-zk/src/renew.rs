@@ -187,7 +187,15 @@ impl Store {
                 self.table.remove(entry.place);
                 Ok(self.lost(entry, LostCause::SessionEnded, give_up).await)
             }
-            Err(failure) => Err(failure.into_error(OP).with_unknown_effect()),
+            Err(failure) => match entry.session.shortened().filter(|_| !self.has_moved(entry)) {
+                // The node stays until its release or its deadline, while the holder stops.
+                Some(timeout) => Ok(RenewAnswer::Lost(LostCause::StoreForgot {
+                    detail: format!(
+                        "after a reconnect, a server limits sessions to {timeout:?} (maxSessionTimeout), too short for this ttl"
+                    ),
+                })),
+                None => Err(failure.into_error(OP).with_unknown_effect()),
+            },
         }
     }
 

@@ -33,6 +33,7 @@ use zookeeper_client::Client;
 use crate::error::{Does, Failure, refused, stopped};
 use crate::keys::Keys;
 use crate::link::Link;
+use crate::pool::Key;
 
 /// Longest silence of a client on an ensemble: each session is longer by it, so that a name is free so much later when
 /// its holder is gone.
@@ -91,8 +92,10 @@ fn whole_millis(time: Duration) -> Duration {
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) id: i64,
-    /// Which sessions it is one of: the ttl that was asked for, in milliseconds.
-    pub(crate) class: u64,
+    /// Its slot in the pool.
+    pub(crate) key: Key,
+    /// The timeout that the server gave when the session was created.
+    pub(crate) timeout: Duration,
     /// How long after an answered write its nodes stand for certain.
     pub(crate) granted: Duration,
     client: Mutex<Option<Client>>,
@@ -104,6 +107,8 @@ pub(crate) struct Session {
 struct State {
     anchor: BootTime,
     is_retired: bool,
+    /// The shorter timeout that a server may have given it at a reconnect.
+    shortened: Option<Duration>,
     /// When somebody joined it last.
     used: BootTime,
     /// Until then nodes may come up that nobody wants any more.
@@ -122,15 +127,17 @@ pub(crate) struct Beat {
 }
 
 impl Session {
-    pub(crate) fn new(client: Client, class: u64, granted: Duration, sent: BootTime) -> Self {
+    pub(crate) fn new(client: Client, key: Key, granted: Duration, sent: BootTime) -> Self {
         Session {
             id: client.session_id().0,
-            class,
+            key,
+            timeout: client.session_timeout(),
             granted,
             client: Mutex::new(Some(client)),
             state: Mutex::new(State {
                 anchor: sent,
                 is_retired: false,
+                shortened: None,
                 used: sent,
                 strays_until: BootTime::ZERO,
                 nodes: 0,
@@ -188,6 +195,21 @@ impl Session {
     /// Nobody joins it or is renewed on it any more.
     pub(crate) fn retire(&self) {
         self.state().is_retired = true;
+    }
+
+    pub(crate) fn keeps_names(&self) -> bool {
+        self.key != Key::CONTROL
+    }
+
+    /// Retires it, because a server gives no more than `timeout`; false if that was known.
+    pub(crate) fn shorten(&self, timeout: Duration) -> bool {
+        let mut state = self.state();
+        state.is_retired = true;
+        state.shortened.replace(timeout).is_none()
+    }
+
+    pub(crate) fn shortened(&self) -> Option<Duration> {
+        self.state().shortened
     }
 
     /// A write that was sent at this moment was answered.
@@ -305,16 +327,9 @@ impl Session {
     /// Ends it, with everything that it keeps; waits until that is done, or until `give_up`.
     pub(crate) async fn close(&self, link: &Link, give_up: BootTime) {
         self.retire();
-        let Some(client) = self.slot().take() else { return };
-        let mut states = client.state_watcher();
-        let mut is_over = client.state().is_terminated();
-        // The last one: now the client tells the servers.
-        drop(client);
-        while !is_over && link.now() < give_up {
-            match select(pin!(states.changed()), link.context.sleep_until(give_up)).await {
-                Either::Left((state, _)) => is_over = state.is_terminated(),
-                Either::Right(_) => return,
-            }
+        let client = self.slot().take();
+        if let Some(client) = client {
+            link.hang_up(client, give_up).await;
         }
     }
 }

@@ -157,7 +157,7 @@ async fn silent(link: &Link, sessions: Vec<Arc<Session>>, patience: Duration) ->
 }
 
 /// Ends a session that keeps what it must not, or answers nothing, when its other names have another one.
-async fn retire(store: &Arc<Store>, session: &Arc<Session>) {
+pub(crate) async fn retire(store: &Arc<Store>, session: &Arc<Session>) {
     // A defect for the tests: its other names keep it alive, and with it the one whose time is over.
     if leasehold_core::mutant!(ZkSessionNeverRetired) {
         return;
@@ -235,6 +235,7 @@ fn stray(session: &Arc<Session>, path: &str, now: BootTime) -> Option<Entry> {
         token: Token::new(1).ok()?,
         meta_zxid: 0,
         session: Arc::clone(session),
+        _seat: None,
         expires: now,
         kind: Kind::Ended,
         was_held: false,

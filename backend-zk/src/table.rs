@@ -12,6 +12,7 @@ use leasehold_core::{BootTime, LeaseName, Token};
 use tokio::sync::Notify;
 
 use crate::keys::{Place, Tag};
+use crate::pool::Seat;
 use crate::session::Session;
 
 /// Owners with an attempt of unknown outcome that are remembered; above it the oldest are forgotten.
@@ -50,6 +51,8 @@ pub(crate) struct Entry {
     /// The transaction that wrote the `meta` that its record repeats.
     pub(crate) meta_zxid: i64,
     pub(crate) session: Arc<Session>,
+    /// Held for its drop. The seat of a stray node is with its [`Unclear`] attempt.
+    pub(crate) _seat: Option<Arc<Seat>>,
     /// When it is over unless it is renewed.
     pub(crate) expires: BootTime,
     pub(crate) kind: Kind,
@@ -71,8 +74,10 @@ struct Inner {
 }
 
 /// An attempt of unknown outcome.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Unclear {
+    /// The seat of the node that it may have created.
+    pub(crate) seat: Option<Arc<Seat>>,
     pub(crate) since: BootTime,
     /// Until then its owner may ask again, and is to find what was done.
     pub(crate) kept_until: BootTime,
@@ -183,6 +188,11 @@ impl Table {
             entry.kind = Kind::Ending;
             due.push(entry.clone());
         }
+        for unclear in
+            inner.unclear.values_mut().filter(|it| now >= it.since.max(it.kept_until) + UNCLEAR_FOR)
+        {
+            unclear.seat = None;
+        }
         inner.next_look = next;
         (due, next)
     }
@@ -247,6 +257,16 @@ impl Table {
     /// Whether an attempt of this owner may have made a node that nobody has seen.
     pub(crate) fn is_unclear(&self, tag: Tag) -> bool {
         self.lock().unclear.contains_key(&tag)
+    }
+
+    /// The seat of this owner's attempt of unknown outcome.
+    pub(crate) fn unclear_seat(&self, tag: Tag) -> Option<Arc<Seat>> {
+        self.lock().unclear.get(&tag)?.seat.clone()
+    }
+
+    /// Whether this process has no node.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().entries.is_empty()
     }
 
     /// An attempt of this owner begins.

@@ -20,12 +20,13 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use leasehold_core::{BackendError, BootTime, ErrorKind, Token};
 use zookeeper_client::{CreateMode, Stat};
 
 use crate::core::{Store, lacking};
 use crate::error::{Does, Failure, busy, exhausted, refused};
+use crate::link::Wanted;
 use crate::record::{Meta, corrupt};
 
 /// How often a lift is tried while others lift it too.
@@ -47,6 +48,7 @@ pub(crate) struct Known {
     pub(crate) mzxid: i64,
     /// When that was, by the servers' clock: the transactions of two ensembles may have one number.
     mtime: i64,
+    ctime: i64,
     version: i32,
 }
 
@@ -95,7 +97,13 @@ impl Store {
             match self.link.call(op, Does::Read, give_up, reading).await {
                 Ok((text, stat)) => {
                     let meta = Meta::from_text(&text).ok_or_else(|| corrupt(op, "node of the tokens"))?;
-                    let known = Known { meta, mzxid: stat.mzxid, mtime: stat.mtime, version: stat.version };
+                    let known = Known {
+                        meta,
+                        mzxid: stat.mzxid,
+                        mtime: stat.mtime,
+                        ctime: stat.ctime,
+                        version: stat.version,
+                    };
                     self.tokens.keep(Some(known));
                     return Ok(known);
                 }
@@ -120,13 +128,36 @@ impl Store {
         seen: Option<&Stat>,
         give_up: BootTime,
     ) -> Result<(), BackendError> {
-        self.tokens.doubt();
-        let now = self.read_meta(op, give_up).await?;
-        if now != used || seen.is_none() {
-            return Ok(());
+        let is_another_node = seen.is_some_and(|seen| seen.ctime != used.ctime);
+        if !is_another_node || !self.servers_disagree(op, give_up).await {
+            self.tokens.doubt();
+            return self.read_meta(op, give_up).await.map(drop);
         }
         let message = "the store's endpoints belong to two ensembles of ZooKeeper, so that a name could have two holders; nothing was granted. Name the servers of one alone";
         Err(refused(op, ErrorKind::ConfigInvalid, message))
+    }
+
+    /// Whether the endpoints have different `meta` nodes. Otherwise the node was deleted and created again.
+    async fn servers_disagree(&self, op: &'static str, give_up: BootTime) -> bool {
+        let (link, path) = (&self.link, self.keys.meta());
+        if link.endpoints.len() < 2 {
+            return false;
+        }
+        // A silent server must leave time for the rest of the call.
+        let now = link.now();
+        let give_up = now + give_up.since(now) / 2;
+        let wanted = Wanted { timeout: link.config.op_timeout, silence: None, is_detached: false };
+        let path = &path;
+        let created = link.endpoints.iter().map(|endpoint| async move {
+            let client = link.connect_to(endpoint, wanted, give_up).await?;
+            let reading = async {
+                let (synced, stat) = join(client.sync(path), client.check_stat(path)).await;
+                synced.and(stat)
+            };
+            Some(link.call(op, Does::Read, give_up, reading).await.ok()??.ctime)
+        });
+        let created: Vec<i64> = join_all(created).await.into_iter().flatten().collect();
+        created.windows(2).any(|pair| pair[0] != pair[1])
     }
 
     /// Makes what is missing of the store's own nodes.

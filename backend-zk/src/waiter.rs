@@ -5,6 +5,8 @@
 //! 3. The node before it is gone already: it looks again, at once. So nothing falls between list and watch.
 //! 4. It is the first one: it returns, and its owner's attempt is granted.
 //! 5. Dropped, its place goes, unless its owner was told that it holds the name.
+//! 6. When this host is close to the servers' connection limit, a waiter takes no place. It polls with backoff, without a
+//!    connection in between, and joins the queue when there is room.
 //!
 //! What can go wrong, and where it is handled:
 //! * Its own session ends: the place is gone. It returns, the attempt is told, and the next wait stands in line again.
@@ -14,7 +16,7 @@
 
 use std::fmt;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, OptionFuture, select};
@@ -25,12 +27,27 @@ use crate::core::Store;
 use crate::decide::Decision;
 use crate::error::{Does, Failure};
 use crate::keys::{Place, Tag};
+use crate::servers::jittered;
 use crate::table::Kind;
 
 const OP: &str = "waiter";
+/// The pauses of a waiter without a connection. Each poll costs the servers a session.
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// How long a count that found room is trusted: reading the socket table takes milliseconds.
+const ROOMY_FOR: Duration = Duration::from_secs(5);
 
 /// Completes when a node has changed.
 type Watch = Pin<Box<dyn Future<Output = WatchedEvent> + Send>>;
+
+/// How a waiter waits.
+enum Stand {
+    Queued,
+    /// The directory takes no waiters for now.
+    Polling,
+    /// It polls without keeping a connection.
+    Yielding,
+}
 
 /// A place in the line of a name.
 pub(crate) struct ZkWaiter {
@@ -42,6 +59,7 @@ pub(crate) struct ZkWaiter {
     /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
     own: Option<(Place, Watch)>,
     poll: PollWaiter,
+    backoff: Duration,
     was_notified: bool,
 }
 
@@ -59,22 +77,41 @@ impl ZkWaiter {
             watching: None,
             own: None,
             poll,
+            backoff: BACKOFF_MIN,
             was_notified: false,
         };
         waiter.stand().await?;
         Ok(waiter)
     }
 
-    /// Stands in line, unless it does.
-    async fn stand(&mut self) -> Result<(), BackendError> {
+    /// Stands in line, unless it does, or has to poll.
+    async fn stand(&mut self) -> Result<Stand, BackendError> {
         let (name, tag) = (&self.request.name, Tag::of(&self.request.owner));
         if let Some(entry) = self.store.table.entry(tag, name).filter(|entry| entry.kind.is_wanted()) {
             self.place = Some(entry.place);
-            return Ok(());
+            return Ok(Stand::Queued);
         }
         self.watching = None;
-        self.place = Some(self.store.queue(OP, &self.request).await?);
-        Ok(())
+        if Self::must_yield(&self.store).await {
+            return Ok(Stand::Yielding);
+        }
+        self.place = self.store.queue(OP, &self.request).await?;
+        Ok(if self.place.is_some() { Stand::Queued } else { Stand::Polling })
+    }
+
+    /// Whether waiting would keep open a connection that this host cannot spare.
+    async fn must_yield(store: &Store) -> bool {
+        let counted = || store.crowded.lock().unwrap_or_else(PoisonError::into_inner);
+        if !store.table.is_empty() {
+            return false;
+        }
+        let (is_crowded, until) = *counted();
+        if store.link.now() < until {
+            return is_crowded;
+        }
+        let is_crowded = store.link.is_crowded().await;
+        *counted() = (is_crowded, store.link.now() + if is_crowded { BACKOFF_MIN } else { ROOMY_FOR });
+        is_crowded
     }
 
     /// Returns when asking makes sense.
@@ -126,12 +163,18 @@ impl Waiter for ZkWaiter {
         let until = link.now() + left;
         let mut closing = store.closing.subscribe();
         let waiting = async {
-            if self.stand().await.is_ok() && self.turn().await.is_ok() {
-                return true;
-            }
-            // As those do who have no place: a pause, and a look.
-            let until = link.now() + self.poll.next_pause(seen);
-            link.context.sleep_until(until).await;
+            let pause = match self.stand().await {
+                Ok(Stand::Queued) if self.turn().await.is_ok() => return true,
+                Ok(Stand::Yielding) => {
+                    store.pool.close_unused(link.now());
+                    let pause = jittered(self.backoff);
+                    self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+                    pause
+                }
+                // As those do who have no place: a pause, and a look.
+                _ => self.poll.next_pause(seen),
+            };
+            link.context.sleep_until(link.now() + pause).await;
             false
         };
         let is_closing = pin!(closing.wait_for(|is_closing| *is_closing));

@@ -76,6 +76,11 @@ impl<const ON_DISK: bool> Store for Zk<ON_DISK> {
         Ok(u64::from_str_radix(zxid.ok_or("the server tells no zxid")?.trim(), 16)?)
     }
 
+    /// The paths of 10,000 leases fill two sessions.
+    fn keepers(&self) -> usize {
+        2
+    }
+
     async fn bare(&self, names: &[LeaseName]) -> Result<Vec<BareZk>, Failure> {
         let connecting = BareZk::connect(self.server.addr());
         let client = self.watchdog.context().io().spawn(connecting).await??;

@@ -198,7 +198,7 @@ async fn etcd(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBa
 #[cfg(feature = "zk")]
 async fn zk(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_zk::{ZkBackend, ZkConfig};
-    refuse_unknown(url, ZkConfig::PARAMS)?;
+    refuse_unknown_but(url, ZkConfig::PARAMS, ZkConfig::is_foreign_param)?;
     let params = url.params().iter().map(|(name, value)| (name, value));
     let config = ZkConfig::from_params(url.scheme(), url.hosts()?, url.path(), url.user_info()?, params)
         .map_err(leasehold_core::BackendError::from)?;
@@ -207,7 +207,17 @@ async fn zk(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBack
 
 /// Refuses what is in the URL and not in `known`.
 pub(crate) fn refuse_unknown(url: &StoreUrl, known: &[&str]) -> Result<(), ConnectError> {
-    match url.params().iter().enumerate().find(|(_, (name, _))| !known.contains(&name.as_str())) {
+    refuse_unknown_but(url, known, |_| false)
+}
+
+/// As [`refuse_unknown`], and also accepts the parameters of other clients, which the error does not list.
+fn refuse_unknown_but(
+    url: &StoreUrl,
+    known: &[&str],
+    is_foreign: fn(&str) -> bool,
+) -> Result<(), ConnectError> {
+    let is_known = |name: &str| known.contains(&name) || is_foreign(name);
+    match url.params().iter().enumerate().find(|(_, (name, _))| !is_known(name)) {
         None => Ok(()),
         Some((index, (name, _))) => Err(ConnectError::UnknownParameter {
             scheme: url.scheme().to_owned(),

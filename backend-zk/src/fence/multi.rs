@@ -5,6 +5,7 @@ use zookeeper_client::{Client, CreateMode, Error, MultiWriteError, MultiWriter};
 
 use super::{Mark, is_id};
 use crate::SCHEME;
+use crate::acl::{inherited, is_masked};
 use crate::core::TRIES_MAX;
 use crate::keys::Keys;
 use crate::record::{digits, undigits};
@@ -37,6 +38,7 @@ leasehold_core::debug_as_display!(FenceError);
 ///
 /// `client` is one of your own, without a chroot, and `root` is the path of the store's URL (`/leasehold`). `write` is
 /// called again when somebody else wrote in between. A fenced write costs one read of the mark beside the transaction.
+/// The servers close the connection on a transaction above `jute.maxbuffer` (1 MiB), and write nothing.
 ///
 /// ```no_run
 /// # use leasehold_core::{LeaseName, Token};
@@ -78,7 +80,7 @@ pub async fn fenced_multi(
         }
         let committed = {
             let mut writer = client.new_multi_writer();
-            writer.add_set_data(&mark.path, digits(token.get()).as_bytes(), Some(mark.version))?;
+            mark.guard(&mut writer, token)?;
             write(&mut writer)?;
             writer.commit()
         };
@@ -103,7 +105,10 @@ async fn read(client: &Client, fence: &str) -> Result<Option<Mark>, FenceError> 
         Err(error) => return Err(error.into()),
     };
     let path = format!("{fence}/{id}");
-    let (text, stat) = client.get_data(&path).await?;
+    let (text, stat) = match client.get_data(&path).await {
+        Err(Error::NoNode) => return Ok(None),
+        read => read?,
+    };
     let highest = undigits(&text).ok_or_else(corrupt)?;
     Ok(Some(Mark { path, highest, version: stat.version }))
 }
@@ -115,6 +120,10 @@ async fn make(client: &Client, above: &str, fence: &str, token: Token) -> Result
         Err(Error::NoNode) => return Err(FenceError::NotPrepared(above.to_owned())),
         Err(error) => return Err(error.into()),
     };
+    let acl = match acl.iter().any(is_masked) {
+        true => inherited(&acl, true).unwrap_or(acl),
+        false => acl,
+    };
     let persistent = CreateMode::Persistent.with_acls(zookeeper_client::Acls::from(acl.as_slice()));
     let id = OwnerId::random().to_hex();
     let committed = {
@@ -124,7 +133,12 @@ async fn make(client: &Client, above: &str, fence: &str, token: Token) -> Result
         writer.commit()
     };
     match committed.await.map_err(Error::from) {
-        Ok(_) | Err(Error::NodeExists) => Ok(()),
+        Ok(_) => Ok(()),
+        // The delete succeeds only if the node is left from a deleted mark: a mark is its child.
+        Err(Error::NodeExists) => match client.delete(fence, None).await {
+            Ok(()) | Err(Error::NotEmpty | Error::NoNode | Error::NoAuth) => Ok(()),
+            Err(error) => Err(error.into()),
+        },
         Err(error) => Err(error.into()),
     }
 }

@@ -6,4 +6,6 @@ mod support;
 mod closing;
 mod errors;
 mod events;
+mod limits;
+mod operating;
 mod secrets;

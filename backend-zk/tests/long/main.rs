@@ -6,5 +6,6 @@ mod support;
 mod cluster;
 mod native;
 mod order;
+mod servers;
 mod sessions;
 mod tls;

@@ -376,8 +376,10 @@ async fn a_release_from_elsewhere_is_told() {
 /// Ten thousand leases of one ttl are renewed in ten calls, and by one write, whether the calls come at once or one after the
 /// other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_leases_are_one_heartbeat() {
+async fn ten_thousand_leases_are_one_heartbeat_per_session() {
     const LEASES: usize = 10_000;
+    /// Their paths add up to 700 KB.
+    const SESSIONS: usize = 2;
     /// As many as the watchdog asks for in one call.
     const CALL: usize = 1_000;
     // Longer than a stock session: so many grants take that long on a busy machine.
@@ -393,7 +395,7 @@ async fn ten_thousand_leases_are_one_heartbeat() {
     let calls = renewals.chunks(CALL).map(|part| backend.renew(part));
     let answers = futures_util::future::join_all(calls).await;
     println!("{} calls in {:?}", answers.len(), now().since(asked));
-    assert_eq!(fixture.writes() - writes, 1);
+    assert_eq!((backend.sessions().len(), fixture.writes() - writes), (SESSIONS, SESSIONS as u64));
     let renewed = |answers: &[Result<RenewAnswer, BackendError>]| {
         answers.iter().filter(|a| matches!(a, Ok(RenewAnswer::Renewed { .. }))).count()
     };
@@ -406,7 +408,7 @@ async fn ten_thousand_leases_are_one_heartbeat() {
     }
     let took = now().since(asked);
     // A heartbeat counts for a fifth of the ttl: on a busy machine one may not be enough.
-    let most = 1 + took.as_millis() / (ttl / 5).as_millis();
+    let most = SESSIONS as u128 * (1 + took.as_millis() / (ttl / 5).as_millis());
     let written = u128::from(fixture.writes() - writes);
     assert!((1..=most).contains(&written), "{written} writes in {took:?}");
 }

@@ -38,7 +38,7 @@ async fn every_connection_works() {
         release(&rival.backend, &held).await;
         // Up to two more where the shortest session had no answer at first.
         let sessions = rival.backend.counters().1;
-        assert!((3..=5).contains(&sessions), "the {n}th made {sessions} sessions, and needs three");
+        assert!((4..=6).contains(&sessions), "the {n}th made {sessions} sessions, and needs four");
     }
 }
 

@@ -143,6 +143,13 @@ const PARAMS: &[Param] = &[
     param("PostgreSQL", "sslrootcert", FILE, "", "another word for `tls_ca`"),
     param("PostgreSQL", "sslcert", FILE, "", "another word for `tls_cert`"),
     param("PostgreSQL", "sslkey", FILE, "", "another word for `tls_key`"),
+    param(
+        "ZooKeeper",
+        "max_client_cnxns",
+        "a number",
+        "`60`",
+        "the servers' `maxClientCnxns`; `0` for no limit",
+    ),
     param("ZooKeeper", "tick", TIME, "`2s`", "the servers' `tickTime`"),
 ];
 

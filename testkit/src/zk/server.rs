@@ -330,6 +330,16 @@ impl ZkServer {
         self.wait_ready()
     }
 
+    /// As [`ZkServer::restart`], with one more line of configuration.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[track_caller]
+    pub fn restart_with(&mut self, line: &str) -> Result<(), StartError> {
+        self.options.lines.push(line.to_owned());
+        self.restart()
+    }
+
     /// As [`ZkServer::restart`], on an empty directory: it has forgotten everything.
     ///
     /// # Errors
