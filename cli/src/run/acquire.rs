@@ -180,10 +180,13 @@ impl Wrapper<'_> {
         client: &LeaseClient,
         watchdog: &Watchdog,
         settings: &Settings,
+        waited: &mut Duration,
     ) -> Result<Lease, Failure> {
         let context = watchdog.context();
         let asked_at = context.now();
-        let lease = self.unless_interrupted(self.acquire(client, settings)).await??;
+        let acquiring =
+            async |waited| self.unless_interrupted(self.acquire(client, settings, waited)).await?;
+        let lease = self.when_admitted(waited, acquiring).await?;
         self.reporter.say(
             Weight::Detail,
             "granted",
@@ -219,7 +222,7 @@ impl Wrapper<'_> {
 
     /// The future's output, unless a signal that ends a wait came first, or the parent ended: the future is dropped
     /// then, and what it may have been granted is taken back.
-    async fn unless_interrupted<F: Future>(&self, future: F) -> Result<F::Output, Failure> {
+    pub(super) async fn unless_interrupted<F: Future>(&self, future: F) -> Result<F::Output, Failure> {
         let mut future = std::pin::pin!(future);
         loop {
             self.refuse_if_interrupted()?;
@@ -284,7 +287,7 @@ impl Wrapper<'_> {
     }
 
     /// How long to wait for the name.
-    fn wait(&self) -> Duration {
+    pub(super) fn wait(&self) -> Duration {
         match self.args.wait {
             _ if self.args.no_wait => Duration::ZERO,
             Some(wait) => wait,
@@ -292,7 +295,12 @@ impl Wrapper<'_> {
         }
     }
 
-    async fn acquire(&self, client: &LeaseClient, settings: &Settings) -> Result<Lease, Failure> {
+    async fn acquire(
+        &self,
+        client: &LeaseClient,
+        settings: &Settings,
+        waited: Duration,
+    ) -> Result<Lease, Failure> {
         let name = &self.args.name;
         let wait = self.wait();
         if wait.is_zero() {
@@ -308,7 +316,7 @@ impl Wrapper<'_> {
         loop {
             let wait = match wait {
                 Duration::MAX => Wait::Forever,
-                wait => Wait::AtMost(wait.saturating_sub(began.elapsed())),
+                wait => Wait::AtMost(wait.saturating_sub(waited + began.elapsed())),
             };
             let observe = |seen: &leasehold::Contention| {
                 let holder = seen.holder.as_ref().map(|holder| holder.token);

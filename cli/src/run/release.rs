@@ -1,11 +1,16 @@
 //! The end of a lease: given back, or left to run out.
 
-use leasehold::{Effect, Lease, LeaseState, LostCause, Released};
+use std::time::Duration;
+
+use leasehold::{Effect, Expiry, Lease, LeaseClient, LeaseState, LostCause, Released, Token};
 use serde_json::json;
 
 use super::Wrapper;
 use super::report::Weight;
 use crate::duration::show;
+
+/// Between two checks whether a name is kept.
+const KEPT_POLL: Duration = Duration::from_millis(250);
 
 impl Wrapper<'_> {
     /// Lets the lease run out by itself: processes that could not be ended run under it.
@@ -22,6 +27,25 @@ impl Wrapper<'_> {
         );
         // Dropped, it would be released. This process ends now, and its renewals with it.
         std::mem::forget(lease);
+    }
+
+    /// Keeps the session open while it still carries the released grant, for the rest of `--min-hold` at most. ZooKeeper needs a
+    /// second connection to keep a name; while the server refuses it, the name stays taken only as long as this process lives.
+    pub(super) async fn see_kept(&self, client: &LeaseClient, token: Token, rest: Duration) {
+        if rest.is_zero() || client.profile().expiry == Expiry::Ttl {
+            return;
+        }
+        let carried = async {
+            while let Ok(seen) = client.inspect(&self.args.name).await
+                && seen.holder().is_some_and(|holder| holder.token == token)
+            {
+                tokio::time::sleep(KEPT_POLL).await;
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(rest, carried) => {}
+            () = self.interrupted() => {}
+        }
     }
 
     /// Gives the lease back; how it was lost, if the store had it no more.

@@ -1,10 +1,11 @@
 //! One run in order: connect, acquire, run the command, release, close the store.
 //!
-//! The lease is released only when nothing of the command runs any more, and the store is closed on every path.
+//! The lease is released, and the store closed, only when nothing of the command runs any more: closing a store ends its
+//! sessions, and their leases with them.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use leasehold::{Lease, LeaseClient, Settings, Watchdog};
+use leasehold::{Lease, LeaseClient, OwnerId, Settings, Watchdog};
 use serde_json::json;
 
 use super::acquire::Cleared;
@@ -25,6 +26,11 @@ use crate::exit::{Ending, Exit, Failure};
 
 /// How long the end waits for clean-ups under way.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
+/// How a store's error says that it refuses this host another connection.
+const CONNECTION_LIMIT: &str = "the server's connection limit for this host is reached";
+/// The pauses between two tries while it does.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
 /// What a run listens to beside its store.
 #[derive(Clone, Copy, Debug)]
@@ -102,11 +108,14 @@ impl Wrapper<'_> {
         store: &Store,
         settings: Settings,
     ) -> Result<Ending, Failure> {
-        let (client, cleared) = self.connect(store, watchdog).await?;
+        let mut waited = Duration::ZERO;
+        let (client, cleared) =
+            self.when_admitted(&mut waited, async |_| self.connect(store, watchdog).await).await?;
         let acquiring = async {
-            self.refuse_what_the_store_cannot_do(&client, store)?;
+            self.refuse_what_the_store_cannot_do(&client, store)
+                .map_err(|failure| self.with_server_limit(failure, &client))?;
             self.observers.subscribe(self.args, &client).await?;
-            let lease = self.acquired(&client, watchdog, &settings).await?;
+            let lease = self.acquired(&client, watchdog, &settings, &mut waited).await?;
             if cleared == Cleared::NotYet
                 && let Err(failure) = self.clear(&client, store, watchdog).await
             {
@@ -124,12 +133,54 @@ impl Wrapper<'_> {
         let result = self.hold(&client, lease, watchdog, store).await;
         self.observers.flush().await;
         match result {
+            Ok(outcome) if outcome.runs_on() => {
+                // Dropped, it would close its sessions too.
+                std::mem::forget(client);
+                self.ending(&outcome)
+            }
             Ok(outcome) => {
                 crate::connect::finish(&client, watchdog, SHUTDOWN_LIMIT).await;
                 self.ending(&outcome)
             }
             Err(failure) => Err(self.closed(&client, watchdog, failure).await),
         }
+    }
+
+    /// Repeats `step` with backoff while the server refuses this host a connection and the run may still wait. `waited` is the
+    /// part of `--wait` that such tries have used.
+    pub(super) async fn when_admitted<T>(
+        &self,
+        waited: &mut Duration,
+        step: impl AsyncFn(Duration) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let (began, before, mut backoff) = (Instant::now(), *waited, BACKOFF_MIN);
+        loop {
+            let result = step(*waited).await;
+            let left = self.wait().saturating_sub(before + began.elapsed());
+            let failure = match result {
+                Err(failure) if failure.message.contains(CONNECTION_LIMIT) && !left.is_zero() => failure,
+                result => return result,
+            };
+            if backoff == BACKOFF_MIN {
+                let fields = json!({ "lease": self.args.name.as_str(), "message": failure.message });
+                let line = format_args!("waiting for a connection: {}", failure.message);
+                self.reporter.say(Weight::Progress, "warning", fields, line);
+            }
+            let jitter = backoff / 512 * u32::from(OwnerId::random().as_bytes()[0]);
+            self.unless_interrupted(tokio::time::sleep((backoff / 2 + jitter).min(left))).await?;
+            (*waited, backoff) = (before + began.elapsed(), (backoff * 2).min(BACKOFF_MAX));
+        }
+    }
+
+    /// Names the server setting behind a ttl or a minimum hold that was refused.
+    fn with_server_limit(&self, mut failure: Failure, client: &LeaseClient) -> Failure {
+        let profile = client.profile();
+        if profile.name == "zk" && self.args.ttl.max(self.args.min_hold) > profile.ttl_max {
+            failure.message.push_str("; raise maxSessionTimeout on the ZooKeeper servers to allow more");
+        } else if profile.name == "zk" && self.args.ttl < profile.ttl_min {
+            failure.message.push_str("; the ZooKeeper servers' minSessionTimeout sets the minimum");
+        }
+        failure
     }
 
     /// Runs the command, and gives the lease back unless processes of the command run on under it.
@@ -141,6 +192,7 @@ impl Wrapper<'_> {
         store: &Store,
     ) -> Result<Outcome, Failure> {
         let (context, token) = (watchdog.context(), lease.token());
+        let granted = Instant::now();
         let run = self.supervised(&lease, watchdog, store);
         let (run, is_told) = self.accompanied(&lease, store, &context, run).await;
         let mut finished = Ok(());
@@ -159,6 +211,9 @@ impl Wrapper<'_> {
                     self.observers.stopped(&lease, end);
                 }
                 let found = self.release(lease, outcome.loss.is_some()).await;
+                if outcome.loss.is_none() {
+                    self.see_kept(client, token, self.args.min_hold.saturating_sub(granted.elapsed())).await;
+                }
                 // The release is the last look: what it finds lost was lost while the command ran.
                 outcome.loss = outcome.loss.or(found);
                 outcome

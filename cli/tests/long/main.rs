@@ -13,6 +13,7 @@ mod sabotage;
 
 mod dashboard;
 mod failovers;
+mod not_released;
 mod partitions;
 mod released;
 mod rounds_etcd;
@@ -26,6 +27,7 @@ mod rounds_sqlite;
 mod rounds_zk;
 mod setup_faults;
 mod stock_servers;
+mod zk;
 
 /// The process that a campaign starts as a job.
 #[test]
