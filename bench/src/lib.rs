@@ -30,3 +30,4 @@ pub mod report;
 pub mod sqlite;
 pub mod stats;
 pub mod zk;
+pub mod zk_connections;

@@ -6,7 +6,9 @@ use leasehold_bench::alloc::Counting;
 use leasehold_bench::beside::Effort;
 use leasehold_bench::memory::Failure;
 use leasehold_bench::report::Report;
-use leasehold_bench::{among, etcd, etcd_held, handover, memory, postgres, redis, sqlite, zk};
+use leasehold_bench::{
+    among, etcd, etcd_held, handover, memory, postgres, redis, sqlite, zk, zk_connections,
+};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -18,6 +20,7 @@ Usage: leasehold-bench [OPTIONS] [STORE...]
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
 Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
 etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with each COUNT
+zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
 
       --quick   fewer and shorter rounds: a look, not a measurement
       --ratios  only the rates beside the raw clients, on the servers
@@ -33,6 +36,7 @@ const STORES: &[(&str, Measure)] = &[
     ("redis", redis::measure),
     ("etcd", etcd::measure),
     ("zk", zk::measure),
+    ("zk-connections", zk_connections::measure),
     ("postgres", postgres::measure),
     ("postgres-budget", leasehold_bench::postgres_budget::measure),
 ];
@@ -86,7 +90,7 @@ fn main() -> ExitCode {
     let taking_part = match (handover::Peer::from_args(), among::Peer::from_args()) {
         (Some(peer), _) => Some(peer.run()),
         (None, Some(peer)) => Some(peer.run()),
-        (None, None) => None,
+        (None, None) => zk_connections::take_part(),
     };
     if let Some(done) = taking_part {
         return match done {
