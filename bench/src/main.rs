@@ -1,4 +1,4 @@
-//! The measurements as a program: `cargo xtask bench`, or `cargo run --release -p leasehold-bench`.
+//! The measurements as a program: `cargo xtask bench`, or `cargo run --profile bench -p leasehold-bench`.
 
 use std::process::ExitCode;
 

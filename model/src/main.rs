@@ -1,5 +1,5 @@
 //! Walks through a scope that is chosen on the command line, as large as patience allows:
-//! `cargo run --release -p leasehold-model -- clients=2 attempts=2 steps=6 aborts=1`.
+//! `cargo run --profile bench -p leasehold-model -- clients=2 attempts=2 steps=6 aborts=1`.
 
 use std::process::ExitCode;
 

@@ -101,7 +101,7 @@ fn baseline() -> Outcome {
 
 /// Runs a measurement that shares its fixtures with the facade's tests.
 fn measure(module: &str) -> Outcome {
-    let cargo = cargo::Cargo::new("test").args(["--release", "-p", "leasehold", "--all-features"]);
+    let cargo = cargo::Cargo::new("test").args(["--profile=bench", "-p", "leasehold", "--all-features"]);
     run(cargo.args(["--test", "long", module, "--", "--ignored", "--nocapture"]))
 }
 
@@ -112,6 +112,6 @@ fn run(cargo: cargo::Cargo) -> Outcome {
 
 /// Builds a program of the workspace for speed, and runs it.
 fn optimised(package: &str, args: &[&str]) -> Outcome {
-    let cargo = cargo::Cargo::new("run").args(["--release", "--quiet", "-p", package, "--"]);
+    let cargo = cargo::Cargo::new("run").args(["--profile=bench", "--quiet", "-p", package, "--"]);
     run(cargo.args(args.iter().copied()))
 }

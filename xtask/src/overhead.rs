@@ -60,7 +60,8 @@ pub(crate) fn command() -> Outcome {
 }
 
 fn build(features: &[&str]) -> Result<PathBuf, String> {
-    let cargo = Cargo::new("build").args(["--release", "--target-dir", "target/overhead", "-p", PACKAGE]);
+    let cargo =
+        Cargo::new("build").args(["--profile=bench", "--target-dir", "target/overhead", "-p", PACKAGE]);
     // Else rustix asks the kernel for the vDSO, which Valgrind has unmapped.
     let cargo = cargo.args(["--features", "rustix/use-libc-auxv"]);
     cargo.args(features.iter().copied()).output()?;
