@@ -33,7 +33,7 @@ pub(crate) fn of(
 ) -> Result<Vec<Job>, String> {
     let mut jobs = Vec::new();
     for program in programs {
-        if program.target.ends_with("conformance") {
+        if program.kind == "test" && program.target.ends_with("conformance") {
             for (name, _) in deployments(program)?.into_iter().filter(|(_, tier)| wanted(*tier)) {
                 jobs.extend(suite(deployment(program, &name), selection.filter)?);
             }

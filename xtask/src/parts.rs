@@ -117,7 +117,7 @@ fn both(first: Result<Counts, String>, second: Result<Counts, String>) -> Result
 }
 
 fn is_suite(target: &Target) -> bool {
-    target.name.ends_with("conformance")
+    target.kind == "test" && target.name.ends_with("conformance")
 }
 
 fn build(turn: &Turn<'_>) -> Result<Done, String> {

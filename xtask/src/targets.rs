@@ -204,7 +204,12 @@ mod tests {
     #[test]
     fn no_package_changes_the_shared_configuration() {
         let resolved = |targets: Targets| {
-            let tree = targets.on_packages("tree").args(["--prefix=none", "--no-dedupe", "--format={p}|{f}"]);
+            let tree = targets.on_packages("tree").args([
+                "--edges=normal,dev",
+                "--prefix=none",
+                "--no-dedupe",
+                "--format={p}|{f}",
+            ]);
             tree.output().expect("cargo tree").lines().map(str::to_owned).collect::<BTreeSet<_>>()
         };
         let cli = resolved(Targets::default());
