@@ -146,14 +146,14 @@ fn a_late_seal_changes_nothing() {
 }
 
 #[test]
-#[ignore = "minutes: `cargo test -p leasehold-model -- --ignored`"]
+#[ignore = "minutes: `cargo xtask test models`"]
 fn a_client_is_safe_beside_coordinators_that_finish_and_abort() {
     holds(Scope { strangers: 0, attempts: 2, steps: 6, aborts: 1, ..RIVALS });
 }
 
 /// One of them seals first and takes that back, the other one drains.
 #[test]
-#[ignore = "minutes: `cargo test -p leasehold-model -- --ignored`"]
+#[ignore = "minutes: `cargo xtask test models`"]
 fn a_drain_is_safe_beside_a_coordinator_that_seals_and_aborts() {
     holds(Scope { over_strangers: &[true, false], steps: 6, aborts: 1, ..RIVALS });
 }

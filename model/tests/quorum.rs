@@ -29,7 +29,7 @@ fn two_clients_are_apart_and_their_tokens_rise() {
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+#[ignore = "a large scope: `cargo xtask test models`"]
 fn a_holder_that_renews_stays_the_only_one() {
     holds(RENEWAL);
 }
@@ -82,7 +82,7 @@ fn a_proposal_counts_only_where_it_was_issued() {
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+#[ignore = "a large scope: `cargo xtask test models`"]
 fn a_request_may_arrive_twice_while_a_node_forgets() {
     holds(Scope { duplicates: 1, ..LOSS });
 }
@@ -98,13 +98,13 @@ fn a_node_may_forget() {
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+#[ignore = "a large scope: `cargo xtask test models`"]
 fn a_node_may_forget_while_floors_differ() {
     holds(Scope { floors: [0, 1, 2], ..LOSS });
 }
 
 #[test]
-#[ignore = "a large scope: `cargo test -p leasehold-model --test quorum -- --ignored`"]
+#[ignore = "a large scope: `cargo xtask test models`"]
 fn two_clients_make_three_attempts() {
     holds(Scope { attempts: &[2, 1], floors: [0; 3], ..Scope::SMALL });
 }

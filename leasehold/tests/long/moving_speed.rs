@@ -2,7 +2,7 @@
 //! both stores, the pause of a name when the fleet is switched, and ten thousand held names on their way.
 //! `docs/migration.md` has the figures of one machine.
 //!
-//! `cargo test --release -p leasehold --features etcd,redis --test moving_speed -- --ignored --nocapture`
+//! `cargo xtask bench --migration`
 
 #![cfg(all(feature = "etcd", feature = "redis"))]
 
@@ -140,7 +140,7 @@ async fn step_to(migration: &Migration, stage: Stage) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement, for a machine that does nothing else: --release … -- --ignored --nocapture"]
+#[ignore = "a measurement, for a machine that does nothing else: `cargo xtask bench --migration`"]
 async fn what_a_migration_costs() {
     let redis = RedisServer::plain().expect("apt-get install redis-server");
     let etcd = EtcdServer::plain().expect("apt-get install etcd-server");

@@ -1,6 +1,6 @@
 //! What an acquire costs on a quorum of five Redis servers behind delayed links: commands, and time beside a raw client.
 //!
-//! `cargo test --release -p leasehold --features redis --test quorum_speed -- --ignored --nocapture`
+//! `cargo xtask bench --quorum`
 
 #![cfg(feature = "redis")]
 
@@ -59,7 +59,7 @@ async fn an_acquire_sends_one_command_to_each_node_and_at_most_one_more() {
 }
 
 #[tokio::test]
-#[ignore = "a measurement, for an idle machine: --release … -- --ignored --nocapture"]
+#[ignore = "a measurement, for an idle machine: `cargo xtask bench --quorum`"]
 async fn an_acquire_takes_the_round_trip_of_the_third_fastest_node() {
     const SAMPLES: usize = 1_000;
     let (watchdog, servers) = (Watchdog::start().expect("threads"), start());
