@@ -159,6 +159,10 @@ fn pages(turn: &Turn<'_>) -> Result<Done, String> {
 fn long(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = turn.jobs(&turn.targets.up_to(Tier::Default).only(is_suite), Tier::Full)?;
     jobs.extend(turn.jobs(&turn.targets.only(|target| target.tier() == Some(Tier::Full)), Tier::Full)?);
+    // Slow unit tests are marked as ignored.
+    let libraries = turn.targets.up_to(Tier::Default).only(|target| target.kind == "lib");
+    let selection = Selection { filter: turn.filter, ignored: true };
+    jobs.extend(jobs::of(&libraries.build(turn.mark, turn.until)?, selection, |_| false)?);
     turn.run_mixed(jobs)
 }
 

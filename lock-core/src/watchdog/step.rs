@@ -702,6 +702,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "a minute of CPU time: `cargo xtask test long`"]
     fn a_year_of_renewals_loses_nothing_and_renews_three_times_a_ttl() {
         let mut world = World::new(7);
         let (_, cell) = world.hold(&Settings::new());

@@ -10,7 +10,6 @@ mod callbacks;
 mod events;
 mod handshake;
 mod holding;
-mod lateness;
 mod lock_delay;
 mod recorder;
 mod supervision;
