@@ -1,5 +1,6 @@
 //! Why a case failed, and whether a slow machine can explain it.
 
+use std::any::TypeId;
 use std::error::Error;
 use std::fmt;
 use std::panic::Location;
@@ -35,31 +36,49 @@ impl FailureKind {
     }
 
     /// Timing for a timeout, and for a lease whose time ran out by its holder's own clock.
-    pub(crate) fn of_error(error: &(dyn Error + 'static)) -> Self {
+    pub(crate) fn of_error<E: Error>(error: &E) -> Self {
         let timeout = |error: &BackendError| error.kind() == ErrorKind::Timeout;
-        let is_timing = if let Some(error) = error.downcast_ref::<AcquireError>() {
+        let is_timing = if let Some(error) = AcquireError::cast(error) {
             match error {
                 AcquireError::Backend(error) => timeout(error),
                 AcquireError::TimedOut { .. } | AcquireError::GrantedTooLate { .. } => true,
                 AcquireError::Settings(error) => matches!(error, SettingsError::DeadlinePassed),
                 _ => false,
             }
-        } else if let Some(RenewError::Backend(error)) = error.downcast_ref() {
+        } else if let Some(RenewError::Backend(error)) = RenewError::cast(error) {
             timeout(error)
-        } else if let Some(RevokeError::Backend(error)) = error.downcast_ref() {
+        } else if let Some(RevokeError::Backend(error)) = RevokeError::cast(error) {
             timeout(error)
-        } else if let Some(RenewError::Over(over)) = error.downcast_ref() {
+        } else if let Some(RenewError::Over(over)) = RenewError::cast(error) {
             ran_out(&over.state)
-        } else if let Some(StepError::Over(over)) = error.downcast_ref() {
+        } else if let Some(StepError::Over(over)) = StepError::cast(error) {
             ran_out(&over.state)
-        } else if let Some(over) = error.downcast_ref::<LeaseOver>() {
+        } else if let Some(over) = LeaseOver::cast(error) {
             ran_out(&over.state)
         } else {
-            error.downcast_ref().is_some_and(timeout)
+            BackendError::cast(error).is_some_and(timeout)
         };
         if is_timing { FailureKind::Timing } else { FailureKind::Safety }
     }
 }
+
+/// `downcast_ref` for errors that may borrow, such as `PoisonError`: `?` in a user's case must accept those too.
+/// Implement it only for types without a lifetime parameter.
+trait Cast: Sized + 'static {
+    #[allow(unsafe_code, reason = "std cannot downcast a type that is not `'static`")]
+    fn cast<E>(error: &E) -> Option<&Self> {
+        // SAFETY: equal ids mean equal types but for lifetimes, and `Self` has none.
+        (typeid::of::<E>() == TypeId::of::<Self>())
+            .then(|| unsafe { &*std::ptr::from_ref(error).cast::<Self>() })
+    }
+}
+
+impl Cast for AcquireError {}
+impl Cast for BackendError {}
+impl Cast for LeaseOver {}
+impl Cast for RenewError {}
+impl Cast for RevokeError {}
+impl Cast for StepError {}
 
 /// Whether a deadline caused this state. A lease that the store took away before its deadline is a wrong result.
 fn ran_out(state: &LeaseState) -> bool {
@@ -151,7 +170,7 @@ impl fmt::Display for Failed {
 
 leasehold_core::debug_as_display!(Failed);
 
-impl<E: Error + 'static> From<E> for Failed {
+impl<E: Error> From<E> for Failed {
     #[track_caller]
     fn from(error: E) -> Self {
         Failed::new(format!("unexpected error: {error}")).of_kind(FailureKind::of_error(&error))
@@ -173,7 +192,8 @@ mod tests {
             token: Token::new(1).expect("legal"),
             state: LeaseState::Lost(cause),
         };
-        let kinds: [(Failed, _); 10] = [
+        let kinds: [(Failed, _); 11] = [
+            (std::sync::PoisonError::new(&String::new()).into(), Safety),
             (backend(ErrorKind::Timeout).into(), Timing),
             (AcquireError::Backend(backend(ErrorKind::Timeout)).into(), Timing),
             (over(LostCause::Expired).into(), Timing),

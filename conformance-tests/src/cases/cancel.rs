@@ -58,8 +58,7 @@ pub(crate) async fn dropped_at_every_poll_leaves_nothing(bench: Bench) -> Result
             None => false,
             Some(Ok(TryAcquire::Granted(_))) => true,
             Some(other) => {
-                let kind =
-                    other.as_ref().err().map_or(FailureKind::Safety, |error| FailureKind::of_error(error));
+                let kind = other.as_ref().err().map_or(FailureKind::Safety, FailureKind::of_error);
                 return Err(
                     Failed::new(format!("an acquire that was let go on ended with {other:?}")).of_kind(kind)
                 );
