@@ -12,9 +12,14 @@ mod common;
 mod sabotage;
 
 mod dashboard;
+mod doctor;
 mod failovers;
+mod history;
+mod migrate;
 mod not_released;
 mod partitions;
+mod postgres;
+mod redis;
 mod released;
 mod rounds_etcd;
 mod rounds_etcd_cluster;

@@ -5,10 +5,5 @@ mod common;
 
 mod any_store;
 mod conformance;
-mod doctor;
 mod etcd;
-mod history;
-mod migrate;
 mod migration_page;
-mod postgres;
-mod redis;

@@ -8,3 +8,4 @@ mod moving_speed;
 mod quorum_speed;
 mod quorum_values;
 mod setup_rotation;
+mod steps;

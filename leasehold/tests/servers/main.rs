@@ -7,5 +7,4 @@ mod certificates;
 mod demands;
 mod fences;
 mod quorum_servers;
-mod steps;
 mod tls;
