@@ -121,9 +121,15 @@ fn the_books_code_is_compiled() {
 #[test]
 fn every_guarantee_has_a_verdict_and_something_that_shows_it() {
     let (mut rows, mut found) = (0, Vec::new());
-    for page in pages().into_iter().filter(|page| page.starts_with(root().join("docs/guarantees"))) {
+    let shared = root().join("docs/guarantees");
+    for page in pages().into_iter().filter(|page| page.starts_with(&shared) || page.ends_with("docs.md")) {
         let text = std::fs::read_to_string(&page).expect("readable");
-        for row in table_rows(&text) {
+        let mut section = text.as_str();
+        if !page.starts_with(&shared) {
+            let (_, rest) = text.split_once("\n# Guarantees\n").expect("a store's page has guarantees");
+            section = rest.split("\n#").next().unwrap_or(rest);
+        }
+        for row in table_rows(section) {
             // The tables of words and facts have two columns.
             let [fault, verdict, shown_by] = row[..] else { continue };
             rows += 1;
