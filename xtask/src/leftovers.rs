@@ -89,6 +89,9 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", "setsid sleep 600 >/dev/null 2>&1 &"]);
         assert!(mark.put_on(&mut command).status().is_ok_and(|s| s.success()));
+        // The background process is a shell, then setsid, and only then sleep.
+        let has_started = || mark.living().iter().any(|stat| stat.comm == "sleep").then_some(());
+        leasehold_testkit::eventually(Duration::from_secs(30), "the daemon starts", has_started);
         let error = mark.check_after(Duration::from_millis(100)).expect_err("somebody is left");
         assert!(error.contains("sleep"), "{error}");
         assert_eq!(mark.check(), Ok(()));
