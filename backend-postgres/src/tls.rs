@@ -138,7 +138,8 @@ async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
 ) -> Result<T, sqlx::Error> {
     let directory = format!("\0leasehold-{}-{:016x}", std::process::id(), fastrand::u64(..));
     let listener = UnixListener::bind(format!("{directory}/.s.PGSQL.{}", options.get_port()))?;
-    let accepting = async move {
+    // The name stays bound until the login ends: sqlx's pool retries it, and another user could bind it meanwhile.
+    let accepting = async {
         loop {
             let (local, _) = listener.accept().await?;
             if local.peer_cred()?.pid() == i32::try_from(std::process::id()).ok() {
@@ -228,5 +229,26 @@ impl ServerCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.chain.supported_verify_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_relays_socket_cannot_be_taken_over_during_the_login() {
+        let (server, mut peer) = tokio::io::duplex(8);
+        let login = |options: PgConnectOptions| async move {
+            let directory = options.get_socket().expect("a socket").display();
+            let name = format!("{directory}/.s.PGSQL.{}", options.get_port());
+            let mut local = tokio::net::UnixStream::connect(&name).await?;
+            // Once a byte is relayed, the connection has been accepted.
+            local.write_u8(1).await?;
+            peer.read_u8().await?;
+            Ok(UnixListener::bind(&name).map(drop).map_err(|error| error.kind()))
+        };
+        let taken = relay(server, PgConnectOptions::new(), login).await.expect("relayed");
+        assert_eq!(taken, Err(io::ErrorKind::AddrInUse));
     }
 }
