@@ -177,6 +177,11 @@ impl Dialect {
                     "sslmode allows an unverified connection, and ssl or sslaccept forbids it: write sslmode=verify-full alone",
                 ));
             }
+            (Some(SslMode::Disable), Some(SslMode::Require | SslMode::VerifyCa)) => {
+                return Err(PARAMS.contradiction(
+                    "sslmode=disable, and ssl or requiressl asks for TLS: remove one of them",
+                ));
+            }
             (Some(_), _) if self.validation == Some(SslMode::VerifyFull) => Some(SslMode::VerifyFull),
             (Some(SslMode::Prefer), Some(mode @ (SslMode::Require | SslMode::VerifyCa))) => Some(mode),
             (mode, _) => mode,
@@ -302,6 +307,8 @@ mod tests {
             ("sslmode=require&channel_binding=require", "verify-full"),
             ("sslmode=require&sslrootcert=system", "verify-full"),
             ("sslmode=disable&ssl=true", "verify-full"),
+            ("sslmode=disable&requiressl=1", "remove"),
+            ("sslmode=disable&ssl=require", "remove"),
             ("gssencmode=require", "verify-full"),
             ("require_auth=scram-sha-256", "verify-full"),
             ("sslcrl=s3cret", "remove"),
