@@ -441,7 +441,7 @@ impl StoreUrl {
         let is_harmless = |(name, value): &(String, String)| match name.as_str() {
             "password_file" => true,
             "from" | "to" | REPEATED => value.parse::<StoreUrl>().is_ok_and(|inner| inner.is_public()),
-            name => is_shown(name),
+            name => is_shown(name) && !is_pem(value),
         };
         certain
             && self.split_authority().is_none_or(|(user, _)| user_is_a_name && !user.contains(':'))
@@ -486,6 +486,11 @@ fn is_shown(name: &str) -> bool {
     SHOWN_PARAMETERS.contains(&name)
 }
 
+/// A parameter that names a key file may be given the key itself.
+fn is_pem(value: &str) -> bool {
+    value.contains("-----BEGIN")
+}
+
 fn is_known(name: &str) -> bool {
     is_shown(name) || NAMED_PARAMETERS.contains(&name)
 }
@@ -525,7 +530,7 @@ impl fmt::Display for StoreUrl {
         for (i, (name, value)) in self.params.iter().enumerate() {
             f.write_str(if i == 0 { "?" } else { "&" })?;
             match self.shown_name(i) {
-                Some(_) if is_shown(name) && !value.contains(['=', ';', '@']) => {
+                Some(_) if is_shown(name) && !is_pem(value) && !value.contains(['=', ';', '@']) => {
                     write!(f, "{name}={}", value.escape_debug())?;
                 }
                 Some(_) => write!(f, "{name}=***")?,
@@ -679,6 +684,7 @@ mod tests {
             "sqlite://u:hunter2@h/x.db",
             "memory://hunter2@x",
             "postgres://u:hunter2@h/db",
+            "postgres://h/db?sslkey=-----BEGIN%20PRIVATE%20KEY-----%0Ahunter2",
             "quorum:?node=redis%3A%2F%2Fu%3Ahunter2%40h",
         ] {
             let Ok(url) = text.parse::<StoreUrl>() else { continue };
