@@ -224,7 +224,8 @@ impl Sentinels {
 
     /// Asks all Sentinels that answer, within a part of the time until `give_up`.
     pub(crate) async fn ask_now(&self, give_up: BootTime, context: &BackendContext) -> Reports {
-        let patience = OTHERS_AWAITED.min(give_up.since(context.now()) / 4);
+        // Less than the sixth of a ttl after which the core abandons a renewal.
+        let patience = OTHERS_AWAITED.min(give_up.since(context.now()) / 8);
         join_all(self.all.iter().map(|one| one.fresh_report(patience, context))).await;
         // A Sentinel that is slow now may have reported a failover just before.
         self.latest()
