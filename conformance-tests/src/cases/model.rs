@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_core::Expiry;
 
 use crate::case::{check, in_time};
-use crate::model::{Agreed, Limits, agree, agree_in_time, connect};
+use crate::model::{Agreed, Choice, Limits, agree, agree_in_time, connect};
 use crate::seed::seed;
 use crate::{Bench, Failed, Node};
 
@@ -54,7 +54,8 @@ async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64) -> Result<(), Fail
     let harness = bench.harness();
     let (mut at_once, mut agreed) = (TIMED, Agreed::default());
     for go in 0..GOES_MAX {
-        let more = agree_in_time(bench, nodes, seed.wrapping_add(go), at_once, TIMED_CALLS).await?;
+        let choice = if go == 0 { Choice::Any } else { Choice::ShortTakeovers };
+        let more = agree_in_time(bench, nodes, seed.wrapping_add(go), at_once, TIMED_CALLS, choice).await?;
         agreed.add(more);
         if agreed.ended > 0 {
             break;

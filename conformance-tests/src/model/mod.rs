@@ -18,7 +18,7 @@ mod run;
 mod store;
 mod times;
 
-pub(crate) use run::{Agreed, Limits, agree, agree_in_time, connect};
+pub(crate) use run::{Agreed, Choice, Limits, agree, agree_in_time, connect};
 use times::Times;
 
 /// How many names one sequence is about.

@@ -12,13 +12,25 @@ use tokio::task::JoinSet;
 
 use super::store::Store;
 use super::times::Times;
-use super::{Abilities, Call, Model, NODES, sequences};
+use super::{Abilities, Call, Model, NODES, Taken, sequences};
 use crate::{Bench, Failed, FailureKind, Node};
 
 /// Runs of shorter sequences in search of the shortest that still fails.
 const CUTS_MAX: u32 = 400;
 /// Each takes seconds where time is real: the search ends while the case has time left.
 const CUTS_TIME: Duration = Duration::from_secs(10);
+
+/// Sequences from which [`Choice::ShortTakeovers`] picks each one. About a third of them have a takeover.
+const CANDIDATES: usize = 30;
+
+/// Which sequences run in real time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Choice {
+    Any,
+    /// Short ones that end in a grant after an expiry. On a slow store long ones fall behind, and the few that remain
+    /// may have no expiry.
+    ShortTakeovers,
+}
 
 /// How much is run.
 #[derive(Clone, Copy, Debug)]
@@ -112,6 +124,28 @@ impl Run {
         tree.map_err(|why| Failed::new(format!("no sequence: {why}")))
     }
 
+    /// The next sequence, and the part of it to run.
+    fn chosen(
+        &mut self,
+        calls: usize,
+        choice: Choice,
+    ) -> Result<(impl ValueTree<Value = Sequence> + use<>, Sequence), Failed> {
+        let mut tree = self.sequence(calls)?;
+        if choice == Choice::ShortTakeovers {
+            for _ in 1..CANDIDATES {
+                let other = self.sequence(calls)?;
+                if calls_to_takeover(other.current()) < calls_to_takeover(tree.current()) {
+                    tree = other;
+                }
+            }
+        }
+        let mut current = tree.current();
+        if choice == Choice::ShortTakeovers {
+            current.1.truncate(calls_to_takeover(tree.current()));
+        }
+        Ok((tree, current))
+    }
+
     /// What is said of a sequence that failed: the shortest that still does.
     async fn shortest(
         &self,
@@ -128,6 +162,21 @@ impl Run {
         ))
         .of_kind(failed.kind())
     }
+}
+
+/// How many calls it takes until a name that has expired is granted; `usize::MAX` if none is.
+fn calls_to_takeover((mut model, calls, _): Sequence) -> usize {
+    for (at, call) in calls.iter().enumerate() {
+        if let Call::Try { name, .. } = *call
+            && model.names[name] != Taken::Never
+            && model.holder(name).is_none()
+            && !model.is_kept(name)
+        {
+            return at + 1;
+        }
+        model = model.after(call);
+    }
+    usize::MAX
 }
 
 /// Runs random sequences, made from `seed`, until the limits are reached. Where time is real nothing runs out in them.
@@ -166,6 +215,7 @@ pub(crate) async fn agree_in_time(
     seed: u64,
     sequences: u32,
     calls: usize,
+    choice: Choice,
 ) -> Result<Agreed, Failed> {
     let mut all = Run::new(bench, nodes, seed);
     let times = Times::real(nodes[0].profile());
@@ -174,8 +224,8 @@ pub(crate) async fn agree_in_time(
         Abilities { times: Some(times), floors: false, fenced: false, own: false, ..all.abilities };
     let (mut trees, mut running) = (Vec::new(), JoinSet::new());
     for number in 0..sequences {
-        let tree = all.sequence(calls)?;
-        let (bench, nodes, current) = (bench.clone(), all.nodes.clone(), tree.current());
+        let (tree, current) = all.chosen(calls, choice)?;
+        let (bench, nodes) = (bench.clone(), all.nodes.clone());
         trees.push((tree, current.1.clone()));
         running.spawn(async move { (number, run(&bench, &nodes, current).await) });
     }
