@@ -27,7 +27,7 @@ impl SuspendDetector {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
     use crate::ManualClock;
