@@ -84,6 +84,19 @@ impl Exchange {
     }
 }
 
+/// Whether a read holds only HTTP/2 PING and WINDOW_UPDATE frames. A gRPC server sends those before it has handled the
+/// request, so they are not its reply.
+fn is_http2_control(mut bytes: &[u8]) -> bool {
+    loop {
+        bytes = match bytes {
+            [] => return true,
+            [0, 0, 8, 6, ..] if bytes.len() >= 17 => &bytes[17..],
+            [0, 0, 4, 8, ..] if bytes.len() >= 13 => &bytes[13..],
+            _ => return false,
+        };
+    }
+}
+
 /// What the writer gets.
 struct Item {
     what: Part,
@@ -219,7 +232,8 @@ impl Reader<'_> {
             return None;
         }
         let mut doing = None;
-        if self.direction == Direction::ToClient && frame.kind == Kind::Message {
+        let is_reply = self.shared.framing != Framing::Reads || !is_http2_control(&frame.bytes);
+        if self.direction == Direction::ToClient && frame.kind == Kind::Message && is_reply {
             for rule in self.exchange.replied(self.shared.framing) {
                 rule.0.hit(&frame.bytes);
                 if rule.0.action != Action::Watch {
@@ -402,4 +416,15 @@ pub(super) async fn read(from: &TcpStream, buffer: &mut [u8]) -> io::Result<usiz
 pub(super) fn next_seed() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn http2_control_frames_alone_are_no_reply() {
+        let control = [&[0, 0, 4, 8][..], &[0; 9], &[0, 0, 8, 6], &[0; 13]].concat();
+        assert!(super::is_http2_control(&control));
+        assert!(!super::is_http2_control(&[&control[..], &[0, 0, 1, 1, 4, 0, 0, 0, 1, 0x88]].concat()));
+        assert!(!super::is_http2_control(b"+OK\r\n"));
+    }
 }
