@@ -405,8 +405,8 @@ fn each_child(proc: &Proc, act: impl Fn(&Process) -> bool) {
 
 /// Kills a server and its children, who are returned.
 fn kill_all(proc: &Proc) -> Vec<Stat> {
-    // Who is stopped forks no more.
-    proc.freeze();
+    // A pending stop already prevents forks, so a postmaster that is slow to stop need not be waited for.
+    proc.signal(Signal::STOP);
     let children = children_of(proc.pid());
     let held: Vec<Process> = children.iter().filter_map(|child| Process::open_same(child).ok()).collect();
     proc.kill();
