@@ -35,7 +35,14 @@ async fn health(addr: String) -> Health {
     let mut stream = match TcpStream::connect(addr).await {
         Ok(stream) => stream,
         // The server's reset can arrive before the connect is seen to succeed.
-        Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return Health::HangsUp,
+        Err(error)
+            if matches!(
+                error.kind(),
+                std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::BrokenPipe
+            ) =>
+        {
+            return Health::HangsUp;
+        }
         Err(_) => return Health::Down,
     };
     let mut reply = Vec::new();
