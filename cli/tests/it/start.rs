@@ -10,6 +10,8 @@ use crate::common::{Bench, finish};
 
 #[test]
 fn without_watchdog_or_guardian_no_command_is_started() {
+    // The limit counts all threads of a user, so it needs a user who runs nothing else.
+    leasehold_testkit::needs!(Root);
     let nobody = Unprivileged::new();
     let shared = Scratch::readable_by_all();
     let program =

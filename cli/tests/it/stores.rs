@@ -187,13 +187,14 @@ fn a_file_that_is_no_store_and_one_that_may_not_be_written_have_codes_of_their_o
     assert!(matches!(ran.code, 69 | 77 | 78), "{ran:?}");
     assert!(!bench.exists("ran"));
 
-    // Readable by all, writable by its owner alone: nobody is refused, and told what it is about.
+    // Readable and not writable: nobody is refused, and told what it is about.
     let scratch = leasehold_testkit::Scratch::readable_by_all();
     let nobody = Unprivileged::new();
     let program =
         nobody.bring(std::path::Path::new(env!("CARGO_BIN_EXE_leasehold")), &scratch).expect("copied");
     let url = format!("sqlite://{}", scratch.join("leases.db").display());
     assert_eq!(finish(bench.program().args(["--store", &url, "init"])).code, 0);
+    nobody.prove_cannot_write(&scratch.join("leases.db"));
     let ran = finish(
         nobody
             .command(&program)
