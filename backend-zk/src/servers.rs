@@ -157,10 +157,10 @@ pub(crate) fn jittered(pause: Duration) -> Duration {
     pause / 2 + pause / 512 * u32::from(OwnerId::random().as_bytes()[0])
 }
 
-/// The error for a host at its connection limit. `leasehold run` recognises its first words, and keeps waiting.
+/// The error for a host at its connection limit.
 pub(crate) fn full(op: &'static str) -> BackendError {
     let message = "the server's connection limit for this host is reached (maxClientCnxns, 60 by default): run fewer clients here, or raise the limit and give its value as max_client_cnxns in the URL";
-    refused(op, ErrorKind::Unavailable, message)
+    refused(op, ErrorKind::Unavailable, message).with_connection_limit()
 }
 
 /// The error for servers that are reachable and give no session; none if no server is reachable.

@@ -72,6 +72,7 @@ struct Inner {
     backend: &'static str,
     name: Option<LeaseName>,
     message: String,
+    is_connection_limit: bool,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
@@ -101,6 +102,7 @@ impl BackendError {
             backend,
             name: None,
             message: message.into(),
+            is_connection_limit: false,
             source: None,
         }))
     }
@@ -124,6 +126,18 @@ impl BackendError {
     pub fn with_source(mut self, source: impl StdError + Send + Sync + 'static) -> Self {
         self.0.source = Some(Arc::new(source));
         self
+    }
+
+    /// The same error, marked as caused by the server's connection limit.
+    #[must_use]
+    pub fn with_connection_limit(mut self) -> Self {
+        self.0.is_connection_limit = true;
+        self
+    }
+
+    /// Whether the backend knows that the server is up and has no free connection, so that waiting helps.
+    pub fn is_connection_limit(&self) -> bool {
+        self.0.is_connection_limit
     }
 
     /// What kind of trouble it is.

@@ -32,9 +32,11 @@ impl LeaseClient {
         for _ in 0..HANDSHAKE_TRIES {
             let asked_at = self.now();
             self.inspect(&name).await?;
-            round_trip = round_trip.min(self.now().since(asked_at));
-            // Fast enough for whatever the store takes.
-            if round_trip * ROUND_TRIPS_MIN <= self.profile().ttl_min {
+            let took = self.now().since(asked_at);
+            let is_confirmed = took.abs_diff(round_trip) <= took / 8;
+            round_trip = round_trip.min(took);
+            // Or fast enough for whatever the store takes.
+            if is_confirmed || round_trip * ROUND_TRIPS_MIN <= self.profile().ttl_min {
                 break;
             }
         }
