@@ -72,8 +72,7 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
     ];
     // The other order is none: there is nothing to keep.
     if profile.order == Order::Fifo {
-        let cases: &[_] =
-            if profile.queue == Declared::Yes { &["config/queue_is_kept_or_refused"] } else { &[] };
+        let cases = &["wait/waiters_are_served_past_a_cancelled_one", "wait/a_try_does_not_pass_a_waiter"];
         all.push(Property { text: "order: first come, first served".to_owned(), cases });
     }
     all.extend([

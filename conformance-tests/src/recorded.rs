@@ -217,6 +217,10 @@ impl Waiter for Waiting {
     fn lag(&self) -> Option<std::time::Duration> {
         self.inner.lag()
     }
+
+    async fn leave(&mut self) {
+        self.inner.leave().await;
+    }
 }
 
 impl Drop for Waiting {

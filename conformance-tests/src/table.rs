@@ -5,8 +5,8 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, bounds, cancel, clock, config, expiry, fault, fence, history, link, model, mutex, name, release,
-    renew, revoke, wait,
+    admin, bounds, cancel, clock, config, expiry, fault, fence, history, link, model, mutex, name, order,
+    release, renew, revoke, wait,
 };
 use crate::{Case, Fault};
 
@@ -164,6 +164,14 @@ pub const CASES: &[Case] = cases! {
         => wait::wait_may_exceed_the_ttl;
     "wait/local_waiters_are_served_in_order" needs [] proven_by [LineIsSkipped]
         => wait::local_waiters_are_served_in_order;
+    "wait/waiters_are_served_past_a_cancelled_one" needs [] proven_by [WaiterLeaks]
+        => order::waiters_are_served_past_a_cancelled_one;
+    "wait/a_try_does_not_pass_a_waiter" needs [] proven_by [ReturnsAtOnce]
+        => order::a_try_does_not_pass_a_waiter;
+    "wait/a_dead_waiter_is_passed_over" needs [] proven_by [QueueEntryNeverExpires]
+        => order::a_dead_waiter_is_passed_over;
+    "wait/tasks_wait_locally_for_their_clients_lease" needs [] proven_by [LocalPlaceEndsAtGrant]
+        => order::tasks_wait_locally_for_their_clients_lease;
     "wait/waiters_of_two_processes_are_all_granted" needs [] proven_by [WakeLost]
         => wait::waiters_of_two_processes_are_all_granted;
 

@@ -136,7 +136,7 @@ const _: fn(&dyn LeaseBackend) = |_| {};
 /// * Latching: a wake-up since the waiter was made, or since `wait` last returned, makes the next
 ///   `wait` return at once (I9, `wait/wake_between_attempt_and_wait_is_kept`).
 /// * `wait` returns at the latest when `seen.remaining` is over, and may return early.
-/// * Dropping it only unsubscribes.
+/// * Dropping it unsubscribes, and removes its queue entry in the background.
 #[async_trait]
 pub trait Waiter: Debug + Send {
     /// Waits until trying again makes sense. Has no errors: when the store cannot tell any more, it returns
@@ -151,6 +151,9 @@ pub trait Waiter: Debug + Send {
     fn lag(&self) -> Option<std::time::Duration> {
         None
     }
+
+    /// Leaves the store's queue and waits for the confirmation, which dropping cannot do. Called when a wait times out.
+    async fn leave(&mut self) {}
 }
 
 /// What a store can do beyond leases. Non-exhaustive: fields will be added.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::queue::Place;
 use crate::settings::{Overrun, RenewalPlan};
 use crate::sync::{Arc, AtomicU64, Mutex, MutexGuard, Ordering, lock};
 use crate::watchdog::step::PAUSE_MIN;
@@ -64,6 +65,8 @@ struct Cold {
     /// The store's last error since the last successful renewal.
     renewal_error: Option<BackendError>,
     signals: Option<Arc<Subscribers>>,
+    /// The head of the client's queue for this name, until the lease ends.
+    place: Option<Place>,
 }
 
 /// Made on first use: most leases are never watched.
@@ -143,6 +146,19 @@ impl LeaseCell {
     /// Until when the name stays taken after an end that was not clean and lies before `now`.
     pub(crate) fn delayed_until(&self, now: BootTime) -> BootTime {
         lock(&self.cold).ended_at.min(now) + self.plan.lock_delay
+    }
+
+    /// Keeps the client's other waiters back until the lease ends.
+    pub(crate) fn keep_place(&self, place: Place) {
+        let mut cold = lock(&self.cold);
+        // Otherwise it is dropped after the lock.
+        if cold.end.is_none() {
+            cold.place = Some(place);
+        }
+    }
+
+    pub(crate) fn take_place(&self) -> Option<Place> {
+        lock(&self.cold).place.take()
     }
 
     /// Notes that work was ended by force, and may still have something on its way.
@@ -452,7 +468,7 @@ fn fire(mut cold: MutexGuard<'_, Cold>, state: LeaseState) {
     if mutant!(LossSignalNeverFires) {
         return;
     }
-    let signals = cold.signals.clone();
+    let (signals, place) = (cold.signals.clone(), cold.place.take());
     drop(cold);
     if let Some(signals) = signals {
         let loss = state.is_loss();
@@ -462,6 +478,7 @@ fn fire(mut cold: MutexGuard<'_, Cold>, state: LeaseState) {
             guarded(|| signals.cancelled.cancel());
         }
     }
+    guarded(|| drop(place));
 }
 
 /// Runs what may run a user's code (a waker, a drop): its panic ends neither a thread of ours nor what

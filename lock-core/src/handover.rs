@@ -1,4 +1,4 @@
-//! Room for others: a client that takes the same name back again and again yields now and then.
+//! Room for waiters outside the store's queue: a client that takes the same name back again and again yields now and then.
 //!
 //! A release tells whoever waits in other processes that the name is free, and a client that
 //! acquires in the same breath is faster than any of them: a leader that resigns and stands again

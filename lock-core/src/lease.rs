@@ -325,7 +325,8 @@ impl Lease {
     pub async fn release(mut self) -> Result<Released, BackendError> {
         // One reading serves the whole release.
         let now = self.client.now();
-        let Some(task) = self.finish(now, true) else { return Ok(Released::AlreadyReleased) };
+        let Some(mut task) = self.finish(now, true) else { return Ok(Released::AlreadyReleased) };
+        let _place = task.place.take();
         let mut request = ReleaseRequest::new(task.claim.clone(), now);
         request.keep_for = task.keep_until.since(request.sent_at);
         let backend = std::sync::Arc::clone(&task.backend);
@@ -353,6 +354,7 @@ impl Lease {
     /// nothing where the grant has to run out by itself.
     fn finish(&mut self, now: BootTime, in_order: bool) -> Option<ReleaseTask> {
         let key = self.key.take()?;
+        let place = self.cell.take_place();
         // What is over by the clock is lost, also when nobody had looked.
         let is_clean = self.is_valid_at(now) && in_order && !self.cell.is_cut_off();
         if mutant!(ReleaseTellsLoss) {
@@ -363,7 +365,9 @@ impl Lease {
             meters.held(now.since(self.cell.since));
         }
         self.client.0.watchdog.shared().remove(key);
-        self.client.0.handover.released(&self.cell.name, self.cell.since, now);
+        if let Some(handover) = &self.client.0.handover {
+            handover.released(&self.cell.name, self.cell.since, now);
+        }
         let mut keep_until =
             if self.min_hold.is_zero() { BootTime::ZERO } else { self.cell.since + self.min_hold };
         if !is_clean && !self.cell.plan.lock_delay.is_zero() {
@@ -375,6 +379,7 @@ impl Lease {
         }
         let mut task = self.client.release_task(self.cell.claim(), self.cell.store_ttl(), keep_until, now);
         task.again_at = self.late_until.filter(|late_until| now < *late_until);
+        task.place = place;
         Some(task)
     }
 

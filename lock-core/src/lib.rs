@@ -113,6 +113,7 @@ mod time;
 mod timers;
 mod token;
 mod token_marks;
+mod wait_queue;
 mod waiter;
 mod wakeups;
 mod watchdog;
@@ -156,6 +157,7 @@ pub use supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Super
 pub use time::BootTime;
 pub use timers::Sleep;
 pub use token::{Token, TokenError};
+pub use wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
 pub use waiter::PollWaiter;
 pub use wakeups::{Wakeup, Wakeups};
 #[doc(hidden)]

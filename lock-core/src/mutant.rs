@@ -261,7 +261,7 @@ mutants! {
     ReleaseNotRetried,
     /// A dropped guard releases nothing.
     DropReleasesNothing,
-    /// A client that has released a name takes it back before anybody who waits.
+    /// The queue is ignored: a client that has released a name takes it back before the waiters.
     ReturnsAtOnce,
     /// A wait ends with the first try that the store does not answer.
     OutageEndsTheWait,
@@ -271,6 +271,10 @@ mutants! {
     OperationsUnbounded,
     /// A waiter that was woken does not try again.
     WokenDoesNotLook,
+    /// The queue entry of a dead waiter never expires.
+    QueueEntryNeverExpires,
+    /// The next task of a client contends in the store while the client holds the name.
+    LocalPlaceEndsAtGrant,
     /// Local waiters do not stand in line.
     LineIsSkipped,
     /// A token that is not larger than one seen before is accepted.
@@ -357,7 +361,7 @@ mutants! {
     EtcdFloorNotWritten,
     /// etcd: a grant does not compare the base that its token is made of.
     EtcdMetaNotCompared,
-    /// etcd: a watch that broke begins anew from now.
+    /// etcd: a waiter trusts a watch that began after its last read.
     EtcdWatchFromNow,
     /// etcd: an acquire does not look who waits.
     EtcdLineIgnored,

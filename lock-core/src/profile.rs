@@ -102,6 +102,9 @@ pub struct Profile {
     pub token: TokenSource,
     /// In which order waiters are granted.
     pub order: Order,
+    /// Whether some clients may wait outside the store's queue, such as those of an earlier release. A client that keeps
+    /// reacquiring a name then pauses now and then, so that they get a turn.
+    pub has_unqueued_waiters: bool,
     /// How waiters learn.
     pub wait: WaitMode,
     /// What a token survives.
@@ -140,6 +143,7 @@ impl Profile {
             expiry: Expiry::Ttl,
             token: TokenSource::Value,
             order: Order::Unordered,
+            has_unqueued_waiters: true,
             wait: WaitMode::Poll,
             durability: Durability::Process,
             shared: Declared::No,
@@ -177,6 +181,20 @@ impl Profile {
     pub const fn with_wait(mut self, wait: WaitMode) -> Self {
         self.wait = wait;
         self
+    }
+
+    /// The same with another order of waiters.
+    #[must_use]
+    pub const fn with_order(mut self, order: Order) -> Self {
+        self.order = order;
+        self
+    }
+
+    /// The same for a store whose waiters all stand in one first-come, first-served queue.
+    #[must_use]
+    pub const fn with_strict_queue(mut self) -> Self {
+        self.has_unqueued_waiters = false;
+        self.with_order(Order::Fifo)
     }
 
     /// The same with another durability.

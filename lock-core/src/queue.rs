@@ -1,9 +1,9 @@
-//! The queue of one process for one name: whoever is at its head contends in the store.
+//! The queue of one client for one name: only the task at its head contends in the store.
 //!
-//! Fifty tasks that wait for one name cost the store one waiter. The queue is served first come,
-//! first served; leaving it costs nothing.
+//! The head keeps its place until its lease ends. The next task then joins the store's queue behind other processes, so
+//! a client with many tasks gets the same share as a client with one.
 //!
-//! A queue exists as long as somebody stands in it. Its members are counted under the lock of the table,
+//! A queue exists as long as it has members. They are counted under the lock of the table,
 //! so that the last one takes it out, whoever leaves at the same time (checked under shuttle).
 
 use std::collections::HashMap;
@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::LeaseName;
+use crate::cell::LeaseCell;
 use crate::sync::{Mutex, lock};
+use crate::{BootTime, Contention, HolderInfo, HolderView, LeaseName};
 
 #[derive(Default)]
 pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
@@ -20,35 +21,50 @@ pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
 struct LocalQueue {
     head: Arc<Semaphore>,
     members: usize,
+    /// The lease of the head, once it has one.
+    holder: Option<(crate::sync::Arc<LeaseCell>, HolderInfo)>,
 }
 
 /// A place in a queue, and its head once it is granted; dropped, the next one comes forward.
-pub(crate) struct Place<'a> {
-    queues: &'a LocalQueues,
-    name: &'a LeaseName,
+pub(crate) struct Place {
+    queues: Arc<LocalQueues>,
+    name: LeaseName,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl LocalQueues {
     /// Waits for the head of the queue of `name`. Cancel-safe: dropping it leaves the queue.
-    pub(crate) async fn enter<'a>(&'a self, name: &'a LeaseName) -> Place<'a> {
+    pub(crate) async fn enter(self: &Arc<Self>, name: &LeaseName) -> Place {
         let (mut place, head) = self.join(name);
         if crate::mutant!(LineIsSkipped) {
             return place;
         }
         // Never closed.
-        place.permit = head.acquire_owned().await.ok();
+        place.permit = match Arc::clone(&head).try_acquire_owned() {
+            Ok(permit) => Some(permit),
+            Err(_) => head.acquire_owned().await.ok(),
+        };
         place
     }
 
     /// A place at the end of the queue, made before the wait, so that a cancelled wait leaves it too.
-    fn join<'a>(&'a self, name: &'a LeaseName) -> (Place<'a>, Arc<Semaphore>) {
+    fn join(self: &Arc<Self>, name: &LeaseName) -> (Place, Arc<Semaphore>) {
         let mut queues = lock(&self.0);
-        let queue = queues
-            .entry(name.clone())
-            .or_insert_with(|| LocalQueue { head: Arc::new(Semaphore::new(1)), members: 0 });
+        let queue = queues.entry(name.clone()).or_insert_with(|| LocalQueue {
+            head: Arc::new(Semaphore::new(1)),
+            members: 0,
+            holder: None,
+        });
         queue.members += 1;
-        (Place { queues: self, name, permit: None }, Arc::clone(&queue.head))
+        (Place { queues: Arc::clone(self), name: name.clone(), permit: None }, Arc::clone(&queue.head))
+    }
+
+    /// What the store would answer, if a task of this client holds the name.
+    pub(crate) fn contention(&self, name: &LeaseName, now: BootTime) -> Option<Contention> {
+        let (cell, info) = lock(&self.0).get(name)?.holder.clone()?;
+        let remaining = Some(cell.deadline()?.since(now));
+        let view = HolderView { info, remaining, ..HolderView::new(&cell.owner, cell.token) };
+        Some(Contention::new(Some(view), remaining))
     }
 
     #[cfg(test)]
@@ -57,17 +73,29 @@ impl LocalQueues {
     }
 }
 
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        // Wakes the next one, outside the lock.
-        drop(self.permit.take());
-        let mut queues = lock(&self.queues.0);
-        if let Some(queue) = queues.get_mut(self.name) {
-            queue.members -= 1;
-            if queue.members == 0 {
-                queues.remove(self.name);
-            }
+impl Place {
+    /// Hands the place to the lease that its task was granted.
+    pub(crate) fn hold(self, cell: &crate::sync::Arc<LeaseCell>, info: &HolderInfo) {
+        if crate::mutant!(LocalPlaceEndsAtGrant) {
+            return;
         }
+        let holder = (crate::sync::Arc::clone(cell), info.clone());
+        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| queue.holder.replace(holder));
+        drop(earlier);
+        cell.keep_place(self);
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.queues.0);
+        let Some(queue) = queues.get_mut(&self.name) else { return };
+        let holder = queue.holder.take_if(|_| self.permit.is_some());
+        queue.members -= 1;
+        let empty = if queue.members == 0 { queues.remove(&self.name) } else { None };
+        // A lease may own callbacks of the user. The permit follows, and wakes the next task.
+        drop(queues);
+        drop((holder, empty));
     }
 }
 
@@ -114,7 +142,7 @@ mod tests {
     #[test]
     fn queues_whose_two_last_members_leave_at_once_are_taken_out() {
         const QUEUES: usize = 40_000;
-        let queues = LocalQueues::default();
+        let queues = Arc::new(LocalQueues::default());
         let (joined, left) = (AtomicUsize::new(0), AtomicUsize::new(0));
         // A rendezvous: both threads go on when both have come.
         let meet = |count: &AtomicUsize, round: usize| {
@@ -146,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_at_a_time_and_nothing_is_left() {
-        let queues = LocalQueues::default();
+        let queues = Arc::new(LocalQueues::default());
         let name: LeaseName = "n".parse().expect("legal");
         let first = queues.enter(&name).await;
         let mut second = Box::pin(queues.enter(&name));

@@ -1,104 +1,109 @@
-//! Wake-ups within one process: who waits for a name, and the release that wakes them.
+//! The waiters of one process, and the notifications that wake them. Every backend with notifications uses this registry.
 //!
-//! 1. A waiter subscribes to its name *before* the attempt whose refusal it waits on.
-//! 2. Whoever frees the name in this process calls [`Wakeups::wake`]: everybody subscribed is woken, also
-//!    those that are not waiting at that moment (latching, I9).
-//! 3. The last subscription of a name takes the name out of the table.
-//!
-//! # What can go wrong, and where it is handled
-//! * A woken task calls back into the store at once: wakers run outside of every lock.
-//! * The two last subscriptions of a name end at the same time: they are counted under the lock, so that
-//!   one of them takes the name out (checked under shuttle).
+//! A waiter subscribes *before* the attempt whose refusal it waits on, and a wake-up is kept until it waits (I9).
+//! Wakers run outside the lock, so a woken task may call back into the store.
 
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
-use crate::LeaseName;
 use crate::sync::{Mutex, lock};
+use crate::{LeaseName, OwnerId, queue_ticket};
 
-/// Waiters of one process, by name. For stores that learn of a release only in the process that made it,
-/// and as the fast way for those that tell other processes by other means.
+/// Waiters of one process, by key: a lease name, or whatever the store's notifications carry.
 #[derive(Default)]
-pub struct Wakeups(Mutex<HashMap<LeaseName, Waiting>>);
+pub struct Wakeups(Mutex<HashMap<String, Vec<Arc<Subscriber>>>>);
 
-struct Waiting {
-    bell: watch::Sender<()>,
-    subscribed: usize,
+struct Subscriber {
+    /// None if every notification of the key concerns it.
+    ticket: Option<String>,
+    bell: Notify,
 }
 
-/// A subscription to the wake-ups of one name. Dropping it ends it.
+/// A subscription to the wake-ups of one key. Dropping it unsubscribes.
 pub struct Wakeup {
     wakeups: Arc<Wakeups>,
-    name: LeaseName,
-    bell: watch::Receiver<()>,
+    key: String,
+    subscriber: Arc<Subscriber>,
 }
 
 impl Wakeups {
-    /// Nobody waits.
+    /// An empty registry.
     pub fn new() -> Arc<Self> {
         Arc::default()
     }
 
-    /// Subscribes to the wake-ups of a name, from now on.
+    /// Subscribes to all wake-ups of a name, from now on.
     pub fn subscribe(self: &Arc<Self>, name: &LeaseName) -> Wakeup {
-        let mut names = lock(&self.0);
-        let waiting = names
-            .entry(name.clone())
-            .or_insert_with(|| Waiting { bell: watch::Sender::new(()), subscribed: 0 });
-        waiting.subscribed += 1;
-        let bell = waiting.bell.subscribe();
-        Wakeup { wakeups: Arc::clone(self), name: name.clone(), bell }
+        self.add(name.as_str(), None)
     }
 
-    /// Wakes everybody who is subscribed to a name.
+    /// Subscribes to the wake-ups of `key` that are meant for all waiters, or for `owner`'s [`queue_ticket`].
+    pub fn subscribe_as(self: &Arc<Self>, key: &str, owner: &OwnerId) -> Wakeup {
+        self.add(key, Some(queue_ticket(owner)))
+    }
+
+    fn add(self: &Arc<Self>, key: &str, ticket: Option<String>) -> Wakeup {
+        let subscriber = Arc::new(Subscriber { ticket, bell: Notify::new() });
+        lock(&self.0).entry(key.to_owned()).or_default().push(Arc::clone(&subscriber));
+        Wakeup { wakeups: Arc::clone(self), key: key.to_owned(), subscriber }
+    }
+
+    /// Wakes all subscribers of a name.
     pub fn wake(&self, name: &LeaseName) {
-        let bell = lock(&self.0).get(name).map(|waiting| waiting.bell.clone());
-        if let Some(bell) = bell {
-            bell.send_replace(());
-        }
+        self.wake_ticket(name.as_str(), "");
     }
 
-    /// How many are subscribed to a name.
+    /// Wakes the subscriber of `key` that has `ticket`. An empty ticket wakes all of them.
+    pub fn wake_ticket(&self, key: &str, ticket: &str) {
+        let is_meant = |subscriber: &&Arc<Subscriber>| {
+            ticket.is_empty() || subscriber.ticket.as_ref().is_none_or(|own| own == ticket)
+        };
+        let meant = lock(&self.0).get(key).into_iter().flatten().filter(is_meant).cloned().collect();
+        ring(meant);
+    }
+
+    /// Wakes the subscribers of every key, because notifications may have been lost.
+    pub fn wake_all(&self) {
+        let all = lock(&self.0).values().flatten().cloned().collect();
+        ring(all);
+    }
+
+    /// The number of subscribers of a name.
     pub fn waiting(&self, name: &LeaseName) -> usize {
-        lock(&self.0).get(name).map_or(0, |waiting| waiting.subscribed)
+        lock(&self.0).get(name.as_str()).map_or(0, Vec::len)
     }
 
-    /// How many names somebody is subscribed to.
+    /// The number of keys with subscribers.
     pub fn names(&self) -> usize {
         lock(&self.0).len()
     }
 }
 
+fn ring(subscribers: Vec<Arc<Subscriber>>) {
+    subscribers.iter().for_each(|subscriber| subscriber.bell.notify_one());
+}
+
 impl Wakeup {
-    /// Completes when the name was woken since the subscription, or since this last completed.
+    /// Completes when it was woken since the subscription, or since this last completed.
     ///
     /// # Cancel safety
     /// Dropped, no wake-up is lost.
     pub async fn woken(&mut self) {
-        // An error means that the table has lost the name, and it keeps it for this subscription.
-        if self.bell.changed().await.is_err() {
-            std::future::pending().await
-        }
+        self.subscriber.bell.notified().await;
     }
 }
 
 impl Drop for Wakeup {
     fn drop(&mut self) {
-        let ended = {
-            let mut names = lock(&self.wakeups.0);
-            match names.get_mut(&self.name) {
-                Some(waiting) if waiting.subscribed > 1 => {
-                    waiting.subscribed -= 1;
-                    None
-                }
-                Some(_) => names.remove(&self.name),
-                None => None,
-            }
-        };
-        drop(ended);
+        let mut keys = lock(&self.wakeups.0);
+        let Some(subscribers) = keys.get_mut(&self.key) else { return };
+        subscribers.retain(|other| !Arc::ptr_eq(other, &self.subscriber));
+        if subscribers.is_empty() {
+            keys.remove(&self.key);
+        }
     }
 }
 
@@ -110,7 +115,29 @@ impl fmt::Debug for Wakeups {
 
 impl fmt::Debug for Wakeup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wakeup").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Wakeup").field("name", &self.key).finish_non_exhaustive()
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_ticket_wakes_its_owner_and_no_other() {
+        let (wakeups, name): (_, LeaseName) = (Wakeups::new(), "n".parse().expect("legal"));
+        let owners = [1, 2].map(|byte| OwnerId::from_bytes([byte; 16]));
+        let [first, second] = owners.map(|owner| wakeups.subscribe_as("n", &owner));
+        let mut all = [first, second, wakeups.subscribe(&name)];
+        let mut woken = || all.each_mut().map(|wakeup| wakeup.woken().now_or_never().is_some());
+        wakeups.wake_ticket("n", &queue_ticket(&owners[1]));
+        assert_eq!((woken(), woken()), ([false, true, true], [false; 3]));
+        wakeups.wake_ticket("other", "");
+        assert_eq!(woken(), [false; 3]);
+        wakeups.wake(&name);
+        assert_eq!(woken(), [true; 3]);
     }
 }
 

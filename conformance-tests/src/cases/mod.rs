@@ -13,6 +13,7 @@ pub(crate) mod link;
 pub(crate) mod model;
 pub(crate) mod mutex;
 pub(crate) mod name;
+pub(crate) mod order;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod revoke;

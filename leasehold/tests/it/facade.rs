@@ -49,21 +49,19 @@ async fn typing_errors_are_typed_and_name_what_was_meant() {
 #[tokio::test]
 async fn what_is_demanded_is_there_or_refused_with_the_reason() {
     let watchdog = Watchdog::start().expect("threads");
-    assert!(connect("memory://demands?demand=fenced,notified", &watchdog).await.is_ok());
-    for (demand, reason) in [
-        ("fifo", "any of the processes that wait"),
-        ("survives_restart", "may forget its leases"),
-        ("fenced,survives_failover", "on one machine"),
-    ] {
+    assert!(connect("memory://demands?demand=fenced,fifo,notified", &watchdog).await.is_ok());
+    for (demand, reason) in
+        [("survives_restart", "may forget its leases"), ("fenced,survives_failover", "on one machine")]
+    {
         let error = refused(&format!("memory://demands?demand={demand}")).await;
         assert!(matches!(error, ConnectError::Demand { store: "memory", .. }), "{error}");
         assert!(error.to_string().contains(reason), "{error}");
         assert_eq!(error.kind(), ErrorKind::ConfigInvalid);
     }
     // What a URL says takes back nothing that the program demands.
-    let registry = Registry::default().demanding([Demand::Fifo]);
+    let registry = Registry::default().demanding([Demand::SurvivesRestart]);
     let refusal = registry.connect("memory://demands?demand=fenced", &watchdog).await.expect_err("refused");
-    assert!(matches!(refusal, ConnectError::Demand { demand: Demand::Fifo, .. }), "{refusal}");
+    assert!(matches!(refusal, ConnectError::Demand { demand: Demand::SurvivesRestart, .. }), "{refusal}");
     for demand in Demand::ALL {
         assert_eq!(demand.word().parse::<Demand>().expect("known"), demand);
     }

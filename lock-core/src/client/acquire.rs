@@ -2,7 +2,7 @@
 //!
 //! A try is one attempt ([`Pursuit`] has its story). A waiting acquire goes on from there:
 //!
-//! 1. It stands in the line of this client for the name; whoever is at the head contends in the store.
+//! 1. It joins this client's queue for the name ([`crate::queue`]). The head of that queue contends in the store.
 //! 2. It tries. Refused, it subscribes to the end of the holder's grant, and tries once more before it waits (I9).
 //! 3. Woken, it tries again, until it is granted or the wait is over.
 //!
@@ -11,16 +11,18 @@
 //! * One client takes a name back again and again: it yields first to others ([`crate::handover`]).
 //! * The caller drops the future at any await: each part cleans up after itself, [`Pursuit`] in the store.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::poll_immediate;
 use tracing::Instrument;
 
 use crate::metrics::Meters;
 use crate::pursuit::Pursuit;
 use crate::rng::Jitter;
 use crate::{
-    AcquireError, BackendError, BootTime, Contention, Lease, LeaseClient, LeaseName, Settings, TryAcquire,
-    Wait, events,
+    AcquireError, BackendError, BootTime, Contention, Lease, LeaseClient, LeaseName, OwnerId, Settings,
+    TryAcquire, Wait, Waiter, events,
 };
 
 /// Pauses between tries while the store does not answer. They grow with the outage, so that many waiting clients
@@ -30,6 +32,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A pause is at most this part of the outage so far.
 const OUTAGE_PAUSE_DIVISOR: u32 = 8;
+/// How long a wait that timed out stays for the removal of its queue entry.
+const LEAVE_LIMIT: Duration = Duration::from_millis(250);
 
 impl LeaseClient {
     /// One try, without waiting: at most the operation timeout.
@@ -76,12 +80,13 @@ impl LeaseClient {
     /// ```
     ///
     /// # Order
-    /// Tasks of one client that wait for one name stand in one line, first come, first served; the
-    /// head of the line contends in the store. Between processes the store's
-    /// [`Order`](crate::Profile::order) says who is next. A client that released the name just now yields
-    /// before it acquires it again, for a fiftieth of the time that it held the name and 100 ms at most, so
-    /// that a leader that resigns and stands again does not win against everybody who waits (on a store that
-    /// waiters have to poll: a tenth of it, and 250 ms).
+    /// Tasks of one client that wait for one name are served first come, first served. Only the first contends in the
+    /// store, and the next starts when that task's lease ends. Between processes, the store's
+    /// [`Order`](crate::Profile::order) decides.
+    ///
+    /// Where clients may wait [outside the store's queue](crate::Profile::has_unqueued_waiters), a client that
+    /// reacquires a name at once first pauses for 2% of the time that it held the name, and 100 ms at most (on a store
+    /// that is polled: 10%, and 250 ms).
     ///
     /// # Outages
     /// A store that does not answer is asked again, with
@@ -146,25 +151,33 @@ impl LeaseClient {
             waited: self.now().since(started),
             seen: Box::new(seen),
         };
-        let place = self.0.queues.enter(name);
-        let Some(_place) = self.by(until, place).await else { return Err(timed_out(Contention::default())) };
-        if let Some(pause) = self.0.handover.owed(name, self.now()) {
+        let mut entering = pin!(self.0.queues.enter(name));
+        let place = match poll_immediate(&mut entering).await {
+            Some(place) => place,
+            None => {
+                let own_lease = || self.0.queues.contention(name, self.now());
+                own_lease().iter().for_each(&mut observe);
+                self.by(until, entering).await.ok_or_else(|| timed_out(own_lease().unwrap_or_default()))?
+            }
+        };
+        if let Some(pause) = self.0.handover.as_ref().and_then(|handover| handover.owed(name, self.now())) {
             let at = (self.now() + pause).min(until);
             self.0.watchdog.sleep_until(at).await;
         }
         let mut pursuit = Pursuit::new(self, name, settings);
-        let mut waiter = None;
+        let mut waiter: Option<(OwnerId, Box<dyn Waiter>)> = None;
         let mut answered = self.now();
         let mut pause = RETRY_PAUSE_MIN;
         let mut jitter = Jitter::seeded();
         let mut last_lag = None;
-        loop {
+        let seen = loop {
             let lag = last_lag.take();
             let error = match pursuit.attempt().await {
                 Ok(TryAcquire::Granted(lease)) => {
                     if let (Some(meters), Some(lag)) = (self.0.lanes.meters, lag) {
                         meters.watch_lag(lag);
                     }
+                    place.hold(&lease.cell, &settings.holder);
                     return Ok(lease);
                 }
                 Ok(TryAcquire::Held(seen)) => {
@@ -172,7 +185,7 @@ impl LeaseClient {
                     pause = RETRY_PAUSE_MIN;
                     observe(&seen);
                     if answered >= until {
-                        return Err(timed_out(seen));
+                        break seen;
                     }
                     // A place in a line is its owner's.
                     match waiter.as_mut().filter(|(owner, _)| *owner == pursuit.owner()) {
@@ -192,7 +205,7 @@ impl LeaseClient {
                                 answered = now;
                                 continue;
                             }
-                            None => return Err(timed_out(seen)),
+                            None => break seen,
                         },
                     }
                 }
@@ -214,7 +227,12 @@ impl LeaseClient {
             self.0.watchdog.sleep_until(at).await;
             let longest = (silence / OUTAGE_PAUSE_DIVISOR).clamp(RETRY_PAUSE_MAX, OUTAGE_PAUSE_MAX);
             pause = (pause * 2).min(longest);
+        };
+        let error = timed_out(seen);
+        if let Some((_, waiter)) = &mut waiter {
+            self.by(self.now() + LEAVE_LIMIT, waiter.leave()).await;
         }
+        Err(error)
     }
 }
 

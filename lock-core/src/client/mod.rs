@@ -38,8 +38,9 @@ pub(crate) struct ClientInner {
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) operation_timeout: Duration,
     pub(crate) pending: Arc<Pending>,
-    pub(crate) handover: Handover,
-    queues: LocalQueues,
+    /// None where the store's queue serves every waiter.
+    pub(crate) handover: Option<Handover>,
+    queues: Arc<LocalQueues>,
     pub(crate) token_marks: TokenMarks,
     pub(crate) bell: Bell,
     /// What the handshake measured; zero before.
@@ -71,7 +72,7 @@ impl LeaseClient {
         let (backend, timeout) = crate::mutant::misled(backend, timeout);
         let lanes = Arc::new(Lanes::new(timeout).metered(backend.profile().name));
         let group = watchdog.shared().add_group(Arc::clone(&backend), Arc::clone(&lanes));
-        let handover = Handover::new(backend.profile().wait);
+        let handover = backend.profile().has_unqueued_waiters.then(|| Handover::new(backend.profile().wait));
         LeaseClient(Arc::new(ClientInner {
             backend,
             watchdog: watchdog.clone(),
@@ -80,7 +81,7 @@ impl LeaseClient {
             operation_timeout: timeout,
             pending: Arc::default(),
             handover,
-            queues: LocalQueues::default(),
+            queues: Arc::default(),
             token_marks: TokenMarks::default(),
             bell: Bell::default(),
             round_trip_nanos: AtomicU64::new(0),
@@ -173,6 +174,7 @@ impl LeaseClient {
             timeout: self.0.operation_timeout,
             until: now + store_ttl,
             again_at: None,
+            place: None,
             counted: self.0.pending.cleanup(),
         }
     }

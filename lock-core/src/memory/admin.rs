@@ -38,7 +38,7 @@ impl LeaseAdmin for MemoryBackend {
         contents.raise_floor(record.token);
         contents.write(&request.name, record.end(request.keep_for, now));
         drop(contents);
-        self.store.wakeups.wake(&request.name);
+        self.wake_first(&request.name, now);
         Ok(Released::Released)
     }
 

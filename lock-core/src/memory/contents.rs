@@ -20,6 +20,7 @@ const REVOKED_MAX: usize = 1024;
 pub(crate) struct Contents {
     pub(super) faults: super::faults::Faults,
     pub(crate) records: HashMap<LeaseName, Record>,
+    pub(crate) queues: super::waiting::Queues,
     /// No later token is at or below this.
     pub(crate) floor: Option<Token>,
     /// Why the grant of an owner was ended by somebody else.

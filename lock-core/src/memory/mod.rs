@@ -7,8 +7,7 @@
 //! 2. Ask the rules of a grant what to answer and what to write ([`Record`]).
 //! 3. Write that, and answer.
 //!
-//! Whoever waits is woken after the lock is free, and looks again when the time of the holder that it saw is
-//! over. Operations for people are in `admin`, values that refuse a late writer in `fenced`.
+//! Waiters queue in `waiting`. Operations for people are in `admin`, values that refuse a late writer in `fenced`.
 //!
 //! # What can go wrong, and where it is handled
 //! * The wall clock, of which tokens are made, steps back: a removed record leaves its token in a floor for all
@@ -22,6 +21,7 @@ mod faults;
 mod fenced;
 mod member;
 mod movable;
+mod waiting;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,8 +32,8 @@ use async_trait::async_trait;
 
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, Effect,
-    ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, Profile, Record, ReleaseRequest, Released,
-    RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeup, Wakeups,
+    ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, Profile, QueueEntries, Record, ReleaseRequest,
+    Released, RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeups,
 };
 
 pub(crate) use contents::Contents;
@@ -54,6 +54,7 @@ pub struct MemoryBackend {
 struct Store {
     contents: Mutex<Contents>,
     wakeups: Arc<Wakeups>,
+    entries: Arc<QueueEntries>,
 }
 
 impl MemoryBackend {
@@ -67,6 +68,7 @@ impl MemoryBackend {
         .with_margin(Duration::ZERO)
         .with_batch_max(4096)
         .with_wait(WaitMode::Notify)
+        .with_strict_queue()
         .with_durability(Durability::Process);
 
     /// An empty store.
@@ -147,11 +149,15 @@ impl LeaseBackend for MemoryBackend {
         let mut contents = self.open("acquire")?;
         contents.faults.readable("acquire", &request.name)?;
         contents.sweep(now);
+        if let Some(left) = contents.blocked_by_queue(&request.name, request.owner, now) {
+            return Ok(Attempt::Held(Contention::new(None, Some(left))));
+        }
         let found = contents.read(&request.name);
         let (attempt, write) = Record::acquire(found, request, now, clock_us, contents.floor)
             .map_err(|e| self.no_token("acquire", e).with_name(&request.name))?;
         contents.write(&request.name, write);
         if matches!(attempt, Attempt::Granted(_)) {
+            contents.queues.remove(&request.name, request.owner);
             contents.faults.reply("acquire", &request.name)?;
         }
         Ok(attempt)
@@ -189,8 +195,11 @@ impl LeaseBackend for MemoryBackend {
         if matches!(released, Released::Released) {
             let reply = contents.faults.reply("release", name);
             drop(contents);
-            self.store.wakeups.wake(name);
+            self.wake_first(name, request.sent_at);
             reply?;
+        } else {
+            drop(contents);
+            self.remove_entry(&request.claim);
         }
         Ok(released)
     }
@@ -207,8 +216,7 @@ impl LeaseBackend for MemoryBackend {
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         self.profile.refuse(request)?;
         self.open("waiter").map(drop)?;
-        let woken = self.store.wakeups.subscribe(&request.name);
-        Ok(Box::new(MemoryWaiter { woken, context: self.context.clone(), was_notified: false }))
+        Ok(Box::new(waiting::MemoryWaiter::new(self, request).await))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -237,32 +245,5 @@ impl MemoryBackend {
 impl fmt::Debug for MemoryBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemoryBackend").finish_non_exhaustive()
-    }
-}
-
-/// Woken by a release of its name; looks again when the holder it saw has run out.
-#[derive(Debug)]
-struct MemoryWaiter {
-    woken: Wakeup,
-    context: BackendContext,
-    was_notified: bool,
-}
-
-impl MemoryWaiter {
-    /// The next look where nobody said how long the holder has left.
-    const LOOK_AGAIN: Duration = Duration::from_millis(250);
-}
-
-#[async_trait]
-impl Waiter for MemoryWaiter {
-    async fn wait(&mut self, seen: &Contention) {
-        let end = self.context.now() + seen.remaining.unwrap_or(Self::LOOK_AGAIN);
-        let woken = std::pin::pin!(self.woken.woken());
-        let first = futures_util::future::select(woken, self.context.sleep_until(end)).await;
-        self.was_notified = matches!(first, futures_util::future::Either::Left(_));
-    }
-
-    fn lag(&self) -> Option<Duration> {
-        self.was_notified.then_some(Duration::ZERO)
     }
 }

@@ -145,4 +145,10 @@ impl Waiter for MigratingWaiter {
     fn lag(&self) -> Option<Duration> {
         self.lag
     }
+
+    async fn leave(&mut self) {
+        if let Some((_, waiter)) = &mut self.subscription {
+            waiter.leave().await;
+        }
+    }
 }

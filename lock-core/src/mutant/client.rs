@@ -214,4 +214,8 @@ impl Waiter for Woken {
     fn lag(&self) -> Option<Duration> {
         self.0.lag()
     }
+
+    async fn leave(&mut self) {
+        self.0.leave().await;
+    }
 }

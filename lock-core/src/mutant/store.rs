@@ -102,6 +102,7 @@ impl Defective {
                 self.store.contents().records.remove(&request.name);
             }
             Some(Mutant::SweptTokenForgotten) => self.forget_expired_tokens(now),
+            Some(Mutant::ReturnsAtOnce) => self.store.contents().queues = Default::default(),
             Some(Mutant::TokenFloorIgnored) => request.token_floor = None,
             Some(Mutant::RepeatedFloorIgnored) if before.live => request.token_floor = None,
             Some(Mutant::ReacquireNewToken) if before.live && before.own => request.token_floor = last,
@@ -422,22 +423,21 @@ struct DefectiveWaiter {
 #[async_trait]
 impl Waiter for DefectiveWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        let mut seen = seen.clone();
-        match planted() {
-            Some(Mutant::WaiterSleepsThroughExpiry) => seen.remaining = Some(AGES),
-            Some(Mutant::WakeLost) => {
-                let end = self.context.now() + seen.remaining.unwrap_or(LATE);
-                return self.context.sleep_until(end).await;
-            }
-            // Subscribed only now.
+        let is_lost = match planted() {
+            Some(Mutant::WakeLost) => true,
             Some(Mutant::WakeNotLatched) => {
-                if let Ok(waiter) = self.front.waiter(&self.request).await {
-                    self.waiter = waiter;
-                }
+                self.front.inspect(&self.request.name).await.is_ok_and(|it| it.free_in.is_none())
             }
-            _ => {}
+            _ => false,
+        };
+        if is_lost {
+            let end = self.context.now() + seen.remaining.unwrap_or(LATE);
+            return self.context.sleep_until(end).await;
         }
-        self.waiter.wait(&seen).await;
+        self.waiter.wait(seen).await;
+        while planted() == Some(Mutant::WaiterSleepsThroughExpiry) && self.waiter.lag().is_none() {
+            self.waiter.wait(seen).await;
+        }
     }
 }
 

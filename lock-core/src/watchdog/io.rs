@@ -180,6 +180,8 @@ pub(crate) struct ReleaseTask {
     /// When to release once more, whatever the first release finds: an attempt of unknown outcome may
     /// still arrive (I7).
     pub(crate) again_at: Option<BootTime>,
+    /// Keeps the client's next waiter back until the store has answered once.
+    pub(crate) place: Option<crate::queue::Place>,
     pub(crate) counted: Counted,
 }
 
@@ -441,6 +443,7 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
                 lanes: Arc::clone(&task.lanes),
                 claim: task.claim.clone(),
                 counted: task.counted.pending.cleanup(),
+                place: None,
                 ..task
             };
             let timeout = task.timeout;
@@ -466,6 +469,7 @@ async fn release(timing: &Timing, mut task: ReleaseTask) {
         let call = AssertUnwindSafe(task.backend.release(&request)).catch_unwind();
         let answer = timing.within(task.timeout, call).await;
         drop(permit);
+        guarded(|| drop(task.place.take()));
         match answer {
             Some(Ok(Ok(outcome))) => match task.again_at.take() {
                 Some(at) => {

@@ -1,0 +1,243 @@
+//! The client's side of a first-come, first-served queue in a store whose entries expire.
+//!
+//! The queue only orders waiters. Mutual exclusion never depends on it, so an entry may be lost, and a client that knows
+//! no queue may share the store.
+//!
+//! 1. A waiter joins the queue, and refreshes its entry after a third of the entry's TTL.
+//! 2. The store grants a free name only to the first live entry, and removes that entry with the grant.
+//! 3. A release notifies the first waiter. Each refresh also checks the name, so a lost notification only costs time.
+//! 4. A waiter that gives up removes its entry. The entry of a dead waiter expires.
+
+use std::collections::HashSet;
+use std::fmt::{self, Debug};
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{BoxFuture, Either, poll_immediate, select};
+use tokio::sync::watch;
+
+use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter};
+
+/// Stores let a grant expire up to this much after the time that they report.
+const EXPIRY_STEP: Duration = Duration::from_millis(1);
+/// How long closing waits for entries to be removed. They expire anyway.
+const FLUSH_LIMIT: Duration = Duration::from_millis(500);
+
+/// The eight characters that stand for an owner in a queue and in notifications: the start of its ID in hexadecimal.
+pub fn queue_ticket(owner: &OwnerId) -> String {
+    let mut ticket = owner.to_hex();
+    ticket.truncate(8);
+    ticket
+}
+
+/// A store's queues of waiters, one per name.
+#[async_trait]
+pub trait WaitQueue: Send + Sync + 'static {
+    /// Appends the owner to the name's queue, or extends its entry, so that the entry lives for `ttl`.
+    ///
+    /// Returns how long the holder or an earlier waiter blocks the name unless it renews: zero if it is this owner's turn.
+    ///
+    /// # Errors
+    /// The store's. The waiter then polls.
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError>;
+
+    /// Removes the owner's entry. If the name is free, notifies the next waiter.
+    ///
+    /// # Errors
+    /// The store's. The entry then expires.
+    async fn leave(&self, claim: &Claim) -> Result<(), BackendError>;
+}
+
+/// The entries that one backend has in its store's queues.
+#[derive(Debug, Default)]
+pub struct QueueEntries {
+    owners: Mutex<HashSet<OwnerId>>,
+    /// The size of `owners`, so that an uncontended grant takes no lock.
+    count: AtomicUsize,
+    /// Has a receiver for each removal that is under way.
+    leaving: watch::Sender<()>,
+}
+
+impl QueueEntries {
+    fn owners(&self) -> MutexGuard<'_, HashSet<OwnerId>> {
+        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn insert(&self, owner: OwnerId) {
+        let mut owners = self.owners();
+        owners.insert(owner);
+        self.count.store(owners.len(), Ordering::Release);
+    }
+
+    fn remove(&self, owner: &OwnerId) -> bool {
+        let mut owners = self.owners();
+        let was_there = owners.remove(owner);
+        self.count.store(owners.len(), Ordering::Release);
+        was_there
+    }
+
+    /// Joins the queue of the request's name. Subscribe to notifications first.
+    ///
+    /// # Cancel safety
+    /// Dropped, the entry is removed in the background.
+    pub async fn join(
+        self: &Arc<Self>,
+        queue: Arc<dyn WaitQueue>,
+        request: &AcquireRequest,
+        context: &BackendContext,
+    ) -> QueueEntry {
+        let mut entry = QueueEntry {
+            entries: Arc::clone(self),
+            queue,
+            claim: request.claim(),
+            ttl: request.store_ttl.clamp(QueueEntry::TTL_MIN, QueueEntry::TTL_MAX),
+            context: context.clone(),
+            joining: None,
+            refresh_at: BootTime::ZERO,
+            backoff: None,
+        };
+        entry.refresh().await;
+        entry
+    }
+
+    /// Forgets the owner's entry, and returns whether it had one. Call it after a grant, which removes the entry in the
+    /// store, and before a release, which then has to remove it.
+    pub fn take(&self, owner: &OwnerId) -> bool {
+        self.count.load(Ordering::Acquire) > 0 && self.remove(owner)
+    }
+
+    /// Waits briefly until the entries of dropped waiters are removed. Call it before closing the connections.
+    pub async fn flush(&self, context: &BackendContext) {
+        select(pin!(self.leaving.closed()), context.sleep_until(context.now() + FLUSH_LIMIT)).await;
+    }
+}
+
+/// One waiter's entry in a queue. Dropping it removes the entry in the background.
+pub struct QueueEntry {
+    entries: Arc<QueueEntries>,
+    queue: Arc<dyn WaitQueue>,
+    claim: Claim,
+    ttl: Duration,
+    context: BackendContext,
+    /// Outlives a cancelled wait, so that the removal cannot overtake it.
+    joining: Option<BoxFuture<'static, Result<Duration, BackendError>>>,
+    refresh_at: BootTime,
+    /// Set while the queue reports this waiter's turn, or fails, and attempts are refused all the same.
+    backoff: Option<PollWaiter>,
+}
+
+impl QueueEntry {
+    /// An entry lives for the TTL of the lease that is requested, but at least this long.
+    pub const TTL_MIN: Duration = Duration::from_secs(1);
+    /// The longest TTL of an entry, and so the longest time for which a dead waiter delays the others.
+    pub const TTL_MAX: Duration = Duration::from_secs(6);
+
+    /// Joins or refreshes, and returns whether an attempt makes sense now.
+    async fn refresh(&mut self) -> bool {
+        self.entries.insert(self.claim.owner);
+        let joining = self.joining.get_or_insert_with(|| {
+            let (queue, claim, ttl) = (Arc::clone(&self.queue), self.claim.clone(), self.ttl);
+            Box::pin(async move { queue.join(&claim, ttl).await })
+        });
+        // After an error, the attempt reports what is wrong.
+        let blocked_for = joining.await.unwrap_or_default();
+        self.joining = None;
+        if !blocked_for.is_zero() {
+            self.refresh_at = self.context.now() + blocked_for.saturating_add(EXPIRY_STEP).min(self.ttl / 3);
+            self.backoff = None;
+        }
+        blocked_for.is_zero()
+    }
+
+    /// Keeps the entry alive until an attempt makes sense: [`Waiter::wait`](crate::Waiter::wait) for a store with a
+    /// queue. Returns whether `notified` ended the wait.
+    ///
+    /// # Cancel safety
+    /// Loses no notification if `notified` loses none.
+    pub async fn wait(&mut self, seen: &Contention, notified: impl Future<Output = ()>) -> bool {
+        let was_notified = self.until_turn(seen, notified).await;
+        // If the attempt is refused, the new holder may not know of the queue. Joining again tells it.
+        self.refresh_at = BootTime::ZERO;
+        was_notified
+    }
+
+    async fn until_turn(&mut self, seen: &Contention, notified: impl Future<Output = ()>) -> bool {
+        let context = self.context.clone();
+        let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
+        let mut end = context.now() + left;
+        let mut notified = pin!(notified);
+        while poll_immediate(&mut notified).await.is_none() {
+            let mut until = end;
+            let is_turn = context.now() >= self.refresh_at
+                && match select(pin!(self.refresh()), context.sleep_until(end)).await {
+                    Either::Left((is_turn, _)) => is_turn,
+                    Either::Right(_) => return false,
+                };
+            if !is_turn {
+                until = until.min(self.refresh_at);
+            } else if let Some(backoff) = &mut self.backoff {
+                end = end.min(context.now() + backoff.next_pause(seen));
+                until = end;
+            } else {
+                self.backoff = Some(PollWaiter::new(context));
+                return false;
+            }
+            if let Either::Left(_) = select(&mut notified, context.sleep_until(until)).await {
+                break;
+            }
+            // Sleeps end early once the watchdog has stopped.
+            if !(until..end).contains(&context.now()) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Removes the entry now.
+    ///
+    /// # Cancel safety
+    /// Dropped, the removal goes on in the background.
+    pub async fn leave(&mut self) {
+        if let Some(removal) = self.remove_in_background() {
+            // An error means that the watchdog has stopped.
+            let _ = removal.await;
+        }
+    }
+
+    /// Forgets an entry that the caller has removed.
+    pub(crate) fn forget(&mut self) {
+        self.entries.remove(&self.claim.owner);
+    }
+
+    fn remove_in_background(&mut self) -> Option<tokio::task::JoinHandle<()>> {
+        let joining = self.joining.take();
+        if !self.entries.remove(&self.claim.owner) && joining.is_none() {
+            return None;
+        }
+        let (queue, claim, counted) =
+            (Arc::clone(&self.queue), self.claim.clone(), self.entries.leaving.subscribe());
+        Some(self.context.io().spawn(async move {
+            if let Some(joining) = joining {
+                let _ = joining.await;
+            }
+            // An entry that stays expires.
+            let _ = queue.leave(&claim).await;
+            drop(counted);
+        }))
+    }
+}
+
+impl Drop for QueueEntry {
+    fn drop(&mut self) {
+        self.remove_in_background();
+    }
+}
+
+impl Debug for QueueEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("QueueEntry").field("claim", &self.claim).finish_non_exhaustive()
+    }
+}
