@@ -9,7 +9,8 @@ use futures_util::future::{Either, join_all, select};
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Durability, Facets, Inspection, LeaseBackend,
-    LeaseName, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, Waiter, async_trait,
+    LeaseName, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue as _,
+    Waiter, async_trait,
 };
 use redis::{Cmd, Value};
 
@@ -19,14 +20,14 @@ use crate::error::{Does, strange, timed_out};
 use crate::link::Purpose;
 use crate::record::Snapshot;
 use crate::resharding::is_migrating;
-use crate::waiter::RedisWaiter;
+use crate::waiter::{Queues, RedisWaiter};
 use crate::{RedisConfig, SCHEME};
 
 /// How often a call follows a name of a cluster that moves. One move is usual, and another one a coincidence.
-const MOVES_MAX: u32 = 3;
+pub(crate) const MOVES_MAX: u32 = 3;
 /// How often a call is repeated while the keys of its name are being migrated, and the first pause. The pauses double.
-const MIGRATION_TRIES: u32 = 5;
-const MIGRATION_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const MIGRATION_TRIES: u32 = 5;
+pub(crate) const MIGRATION_PAUSE: Duration = Duration::from_millis(5);
 /// A batch is answered when this part of the shortest ttl has passed and one node has answered: what others owe is
 /// unknown then. The core gives a batch a sixth, and a node that hangs must not cost the leases of the others.
 const OTHERS_AWAITED: u32 = 9;
@@ -45,17 +46,26 @@ macro_rules! at {
                 answer = Box::pin($call).await;
             }
             match answer {
-                Err(error) if is_migrating(&error) && tries < MIGRATION_TRIES => {
+                Err(error)
+                    if $crate::resharding::is_migrating(&error)
+                        && tries < $crate::backend::MIGRATION_TRIES =>
+                {
                     let store = &$backend.store;
-                    store.context.sleep_until(store.now() + MIGRATION_PAUSE * (1 << tries)).await;
+                    store
+                        .context
+                        .sleep_until(store.now() + $crate::backend::MIGRATION_PAUSE * (1 << tries))
+                        .await;
                     tries += 1;
                 }
-                Err(error) if $backend.has_moved(slot, &error) && moves < MOVES_MAX => moves += 1,
+                Err(error) if $backend.has_moved(slot, &error) && moves < $crate::backend::MOVES_MAX => {
+                    moves += 1
+                }
                 answer => break answer,
             }
         }
     }};
 }
+pub(crate) use at;
 
 /// Leases on a Redis or Valkey server, or on a cluster of them. Clones share its connections.
 ///
@@ -84,6 +94,7 @@ impl RedisBackend {
         .with_margin(Duration::from_millis(1))
         .with_batch_max(512)
         .with_wait(WaitMode::Notify)
+        .with_order(leasehold_core::Order::Fifo)
         // With the server's usual settings a grant may be gone after its restart; only tokens go on rising.
         .with_durability(Durability::Process);
     /// Where neither a restart nor a failover forgets a grant that was told: [`RedisConfig::wait_replicas`] is as many as
@@ -130,7 +141,7 @@ impl RedisBackend {
     }
 
     /// The server that has a slot.
-    async fn server(&self, op: &'static str, slot: u16) -> Result<Arc<Store>, BackendError> {
+    pub(crate) async fn server(&self, op: &'static str, slot: u16) -> Result<Arc<Store>, BackendError> {
         match &self.cluster {
             None => Ok(Arc::clone(&self.store)),
             Some(cluster) => cluster.store(op, slot).await,
@@ -154,12 +165,12 @@ impl RedisBackend {
     }
 
     /// Whether a call is to be made again, at another server: this one has done nothing.
-    fn has_moved(&self, slot: u16, error: &BackendError) -> bool {
+    pub(crate) fn has_moved(&self, slot: u16, error: &BackendError) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.has_moved(slot, error))
     }
 
     /// The node that an `ASK` names.
-    fn importing(&self, slot: u16, error: &BackendError) -> Option<Arc<Store>> {
+    pub(crate) fn importing(&self, slot: u16, error: &BackendError) -> Option<Arc<Store>> {
         self.cluster.as_ref()?.importing(slot, error)
     }
 
@@ -289,6 +300,9 @@ impl LeaseBackend for RedisBackend {
         // Also for the time that it takes to find the server.
         let (slot, began) = (self.slot(&request.name), self.store.now());
         let attempt = at!(self, "acquire", slot, server => server.attempt(request, began));
+        if let Ok(Attempt::Granted(_)) = attempt {
+            self.store.entries.take(&request.owner);
+        }
         attempt.map_err(|e| e.with_name(&request.name))
     }
 
@@ -302,6 +316,10 @@ impl LeaseBackend for RedisBackend {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let name = &request.claim.name;
+        if self.store.entries.take(&request.claim.owner) {
+            // An entry that stays expires.
+            let _ = Queues(self.clone()).leave(&request.claim).await;
+        }
         let released = at!(self, "release", self.slot(name), server => server.release(request));
         released.map_err(|e| e.with_name(name))
     }
@@ -315,10 +333,7 @@ impl LeaseBackend for RedisBackend {
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         Self::PROFILE.refuse(request)?;
-        let name = &request.name;
-        let store = self.server("waiter", self.slot(name)).await.map_err(|e| e.with_name(name))?;
-        let waiter = RedisWaiter::new(store, self.cluster.clone(), name.clone()).await;
-        Ok(Box::new(waiter.map_err(|e| e.with_name(name))?))
+        Ok(Box::new(RedisWaiter::new(self, request).await.map_err(|e| e.with_name(&request.name))?))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -335,6 +350,7 @@ impl LeaseBackend for RedisBackend {
     }
 
     async fn close(&self) {
+        self.store.entries.flush(&self.store.context).await;
         self.store.close();
         if let Some(cluster) = &self.cluster {
             cluster.close();

@@ -58,9 +58,6 @@ impl Store {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
         let give_up = began + limit;
-        if let Some(until) = self.handover.until(&request.name, self.now()) {
-            self.context.sleep_until(until.min(give_up)).await;
-        }
         if !self.clock.is_known() || !self.renewals.was_connected() {
             // The first attempt on a node of a cluster, or after idle connections were dropped. Without the server's clock it
             // could be granted at any time; and by the first renewal the server may take no more connections.
@@ -74,10 +71,11 @@ impl Store {
         let record = record::held(&request.owner, acquired_ms, &request.holder_info);
         for _ in 0..DATINGS_MAX {
             let mut run =
-                Request::new(&scripts::ACQUIRE, 3, 8, 4 * request.name.as_str().len() + record.len() + 128);
+                Request::new(&scripts::ACQUIRE, 4, 9, 5 * request.name.as_str().len() + record.len() + 128);
             run.arg(keys.key(What::Lease))
                 .arg(keys.key(What::Floor))
                 .arg(&namespace_key)
+                .arg(keys.key(What::Queue))
                 .arg(&record)
                 .arg(millis(request.store_ttl))
                 .arg(self.clock.not_after(give_up, Duration::ZERO));
@@ -110,8 +108,10 @@ impl Store {
                     return Ok(Attempt::Granted(Grant::of(request, token)));
                 }
                 Answer::Held { record, left, floor } => {
-                    self.handover.taken(&request.name);
                     return held(OP, &record, left, floor).map(Attempt::Held);
+                }
+                Answer::Queued { left } => {
+                    return Ok(Attempt::Held(Contention::new(None, Some(record::left(left)))));
                 }
                 Answer::Late { server_us } => self.clock.learn(server_us, self.now()),
                 Answer::Exhausted => return Err(exhausted(OP)),
@@ -233,7 +233,7 @@ impl Store {
         }
         match answer {
             // The first try found the grant, and may have reached the replica.
-            Ok(_) if matches!(first, 1 | 3) => Ok(Released::Released),
+            Ok(_) if first == 1 => Ok(Released::Released),
             answer => answer.map_err(BackendError::with_unknown_effect),
         }
     }
@@ -254,10 +254,6 @@ impl Store {
             run.arg(keys.key(What::Lease)).arg(record::unwanted(&claim.owner));
             return match self.run(OP, Does::Write, Purpose::Release, &run, give_up).await? {
                 Value::Int(2) => self.not_released(claim, give_up).await,
-                Value::Int(3) => {
-                    self.handover.told(&claim.name, self.now());
-                    Ok(Released::Released)
-                }
                 answer => released(OP, answer),
             };
         }
@@ -265,7 +261,6 @@ impl Store {
         run.arg(keys.key(What::Lease))
             .arg(keys.key(What::Floor))
             .arg(record::held_by(&claim.owner))
-            .arg(keys.key(What::Channel))
             .arg(keep_millis(request.keep_for))
             .arg(KEPT)
             .arg(floor_millis(request.keep_for));
@@ -302,11 +297,12 @@ impl Store {
         give_up: BootTime,
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let mut run =
-            Request::new(&scripts::LOOK, 1 + 3 * names.len(), 1 + 3 * names.len(), 192 * names.len());
+            Request::new(&scripts::LOOK, 1 + 4 * names.len(), 1 + 4 * names.len(), 256 * names.len());
         run.arg(self.keys.namespace_in(names.first().map_or(0, |name| self.keys.slot_of(name))));
         for name in names {
             let keys = self.keys.of(name);
             run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor)).arg(keys.key(What::Note));
+            run.arg(keys.key(What::Queue));
         }
         let strange = || strange(op, Does::Read);
         let Value::Array(answer) = self.run(op, Does::Read, purpose, &run, give_up).await? else {
@@ -332,9 +328,23 @@ pub(crate) fn is_refusal(answer: &Value) -> bool {
 
 /// What the acquire script answers.
 enum Answer {
-    Granted { token: Token, server_us: u64, namespace: Option<Token> },
-    Held { record: Vec<u8>, left: i64, floor: Option<Token> },
-    Late { server_us: u64 },
+    Granted {
+        token: Token,
+        server_us: u64,
+        namespace: Option<Token>,
+    },
+    Held {
+        record: Vec<u8>,
+        left: i64,
+        floor: Option<Token>,
+    },
+    /// The name is free, and an earlier waiter is next.
+    Queued {
+        left: i64,
+    },
+    Late {
+        server_us: u64,
+    },
     Exhausted,
     Bad(&'static str),
 }
@@ -362,8 +372,9 @@ impl Answer {
                 server_us: time(2)?,
                 namespace: record::token(text(3)?),
             },
-            b"held" => match parts.get(2) {
-                Some(Value::Int(left)) => {
+            b"held" => match &parts[1..] {
+                [Value::Int(left)] => Answer::Queued { left: *left },
+                [_, Value::Int(left), _] => {
                     Answer::Held { record: text(1)?.to_vec(), left: *left, floor: record::token(text(3)?) }
                 }
                 _ => return Err(strange()),
@@ -401,7 +412,7 @@ fn seen(
         ));
     }
     let left = record::left(left);
-    Ok(Snapshot { record: Some(record), left, floor, note: note.and_then(Note::read) })
+    Ok(Snapshot { record: Some(record), left, floor, note: note.and_then(Note::read), waiting: 0 })
 }
 
 /// One name of the look script.
@@ -414,6 +425,7 @@ fn read_seen(op: &'static str, answer: Value) -> Result<Snapshot, BackendError> 
         Value::Int(left),
         Value::BulkString(floor),
         Value::BulkString(note),
+        Value::Int(waiting),
     ] = &parts[..]
     else {
         return Err(strange());
@@ -422,9 +434,10 @@ fn read_seen(op: &'static str, answer: Value) -> Result<Snapshot, BackendError> 
         b"" => None,
         text => Some(record::token(text).ok_or_else(|| bad_floor(op, "floor"))?),
     };
+    let waiting = waiting.unsigned_abs();
     match kind {
-        0 => Ok(Snapshot { record: None, left: Duration::ZERO, floor, note: Note::read(note) }),
-        1 => seen(op, record, *left, floor, Some(note)),
+        0 => Ok(Snapshot { record: None, left: Duration::ZERO, floor, note: Note::read(note), waiting }),
+        1 => Ok(Snapshot { waiting, ..seen(op, record, *left, floor, Some(note))? }),
         _ => Err(corrupt(op, "it is of another type")),
     }
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
 use leasehold_backend_common::net::Transport;
-use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
 use redis::{Cmd, Value};
 use tokio::runtime::{Handle, Id};
 
@@ -38,7 +38,6 @@ use crate::error::{
     Does, closed, code_and_detail, cut_off, few_replicas, in_failover, native, stopped, strange, timed_out,
 };
 use crate::examine::setting;
-use crate::handover::Handover;
 use crate::hub::Hub;
 use crate::keys::Keys;
 use crate::link::{Link, Purpose};
@@ -81,7 +80,7 @@ pub(crate) struct Store {
     /// The epoch that the namespace was seen in.
     pub(crate) epoch: AtomicU32,
     pub(crate) hub: Arc<Hub>,
-    pub(crate) handover: Handover,
+    pub(crate) entries: Arc<QueueEntries>,
     pub(crate) renewals: Link,
     calls: Mutex<Vec<(Id, Arc<Link>)>>,
     /// For the calls of runtimes beyond [`RUNTIMES_MAX`].
@@ -129,7 +128,7 @@ impl Store {
             keys: Keys::new(&config.namespace).with_slots(config.in_cluster()),
             epoch: AtomicU32::new(0),
             hub: Arc::default(),
-            handover: Handover::default(),
+            entries: Arc::default(),
             renewals: Link::new(),
             calls: Mutex::default(),
             shared: Arc::new(Link::new()),

@@ -2,7 +2,7 @@
 //! it has a connection of its own.
 //!
 //! 1. A waiter joins the channel of its name, and is made only when the server has acknowledged the subscription.
-//! 2. A message rings the channel's bell. Nobody trusts it: whoever is woken asks for the name.
+//! 2. A message wakes the waiter whose ticket it carries, or all waiters if it is empty.
 //! 3. The connection breaks: every bell rings once, since nobody knows what was missed, and once more when the new
 //!    connection has subscribed to everything again.
 //! 4. The last waiter of a channel leaves: its subscription is given up [`LINGER`] later, so that the next one finds
@@ -12,7 +12,7 @@
 //! * The connection is half-open and silent: it is pinged every [`PING_EVERY`].
 //! * The server is away: tries with growing pauses, one at a time ([`Hub::connects`] counts them).
 //! * The server refuses the subscription (a missing right): whoever joins is told.
-//! * A woken task calls back into the backend at once: wakers run outside of the lock ([`change`]).
+//! * A woken task calls back into the backend at once: wakers run outside of the lock ([`publish`]).
 //! * A message is lost all the same: waiters look again when the holder they saw has run out (I9).
 
 use std::collections::HashMap;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
-use leasehold_core::{BackendError, BootTime, ErrorKind};
+use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId, Wakeup, Wakeups};
 use redis::aio::{PubSub, PubSubSink, PubSubStream};
 use redis::{RedisConnectionInfo, RedisError};
 use tokio::sync::{Notify, watch};
@@ -45,6 +45,7 @@ const CHANNELS_AT_ONCE: usize = 250;
 #[derive(Debug, Default)]
 pub(crate) struct Hub {
     state: Mutex<State>,
+    wakeups: Arc<Wakeups>,
     changed: Notify,
     connects: AtomicU64,
     seats: AtomicU64,
@@ -62,18 +63,11 @@ struct State {
 
 #[derive(Debug)]
 struct Channel {
-    bell: watch::Sender<Bell>,
+    /// Whether the server has acknowledged the subscription on the present connection.
+    is_subscribed: watch::Sender<bool>,
     waiters: usize,
     /// Since when nobody waits.
     empty_since: BootTime,
-}
-
-/// What a waiter watches.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Bell {
-    rings: u64,
-    /// Whether the server has acknowledged the subscription on the present connection.
-    is_subscribed: bool,
 }
 
 /// A place at a channel. Dropping it leaves.
@@ -82,8 +76,8 @@ pub(crate) struct Seat {
     hub: Arc<Hub>,
     store: Weak<Store>,
     channel: String,
-    bell: watch::Receiver<Bell>,
-    rings: u64,
+    is_subscribed: watch::Receiver<bool>,
+    pub(crate) wakeup: Wakeup,
 }
 
 impl Hub {
@@ -111,10 +105,12 @@ impl Hub {
     pub(crate) async fn join(
         store: &Arc<Store>,
         channel: String,
+        owner: &OwnerId,
         give_up: BootTime,
     ) -> Result<Seat, BackendError> {
         store.refuse_closed(OP)?;
         let hub = &store.hub;
+        let wakeup = hub.wakeups.subscribe_as(&channel, owner);
         let (mut seat, failures) = {
             let mut state = hub.state();
             // A close that came meanwhile has rung all bells that there were.
@@ -122,18 +118,19 @@ impl Hub {
                 return Err(closed(OP));
             }
             let entry = state.channels.entry(channel.clone()).or_insert_with(|| Channel {
-                bell: watch::Sender::new(Bell::default()),
+                is_subscribed: watch::Sender::new(false),
                 waiters: 0,
                 empty_since: BootTime::ZERO,
             });
             entry.waiters += 1;
             hub.seats.fetch_add(1, Ordering::Relaxed);
-            let bell = entry.bell.subscribe();
+            let is_subscribed = entry.is_subscribed.subscribe();
             if !state.is_listening {
                 state.is_listening = true;
                 store.context.io().spawn(listen(Arc::downgrade(store), Arc::clone(hub)));
             }
-            let seat = Seat { hub: Arc::clone(hub), store: Arc::downgrade(store), channel, bell, rings: 0 };
+            let seat =
+                Seat { hub: Arc::clone(hub), store: Arc::downgrade(store), channel, is_subscribed, wakeup };
             (seat, state.failures)
         };
         hub.changed.notify_one();
@@ -145,14 +142,13 @@ impl Hub {
                 Either::Right(_) => return Err(timed_out(OP, Does::Read, store.config.op_timeout)),
             }
         }
-        seat.rings = seat.bell.borrow_and_update().rings;
         Ok(seat)
     }
 
-    /// Rings one bell.
-    pub(crate) fn ring(&self, channel: &str) {
-        let bell = self.state().channels.get(channel).map(|channel| channel.bell.clone());
-        change(bell, |bell| bell.rings += 1);
+    /// Wakes the waiter that a message is meant for.
+    pub(crate) fn ring(&self, message: &redis::Msg) {
+        let ticket = std::str::from_utf8(message.get_payload_bytes()).unwrap_or_default();
+        self.wakeups.wake_ticket(message.get_channel_name(), ticket);
     }
 
     /// Rings every bell; nothing is subscribed to from here on.
@@ -161,12 +157,10 @@ impl Hub {
             let mut state = self.state();
             state.failures += 1;
             state.last_error = Some(error);
-            state.channels.values().map(|channel| channel.bell.clone()).collect()
+            state.channels.values().map(|channel| channel.is_subscribed.clone()).collect()
         };
-        change(bells, |bell| {
-            bell.rings += 1;
-            bell.is_subscribed = false;
-        });
+        publish(bells, false);
+        self.wakeups.wake_all();
     }
 
     /// Marks channels as subscribed; rings those that were not new.
@@ -179,12 +173,12 @@ impl Hub {
             }
             state.last_error = None;
             let channels = channels.iter().filter_map(|channel| state.channels.get(channel));
-            channels.map(|channel| channel.bell.clone()).collect()
+            channels.map(|channel| channel.is_subscribed.clone()).collect()
         };
-        change(bells, |bell| {
-            bell.is_subscribed = true;
-            bell.rings += u64::from(is_again);
-        });
+        if is_again {
+            channels.iter().for_each(|channel| self.wakeups.wake_ticket(channel, ""));
+        }
+        publish(bells, true);
     }
 
     /// What to subscribe to, and what to give up.
@@ -199,7 +193,7 @@ impl Hub {
         for name in &over {
             state.channels.remove(name);
         }
-        let wanted = state.channels.iter().filter(|(_, channel)| !channel.bell.borrow().is_subscribed);
+        let wanted = state.channels.iter().filter(|(_, channel)| !*channel.is_subscribed.borrow());
         (wanted.map(|(name, _)| name.clone()).collect(), over)
     }
 
@@ -227,18 +221,15 @@ impl Hub {
     }
 }
 
-/// Changes bells, and wakes who watches them. Never under the hub's lock: a waker may run any code, and may join or
-/// leave a channel.
-fn change(bells: impl IntoIterator<Item = watch::Sender<Bell>>, how: impl Fn(&mut Bell)) {
-    for bell in bells {
-        bell.send_modify(&how);
-    }
+/// Never called under the hub's lock: a waker may run any code, and may join or leave a channel.
+fn publish(channels: Vec<watch::Sender<bool>>, is_subscribed: bool) {
+    channels.iter().for_each(|channel| _ = channel.send_replace(is_subscribed));
 }
 
 impl Seat {
     async fn subscribed(&mut self, failures: u64) -> Result<(), BackendError> {
         loop {
-            if self.bell.borrow_and_update().is_subscribed {
+            if *self.is_subscribed.borrow_and_update() {
                 return Ok(());
             }
             {
@@ -248,19 +239,9 @@ impl Seat {
                 }
             }
             // An error means that the channel is gone, and it lives as long as this seat.
-            if self.bell.changed().await.is_err() {
+            if self.is_subscribed.changed().await.is_err() {
                 return Err(closed("waiter"));
             }
-        }
-    }
-
-    /// Returns when the bell has rung since the last return, or since joining.
-    pub(crate) async fn rung(&mut self) {
-        let rings = self.rings;
-        let rung = self.bell.wait_for(|bell| bell.rings != rings).await.map(|bell| bell.rings);
-        match rung {
-            Ok(rings) => self.rings = rings,
-            Err(_) => std::future::pending().await,
         }
     }
 }
@@ -464,7 +445,7 @@ async fn attend(
         };
         match woken {
             Either::Left(Some(message)) => {
-                hub.ring(message.get_channel_name());
+                hub.ring(&message);
                 ping_at = BootTime::ZERO;
             }
             Either::Left(None) => return Err(lost().into()),

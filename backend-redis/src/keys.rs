@@ -49,6 +49,8 @@ pub(crate) enum What {
     Floor,
     /// Who forced a release, and why; expires.
     Note,
+    /// The waiters in order; expires.
+    Queue,
     /// The channel of releases.
     Channel,
     /// The highest token that a resource has seen.
@@ -63,6 +65,7 @@ impl What {
             What::Lease => 'l',
             What::Floor => 'f',
             What::Note => 'n',
+            What::Queue => 'q',
             What::Channel => 'c',
             What::Mark => 'h',
             What::Values => 'v',
@@ -119,11 +122,11 @@ impl Keys {
         (format!("{}{tag}:l", self.prefix), format!("{}{tag}:c", self.prefix))
     }
 
-    /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with three keys and some arguments each.
+    /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with four keys and some arguments each.
     pub(crate) fn names_per_request<'a>(&self, names: impl Iterator<Item = &'a LeaseName>) -> usize {
         // Percent-encoding triples a name at most.
         let longest = names.map(|name| 3 * name.as_str().len()).max().unwrap_or(0);
-        REQUEST_BYTES_MAX / (3 * (self.prefix.len() + longest + 16) + 160)
+        REQUEST_BYTES_MAX / (4 * (self.prefix.len() + longest + 16) + 160)
     }
 
     pub(crate) fn of(&self, name: &LeaseName) -> NameKeys {
@@ -176,7 +179,8 @@ mod tests {
         })
     }
 
-    const EVERY: [What; 6] = [What::Lease, What::Floor, What::Note, What::Channel, What::Mark, What::Values];
+    const EVERY: [What; 7] =
+        [What::Lease, What::Floor, What::Note, What::Queue, What::Channel, What::Mark, What::Values];
 
     /// B80: whatever the name, its keys are in one slot.
     #[test]

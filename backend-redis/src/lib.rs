@@ -15,7 +15,6 @@ mod fence;
 #[cfg(test)]
 mod golden;
 mod guides;
-mod handover;
 mod hub;
 mod keys;
 mod link;

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use leasehold_core::mutant::{Mutant, is_planted};
 
 use crate::scripts::{
-    ACQUIRE, FENCE, FORCE_RELEASE, RAISE, RAISE_NAMESPACE, RELEASE, RELEASE_KEEPING, RENEW, Script,
+    ACQUIRE, FENCE, FORCE_RELEASE, JOIN, RAISE, RAISE_NAMESPACE, RELEASE, RELEASE_KEEPING, RENEW, Script,
 };
 
 /// One patch: of which defect, in which script, what text, and what stands there instead.
@@ -21,7 +21,7 @@ const PATCHES: &[Patch] = &[
         "local epoch, stamp = ARGV[4] or '0000', now",
         "now = '0000000000000001' local epoch, stamp = ARGV[4] or '0000', now",
     ),
-    (Mutant::RedisRefusalUnmarked, &ACQUIRE, "string.sub(record, 35, 35) == '-'", "false"),
+    (Mutant::RedisRefusalUnmarked, &JOIN, "string.sub(record, 35, 35) == '-'", "false"),
     (Mutant::RedisLateAttemptGranted, &ACQUIRE, "now > ARGV[3]", "false"),
     (Mutant::RedisFloorNotCompared, &ACQUIRE, "last < mine and ", ""),
     (Mutant::RedisTokenFloorIgnored, &ACQUIRE, "(not ARGV[5] or mine > ARGV[5])", "true"),
@@ -40,7 +40,7 @@ const PATCHES: &[Patch] = &[
     (
         Mutant::RedisKeptNameFreed,
         &RELEASE_KEEPING,
-        "redis.call('SET', KEYS[1], ARGV[4] .. string.sub(record, 35, 68), 'PX', ARGV[3])",
+        "redis.call('SET', KEYS[1], ARGV[3] .. string.sub(record, 35, 68), 'PX', ARGV[2])",
         "redis.call('DEL', KEYS[1])",
     ),
     (Mutant::RedisForceReleaseBlind, &FORCE_RELEASE, " or token ~= ARGV[1]", ""),

@@ -11,7 +11,7 @@
 //! | 0 | format: `1` |
 //! | 1 | `H` held, `K` kept without an owner |
 //! | 2–33 | owner id, or dashes |
-//! | 34 | `+` when somebody was refused meanwhile, whom the release is to wake; else a dash |
+//! | 34 | `+` when the release has to notify a waiter; else a dash |
 //! | 35–54 | the token, or dashes: then the floor is the token |
 //! | 55–67 | the server's clock at the grant, in ms since 1970 |
 //! | 68– | holder information, as JSON |
@@ -159,6 +159,8 @@ pub(crate) struct Snapshot {
     pub(crate) floor: Option<Token>,
     /// Whose grant was ended by force last, by whom and why.
     pub(crate) note: Option<(OwnerId, Note)>,
+    /// The live entries of its queue.
+    pub(crate) waiting: u64,
 }
 
 impl Snapshot {
@@ -175,6 +177,7 @@ impl Snapshot {
     pub(crate) fn inspection(&self, name: LeaseName, namespace: Option<Token>) -> Inspection {
         let mut inspection = Inspection::free(name);
         inspection.token_floor = self.floor.max(namespace);
+        inspection.waiting = Some(self.waiting);
         if let Some(record) = &self.record {
             inspection.free_in = Some(self.left);
             inspection.holders.extend(self.view());

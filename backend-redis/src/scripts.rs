@@ -3,7 +3,7 @@
 
 use std::sync::{LazyLock, OnceLock};
 
-use leasehold_core::AcquireRequest;
+use leasehold_core::{AcquireRequest, QueueEntry};
 
 use crate::calls::FLOOR_TTL;
 use crate::resharding::KEYS_FROM_ARGV;
@@ -11,6 +11,7 @@ use crate::resharding::KEYS_FROM_ARGV;
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
 /// functions cost the server time where they are made.
 const COMMON: &str = include_str!("lua/common.lua");
+const QUEUE: &str = include_str!("lua/queue.lua");
 
 /// A script and its hash.
 #[derive(Debug)]
@@ -22,7 +23,9 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn new(text: impl Into<String>) -> Self {
-        let text = text.into().replace("--include common.lua\n", COMMON);
+        let text =
+            text.into().replace("--include common.lua\n", COMMON).replace("--include queue.lua\n", QUEUE);
+        let text = text.replace("${ENTRY_TTL_MS}", &QueueEntry::TTL_MAX.as_millis().to_string());
         let text = text.replace("${FLOOR_TTL_MS}", &FLOOR_TTL.as_millis().to_string());
         let ahead = AcquireRequest::TOKEN_TIME_AHEAD_US.to_string();
         let text = text.replace("${TOKEN_TIME_AHEAD_US}", &ahead);
@@ -54,6 +57,8 @@ scripts! {
     RENEW_ONE = "renew_one.lua";
     RELEASE = "release.lua";
     RELEASE_KEEPING = "release_keeping.lua";
+    JOIN = "join.lua";
+    LEAVE = "leave.lua";
     LOOK = "look.lua";
     FORCE_RELEASE = "force_release.lua";
     RAISE = "raise.lua";

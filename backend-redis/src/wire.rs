@@ -158,7 +158,7 @@ impl Wire {
         if let Some(hub) = hub {
             settings = settings.set_push_sender(move |push: PushInfo| {
                 if let (Some(message), Some(hub)) = (Msg::from_push_info(push), hub.upgrade()) {
-                    hub.ring(message.get_channel_name());
+                    hub.ring(&message);
                 }
                 Ok::<(), SendError>(())
             });

@@ -1,6 +1,6 @@
--- Grants the name to one owner, or tells who has it. An ordinary grant is TIME, SET, SET: while nobody else is
+-- Grants the name to one owner, or tells who has it. An ordinary grant is TIME, GET, SET, SET: while nobody else is
 -- granted, the floor is the holder's token.
--- KEYS: lease, floor, namespace.
+-- KEYS: lease, floor, namespace, queue.
 -- ARGV: record, ttl in ms, the last moment at which it may be granted (16 digits); then, as far as they are not what
 -- they mostly are: the epoch (4 digits, or 20 with the time that the token is to be made of), the token floor (20 digits, or empty for none), and an empty text where the
 -- ttl is so long that the floor's life must be set anew each time.
@@ -21,7 +21,20 @@ if #epoch == 20 then
 end
 local mine = epoch .. stamp
 
-local granted = redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2])
+local written = ARGV[1]
+if redis.pcall('GET', KEYS[4]) and redis.call('PTTL', KEYS[1]) == -2 then
+--include queue.lua
+  local queue = read_queue(KEYS[4])
+  if queue ~= '' and string.sub(queue, 2, 9) ~= string.sub(written, 3, 10) then
+    return {'held', entry_left(queue, 1)}
+  end
+  write_queue(KEYS[4], string.sub(queue, 23))
+  if #queue > 22 then
+    written = string.sub(written, 1, 34) .. '+' .. string.sub(written, 36)
+  end
+end
+
+local granted = redis.call('SET', KEYS[1], written, 'NX', 'PX', ARGV[2])
 local last = false
 if granted then
   last = redis.pcall('SET', KEYS[2], mine, 'KEEPTTL', 'GET')
@@ -93,10 +106,6 @@ if floor and not is_token(floor) then
   return {'bad', 'floor'}
 end
 if string.sub(record, 1, 34) ~= string.sub(ARGV[1], 1, 34) then
-  -- The release is to be published.
-  if string.sub(record, 1, 2) == '1H' and string.sub(record, 35, 35) == '-' then
-    redis.call('SET', KEYS[1], string.sub(record, 1, 34) .. '+' .. string.sub(record, 36), 'KEEPTTL')
-  end
   return {'held', record, redis.call('PTTL', KEYS[1]), floor or ''}
 end
 

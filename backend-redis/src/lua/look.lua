@@ -1,12 +1,13 @@
 -- Shows names as they are. Changes nothing.
--- KEYS: namespace, then lease, floor and note for each.
+-- KEYS: namespace, then lease, floor, note and queue for each.
 -- Answers the namespace's floor, then for each: 0 (none), 1 (a text) or 2 (of another type), the record, the
--- time left in ms, the floor, the note.
+-- time left in ms, the floor, the note, the number of waiters.
 --include common.lua
+--include queue.lua
 
 local namespace = get(KEYS[1])
 local out = {type(namespace) == 'string' and namespace or ''}
-for k = 2, #KEYS, 3 do
+for k = 2, #KEYS, 4 do
   local record, kind = get(KEYS[k]), 1
   if type(record) == 'table' then
     record, kind = '', 2
@@ -21,6 +22,10 @@ for k = 2, #KEYS, 3 do
   if type(note) ~= 'string' then
     note = ''
   end
-  out[#out + 1] = {kind, record, redis.call('PTTL', KEYS[k]), floor or '', note}
+  local queue, waiting = read_queue(KEYS[k + 3]), 0
+  for at = 1, #queue, 22 do
+    waiting = waiting + (entry_left(queue, at) and 1 or 0)
+  end
+  out[#out + 1] = {kind, record, redis.call('PTTL', KEYS[k]), floor or '', note, waiting}
 end
 return out

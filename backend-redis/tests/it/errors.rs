@@ -185,7 +185,13 @@ async fn a_missing_right_lowers_no_floor() {
 /// The right to publish is asked for when a store is prepared, not at the first release for which somebody waits.
 #[tokio::test]
 async fn preparing_finds_a_channel_that_is_forbidden() {
-    let server = server(RedisOptions::new().user("deaf", PASSWORD, "~lh:default:* &* +@all"));
+    let users = RedisOptions::new().user("deaf", PASSWORD, "~lh:default:* &* +@all").user(
+        "full",
+        PASSWORD,
+        "~* &* +@all",
+    );
+    let server = server(users);
+    let rival = connect(login(&server, Some("full"), PASSWORD)).await.expect("let in");
     let backend = connect(login(&server, Some("deaf"), PASSWORD)).await.expect("let in");
     // Taken away after the look that connecting takes.
     server.must(["ACL", "SETUSER", "deaf", "resetchannels", "&elsewhere:*"]);
@@ -194,7 +200,7 @@ async fn preparing_finds_a_channel_that_is_forbidden() {
     assert!(error.message().contains("&lh:NAMESPACE:*"), "{error}");
     // In a script too.
     let held = grant(&backend, "n", TTL).await;
-    refusal(&backend, "n", TTL).await;
+    let _waiter = rival.waiter(&request("n", TTL)).await.expect("subscribed");
     let released = backend.release(&leasehold_core::ReleaseRequest::new(held.claim(), now())).await;
     let error = released.expect_err("no right to the channel");
     assert_eq!((error.kind(), error.effect()), (ErrorKind::PermissionDenied, Effect::Unknown), "{error}");
@@ -209,8 +215,9 @@ async fn first_error(backend: &RedisBackend, text: &str) -> Option<BackendError>
             panic!("held by nobody")
         };
         try_renew(backend, &grant).await?;
-        // The release is published to those who were refused.
         try_attempt(backend, &request_of_a_rival).await?;
+        // The release is published to waiters.
+        let _waiter = backend.waiter(&request_of_a_rival).await?;
         backend.release(&leasehold_core::ReleaseRequest::new(grant.claim(), now())).await?;
         LeaseAdmin::list(backend, "", &Page::first()).await?;
         backend.put(&name(text), "k", b"v", grant.token).await?;

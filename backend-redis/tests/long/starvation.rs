@@ -16,8 +16,8 @@ use crate::support::*;
 fn a_waiter_does_not_starve_behind_a_fast_reacquirer() {
     const TRIALS: usize = 30;
     const BOUND: Duration = Duration::from_secs(2);
-    // So many holds double the room for a waiter up to its limit.
-    const PASSES_MAX: usize = 7;
+    // A grant may have been counted just after the waiter joined the queue.
+    const PASSES_MAX: usize = 1;
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let own = runtime();
     let fixture = own.block_on(Fixture::new());

@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Attempt, Contention, LeaseBackend, LeaseClient, Released, Settings, Wait};
+use leasehold_core::{Attempt, Contention, LeaseBackend, LeaseClient, Settings, Wait};
 use leasehold_redis::{Protocol, RedisBackend};
 use leasehold_testkit::proxy::{Action, When};
 use leasehold_testkit::redis::RedisOptions;
@@ -39,16 +39,15 @@ async fn a_release_wakes_in_both_protocols() {
         let rival = fixture.rival().await;
         for _ in 0..3 {
             let held = grant(&rival, "n", TTL).await;
-            let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
-            refusal(&fixture.backend, "n", TTL).await;
+            let wanted = request("n", TTL);
+            let mut waiter = fixture.backend.waiter(&wanted).await.expect("subscribed");
             assert!(!woken_within(&mut waiter, Duration::from_millis(50)).await, "woken by nothing");
             release(&rival, &held).await;
             assert!(woken_within(&mut waiter, SOON).await, "{protocol:?}: not woken");
-            // Latching: what happens between two waits is not lost.
-            let held = grant(&rival, "n", TTL).await;
-            refusal(&fixture.backend, "n", TTL).await;
-            release(&rival, &held).await;
-            assert!(woken_within(&mut waiter, SOON).await, "{protocol:?}: not woken again");
+            let Attempt::Granted(next) = attempt(&fixture.backend, &wanted).await else {
+                panic!("not its turn")
+            };
+            release(&fixture.backend, &next).await;
         }
     }
 }
@@ -113,6 +112,7 @@ async fn a_killed_subscription_comes_back() {
     let rival = fixture.rival().await;
     for round in 0..3 {
         let held = grant(&rival, "n", TTL).await;
+        let other_held = grant(&rival, "m", TTL).await;
         let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
         let mut other = fixture.backend.waiter(&request("m", TTL)).await.expect("subscribed");
         let killed = fixture.server.must(["CLIENT", "KILL", "TYPE", "pubsub"]).integer();
@@ -128,9 +128,13 @@ async fn a_killed_subscription_comes_back() {
         .await;
         // The bell of the return may come a moment after the server's own count.
         assert!(woken_within(&mut waiter, SOON).await, "round {round}: no look after the return");
-        refusal(&fixture.backend, "n", TTL).await;
+        while woken_within(&mut waiter, Duration::from_millis(200)).await {}
         release(&rival, &held).await;
         assert!(woken_within(&mut waiter, SOON).await, "round {round}: not woken by the new connection");
+        assert_eq!(waiter.lag(), Some(Duration::ZERO), "round {round}: it polled");
+        waiter.leave().await;
+        other.leave().await;
+        release(&rival, &other_held).await;
     }
 }
 
@@ -169,14 +173,19 @@ async fn a_lease_that_vanishes_is_noticed_by_a_look() {
 async fn a_silent_subscription_is_made_anew() {
     let fixture =
         Fixture::with(RedisOptions::new(), |config| config.op_timeout = Duration::from_millis(500)).await;
+    let rival = fixture.rival().await;
+    grant(&rival, "n", TTL).await;
     let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
     fixture.proxy.half_open(leasehold_testkit::proxy::Peer::Server);
     assert!(woken_within(&mut waiter, TTL).await, "nobody noticed");
     assert_eq!(fixture.proxy.counts().half_open, 2, "the danger was there: for calls, and for notifications");
-    let rival = fixture.rival().await;
-    until("subscribed again", SOON, async || {
-        let held = grant(&rival, "n", TTL).await;
-        assert!(matches!(release(&rival, &held).await, Released::Released));
+    until("subscribed again", TTL / 2, async || {
+        (fixture.backend.counters().subscription_connects > 1).then_some(())
+    })
+    .await;
+    while woken_within(&mut waiter, Duration::from_millis(700)).await {}
+    until("notified again", SOON, async || {
+        fixture.server.must(["PUBLISH", &key("n", 'c'), ""]);
         woken_within(&mut waiter, Duration::from_millis(200)).await.then_some(())
     })
     .await;
@@ -186,6 +195,7 @@ async fn a_silent_subscription_is_made_anew() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_holders_end_wakes() {
     let fixture = Fixture::new().await;
+    grant(&fixture.rival().await, "n", TTL).await;
     let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
     let left = Duration::from_millis(300);
     let started = Instant::now();
@@ -232,6 +242,7 @@ async fn a_waker_may_call_the_backend() {
     let waker = Waker::from(Arc::new(CallsBack(fixture.backend.clone(), sender)));
     let cx = &mut Context::from_waker(&waker);
     let (wanted, seen) = (request("n", TTL), for_long());
+    grant(&fixture.rival().await, "n", TTL).await;
     // By the acknowledgement of a subscription, by a release, and by the loss of the connection.
     let mut joining = fixture.backend.waiter(&wanted);
     assert!(joining.as_mut().poll(cx).is_pending());
@@ -247,4 +258,22 @@ async fn a_waker_may_call_the_backend() {
         woken.recv_timeout(SOON).expect(what);
         waiting.await;
     }
+}
+
+/// A release costs the same however many wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_wakes_only_the_first_waiter() {
+    let fixture = Fixture::new().await;
+    let rival = fixture.rival().await;
+    let held = grant(&rival, "n", TTL).await;
+    let mut first = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
+    let mut second = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
+    assert_eq!(rival.inspect(&name("n")).await.expect("answered").waiting, Some(2));
+    release(&rival, &held).await;
+    assert!(woken_within(&mut first, SOON).await && first.lag().is_some(), "the first was not notified");
+    assert!(!woken_within(&mut second, Duration::from_millis(100)).await, "the second was woken");
+    first.leave().await;
+    assert!(woken_within(&mut second, SOON).await && second.lag().is_some(), "the turn was not passed on");
+    second.leave().await;
+    assert_eq!(fixture.server.must(["EXISTS", &key("n", 'q')]).integer(), Some(0));
 }
