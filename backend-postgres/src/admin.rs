@@ -88,7 +88,6 @@ impl LeaseAdmin for PostgresBackend {
         let answer = store.run(OP, Does::Write, Purpose::Calls, store.give_up(), query).await;
         let rows = answer.map_err(|e| e.with_name(&request.name))?;
         if get::<i64>(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "ended")? > 0 {
-            store.hub.ring(request.name.as_str());
             store.evict(OP, &request.name, None).await;
             return Ok(Released::Released);
         }

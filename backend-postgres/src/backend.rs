@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Durability, Facets, Inspection, LeaseBackend,
-    LeaseName, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, WaitMode, Waiter,
-    async_trait,
+    LeaseName, Order, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, WaitMode,
+    WaitQueue as _, Waiter, async_trait,
 };
 
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::waiter::PostgresWaiter;
+use crate::waiter::{PostgresWaiter, Queues};
 use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 
 /// Leases in a PostgreSQL database, as rows. Cloning shares the connections.
@@ -31,6 +31,7 @@ impl PostgresBackend {
         .with_margin(Duration::from_millis(1))
         .with_batch_max(1_000)
         .with_wait(WaitMode::Notify)
+        .with_order(Order::Fifo)
         .with_durability(Durability::Disk);
 
     /// The profile of every backend with leases that are session-level locks. A grant ends in its row by its ttl, and for
@@ -55,7 +56,8 @@ impl PostgresBackend {
     pub const POOLED: Profile = {
         let mut profile = Self::PROFILE
             .with_ttl_range(Duration::from_millis(500), Self::PROFILE.ttl_max, Self::PROFILE.ttl_granularity)
-            .with_wait(WaitMode::Poll);
+            .with_wait(WaitMode::Poll)
+            .with_order(Order::Unordered);
         profile.name = "postgres-pooler";
         profile
     };
@@ -108,12 +110,16 @@ impl PostgresBackend {
 #[async_trait]
 impl LeaseBackend for PostgresBackend {
     fn profile(&self) -> &Profile {
-        match (self.store.config.mode, self.store.config.pooler) {
-            (Mode::Advisory, Pooler::Session) => const { &Self::ADVISORY.with_wait(WaitMode::Poll) },
-            (Mode::Advisory, _) => &Self::ADVISORY,
-            (Mode::Rows, Pooler::Session) => const { &Self::PROFILE.with_wait(WaitMode::Poll) },
-            (Mode::Rows, Pooler::None) => &Self::PROFILE,
-            (Mode::Rows, Pooler::Transaction) => &Self::POOLED,
+        const ROWS: Profile = PostgresBackend::PROFILE.with_order(Order::Unordered);
+        const LOCKS: Profile = PostgresBackend::ADVISORY.with_order(Order::Unordered);
+        match (self.store.config.mode, self.store.config.pooler, self.store.statements.has_queue()) {
+            (Mode::Rows, _, true) => &Self::PROFILE,
+            (Mode::Rows, Pooler::None, false) => &ROWS,
+            (Mode::Rows, Pooler::Session, false) => const { &ROWS.with_wait(WaitMode::Poll) },
+            (Mode::Rows, Pooler::Transaction, false) => &Self::POOLED,
+            (Mode::Advisory, _, true) => &Self::ADVISORY,
+            (Mode::Advisory, Pooler::Session, false) => const { &LOCKS.with_wait(WaitMode::Poll) },
+            (Mode::Advisory, _, false) => &LOCKS,
         }
     }
 
@@ -130,6 +136,10 @@ impl LeaseBackend for PostgresBackend {
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        if self.store.entries.take(&request.claim.owner) {
+            // An entry that stays expires.
+            let _ = Queues(Arc::clone(&self.store)).leave(&request.claim).await;
+        }
         self.store.release(request).await.map_err(|e| e.with_name(&request.claim.name))
     }
 
@@ -147,7 +157,7 @@ impl LeaseBackend for PostgresBackend {
         if store.config.pooler == Pooler::Transaction && !store.found_pooler {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }
-        let waiter = PostgresWaiter::new(store, request.name.clone()).await;
+        let waiter = PostgresWaiter::new(store, request).await;
         Ok(Box::new(waiter.map_err(|e| e.with_name(&request.name))?))
     }
 

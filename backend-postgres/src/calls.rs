@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Token,
+    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, QueueEntry,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token,
 };
 use sqlx::postgres::PgRow;
 
@@ -24,7 +24,7 @@ const DATINGS_MAX: u32 = 2;
 const RACES_MAX: u32 = 16;
 /// The same where a lock may be held beside the row, for as long as a transaction of a user's lasts.
 const LOCK_RACES_MAX: u32 = 4;
-/// How often rows are asked for again that somebody had locked for a moment: a waiter that leaves its mark, another
+/// How often rows are asked for again that somebody had locked for a moment: a waiter that joins the queue, another
 /// owner's late release.
 const LOCKED_TRIES_MAX: u32 = 4;
 /// The pause before that, and before a lock is tried again that has no holder yet.
@@ -96,6 +96,7 @@ impl Store {
         loop {
             match self.attempt_once(OP, request, give_up).await? {
                 Tried::Granted(token) => {
+                    self.entries.take(&request.owner);
                     self.holds_for(request.store_ttl);
                     self.warm_up();
                     self.upkeep.after_grant(self);
@@ -178,6 +179,9 @@ impl Store {
             && look.row.as_ref().is_none_or(|row| row.owner != Some(request.owner))
         {
             return Ok(Tried::Held(seen));
+        }
+        if get::<bool>(op, row, "queued")? && look.row.is_some_and(|row| row.owner != Some(request.owner)) {
+            return Ok(Tried::Held(Contention::new(None, Some(QueueEntry::TTL_MAX))));
         }
         let is_late = i64::try_from(server_us).unwrap_or(i64::MAX) > not_after;
         Ok(if is_late { Tried::Late } else { Tried::Raced })
@@ -289,12 +293,11 @@ impl Store {
         })
     }
 
-    /// Wakes this client's waiters, and remembers a name that is free now.
+    /// Remembers a name that is free now.
     pub(crate) fn after_release(&self, request: &ReleaseRequest) {
         if request.keep_for.is_zero() {
             self.released.add(&request.claim.name);
         }
-        self.hub.ring(request.claim.name.as_str());
     }
 
     /// Names as they are.
@@ -315,19 +318,6 @@ impl Store {
             None => self.run(op, Does::Read, Purpose::Calls, give_up, query).await?,
         };
         Ok(rows.iter().map(|row| Look::read(op, row)).collect())
-    }
-
-    /// Whether a name is still as it was seen, after its row was marked as waited for.
-    pub(crate) async fn mark(
-        self: &Arc<Self>,
-        name: &LeaseName,
-        seen: &Contention,
-    ) -> Result<bool, BackendError> {
-        const OP: &str = "waiter";
-        let token = seen.holder.as_ref().map_or(0, |holder| holder.token.as_i64());
-        let query = || self.statements.mark.query().bind(name.as_str().to_owned()).bind(token);
-        let rows = self.run(OP, Does::Write, Purpose::Calls, self.give_up(), query).await?;
-        get(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "stands")
     }
 }
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::WithoutSecret as _;
-use leasehold_core::{BackendContext, BackendError, BootTime};
+use leasehold_core::{BackendContext, BackendError, BootTime, QueueEntries};
 use sqlx::postgres::PgRow;
 use tokio::runtime::{Handle, Id};
 
@@ -40,7 +40,7 @@ use crate::room::Budget;
 use crate::server::{ServerClock, behind_pooler};
 use crate::session::{Purpose, Session};
 use crate::sessions::Sessions;
-use crate::statements::{Literal, PgQuery, Statement, Statements};
+use crate::statements::{Dialect, Literal, PgQuery, Statement};
 use crate::upkeep::Upkeep;
 use crate::{Mode, Pooler, PostgresConfig, Secret};
 
@@ -70,7 +70,8 @@ pub(crate) struct Store {
     pub(crate) config: PostgresConfig,
     pub(crate) context: BackendContext,
     pub(crate) clock: ServerClock,
-    pub(crate) statements: Statements,
+    pub(crate) statements: Dialect,
+    pub(crate) entries: Arc<QueueEntries>,
     /// How a transaction begins behind a pooler.
     pub(crate) begin: Arc<str>,
     /// Where releases are told.
@@ -128,7 +129,8 @@ impl Store {
             found_pooler,
             is_new: AtomicBool::new(true),
             clock: ServerClock::default(),
-            statements: Statements::new(&config.namespace, config.mode),
+            statements: Dialect::new(&config.namespace, config.mode),
+            entries: Arc::default(),
             sessions: Sessions::new(config.connections_max()),
             begin: begin(&config).into(),
             channel: format!("leasehold.{}", config.namespace.as_str()),
@@ -360,6 +362,7 @@ impl Store {
 
     /// Ends all connections in order.
     pub(crate) async fn close(self: &Arc<Self>) {
+        self.entries.flush(&self.context).await;
         Upkeep::before_close(self).await;
         self.closed.store(true, Ordering::Release);
         self.hub.close();

@@ -2,7 +2,7 @@
 //!
 //! 1. A waiter joins the bell of its name, and is made only when the connection listens. One channel serves all names
 //!    of a namespace; a notification carries the name.
-//! 2. A notification rings its name's bell. Nobody trusts it: whoever is woken asks for the name.
+//! 2. A notification wakes the waiter whose ticket it carries. One without a ticket wakes all waiters of the name.
 //! 3. The connection breaks: every bell rings once, since nobody knows what was missed, and once more when the new
 //!    connection listens.
 //! 4. Nobody has waited for [`LINGER`]: the connection is closed.
@@ -15,14 +15,14 @@
 //! * A notification is lost all the same: waiters look again when the holder they saw has run out (I9).
 //! * Whoever is woken runs code of the user: nobody is woken under the lock, which that code may want.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
-use leasehold_core::{BackendError, BootTime, ErrorKind, events};
+use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId, Wakeup, Wakeups, events};
 use sqlx::Executor as _;
 use sqlx::postgres::{PgListener, PgNotification, PgPoolOptions, PgRow};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -45,6 +45,7 @@ const PING_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct Hub {
     state: Mutex<State>,
+    wakeups: Arc<Wakeups>,
     changed: Notify,
     connects: AtomicU64,
     is_crowded: AtomicBool,
@@ -62,7 +63,7 @@ struct Call {
 
 #[derive(Debug)]
 struct State {
-    bells: HashMap<String, Bell>,
+    waiters: usize,
     /// What the task is doing. Watched by those who join.
     listening: watch::Sender<Listening>,
     /// Closed while no connection listens.
@@ -71,13 +72,6 @@ struct State {
     is_closed: bool,
     /// Since when nobody waits.
     empty_since: BootTime,
-}
-
-/// A name's bell: how often it has rung.
-#[derive(Debug)]
-struct Bell {
-    rings: watch::Sender<u64>,
-    waiters: usize,
 }
 
 /// Whether notifications come in.
@@ -92,7 +86,7 @@ struct Listening {
 impl Default for State {
     fn default() -> Self {
         State {
-            bells: HashMap::new(),
+            waiters: 0,
             listening: watch::Sender::new(Listening::default()),
             calls: None,
             is_running: false,
@@ -107,8 +101,7 @@ impl Default for State {
 pub(crate) struct Subscription {
     hub: Arc<Hub>,
     store: Weak<Store>,
-    name: String,
-    bell: watch::Receiver<u64>,
+    pub(crate) wakeup: Wakeup,
 }
 
 impl Hub {
@@ -155,7 +148,7 @@ impl Hub {
 
     /// How many names are waited for, for tests.
     pub(crate) fn names(&self) -> usize {
-        self.state().bells.len()
+        self.wakeups.names()
     }
 
     /// Joins a name's bell; returns when the connection listens.
@@ -165,6 +158,7 @@ impl Hub {
     pub(crate) async fn join(
         store: &Arc<Store>,
         name: &str,
+        owner: &OwnerId,
         give_up: BootTime,
     ) -> Result<Subscription, BackendError> {
         const OP: &str = "waiter";
@@ -176,18 +170,16 @@ impl Hub {
             if state.is_closed {
                 return Err(ERRORS.closed(OP));
             }
-            let bell = state
-                .bells
-                .entry(name.to_owned())
-                .or_insert_with(|| Bell { rings: watch::Sender::new(0), waiters: 0 });
-            bell.waiters += 1;
-            let bell = bell.rings.subscribe();
+            state.waiters += 1;
             if !state.is_running {
                 state.is_running = true;
                 store.context.io().spawn(listen(Arc::downgrade(store), Arc::clone(hub)));
             }
-            let (hub, name) = (Arc::clone(hub), name.to_owned());
-            (Subscription { hub, store: Arc::downgrade(store), name, bell }, state.listening.subscribe())
+            let wakeup = hub.wakeups.subscribe_as(name, owner);
+            (
+                Subscription { hub: Arc::clone(hub), store: Arc::downgrade(store), wakeup },
+                state.listening.subscribe(),
+            )
         };
         let failures = listening.borrow().failures;
         {
@@ -202,24 +194,10 @@ impl Hub {
                 Either::Right(_) => return Err(ERRORS.timed_out(OP, Does::Read, store.config.op_timeout)),
             }
         }
-        subscription.bell.mark_unchanged();
+        // Connecting has woken it for nothing.
+        subscription.wakeup.woken().now_or_never();
         // One that came since has rung in vain.
         if hub.state().is_closed { Err(ERRORS.closed(OP)) } else { Ok(subscription) }
-    }
-
-    /// Rings one bell.
-    pub(crate) fn ring(&self, name: &str) {
-        let rings = self.state().bells.get(name).map(|bell| bell.rings.clone());
-        if let Some(rings) = rings {
-            rings.send_modify(|rings| *rings += 1);
-        }
-    }
-
-    fn ring_all(&self) {
-        let all: Vec<_> = self.state().bells.values().map(|bell| bell.rings.clone()).collect();
-        for rings in all {
-            rings.send_modify(|rings| *rings += 1);
-        }
     }
 
     /// Tells those who join what the task is doing.
@@ -235,13 +213,13 @@ impl Hub {
             now.failures += 1;
             now.last_error = Some(error);
         });
-        self.ring_all();
+        self.wakeups.wake_all();
     }
 
     /// Everything comes in from here on; what came before may have been missed.
     fn up(&self) {
         // Rung first: who joins is not to be woken by it.
-        self.ring_all();
+        self.wakeups.wake_all();
         self.tell(|now| now.is_up = true);
     }
 
@@ -249,7 +227,7 @@ impl Hub {
     fn may_stop(&self, now: BootTime) -> bool {
         let mut state = self.state();
         let has_lingered = self.is_crowded() || now >= state.empty_since + LINGER;
-        let stops = state.is_closed || (state.bells.is_empty() && has_lingered);
+        let stops = state.is_closed || (state.waiters == 0 && has_lingered);
         if stops {
             state.is_running = false;
             // Wakes nobody: whoever joins looks at it first.
@@ -269,34 +247,13 @@ impl Hub {
     }
 }
 
-impl Subscription {
-    /// Returns when the bell has rung since the last return, or since joining. Cancel-safe.
-    pub(crate) async fn rung(&mut self) {
-        // An error means that the bell is gone, and it lives as long as this subscription.
-        if self.bell.changed().await.is_err() {
-            std::future::pending().await
-        }
-    }
-
-    /// Whether it has rung since then.
-    pub(crate) fn has_rung(&mut self) -> bool {
-        let has_rung = self.bell.has_changed().unwrap_or(false);
-        self.bell.mark_unchanged();
-        has_rung
-    }
-}
-
 impl Drop for Subscription {
     fn drop(&mut self) {
         // Asked before the lock: what this drops may be the store's last handle.
         let now = self.store.upgrade().map_or(BootTime::ZERO, |store| store.now());
         let mut state = self.hub.state();
-        let Some(bell) = state.bells.get_mut(&self.name) else { return };
-        bell.waiters = bell.waiters.saturating_sub(1);
-        if bell.waiters == 0 {
-            state.bells.remove(&self.name);
-        }
-        if state.bells.is_empty() {
+        state.waiters -= 1;
+        if state.waiters == 0 {
             state.empty_since = now;
             drop(state);
             if self.hub.is_crowded() {
@@ -405,6 +362,8 @@ async fn attend(
     // Kept over the turns: a notification is a sign of life too.
     let mut ping_at = BootTime::ZERO;
     let mut may_see_room = true;
+    // A release sends a notification with a ticket, and directly after it a plain one for clients without a queue.
+    let mut addressed: Option<String> = None;
     loop {
         let Some(strong) = store.upgrade() else { return End::Nobody };
         let now = strong.now();
@@ -423,7 +382,7 @@ async fn attend(
                     ping_at = BootTime::ZERO;
                     let is_crowded = strong.is_crowded(&rows, true);
                     if !hub.is_crowded.swap(is_crowded, Ordering::Relaxed) && is_crowded {
-                        hub.ring_all();
+                        hub.wakeups.wake_all();
                     }
                 }
                 // The statistics are hidden from this role.
@@ -453,7 +412,12 @@ async fn attend(
         };
         match event {
             Event::Heard(Ok(Some(told))) => {
-                hub.ring(told.payload());
+                let (ticket, name) = told.payload().split_once('\n').unwrap_or(("", told.payload()));
+                let is_echo = addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
+                if !is_echo {
+                    hub.wakeups.wake_ticket(name, ticket);
+                }
+                addressed = (!ticket.is_empty()).then(|| name.to_owned());
                 ping_at = BootTime::ZERO;
             }
             Event::Heard(Ok(None)) => {

@@ -24,6 +24,8 @@ pub(crate) struct Look {
     pub(crate) floor: Option<Token>,
     /// The name's row, if it has one.
     pub(crate) row: Option<RowRecord>,
+    /// The live entries of its queue, where the statement counts them.
+    waiting: Option<u64>,
 }
 
 /// A row that leasehold wrote.
@@ -50,7 +52,7 @@ impl Look {
         let floor = floor(op, found)?;
         let present: bool = get(op, found, "present")?;
         let row = if present { Some(RowRecord::read(op, found)?) } else { None };
-        Ok(Look { floor, row })
+        Ok(Look { floor, row, waiting: waiting(found) })
     }
 
     /// Reads a row of `list.sql` for a person. A row that cannot be read has a name all the same, which is taken by
@@ -63,7 +65,7 @@ impl Look {
         match RowRecord::read(op, found) {
             Ok(row) => {
                 let name = row.name.clone();
-                Ok(Look { floor, row: Some(row) }.inspection(name))
+                Ok(Look { floor, row: Some(row), waiting: waiting(found) }.inspection(name))
             }
             Err(e) => {
                 let mut unreadable = Inspection::free(e.name().cloned().ok_or(e)?);
@@ -83,6 +85,7 @@ impl Look {
     pub(crate) fn inspection(&self, name: LeaseName) -> Inspection {
         let mut inspection = Inspection::free(name);
         inspection.token_floor = self.floor;
+        inspection.waiting = self.waiting;
         if let Some(row) = &self.row {
             inspection.token_floor = self.floor.max(Some(row.token));
             if row.live {
@@ -174,6 +177,10 @@ where
     T: sqlx::Decode<'r, sqlx::Postgres> + sqlx::Type<sqlx::Postgres>,
 {
     row.try_get(column).map_err(|e| native(op, Does::Read, e))
+}
+
+fn waiting(found: &PgRow) -> Option<u64> {
+    found.try_get::<i64, _>("waiting").ok().map(i64::unsigned_abs)
 }
 
 /// The floor of all names; zero is none.

@@ -17,8 +17,8 @@ use crate::core::Store;
 use crate::error::{Does, ERRORS, FOREIGN, bad_floor, strange};
 use crate::record::get;
 use crate::session::{Purpose, Session};
-use crate::statements::in_schema;
-use crate::{Namespace, SchemaMode};
+use crate::statements::{ADD_QUEUE, in_schema};
+use crate::{Namespace, Pooler, SchemaMode};
 
 /// The version that this code writes and reads. The statements of the fence name it too.
 const CURRENT: i64 = 1;
@@ -60,14 +60,31 @@ pub(crate) async fn ensure(
     purpose: Purpose,
     give_up: BootTime,
 ) -> Result<(), BackendError> {
-    let found = Found::look(op, store, purpose, give_up).await?;
+    let mut found = Found::look(op, store, purpose, give_up).await?;
     store.upkeep.names.store(found.names, Ordering::Relaxed);
-    let Some(what) = found.judge(op)? else { return Ok(()) };
-    create(op, store, purpose, give_up, &what).await?;
-    match Found::look(op, store, purpose, give_up).await?.judge(op)? {
-        None => Ok(()),
-        Some(what) => Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what)),
+    if let Some(what) = found.judge(op)? {
+        create(op, store, purpose, give_up, &what).await?;
+        found = Found::look(op, store, purpose, give_up).await?;
+        if let Some(what) = found.judge(op)? {
+            return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what));
+        }
     }
+    let may_alter = found.is_owner && store.config.schema != SchemaMode::Refuse;
+    let has_queue = found.has_queue || (may_alter && add_queue(op, store, purpose, give_up).await);
+    // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
+    if has_queue && store.is_new() && store.config.pooler == Pooler::None {
+        store.statements.use_queue(&store.config.namespace, store.config.mode);
+    }
+    Ok(())
+}
+
+/// Adds the queue to tables of an earlier release. Renewals wait behind the table lock, so it gives up quickly: a later
+/// client tries again.
+async fn add_queue(op: &'static str, store: &Arc<Store>, purpose: Purpose, give_up: BootTime) -> bool {
+    let alter = in_schema(ADD_QUEUE, &store.config.namespace);
+    let text = format!("SET LOCAL lock_timeout = '50ms'; {alter}");
+    let run = async |session: &mut Session| session.run_text(op, Does::Write, text).await;
+    store.with_session(op, Does::Write, purpose, give_up, run).await.is_ok()
 }
 
 /// Creates the tables that are missing; `what` says which, for an error.
@@ -121,6 +138,9 @@ struct Found {
     missing_rights: Vec<String>,
     /// Objects of others under our names.
     foreign: Vec<String>,
+    has_queue: bool,
+    /// Whether this role may alter the tables.
+    is_owner: bool,
     /// The server's estimate of the rows of leases.
     names: i64,
     /// Rows of `meta`, where they may be read.
@@ -148,6 +168,8 @@ impl Found {
             no_usage: get(op, row, "no_usage")?,
             missing_rights: get(op, row, "missing")?,
             foreign: get(op, row, "foreign_objects")?,
+            has_queue: get(op, row, "has_queue")?,
+            is_owner: get(op, row, "is_owner")?,
             names: get(op, row, "names")?,
             version: get(op, row, "version")?,
             floor: get(op, row, "floor")?,

@@ -2,7 +2,7 @@
 //! namespace names.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use leasehold_core::{LeaseName, Token};
 use sqlx::AssertSqlSafe;
@@ -10,6 +10,8 @@ use sqlx::postgres::{PgArguments, Postgres};
 use sqlx::query::Query;
 
 use crate::{Mode, Namespace};
+
+pub(crate) const ADD_QUEUE: &str = include_str!("sql/add_queue.sql");
 
 /// A statement, ready to be bound and sent.
 pub(crate) type PgQuery = Query<'static, Postgres, PgArguments>;
@@ -70,12 +72,64 @@ impl fmt::Display for Literal<'_> {
 pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
     let name = namespace.as_str();
     sql.replace("{foreign}", include_str!("sql/foreign.sql").trim_end())
+        .replace("{add_queue}", ADD_QUEUE.trim_end())
         .replace("{schema}", name)
         .replace("SCHEMA IF NOT EXISTS leasehold;", &format!("SCHEMA IF NOT EXISTS \"{name}\";"))
         .replace("ON SCHEMA leasehold ", &format!("ON SCHEMA \"{name}\" "))
         .replace("leasehold.session", "leasehold\u{0}session")
         .replace("leasehold.", &format!("\"{name}\"."))
         .replace('\u{0}', ".")
+}
+
+/// Expands what the statements say about the queue. Without one, the lines that end in `-- queue` are dropped and the
+/// column reads as NULL.
+fn with_queue(sql: &str, has_queue: bool) -> String {
+    let is_next = |row: &str| {
+        format!(
+            "coalesce(right({row}.queue[1], 8) = {{ticket}} OR {{now_ms}}::text > ALL ({row}.queue), true)"
+        )
+    };
+    let lines: Vec<&str> = sql.lines().filter(|line| has_queue || !line.ends_with("-- queue")).collect();
+    let text = lines
+        .join("\n")
+        .replace("{is_next l}", &is_next("l"))
+        .replace("{is_next s}", &is_next("s"))
+        .replace("{ticket}", "left(encode($2, 'hex'), 8)")
+        .replace("{now_ms}", "(date_part('epoch', statement_timestamp()) * 1000)::bigint");
+    if has_queue {
+        text
+    } else {
+        text.replace("l.queue", "(NULL::text[])").replace("s.queue", "(NULL::text[])")
+    }
+}
+
+/// The statements for the tables that a client found.
+#[derive(Debug)]
+pub(crate) struct Dialect {
+    plain: Statements,
+    queued: OnceLock<Statements>,
+}
+
+impl Dialect {
+    pub(crate) fn new(namespace: &Namespace, mode: Mode) -> Self {
+        Dialect { plain: Statements::new(namespace, mode, false), queued: OnceLock::new() }
+    }
+
+    pub(crate) fn use_queue(&self, namespace: &Namespace, mode: Mode) {
+        self.queued.get_or_init(|| Statements::new(namespace, mode, true));
+    }
+
+    pub(crate) fn has_queue(&self) -> bool {
+        self.queued.get().is_some()
+    }
+}
+
+impl std::ops::Deref for Dialect {
+    type Target = Statements;
+
+    fn deref(&self) -> &Statements {
+        self.queued.get().unwrap_or(&self.plain)
+    }
 }
 
 /// A statement without its comments and its layout: it is sent for each new connection. None of them has `--` in a
@@ -94,9 +148,9 @@ macro_rules! statements {
         }
 
         impl Statements {
-            pub(crate) fn new(namespace: &Namespace, mode: Mode) -> Self {
+            fn new(namespace: &Namespace, mode: Mode, has_queue: bool) -> Self {
                 let text = |name, text: &str| {
-                    let text = planted(name, text);
+                    let text = with_queue(&planted(name, text), has_queue);
                     match mode {
                         Mode::Advisory if SHARED.contains(&name) => text.replace("leasehold.leases", "leasehold.locks"),
                         _ => text,
@@ -111,8 +165,18 @@ macro_rules! statements {
 }
 
 /// Statements on rows of either table: they have the same columns.
-const SHARED: [&str; 9] =
-    ["look", "list", "mark", "force_release", "settle", "renew", "release", "highest", "raise_floor_while"];
+const SHARED: [&str; 10] = [
+    "look",
+    "list",
+    "join",
+    "leave",
+    "force_release",
+    "settle",
+    "renew",
+    "release",
+    "highest",
+    "raise_floor_while",
+];
 
 statements! {
     acquire = "sql/acquire.sql",
@@ -131,6 +195,8 @@ statements! {
     history_append = "sql/history_append.sql",
     history_found = "sql/history_found.sql",
     history_records = "sql/history_records.sql",
+    join = "sql/join.sql",
+    leave = "sql/leave.sql",
     list = "sql/list.sql",
     lock_acquire = "sql/lock_acquire.sql",
     lock_again = "sql/lock_again.sql",
@@ -144,7 +210,6 @@ statements! {
     lock_stands = "sql/lock_stands.sql",
     lock_time = "sql/lock_time.sql",
     look = "sql/look.sql",
-    mark = "sql/mark.sql",
     raise_epoch = "sql/raise_epoch.sql",
     raise_floor = "sql/raise_floor.sql",
     raise_floor_while = "sql/raise_floor_while.sql",
@@ -204,13 +269,13 @@ mod tests {
     #[test]
     fn statements_are_put_into_the_schema_and_nowhere_else() {
         let namespace = Namespace::new("other_1").expect("legal");
-        let Statements { acquire, session, .. } = Statements::new(&namespace, Mode::Rows);
-        let locks = Statements::new(&namespace, Mode::Advisory);
+        let Statements { acquire, session, .. } = Statements::new(&namespace, Mode::Rows, true);
+        let locks = Statements::new(&namespace, Mode::Advisory, true);
         for of_locks in [
             &locks.look,
             &locks.renew,
             &locks.release,
-            &locks.mark,
+            &locks.join,
             &locks.highest,
             &locks.raise_floor_while,
             &locks.lock_acquire,

@@ -1,41 +1,71 @@
 //! Waiting for a name.
 //!
-//! **With a listener**: a release only notifies where somebody waits, and a refused attempt writes nothing. So the waiter
-//! marks the row of the holder that it saw. If that holder is gone, the wait is over before it began. It also ends
-//! when the holder has expired, or after a few seconds.
+//! **With a listener** the waiter has an entry in the queue of the name's row, and a release notifies the first entry.
+//! On tables without that column it only marks the row, and a release wakes all waiters.
 //!
-//! **Without one**, when the server is nearly full or behind a pooler: the waiter polls with backoff, and keeps no
-//! connection in between ([`crate::room`]). It gets a listener when there is room again.
+//! **Without one**, when the server is nearly full or behind a pooler: the waiter polls with backoff outside the queue, and
+//! keeps no connection in between ([`crate::room`]). It gets a listener when there is room again.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use leasehold_core::{BackendError, BootTime, Contention, LeaseName, PollWaiter, Waiter, async_trait};
+use leasehold_core::{
+    AcquireRequest, BackendError, BootTime, Claim, Contention, PollWaiter, QueueEntry, WaitQueue, Waiter,
+    async_trait,
+};
 
 use crate::Pooler;
 use crate::core::Store;
-use crate::error::is_full;
+use crate::error::{Does, is_full};
 use crate::hub::{Hub, Subscription};
+use crate::record::get;
+use crate::session::Purpose;
+use crate::statements::{PgQuery, Statement};
 
+const OP: &str = "waiter";
 /// A row runs out within the microsecond after its end.
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
-/// How long a waiter sleeps at most, up to a half less. What was seen may end before its time without a word: a ttl
-/// that was made shorter and ran out, a row that was deleted, a server clock that was set forward.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// The first and the longest pause between two attempts that each cost a login.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// Behind a pooler, a wait polls on its connection for so long before it gives that up.
 const POOLED_FOR: Duration = Duration::from_secs(1);
 
+/// The queues of a backend.
+pub(crate) struct Queues(pub(crate) Arc<Store>);
+
+fn query(statement: &Statement, claim: &Claim) -> PgQuery {
+    statement.query().bind(claim.name.as_str().to_owned()).bind(claim.owner.as_bytes().to_vec())
+}
+
+#[async_trait]
+impl WaitQueue for Queues {
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let store = &self.0;
+        let query = || query(&store.statements.join, claim).bind(ttl.as_millis() as i64);
+        let rows = store.run(OP, Does::Write, Purpose::Calls, store.give_up(), query).await?;
+        let blocked_ms: i64 = rows.first().map_or(Ok(0), |row| get(OP, row, "blocked_ms"))?;
+        Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))
+    }
+
+    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
+        let store = &self.0;
+        if !store.statements.has_queue() {
+            return Ok(());
+        }
+        // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
+        let purpose = if store.is_lean() { Purpose::Calls } else { Purpose::Renewals };
+        let query = || query(&store.statements.leave, claim).bind(store.channel.clone());
+        store.run(OP, Does::Write, purpose, store.give_up(), query).await.map(drop)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct PostgresWaiter {
     store: Arc<Store>,
-    subscription: Option<Subscription>,
-    name: LeaseName,
-    /// For a row that cannot be marked.
+    request: AcquireRequest,
+    /// None while it polls.
+    queued: Option<(QueueEntry, Subscription)>,
     poll: PollWaiter,
     began: BootTime,
     backoff: Duration,
@@ -43,11 +73,11 @@ pub(crate) struct PostgresWaiter {
 }
 
 impl PostgresWaiter {
-    pub(crate) async fn new(store: &Arc<Store>, name: LeaseName) -> Result<Self, BackendError> {
+    pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
         Ok(PostgresWaiter {
-            subscription: subscribe(store, &name).await?,
+            queued: enqueue(store, request).await?,
             store: Arc::clone(store),
-            name,
+            request: request.clone(),
             poll: PollWaiter::new(store.context.clone()),
             began: store.now(),
             backoff: BACKOFF_MIN,
@@ -68,14 +98,19 @@ impl PostgresWaiter {
     }
 }
 
-/// None if the server has no room for a listener.
-async fn subscribe(store: &Arc<Store>, name: &LeaseName) -> Result<Option<Subscription>, BackendError> {
+/// Subscribes and joins the queue. None if the server has no room for a listener.
+async fn enqueue(
+    store: &Arc<Store>,
+    request: &AcquireRequest,
+) -> Result<Option<(QueueEntry, Subscription)>, BackendError> {
     let joining = async {
         if !store.has_room().await? {
             return Ok(None);
         }
         store.shed().await;
-        Hub::join(store, name.as_str(), store.give_up()).await.map(Some)
+        let subscription = Hub::join(store, request.name.as_str(), &request.owner, store.give_up()).await?;
+        let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
+        Ok(Some((entry, subscription)))
     };
     match joining.await {
         Err(error) if is_full(&error) => Ok(None),
@@ -86,40 +121,30 @@ async fn subscribe(store: &Arc<Store>, name: &LeaseName) -> Result<Option<Subscr
 #[async_trait]
 impl Waiter for PostgresWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        self.was_notified = self.subscription.as_mut().is_some_and(Subscription::has_rung);
-        if self.was_notified {
-            return;
-        }
-        if self.subscription.is_none() {
-            self.subscription = subscribe(&self.store, &self.name).await.unwrap_or_default();
-            if self.subscription.is_some() {
+        self.was_notified = false;
+        if self.queued.is_none() {
+            self.queued = enqueue(&self.store, &self.request).await.unwrap_or_default();
+            if self.queued.is_some() {
                 // A release since the last attempt was not heard.
                 return;
             }
         } else if self.store.hub.is_crowded() {
-            self.subscription = None;
+            self.leave().await;
+            self.queued = None;
         }
-        let Some(subscription) = &mut self.subscription else { return self.back_off(seen).await };
+        let Some((entry, subscription)) = &mut self.queued else { return self.back_off(seen).await };
         // An attempt may have opened a connection of its own.
         self.store.shed().await;
-        match self.store.mark(&self.name, seen).await {
-            Ok(true) => {}
-            // Its lock is held and its row free: by a transaction of a user's, perhaps for long. Nobody will tell.
-            Ok(false) if seen.holder.is_none() && seen.remaining.is_none() => {
-                return self.poll.wait(seen).await;
-            }
-            // The name changed hands meanwhile.
-            Ok(false) => return,
-            // Nobody will tell: look again soon, and mark again then.
-            Err(_) => return self.poll.wait(seen).await,
-        }
-        let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
-        let left = left.min(self.store.jittered(LOOK_EVERY));
-        let end = self.store.context.sleep_until(self.store.now() + left);
-        self.was_notified = matches!(select(pin!(subscription.rung()), end).await, Either::Left(_));
+        self.was_notified = entry.wait(seen, subscription.wakeup.woken()).await;
     }
 
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
+    }
+
+    async fn leave(&mut self) {
+        if let Some((entry, _)) = &mut self.queued {
+            entry.leave().await;
+        }
     }
 }

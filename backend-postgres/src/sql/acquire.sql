@@ -29,7 +29,7 @@ WITH granted AS (
                   CASE WHEN extract(epoch FROM statement_timestamp()) BETWEEN 0 AND 4503599627
                        THEN (extract(epoch FROM statement_timestamp()) * 1000000)::bigint ELSE 0 END AS clock) AS h
      WHERE m.key = 'floor' AND m.value >= 0
-       AND (s.name IS NULL OR (s.format = 1 AND (s.owner = $2 OR s.expires_at <= clock_timestamp())))
+       AND (s.name IS NULL OR (s.format = 1 AND (s.owner = $2 OR (s.expires_at <= clock_timestamp() AND {is_next s}))))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
         ON CONFLICT (name) DO UPDATE
        SET owner       = excluded.owner,
@@ -42,11 +42,14 @@ WITH granted AS (
            token_at    = clock_timestamp(),
            acquired_at = CASE WHEN l.owner = excluded.owner AND l.expires_at > clock_timestamp()
                               THEN l.acquired_at ELSE clock_timestamp() END,
-           waited      = l.waited AND l.owner = excluded.owner AND l.expires_at > clock_timestamp(),
+           waited      = l.queue[2] IS NOT NULL
+                      OR (l.waited AND l.owner = excluded.owner AND l.expires_at > clock_timestamp()),
+           queue       = CASE WHEN right(l.queue[1], 8) = {ticket} THEN nullif(l.queue[2:], '{}') -- queue
+                              WHEN l.owner = excluded.owner THEN l.queue END, -- queue
            info        = excluded.info,
            expires_at  = clock_timestamp() + $3 * interval '1 microsecond'
      WHERE l.format = 1
-       AND (l.owner = excluded.owner OR l.expires_at <= clock_timestamp())
+       AND (l.owner = excluded.owner OR (l.expires_at <= clock_timestamp() AND {is_next l}))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
  RETURNING l.token
 )
@@ -55,6 +58,7 @@ SELECT g.token AS granted,
        CASE WHEN g.token IS NULL THEN
            (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) END AS floor,
        s.name IS NOT NULL AS present,
+       NOT {is_next s} AS queued,
        coalesce(s.expires_at > clock_timestamp(), false) AS live,
        s.name, s.format, s.owner, s.token, s.info,
        CASE WHEN isfinite(s.expires_at) THEN

@@ -6,6 +6,9 @@ SELECT n.oid IS NOT NULL AS schema,
        coalesce(array_agg(r.what || ' on ' || c.relname::text ORDER BY r.nr)
                 FILTER (WHERE c.oid IS NOT NULL AND NOT has_table_privilege(c.oid, r.what)), '{}') AS missing,
        ARRAY({foreign}) AS foreign_objects,
+       coalesce(bool_and(EXISTS (SELECT FROM pg_attribute AS a WHERE a.attrelid = c.oid AND a.attname = 'queue'))
+                FILTER (WHERE c.relname IN ('leases', 'locks')), false) AS has_queue,
+       coalesce(bool_and(pg_has_role(c.relowner, 'USAGE')), false) AS is_owner,
        coalesce(max(c.reltuples) FILTER (WHERE c.relname IN ('leases', 'locks')), 0)::bigint AS names,
        nullif(current_setting('leasehold_found.schema', true), '')::bigint AS version,
        nullif(current_setting('leasehold_found.floor', true), '')::bigint AS floor

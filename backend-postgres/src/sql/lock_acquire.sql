@@ -6,9 +6,9 @@
 --
 -- Returns one row: the token, or NULL, whether this session has the lock all the same, and what was seen.
 WITH seen AS MATERIALIZED (
-    SELECT l.name, l.id, l.format, l.owner, l.token, l.info, l.expires_at, l.acquired_at,
+    SELECT l.name, l.id, l.format, l.owner, l.token, l.info, l.expires_at, l.acquired_at, l.queue AS queue,
            -- Not tried where the row says that the name is taken: a holder whose session ended counts on its time.
-           CASE WHEN l.format = 1 AND (l.owner = $2 OR l.expires_at <= clock_timestamp())
+           CASE WHEN l.format = 1 AND (l.owner = $2 OR (l.expires_at <= clock_timestamp() AND {is_next l}))
                      AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
                 THEN pg_try_advisory_lock('leasehold.locks'::regclass::oid::int, l.id) ELSE false END AS locked,
            l.expires_at > clock_timestamp() AS live
@@ -39,11 +39,14 @@ WITH seen AS MATERIALIZED (
            token_at    = clock_timestamp(),
            acquired_at = CASE WHEN l.owner = excluded.owner AND l.expires_at > clock_timestamp()
                               THEN l.acquired_at ELSE clock_timestamp() END,
-           waited      = l.waited AND l.owner = excluded.owner AND l.expires_at > clock_timestamp(),
+           waited      = l.queue[2] IS NOT NULL
+                      OR (l.waited AND l.owner = excluded.owner AND l.expires_at > clock_timestamp()),
+           queue       = CASE WHEN right(l.queue[1], 8) = {ticket} THEN nullif(l.queue[2:], '{}') -- queue
+                              WHEN l.owner = excluded.owner THEN l.queue END, -- queue
            info        = excluded.info,
            expires_at  = clock_timestamp() + $3 * interval '1 microsecond'
      WHERE l.format = 1 AND l.id = excluded.id
-       AND (l.owner = excluded.owner OR l.expires_at <= clock_timestamp())
+       AND (l.owner = excluded.owner OR (l.expires_at <= clock_timestamp() AND {is_next l}))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
  RETURNING l.token
 )
@@ -57,6 +60,7 @@ SELECT g.token AS granted,
        CASE WHEN g.token IS NULL THEN
            (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) END AS floor,
        s.name IS NOT NULL AS present,
+       NOT {is_next s} AS queued,
        coalesce(s.live, false) AS live,
        s.name, s.format, s.owner, s.token, s.info,
        CASE WHEN isfinite(s.expires_at) THEN

@@ -7,7 +7,7 @@ UPDATE leasehold.locks AS l
        token_at = now(), acquired_at = now(), expires_at = clock_timestamp() + $3 * interval '1 microsecond'
  WHERE l.name = $1
    -- Only CASE fixes the order: no other name's lock is tried.
-   AND CASE WHEN l.name = $1 AND l.format = 1 AND l.expires_at = 'epoch' AND l.xmax = '0'
+   AND CASE WHEN l.name = $1 AND l.format = 1 AND l.expires_at = 'epoch' AND l.xmax = '0' AND l.queue IS NULL
              AND l.token & 4503599627370495 <> 4503599627370495 AND l.token >= $4
              AND l.token >= (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0)
              AND date_part('epoch', clock_timestamp()) * 1000000 <= LEAST($6, 4503599627370495)

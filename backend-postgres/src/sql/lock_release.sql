@@ -8,7 +8,8 @@ UPDATE leasehold.locks AS l
        expires_at = CASE WHEN $3 = 0 THEN 'epoch'
                          ELSE clock_timestamp() + $3 * interval '1 microsecond' END
  WHERE l.name = $1 AND l.owner = $2 AND l.format = 1
-RETURNING CASE WHEN l.waited THEN pg_notify($4, $1) END AS told,
+RETURNING CASE WHEN l.queue IS NOT NULL THEN pg_notify($4, right(l.queue[1], 8) || chr(10) || $1) END AS first,
+          CASE WHEN l.waited OR l.queue IS NOT NULL THEN pg_notify($4, $1) END AS told,
           CASE WHEN $3 = 0 THEN set_config('synchronous_commit', 'off', true) END AS unflushed,
           pg_advisory_unlock_all()::text AS unlocked,
           set_config('idle_session_timeout', '0', false) AS cut_off

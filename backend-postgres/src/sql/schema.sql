@@ -67,6 +67,8 @@ CREATE TABLE IF NOT EXISTS leasehold.locks (
     revoked_at     timestamptz
 ) WITH (fillfactor = 70);
 
+{add_queue}
+
 -- The marks of resources, in tables of their own: a user's open transaction that holds a mark touches no lease.
 CREATE TABLE IF NOT EXISTS leasehold.fence (
     name    text COLLATE "C" NOT NULL PRIMARY KEY,

@@ -1,7 +1,7 @@
 //! Rows as released versions wrote them: they are read for ever, and a newer format is refused (`docs/compat.md`).
 
-use leasehold_core::{ErrorKind, LeaseBackend, Token};
-use leasehold_postgres::PostgresBackend;
+use leasehold_core::{ErrorKind, LeaseBackend, Order, Token};
+use leasehold_postgres::{PostgresBackend, SchemaMode};
 
 use crate::support::*;
 
@@ -29,4 +29,24 @@ async fn rows_are_read_as_ever_and_a_newer_format_is_refused() {
     let refused = PostgresBackend::connect(config(fixture.server.addr()), fixture.watchdog.context()).await;
     let refused = refused.expect_err("newer tables");
     assert_eq!(refused.kind(), ErrorKind::ConfigInvalid, "{refused}");
+}
+
+/// The queue is added where that is allowed. Elsewhere waiting works as it did.
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_without_a_queue_get_one_or_work_without() {
+    let fixture = Fixture::new().await;
+    fixture.server.sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
+    for (schema, order) in [(SchemaMode::Refuse, Order::Unordered), (SchemaMode::Auto, Order::Fifo)] {
+        let mut config = config(fixture.server.addr());
+        config.schema = schema;
+        let backend = PostgresBackend::connect(config, fixture.watchdog.context()).await.expect("connected");
+        assert_eq!(backend.profile().order, order);
+        let held = grant(&backend, "n", TTL).await;
+        let mut waiter = backend.waiter(&request("n", TTL)).await.expect("listening");
+        let waiting = backend.inspect(&name("n")).await.expect("answered").waiting;
+        assert_eq!(waiting, (order == Order::Fifo).then_some(1));
+        let seen = refusal(&backend, "n", TTL).await;
+        tokio::join!(waiter.wait(&seen), release(&backend, &held));
+        assert!(waiter.lag().is_some(), "{order:?}: not notified");
+    }
 }

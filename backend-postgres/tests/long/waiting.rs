@@ -25,23 +25,28 @@ async fn woken_within(
     tokio::time::timeout(bound, waiter.wait(seen)).await.is_ok()
 }
 
-/// A release in another client wakes the waiter, once for each.
+/// A release in another client wakes the first waiter and no other.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_wakes() {
     let fixture = Fixture::new().await;
     let rival = fixture.rival().await;
     for _ in 0..3 {
         let held = grant(&rival, "n", TTL).await;
-        let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
+        let wanted = request("n", TTL);
+        let mut first = fixture.backend.waiter(&wanted).await.expect("listening");
+        let mut second = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
         let seen = refusal(&fixture.backend, "n", TTL).await;
-        assert!(!woken_within(&mut waiter, &seen, Duration::from_millis(100)).await, "woken by nothing");
+        assert!(!woken_within(&mut first, &seen, Duration::from_millis(100)).await, "woken by nothing");
         release(&rival, &held).await;
-        assert!(woken_within(&mut waiter, &seen, SOON / 4).await, "not woken");
-        // Latching: what happens between two waits is not lost.
-        let held = grant(&rival, "n", TTL).await;
-        let seen = refusal(&fixture.backend, "n", TTL).await;
-        release(&rival, &held).await;
-        assert!(woken_within(&mut waiter, &seen, SOON / 4).await, "not woken again");
+        assert!(woken_within(&mut first, &seen, SOON).await && first.lag().is_some(), "not notified");
+        assert!(!woken_within(&mut second, &seen, Duration::from_millis(100)).await, "the second was woken");
+        first.leave().await;
+        assert!(
+            woken_within(&mut second, &seen, SOON).await && second.lag().is_some(),
+            "the turn was not passed on"
+        );
+        second.leave().await;
+        assert_eq!(fixture.field("n", "queue IS NULL"), "t");
     }
 }
 
@@ -62,11 +67,14 @@ async fn a_release_without_waiters_tells_nobody() {
     let held = grant(&rival, "told", TTL).await;
     let mut waiter = fixture.backend.waiter(&request("told", TTL)).await.expect("listening");
     let seen = refusal(&fixture.backend, "told", TTL).await;
-    let waiting = tokio::spawn(async move { waiter.wait(&seen).await });
+    let waiting = tokio::spawn(async move {
+        waiter.wait(&seen).await;
+        waiter.leave().await;
+    });
     until("the row is marked", SOON, async || (fixture.field("told", "waited") == "t").then_some(())).await;
     release(&rival, &held).await;
     let first = tokio::time::timeout(SOON, listener.recv()).await.expect("told").expect("heard");
-    assert_eq!(first.payload(), "told", "a release that nobody waited for was told");
+    assert!(first.payload().ends_with("\ntold"), "a release that nobody waited for was told");
     waiting.await.expect("woken");
     // The mark is the grant's: the next holder begins without.
     let held = grant(&rival, "told", TTL).await;
@@ -154,10 +162,10 @@ async fn a_row_that_cannot_be_marked_is_looked_at_again() {
         Fixture::with(PostgresOptions::new(), |config| config.op_timeout = Duration::from_millis(400)).await;
     let rival = fixture.rival().await;
     let held = grant(&rival, "n", TTL).await;
-    let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
     let seen = refusal(&fixture.backend, "n", TTL).await;
     let mut user = fixture.user().await;
     run(&mut user, "BEGIN; SELECT FROM leasehold.leases WHERE name = 'n' FOR UPDATE").await;
+    let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
     assert!(woken_within(&mut waiter, &seen, SOON).await, "it trusts a mark that it could not leave");
     run(&mut user, "COMMIT").await;
     assert!(!woken_within(&mut waiter, &seen, Duration::from_millis(100)).await, "the mark is left now");
@@ -214,6 +222,7 @@ async fn a_waker_may_drop_waiters() {
         until("it leaves its mark", SOON, async || (fixture.field("n", "waited") == "t").then_some(())).await;
         release(&rival, &held).await;
         tokio::time::timeout(SOON, waiting).await.expect("woken").expect("no panic");
+        until("it has left", SOON, async || (fixture.field("n", "queue IS NULL") == "t").then_some(())).await;
         if slot.lock().expect("no panic").is_none() {
             break;
         }

@@ -1,0 +1,21 @@
+-- Appends a waiter to the queue or extends its entry, drops expired entries, and marks the row so that a release notifies.
+-- It always writes: the row's lock orders it against grants and releases. It does not wait for the disk.
+--
+-- $1 name  $2 owner  $3 ttl of the entry, ms
+-- Returns how long the holder or an earlier waiter blocks the name, in ms. No row, or zero: it is this waiter's turn.
+UPDATE leasehold.leases AS l
+   SET
+       queue = (SELECT CASE WHEN w.entry = ANY (q.live) OR cardinality(q.live) >= 1024 -- queue
+                            THEN q.live ELSE q.live || w.entry END -- queue
+                  FROM (SELECT ARRAY(SELECT CASE WHEN right(e, 8) = {ticket} THEN w.entry ELSE e END -- queue
+                                       FROM unnest(l.queue) AS e -- queue
+                                      WHERE right(e, 8) = {ticket} -- queue
+                                         OR e BETWEEN w.now::text AND (w.now + 10000)::text) AS live) AS q), -- queue
+       waited = true
+  FROM (SELECT n.now, (n.now + $3)::text || {ticket} AS entry FROM (SELECT {now_ms} AS now) AS n) AS w
+ WHERE l.name = $1 AND l.format = 1 AND l.owner IS DISTINCT FROM $2
+RETURNING CASE WHEN l.expires_at > clock_timestamp()
+               THEN ceil(1000 * extract(epoch FROM LEAST(l.expires_at, now() + interval '1 hour') - clock_timestamp()))::bigint
+               WHEN right(l.queue[1], 8) <> {ticket} THEN left(l.queue[1], 13)::bigint - w.now + 1
+               ELSE 0 END AS blocked_ms,
+          set_config('synchronous_commit', 'off', true) AS unflushed
