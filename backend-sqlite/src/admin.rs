@@ -3,7 +3,7 @@
 mod member;
 mod movable;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use leasehold_core::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
@@ -17,10 +17,11 @@ use crate::calls::{end_us, micros, now_us, raise_floor_sql};
 use crate::core::Patience;
 use crate::error::{native, refused};
 use crate::line::Driver;
+use crate::queue::{Queue, Sql};
 use crate::record::{Look, bad_floor};
 use crate::schema;
 
-const LIST: &str = include_str!("sql/list.sql");
+static LIST: LazyLock<Sql> = LazyLock::new(|| Sql::new(include_str!("sql/list.sql")));
 const FORCE_RELEASE: &str = include_str!("sql/force_release.sql");
 const RAISE_EPOCH: &str = include_str!("sql/raise_epoch.sql");
 
@@ -47,10 +48,10 @@ impl LeaseAdmin for SqliteBackend {
         // A page is only short when it is the last one: what is left out is made up for.
         loop {
             let (prefix, from, clock_id) = (prefix.to_owned(), after.clone(), Arc::clone(&store.clock_id));
-            let wanted = limit.saturating_sub(found.len());
+            let (sql, wanted) = (LIST.of(&file), limit.saturating_sub(found.len()));
             let rows = store
                 .persist(OP, &file.reader, store.give_up(None), move |now| {
-                    sqlx::query(LIST)
+                    sqlx::query(sql)
                         .bind(prefix.clone())
                         .bind(from.clone())
                         .bind(wanted as i64)
@@ -60,8 +61,11 @@ impl LeaseAdmin for SqliteBackend {
                 .await?;
             let now = store.now();
             for row in &rows {
-                match Look::listed(OP, row, &store.clock_id, now) {
-                    Ok(inspection) => found.push(inspection),
+                match Look::listed(OP, row, Queue::read(row, store.unix_ms()), &store.clock_id, now) {
+                    Ok(mut inspection) => {
+                        inspection.waiting.take_if(|_| !file.has_queue);
+                        found.push(inspection);
+                    }
                     Err(e) => unnamed = Some(e),
                 }
             }
@@ -160,7 +164,7 @@ impl LeaseAdmin for SqliteBackend {
             .run(OP, Driver::Io, async move |mut checkout| {
                 checkout.begin(OP).await?;
                 let connection = checkout.connection().map_err(|e| native(OP, e))?;
-                schema::ensure(OP, connection, mode, &patience).await
+                schema::ensure(OP, connection, mode, &patience).await.map(drop)
             })
             .await
     }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Contention, Durability, Effect, ErrorKind, Facets,
-    Inspection, LeaseBackend, LeaseName, LostCause, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    WaitMode, Waiter, async_trait,
+    Inspection, LeaseBackend, LeaseName, LostCause, Order, Profile, ReleaseRequest, Released, RenewAnswer,
+    Renewal, WaitMode, WaitQueue as _, Waiter, async_trait,
 };
 
 use crate::core::{Counters, Store};
+use crate::queue::Queues;
 use crate::waiter::SqliteWaiter;
 use crate::{SCHEME, SqliteConfig, upkeep};
 
@@ -46,6 +47,7 @@ impl SqliteBackend {
         .with_margin(Duration::from_millis(1))
         .with_batch_max(500)
         .with_wait(WaitMode::Notify)
+        .with_order(Order::Fifo)
         .with_durability(Durability::Disk);
 
     /// Opens the file, and makes or migrates its tables where the configuration allows.
@@ -100,7 +102,11 @@ impl SqliteBackend {
 #[async_trait]
 impl LeaseBackend for SqliteBackend {
     fn profile(&self) -> &Profile {
-        &Self::PROFILE
+        if self.store.is_fifo {
+            &Self::PROFILE
+        } else {
+            const { &Self::PROFILE.with_order(Order::Unordered) }
+        }
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
@@ -131,6 +137,7 @@ impl LeaseBackend for SqliteBackend {
                     let good = looked.filter(|(at, _)| store.now().since(*at) <= OWN_LOOK_GOOD_FOR);
                     // A grant in a file that is gone from its path excludes nobody.
                     if good.map_or_else(is_there, |(_, is_there)| is_there) {
+                        store.entries.take(&request.owner);
                         upkeep::after_grant(store, &file);
                         return Ok(Attempt::Granted(grant));
                     }
@@ -161,10 +168,14 @@ impl LeaseBackend for SqliteBackend {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let (store, claim) = (&self.store, &request.claim);
+        if store.entries.take(&claim.owner) {
+            // An entry that stays expires.
+            let _ = Queues(Arc::clone(store)).leave(claim).await;
+        }
         // The grant has gone with its file.
         let Ok(file) = store.recent_file("release")? else { return Ok(Released::AlreadyReleased) };
         if store.release(&file, request).await.map_err(|e| e.with_name(&claim.name))? {
-            file.wakeups.wake(&claim.name);
+            store.wake_first(&file, &claim.name).boxed().await;
             return Ok(Released::Released);
         }
         let look = store.look(&file, "release", &claim.name).boxed().await?;
@@ -177,13 +188,15 @@ impl LeaseBackend for SqliteBackend {
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let file = self.store.file("inspect").await?;
         let look = self.store.look(&file, "inspect", name).await?;
-        Ok(look.inspection(name.clone(), &self.store.clock_id, self.store.now()))
+        let mut inspection = look.inspection(name.clone(), &self.store.clock_id, self.store.now());
+        inspection.waiting.take_if(|_| !file.has_queue);
+        Ok(inspection)
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         Self::PROFILE.refuse(request)?;
         let file = self.store.file("waiter").await?;
-        Ok(Box::new(SqliteWaiter::new(&self.store, file, &request.name)))
+        Ok(Box::new(SqliteWaiter::new(&self.store, file, request).await))
     }
 
     fn facets(&self) -> Facets<'_> {

@@ -25,13 +25,14 @@ use crate::SCHEME;
 use crate::core::{File, Store};
 use crate::error::{is_busy, is_without_token, native};
 use crate::line::{Checkout, Driver, Query};
+use crate::queue::{Queue, Sql};
 use crate::record::{Look, Standing};
 
 /// Bare, because each call hashes and copies the text.
-static ACQUIRE: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/acquire.sql")));
+static ACQUIRE: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("sql/acquire.sql"))));
 static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/release.sql")));
 static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/renew.sql")));
-const LOOK: &str = include_str!("sql/look.sql");
+static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("sql/look.sql"))));
 const LOOK_MANY: &str = include_str!("sql/look_many.sql");
 const RAISE_FLOOR: &str = include_str!("sql/raise_floor.sql");
 const SIGHT: &str = include_str!("sql/sight.sql");
@@ -57,16 +58,16 @@ fn bare(sql: &str) -> String {
     lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
-fn acquire_sql() -> &'static str {
+fn acquire_sql(file: &File) -> &'static str {
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteTakeoverOfForeignClock) {
         // The end of a row is believed whatever clock dated it.
-        static DEFECT: LazyLock<String> = LazyLock::new(|| {
-            planted(&ACQUIRE, "OR (l.clock_id = ?5 AND l.expires_us <= ?3)", "OR l.expires_us <= ?3")
+        static DEFECT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+        return DEFECT.get_or_init(|| {
+            planted(ACQUIRE.of(file), "OR (l.clock_id = ?5 AND l.expires_us <= ?3)", "OR l.expires_us <= ?3")
         });
-        return &DEFECT;
     }
-    &ACQUIRE
+    ACQUIRE.of(file)
 }
 
 fn release_sql() -> &'static str {
@@ -117,8 +118,8 @@ fn planted(sql: &str, right: &str, wrong: &str) -> String {
     sql.replace(right, wrong)
 }
 
-fn acquire_query(store: &Store, request: &AcquireRequest, now: BootTime) -> Query {
-    with_room(acquire_sql(), 10)
+fn acquire_query(store: &Store, file: &File, request: &AcquireRequest, now: BootTime) -> Query {
+    with_room(acquire_sql(file), 11)
         .bind(Arc::<str>::from(&request.name))
         .bind(Arc::<str>::from(hex(&request.owner).as_str()))
         .bind(now_us(now))
@@ -129,6 +130,7 @@ fn acquire_query(store: &Store, request: &AcquireRequest, now: BootTime) -> Quer
         .bind(end_us(now, request.store_ttl))
         .bind(wall_ms())
         .bind(proposed_us(request))
+        .bind(store.unix_ms())
 }
 
 /// The time that a quorum proposes for the token, so that all its nodes issue the same one.
@@ -202,15 +204,18 @@ impl Store {
         op: &'static str,
         name: &LeaseName,
     ) -> Result<Look, BackendError> {
-        let (wanted, clock_id) = (name.as_str().to_owned(), Arc::clone(&self.clock_id));
+        let (sql, wanted, clock_id) = (LOOK.of(file), name.as_str().to_owned(), Arc::clone(&self.clock_id));
         let rows = self
             .persist(op, &file.reader, self.give_up(None), move |_| {
-                sqlx::query(LOOK).bind(wanted.clone()).bind(Arc::clone(&clock_id))
+                sqlx::query(sql).bind(wanted.clone()).bind(Arc::clone(&clock_id))
             })
             .await?;
         match rows.first() {
-            Some(found) => Look::read(op, found).map_err(|e| e.with_name(name)),
-            None => Ok(Look { floor: None, row: None }),
+            Some(found) => {
+                let look = Look::read(op, found).map_err(|e| e.with_name(name))?;
+                Ok(Look { queue: Queue::read(found, self.unix_ms()), ..look })
+            }
+            None => Ok(Look::default()),
         }
     }
 
@@ -251,7 +256,7 @@ impl Store {
         const OP: &str = "acquire";
         loop {
             let now = self.now();
-            match checkout.once(&self.calls, acquire_query(self, request, now)).await {
+            match checkout.once(&self.calls, acquire_query(self, file, request, now)).await {
                 Ok(rows) => {
                     let Some(row) = rows.first() else { return Ok(Tried::Refused) };
                     let token: i64 = row.try_get(0).map_err(|e| native(OP, e))?;
@@ -319,7 +324,7 @@ impl Store {
             })
             .await?;
         }
-        Ok(look.contention(&self.clock_id, now))
+        Ok(look.contention(&self.clock_id, now).or_else(|| look.queue.contention(&request.owner)))
     }
 
     /// One statement for the batch; what it renewed, by name and owner, and from when on.

@@ -24,7 +24,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, OwnerId, Wakeups};
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, OwnerId, QueueEntries, Wakeups};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteRow, SqliteSynchronous};
 use sqlx::{ConnectOptions, Connection};
 use tokio::sync::{Mutex, watch};
@@ -71,6 +71,9 @@ pub(crate) struct Store {
     reopening: Mutex<()>,
     closed: AtomicBool,
     pub(crate) calls: AtomicU64,
+    pub(crate) entries: Arc<QueueEntries>,
+    /// Whether the file that was opened first had a queue: the profile never changes.
+    pub(crate) is_fifo: bool,
     pub(crate) upkeep: crate::upkeep::Upkeep,
 }
 
@@ -80,6 +83,7 @@ pub(crate) type AtPath = Result<Arc<File>, &'static str>;
 /// An open file.
 pub(crate) struct File {
     pub(crate) identity: Identity,
+    pub(crate) has_queue: bool,
     /// Until the file is closed.
     handle: RwLock<Option<Handle>>,
     /// When it and its companions were last seen in their places, in ns of the boot clock.
@@ -110,6 +114,8 @@ impl Store {
             context,
             clock_id: clock_id_override.unwrap_or_else(clock_id).into(),
             place: Place::new(path),
+            entries: Arc::default(),
+            is_fifo: opened.has_queue,
             current: RwLock::new(Arc::new(opened)),
             reopening: Mutex::new(()),
             closed: AtomicBool::new(false),
@@ -286,6 +292,7 @@ impl Store {
 
     /// Ends the connections in order, after the calls under way; none is opened again. Idempotent.
     pub(crate) async fn close(&self) {
+        self.entries.flush(&self.context).await;
         self.closed.store(true, Ordering::Release);
         // After whoever is just opening the next file: it would stay open.
         let _turn = self.reopening.lock().await;
@@ -383,7 +390,7 @@ async fn open(
     for _ in 0..OPENINGS_MAX {
         let before = Identity::of(&place).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;
         let mut writer = connect(op, &options, &patience).await?;
-        schema::ensure(op, &mut writer, config.schema, &patience).await?;
+        let has_queue = schema::ensure(op, &mut writer, config.schema, &patience).await?;
         let renewer = connect(op, &options, &patience).await?;
         let identity =
             Identity::of(&place).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;
@@ -409,6 +416,7 @@ async fn open(
         let Some(handle) = handle else { continue };
         return Ok(File {
             identity,
+            has_queue,
             handle: RwLock::new(Some(handle)),
             seen: AtomicU64::new(0),
             writer: line(Some(writer), Way::Given(renewals.clone())),

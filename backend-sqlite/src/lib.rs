@@ -16,6 +16,7 @@ mod fence;
 mod file;
 mod index;
 mod line;
+mod queue;
 mod record;
 mod schema;
 mod upkeep;

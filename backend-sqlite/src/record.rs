@@ -23,17 +23,19 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Decode, Row as _, Sqlite, Type, TypeInfo, ValueRef};
 
 use crate::SCHEME;
+use crate::queue::Queue;
 
 /// Layout of a row.
 const FORMAT: i64 = 1;
 
 /// One name as a look found it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Look {
     /// The floor of the namespace.
     pub(crate) floor: Option<Token>,
     /// The name's row, if it has one.
     pub(crate) row: Option<Row>,
+    pub(crate) queue: Queue,
 }
 
 /// A row that leasehold wrote.
@@ -73,7 +75,7 @@ impl Look {
         let floor = floor(op, found)?;
         let present = get::<bool>(found, "present").map_err(|what| corrupt(op, None, &what))?;
         let row = if present { Some(Row::read(op, found)?) } else { None };
-        Ok(Look { floor, row })
+        Ok(Look { floor, row, queue: Queue::default() })
     }
 
     /// Reads a row of `list.sql` for a person. A row that cannot be read has a name all the same, which is taken
@@ -84,6 +86,7 @@ impl Look {
     pub(crate) fn listed(
         op: &'static str,
         found: &SqliteRow,
+        queue: Queue,
         clock_id: &str,
         now: BootTime,
     ) -> Result<Inspection, BackendError> {
@@ -91,7 +94,7 @@ impl Look {
         match Row::read(op, found) {
             Ok(row) => {
                 let name = row.name.clone();
-                Ok(Look { floor, row: Some(row) }.inspection(name, clock_id, now))
+                Ok(Look { floor, row: Some(row), queue }.inspection(name, clock_id, now))
             }
             Err(e) => {
                 let mut unreadable = Inspection::free(e.name().cloned().ok_or(e)?);
@@ -116,6 +119,7 @@ impl Look {
     pub(crate) fn inspection(&self, name: LeaseName, clock_id: &str, now: BootTime) -> Inspection {
         let mut inspection = Inspection::free(name);
         inspection.token_floor = self.floor;
+        inspection.waiting = Some(self.queue.waiting());
         if let Some(row) = &self.row {
             inspection.token_floor = self.floor.max(Some(row.token));
             if let Standing::Taken { remaining, .. } = row.standing(clock_id, now) {

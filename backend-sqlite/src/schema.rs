@@ -31,9 +31,11 @@ const META: &str = include_str!("sql/schema_meta.sql");
 const LEASES: &str = include_str!("sql/schema_leases.sql");
 const NOTES: &str = include_str!("sql/schema_notes.sql");
 const SIGHTINGS: &str = include_str!("sql/schema_sightings.sql");
+const WAITERS: &str = include_str!("sql/schema_waiters.sql");
 const FLOOR: &str = include_str!("sql/schema_floor.sql");
 
 /// Makes sure that the tables are there and of this version; a busy file is asked again as long as there is `patience`.
+/// Returns whether the file has the table of waiters.
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and `mode` forbids to mend that, or newer than
@@ -43,7 +45,7 @@ pub(crate) async fn ensure(
     connection: &mut SqliteConnection,
     mode: SchemaMode,
     patience: &Patience,
-) -> Result<(), BackendError> {
+) -> Result<bool, BackendError> {
     loop {
         match attempt(op, connection, mode).await {
             Ok(done) => return done,
@@ -57,11 +59,12 @@ async fn attempt(
     op: &'static str,
     connection: &mut SqliteConnection,
     mode: SchemaMode,
-) -> Result<Result<(), BackendError>, sqlx::Error> {
-    match Found::read(connection).await?.judge(op) {
-        Ok(None) => return Ok(Ok(())),
+) -> Result<Result<bool, BackendError>, sqlx::Error> {
+    let found = Found::read(connection).await?;
+    match found.judge(op) {
+        Ok(None) if found.waiters || mode == SchemaMode::Refuse => return Ok(Ok(found.waiters)),
         Ok(Some(what)) if mode == SchemaMode::Refuse => return Ok(Err(missing(op, &what))),
-        Ok(Some(_)) => {}
+        Ok(_) => {}
         Err(e) => return Ok(Err(e)),
     }
     let mut transaction = connection.begin_with("BEGIN IMMEDIATE").await?;
@@ -71,13 +74,19 @@ async fn attempt(
     }
     mend(&mut transaction, &found).await?;
     transaction.commit().await?;
-    Ok(Ok(()))
+    Ok(Ok(true))
 }
 
 /// Makes what is missing. Changes nothing where nothing is.
 async fn mend(connection: &mut SqliteConnection, found: &Found) -> Result<(), sqlx::Error> {
-    let steps =
-        [(true, META), (!found.leases, LEASES), (!found.notes, NOTES), (true, SIGHTINGS), (true, FLOOR)];
+    let steps = [
+        (true, META),
+        (!found.leases, LEASES),
+        (!found.notes, NOTES),
+        (true, SIGHTINGS),
+        (true, WAITERS),
+        (true, FLOOR),
+    ];
     for (_, step) in steps.into_iter().filter(|(is_missing, _)| *is_missing) {
         sqlx::raw_sql(step).execute(&mut *connection).await?;
     }
@@ -94,6 +103,8 @@ struct Found {
     deleted: bool,
     /// The columns of version 2.
     notes: bool,
+    /// The queue: its table and its triggers.
+    waiters: bool,
     version: Value,
     floor: Value,
 }
@@ -115,6 +126,7 @@ impl Found {
             leases: row.try_get("leases")?,
             sightings: row.try_get("sightings")?,
             deleted: row.try_get("deleted")?,
+            waiters: row.try_get("waiters")?,
             notes: row.try_get("notes")?,
             ..Found::default()
         };

@@ -1,16 +1,16 @@
-//! Waiting for a name.
+//! Waiting for a name, with an entry in its queue ([`crate::queue`]).
 //!
-//! 1. A release in this process wakes the name: return at once.
-//! 2. A commit of anybody (the file watch), or a pause that is over: **look**, with a cheap read that waits for
-//!    no writer. The name is free, or its holder is not the one that was seen: return. Else wait on.
-//! 3. The time that the seen holder had left is over: return (I9).
+//! 1. A release in this process wakes the first waiter.
+//! 2. After any commit (the file watch), or a pause, the waiter checks with a cheap read that waits for no writer. It
+//!    returns when it is first, and the name is free or has another holder than the one it saw.
 //!
 //! The kernel tells of a commit when its first byte is written to the log; others see it only after the log was
 //! synchronised, which takes a disk some milliseconds. So one look is not enough: more follow, each after twice
 //! the time ([`FOLLOW_UP_MIN`] to [`FOLLOW_UP_MAX`]).
 //!
 //! Looks are spaced: a file that is written to all the time costs a waiter 60 looks a second, not one for each
-//! commit. Wake-up and watch are latching, and the spacing only delays a look, so that no wake-up is lost.
+//! commit. Wake-up and watch are latching, and the spacing only delays a look, so that no wake-up is lost. A waiter further back
+//! in the queue checks less often.
 
 use std::fmt;
 use std::pin::pin;
@@ -18,10 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_core::{BootTime, Contention, LeaseName, PollWaiter, Token, Waiter, Wakeup, async_trait};
+use leasehold_core::{
+    AcquireRequest, BootTime, Claim, Contention, PollWaiter, QueueEntry, Token, Waiter, Wakeup, async_trait,
+};
 use tokio::sync::watch;
 
 use crate::core::{File, Store};
+use crate::queue::Queues;
 use crate::record::Standing;
 
 /// Time between two looks: the first commit after a quiet time is looked at almost at once.
@@ -34,10 +37,19 @@ const LOOK_EVERY_MAX: Duration = Duration::from_millis(16);
 const FOLLOW_UP_MIN: Duration = Duration::from_millis(1);
 const FOLLOW_UP_MAX: Duration = Duration::from_millis(64);
 
+#[derive(Debug)]
 pub(crate) struct SqliteWaiter {
+    entry: QueueEntry,
+    watcher: Watcher,
+}
+
+/// Stands in for the notifications of a server.
+struct Watcher {
     store: Arc<Store>,
     file: Arc<File>,
-    name: LeaseName,
+    claim: Claim,
+    /// How many were ahead at the last look.
+    ahead: usize,
     wakeup: Wakeup,
     commits: Option<watch::Receiver<u64>>,
     poll: PollWaiter,
@@ -58,16 +70,40 @@ enum Woken {
 }
 
 impl SqliteWaiter {
-    pub(crate) fn new(store: &Arc<Store>, file: Arc<File>, name: &LeaseName) -> Self {
-        SqliteWaiter {
-            wakeup: file.wakeups.subscribe(name),
+    pub(crate) async fn new(store: &Arc<Store>, file: Arc<File>, request: &AcquireRequest) -> Self {
+        let watcher = Watcher::new(store, file, request.claim());
+        let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
+        SqliteWaiter { entry, watcher }
+    }
+}
+
+#[async_trait]
+impl Waiter for SqliteWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        self.entry.wait(seen, self.watcher.changed(seen)).await;
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        Some(self.watcher.lag)
+    }
+
+    async fn leave(&mut self) {
+        self.entry.leave().await;
+    }
+}
+
+impl Watcher {
+    fn new(store: &Arc<Store>, file: Arc<File>, claim: Claim) -> Self {
+        Watcher {
+            wakeup: file.wakeups.subscribe_as(claim.name.as_str(), &claim.owner),
+            ahead: 0,
             commits: file.commits.subscribe(),
             poll: PollWaiter::new(store.context.clone()),
             follow_up: None,
             next_look: store.now(),
             spacing: LOOK_EVERY_MIN,
             lag: Duration::ZERO,
-            name: name.clone(),
+            claim,
             store: Arc::clone(store),
             file,
         }
@@ -95,29 +131,27 @@ impl SqliteWaiter {
         }
     }
 
-    /// Whether trying again makes sense: the name is free, or its holder is another one, or nobody can tell.
+    /// Whether trying again makes sense: this waiter is first and the name is free or has another holder, or the read fails.
     async fn has_changed(&mut self, seen: Option<Token>) -> bool {
         let now = self.store.now();
-        self.spacing = if now.since(self.next_look) > LOOK_EVERY_MAX {
-            LOOK_EVERY_MIN
+        let Ok(look) = self.store.look(&self.file, "wait", &self.claim.name).await else { return true };
+        let ahead = look.queue.ahead_of(&self.claim.owner);
+        let places = u32::try_from(ahead + 1).unwrap_or(u32::MAX);
+        self.spacing = if ahead != self.ahead || now.since(self.next_look) > LOOK_EVERY_MAX {
+            LOOK_EVERY_MIN * places
         } else {
-            (self.spacing * 2).min(LOOK_EVERY_MAX)
+            (self.spacing * 2).min(LOOK_EVERY_MAX * places)
         };
-        self.next_look = now + self.spacing;
-        match self.store.look(&self.file, "wait", &self.name).await {
-            Ok(look) => look.row.as_ref().is_none_or(|row| {
+        (self.ahead, self.next_look) = (ahead, now + self.spacing.min(PollWaiter::PAUSE_MAX));
+        ahead == 0
+            && look.row.as_ref().is_none_or(|row| {
                 let holder = row.owner.map(|_| row.token);
                 row.standing(&self.store.clock_id, self.store.now()) == Standing::Free || holder != seen
-            }),
-            // The attempt will tell what is wrong.
-            Err(_) => true,
-        }
+            })
     }
-}
 
-#[async_trait]
-impl Waiter for SqliteWaiter {
-    async fn wait(&mut self, seen: &Contention) {
+    /// Completes when trying again makes sense.
+    async fn changed(&mut self, seen: &Contention) {
         let started = self.store.now();
         let end = started + seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
         let holder = seen.holder.as_ref().map(|holder| holder.token);
@@ -146,22 +180,15 @@ impl Waiter for SqliteWaiter {
             if is_over {
                 return;
             }
-            let time = self.store.context.sleep_until(end);
-            // A disk that takes its time must not make the waiter late.
-            match select(pin!(self.has_changed(holder)), time).await {
-                Either::Left((false, _)) => {}
-                Either::Left((true, _)) | Either::Right(_) => return,
+            if self.has_changed(holder).await {
+                return;
             }
         }
     }
-
-    fn lag(&self) -> Option<Duration> {
-        Some(self.lag)
-    }
 }
 
-impl fmt::Debug for SqliteWaiter {
+impl fmt::Debug for Watcher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SqliteWaiter").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Watcher").field("name", &self.claim.name).finish_non_exhaustive()
     }
 }

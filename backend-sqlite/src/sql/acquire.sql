@@ -3,6 +3,7 @@
 -- ?1 name  ?2 owner  ?3 now, µs of the boot clock  ?4 store ttl, µs  ?5 clock id  ?6 holder info
 -- ?7 token floor of the request, or 0  ?8 end of the grant, µs of the boot clock
 -- ?9 wall clock in ms, for people  ?10 the time that a quorum proposes for the token, µs, or NULL
+-- ?11 wall clock in ms, for the queue
 -- Returns: the token. NOT NULL refuses a token that is NULL (code 1299): beyond the epoch's last, or without a
 -- floor of all names that can be read. A look at the name tells the two apart.
 --
@@ -58,4 +59,9 @@ ON CONFLICT (name) DO UPDATE
      OR EXISTS (SELECT 1 FROM leasehold_sightings AS s
                  WHERE s.name = l.name AND s.clock_id = ?5 AND s.token = l.token AND s.seq = l.seq
                    AND s.expires_us <= ?3))
+   -- A free name goes to the first live waiter. An expiry too far ahead means that the clock was set back.
+   AND (l.owner IS excluded.owner
+     OR NOT EXISTS (SELECT 1 FROM leasehold_waiters AS w
+                     WHERE w.name = ?1 AND w.expires_ms - ?11 BETWEEN 1 AND 10000
+                       AND w.id < coalesce((SELECT id FROM leasehold_waiters WHERE name = ?1 AND owner = ?2), w.id + 1)))
 RETURNING token

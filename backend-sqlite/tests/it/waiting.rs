@@ -6,12 +6,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use leasehold_core::{
-    Attempt, LeaseBackend, LeaseClient, ReleaseRequest, Released, Settings, TryAcquire, Wait,
+    Attempt, LeaseBackend, LeaseClient, Order, ReleaseRequest, Released, Settings, TryAcquire, Wait,
 };
+use leasehold_sqlite::{SchemaMode, SqliteBackend, SqliteConfig};
 
 use crate::support::*;
 
-async fn waits(backend: &leasehold_sqlite::SqliteBackend, text: &str) -> Box<dyn leasehold_core::Waiter> {
+async fn waits(backend: &SqliteBackend, text: &str) -> Box<dyn leasehold_core::Waiter> {
     backend.waiter(&request(text, TTL)).await.expect("a waiter")
 }
 
@@ -31,12 +32,16 @@ async fn a_release_by_another_backend_of_this_process_wakes_at_once() {
         let started = Instant::now();
         waiter.wait(&seen).await;
         latched.push(started.elapsed());
+        waiter.leave().await;
         // And while it waits.
         let held = grant(&rival, "n", TTL).await;
+        let mut waiter = waits(&fixture.backend, "n").await;
         let seen = refusal(&fixture.backend, "n", TTL).await;
         let waiting = tokio::spawn(async move {
             waiter.wait(&seen).await;
-            Instant::now()
+            let woken = Instant::now();
+            waiter.leave().await;
+            woken
         });
         tokio::time::sleep(Duration::from_millis(300)).await; // long enough for its looks to be far apart
         let released = Instant::now();
@@ -76,6 +81,7 @@ async fn a_waiter_returns_when_the_seen_time_is_over() {
         took + Duration::from_millis(5) >= left && took < left + Duration::from_secs(2),
         "{took:?} of {left:?}"
     );
+    waiter.leave().await;
     grant(&fixture.backend, "n", TTL).await;
 }
 
@@ -271,4 +277,28 @@ async fn waiters_of_two_backends_get_a_name_that_runs_out() {
     let took = started.elapsed();
     assert_ne!(first, second);
     assert!(took >= ttl - Duration::from_millis(20) && took < ttl + Duration::from_secs(1), "{took:?}");
+}
+
+/// The queue is added where that is allowed. Elsewhere waiting works as it did.
+#[tokio::test]
+async fn a_file_without_a_queue_gets_one_or_works_without() {
+    let fixture = Fixture::new().await;
+    let drop_queue = "DROP TABLE leasehold_waiters; DROP TRIGGER leasehold_waiters_updated; DROP TRIGGER leasehold_waiters_inserted";
+    sqlx::raw_sql(drop_queue).execute(&mut fixture.raw().await).await.expect("dropped");
+    for (schema, order, waiting) in
+        [(SchemaMode::Refuse, Order::Unordered, None), (SchemaMode::Auto, Order::Fifo, Some(1))]
+    {
+        let mut config = SqliteConfig::new(fixture.dir.path().join("leases.db"));
+        config.schema = schema;
+        let backend = SqliteBackend::connect(config, fixture.watchdog.context()).await.expect("connected");
+        assert_eq!(backend.profile().order, order);
+        let held = grant(&backend, "n", TTL).await;
+        let wanted = request("n", TTL);
+        let mut waiter = backend.waiter(&wanted).await.expect("a waiter");
+        assert_eq!(backend.inspect(&name("n")).await.expect("answered").waiting, waiting);
+        let seen = refusal(&backend, "n", TTL).await;
+        tokio::join!(waiter.wait(&seen), release(&backend, &held));
+        let Attempt::Granted(next) = attempt(&backend, &wanted).await else { panic!("{order:?}: refused") };
+        release(&backend, &next).await;
+    }
 }

@@ -99,17 +99,20 @@ fn a_supervisor_forces_out_who_holds_for_too_long() {
     assert!(told.code == 76 && told.stderr.contains("revoked by night watch: held for"), "{told:?}");
 }
 
-/// SQLite does not know who waits.
+/// A quorum does not know who waits.
 #[test]
 fn a_supervisor_tells_which_limit_the_store_cannot_show() {
     let bench = Bench::new();
-    let holder = bench.start(&["j", "--", "sh", "-c", "echo up >up; sleep 60"]);
+    let nodes =
+        ["1", "2", "3"].map(|node| format!("node=sqlite%3A%2F%2F{}", bench.path(node).replace('/', "%2F")));
+    let quorum = format!("quorum:?{}", nodes.join("&"));
+    let holder = bench.start(&["--store", &quorum, "j", "--", "sh", "-c", "echo up >up; sleep 60"]);
     bench.written("up");
     let limits = "waits_at_most = \"1m\"\nheld_at_most = \"300ms\"\n";
     let rules = format!("every = \"100ms\"\n[[rule]]\nprefix = \"j\"\n{limits}");
     std::fs::write(bench.scratch.join("rules.toml"), rules).expect("written");
     let mut program = bench.program();
-    program.args(["supervise", "rules.toml", "-o", "json"]).stdout(Stdio::piped());
+    program.args(["--store", &quorum, "supervise", "rules.toml", "-o", "json"]).stdout(Stdio::piped());
     let mut supervisor = Proc::spawn(&mut program).expect("it starts");
     let lines = BufReader::new(supervisor.child_mut().stdout.take().expect("piped")).lines();
     let told: Vec<String> = lines.take(2).map(|line| line.expect("text")).collect();
@@ -148,8 +151,8 @@ fn top_is_one_table_where_nobody_watches() {
     bench.written("up");
     let top = bench.ran(&["top"]);
     assert!(top.code == 0 && top.stdout.contains("1 held, 0 kept"), "{top:?}");
-    // One look shows nobody's renewals, nor who waits on this store.
+    // One look shows nobody's renewals.
     assert!(top.stdout.contains("held    j     web-1") && !top.stdout.contains('\u{1b}'), "{}", top.stdout);
-    assert!(!top.stdout.contains("late") && !top.stdout.contains("waiting"), "{}", top.stdout);
+    assert!(!top.stdout.contains("late") && top.stdout.contains("0 waiting"), "{}", top.stdout);
     drop(holder);
 }

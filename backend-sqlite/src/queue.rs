@@ -1,0 +1,135 @@
+//! The queue of each name: rows of `leasehold_waiters`.
+//!
+//! A file of an earlier release lacks that table where `schema=refuse` forbids creating it. Statements then read an empty
+//! one, and waiters are granted in any order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{BackendError, Claim, Contention, OwnerId, WaitQueue, async_trait};
+use sqlx::Row as _;
+use sqlx::sqlite::SqliteRow;
+
+use crate::core::{File, Store};
+
+const OP: &str = "waiter";
+const JOIN: &str = "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALUES (?1, ?2, ?3)
+                    ON CONFLICT (name, owner) DO UPDATE SET expires_ms = excluded.expires_ms";
+const LEAVE: &str = "DELETE FROM leasehold_waiters WHERE name = ?1 AND owner = ?2";
+const EMPTY: &str = "(SELECT 0 AS id, '' AS name, '' AS owner, 0 AS expires_ms WHERE false)";
+/// How long a change of the queue waits for other writers. A waiter can do without it.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// As in `sql/acquire.sql`.
+const LIVE_MS: std::ops::RangeInclusive<i64> = 1..=10_000;
+
+/// A statement that reads the queue, for files with and without one.
+pub(crate) struct Sql {
+    with_queue: String,
+    without: String,
+}
+
+impl Sql {
+    pub(crate) fn new(text: impl Into<String>) -> Self {
+        let with_queue = text.into();
+        Sql { without: with_queue.replace("leasehold_waiters", EMPTY), with_queue }
+    }
+
+    pub(crate) fn of(&'static self, file: &File) -> &'static str {
+        if file.has_queue { &self.with_queue } else { &self.without }
+    }
+}
+
+/// The live waiters of a name in order, with the time that their entries have left.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Queue(Vec<(OwnerId, Duration)>);
+
+impl Queue {
+    /// Reads the column `queue` of a look. What is unreadable is no waiter.
+    pub(crate) fn read(row: &SqliteRow, now_ms: i64) -> Self {
+        let entry = |text: &str| {
+            let mut words = text.split(' ');
+            let (id, owner) = (words.next()?.parse::<i64>().ok()?, OwnerId::from_hex(words.next()?)?);
+            let left = words.next()?.parse::<i64>().ok()?.saturating_sub(now_ms);
+            LIVE_MS.contains(&left).then(|| (id, owner, Duration::from_millis(left.unsigned_abs())))
+        };
+        let text: Option<&str> = row.try_get("queue").unwrap_or_default();
+        let mut entries: Vec<_> = text.unwrap_or_default().split(',').filter_map(entry).collect();
+        entries.sort_unstable_by_key(|(id, ..)| *id);
+        Queue(entries.into_iter().map(|(_, owner, left)| (owner, left)).collect())
+    }
+
+    pub(crate) fn waiting(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    pub(crate) fn first(&self) -> Option<&OwnerId> {
+        self.0.first().map(|(owner, _)| owner)
+    }
+
+    /// How many wait before `owner`: all, if it has no entry.
+    pub(crate) fn ahead_of(&self, owner: &OwnerId) -> usize {
+        self.0.iter().take_while(|(other, _)| other != owner).count()
+    }
+
+    /// The refusal of a free name, if another waiter is next.
+    pub(crate) fn contention(&self, owner: &OwnerId) -> Option<Contention> {
+        self.0.first().filter(|(first, _)| first != owner).map(|(_, left)| Contention::new(None, Some(*left)))
+    }
+}
+
+impl Store {
+    /// The clock of the queue.
+    pub(crate) fn unix_ms(&self) -> i64 {
+        i64::try_from(self.context.clock().unix_micros() / 1_000).unwrap_or(i64::MAX)
+    }
+
+    /// Wakes the first waiter if it is in this process. Other processes see the commit.
+    pub(crate) async fn wake_first(self: &Arc<Self>, file: &File, name: &leasehold_core::LeaseName) {
+        if file.wakeups.waiting(name) > 0 {
+            let look = self.look(file, OP, name).await.ok();
+            let first = look.as_ref().and_then(|look| look.queue.first()).map(leasehold_core::queue_ticket);
+            file.wakeups.wake_ticket(name.as_str(), &first.unwrap_or_default());
+        }
+    }
+}
+
+/// The queues of a backend.
+pub(crate) struct Queues(pub(crate) Arc<Store>);
+
+impl Queues {
+    /// Runs a statement with the claim's name and owner, and the entry's expiry if it has one.
+    async fn change(
+        &self,
+        sql: &'static str,
+        claim: &Claim,
+        ttl: Option<Duration>,
+    ) -> Result<Arc<File>, BackendError> {
+        let (store, file) = (&self.0, self.0.file(OP).await?);
+        if file.has_queue {
+            let (name, owner) = (Arc::<str>::from(&claim.name), claim.owner.to_hex());
+            let expires_ms = ttl.map(|ttl| store.unix_ms().saturating_add(ttl.as_millis() as i64));
+            let query = move |_| {
+                let query = sqlx::query(sql).bind(Arc::clone(&name)).bind(owner.clone());
+                expires_ms.into_iter().fold(query, |query, ms| query.bind(ms))
+            };
+            store.change(OP, &file.writer, store.give_up(Some(PATIENCE)), query).await?;
+        }
+        Ok(file)
+    }
+}
+
+#[async_trait]
+impl WaitQueue for Queues {
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let (store, file) = (&self.0, self.change(JOIN, claim, Some(ttl)).await?);
+        let look = store.look(&file, OP, &claim.name).await?;
+        let seen =
+            look.contention(&store.clock_id, store.now()).or_else(|| look.queue.contention(&claim.owner));
+        Ok(seen.and_then(|seen| seen.remaining).unwrap_or_default())
+    }
+
+    /// The other waiters see the commit.
+    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
+        self.change(LEAVE, claim, None).await.map(drop)
+    }
+}
