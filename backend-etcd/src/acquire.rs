@@ -13,7 +13,7 @@ use leasehold_core::{
 use crate::adopt::Adopted;
 use crate::chunk::{Fresh, Seat, seconds};
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{Does, Failure, busy, exhausted, refused};
+use crate::error::{Failure, busy, exhausted, refused};
 use crate::line::{Between, Sight};
 use crate::places::{Place, Position};
 use crate::record::KeyRecord;
@@ -193,7 +193,7 @@ impl Store {
         let mut writes = vec![TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))];
         writes.extend(place.map(|place| TxnOp::delete(place.key.as_str(), None)));
         let txn = Txn::new().when(compares).and_then(writes).or_else(self.sights(&request.name, place));
-        let answered = match link.txn(OP, Does::Guarded, give_up, txn).await {
+        let answered = match link.write(OP, &key, txn, give_up).await {
             Ok(answered) => answered,
             Err(Failure::LeaseGone) => {
                 seat.chunk.lost();
@@ -202,8 +202,7 @@ impl Store {
             Err(Failure::Error(error)) => return Err(error),
         };
         *may_come_again |= answered.may_come_again;
-        let answer = answered.value;
-        let revision = answer.header().map_or(0, |header| header.revision());
+        let (answer, revision) = (answered.response, answered.revision);
         if answer.succeeded() {
             let expires = seat.anchor + seat.chunk.granted;
             let entry =
@@ -218,7 +217,7 @@ impl Store {
                 }
             };
         }
-        Sight::of(OP, &answer).map(Tried::Refused)
+        Sight::of(OP, &answer, revision).map(Tried::Refused)
     }
 
     /// The same owner asks again: the same token, and a fresh end.

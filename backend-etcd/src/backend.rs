@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, Facets, Inspection,
-    LeaseBackend, LeaseName, Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource,
-    TtlChange, WaitMode, Waiter, async_trait,
+    LeaseBackend, LeaseName, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource, TtlChange,
+    WaitMode, Waiter, async_trait,
 };
 
 use crate::chunk::revoke;
@@ -43,7 +43,7 @@ impl EtcdBackend {
             .with_wait(WaitMode::Notify)
             .with_durability(Durability::Replicated)
             .with_keep_for(Declared::Yes);
-        profile.order = Order::Fifo;
+        profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;
         profile.token = TokenSource::Native;
         profile.ttl_change = TtlChange::Move;

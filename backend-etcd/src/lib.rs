@@ -8,6 +8,7 @@ mod adopt;
 mod backend;
 mod batch;
 mod chunk;
+mod combine;
 mod config;
 mod core;
 mod date;

@@ -28,6 +28,7 @@ use leasehold_core::{
 };
 
 use crate::chunk::{Fresh, seconds};
+use crate::combine::Applied;
 use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{Does, Failure, busy, refused};
 use crate::places::{Before, Place, Position};
@@ -60,8 +61,7 @@ pub(crate) enum Between {
 }
 
 impl Sight {
-    pub(crate) fn of(op: &'static str, answer: &TxnResponse) -> Result<Self, BackendError> {
-        let revision = answer.header().map_or(0, |header| header.revision());
+    pub(crate) fn of(op: &'static str, answer: &TxnResponse, revision: i64) -> Result<Self, BackendError> {
         let mut gets = answer.op_responses().into_iter().filter_map(|response| match response {
             TxnOpResponse::Get(get) => Some(get),
             _ => None,
@@ -137,7 +137,8 @@ impl Store {
     ) -> Result<Sight, BackendError> {
         let look = Txn::new().and_then(self.sights(name, place));
         let answer = self.link.txn(op, Does::Read, give_up, look).await;
-        Sight::of(op, &answer.map_err(|failure| failure.into_error(op))?.value)
+        let answer = Applied::from(answer.map_err(|failure| failure.into_error(op))?);
+        Sight::of(op, &answer.response, answer.revision)
     }
 
     /// What an acquire compares so that nobody is passed over.

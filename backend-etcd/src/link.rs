@@ -41,6 +41,7 @@ use tokio::sync::Semaphore;
 
 use crate::EtcdConfig;
 use crate::chunk::{KEYS_MAX, STREAMS_MAX};
+use crate::combine::Combiner;
 use crate::error::{
     Does, Failure, closed, cut_off, is_away, is_stale_login, native, other_cluster, stopped, timed_out,
 };
@@ -54,6 +55,7 @@ pub(crate) struct Link {
     pub(crate) config: EtcdConfig,
     pub(crate) context: BackendContext,
     pub(crate) members: Arc<Members>,
+    pub(crate) combiner: Combiner,
     closed: AtomicBool,
     calls: AtomicU64,
     /// The most reads in one transaction: see [`Link::read_all`].
@@ -108,6 +110,7 @@ impl Link {
             config,
             context,
             members,
+            combiner: Combiner::default(),
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
             txn_ops: AtomicUsize::new(KEYS_MAX),

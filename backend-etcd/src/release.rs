@@ -17,7 +17,7 @@ use leasehold_core::{
 
 use crate::chunk::{grant, revoke, seconds};
 use crate::core::{Found, Store, TRIES_MAX, found, is_same};
-use crate::error::{Does, busy, is_full};
+use crate::error::{busy, is_full};
 
 /// Longest `keep_for`: what is longer is for ever.
 pub(crate) const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
@@ -168,9 +168,9 @@ impl Store {
         give_up: BootTime,
     ) -> Result<(Ended, bool), BackendError> {
         let txn = Txn::new().when(compares).and_then([then]).or_else([TxnOp::get(key, None)]);
-        let answered = self.link.txn(op, Does::Guarded, give_up, txn).await;
+        let answered = self.link.write(op, key, txn, give_up).await;
         let answered = answered.map_err(|failure| failure.into_error(op))?;
-        let (answer, may_come_again) = (answered.value, answered.may_come_again);
+        let (answer, may_come_again) = (answered.response, answered.may_come_again);
         let ended = if answer.succeeded() {
             Ended::Done
         } else {

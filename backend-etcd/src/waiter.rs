@@ -2,16 +2,15 @@
 //!
 //! 1. A waiter is made when its place stands in the line (`line.rs`). Its owner's attempts ask for that place.
 //! 2. Every refused attempt tells which key is in the way, and at which revision it was there: that of the holder for the
-//!    first in line, the place before its own for all others. The watch begins behind that revision, so that nothing falls
-//!    between the two. Where no attempt was made, the waiter looks itself.
-//! 3. The end of that key is an event: whoever is woken asks for the name.
+//!    first in line, the place before its own for all others. The watch starts at the current revision, because etcd serves
+//!    a watch of a past one only every 100 ms. If anything was written in between, the waiter reads once more.
+//! 3. When the place before it ends, it watches the holder's key. When that ends, it returns.
 //! 4. The stream breaks, or the member that it came from is left: the waiter returns at once, and the next wait watches
-//!    again from the revision behind the last one that it saw.
+//!    again.
 //! 5. Whatever happens, its caller looks every few seconds, as where waiting means polling. Meanwhile the waiter keeps its
 //!    place alive.
 //!
 //! What can go wrong, and where it is handled:
-//! * That revision was compacted: the watch is cancelled, and the waiter looks anew.
 //! * The stream hangs (a frozen server): nobody waits longer than what the holder that it saw had left (I9), nor than
 //!   [`LOOK_EVERY`].
 //! * The login ran out meanwhile: a look has it made anew, and the watch is asked for once more.
@@ -24,7 +23,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{EventType, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponse, WatchStream};
 use futures_util::future::{Either, select};
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
@@ -60,8 +59,17 @@ struct Watch {
     /// The revision that made our place.
     created: i64,
     /// Owns the stream, so that closing the backend drops it even if nobody polls the waiter.
-    reader: JoinHandle<Position>,
+    reader: JoinHandle<Event>,
     _abort: Abort,
+}
+
+/// What ended a watch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Event {
+    HolderEnded,
+    PredecessorEnded,
+    PlaceLost,
+    Broken,
 }
 
 impl EtcdWaiter {
@@ -94,7 +102,11 @@ impl EtcdWaiter {
                     let sight = store.sight(OP, &name, Some(&place), give_up).await?;
                     match sight.between(&owner, Some(&place), &store.keys.lease(&name)) {
                         Between::Others(_, before) => before,
-                        Between::Nobody | Between::Own(_) | Between::PlaceLost => return Ok(false),
+                        Between::Nobody => {
+                            store.places.set_position(&owner, Position::Front);
+                            return Ok(false);
+                        }
+                        Between::Own(_) | Between::PlaceLost => return Ok(false),
                     }
                 }
             };
@@ -106,67 +118,60 @@ impl EtcdWaiter {
             {
                 return Ok(true);
             }
-            self.watch = self.open(before, &place, give_up).await?;
-            if self.watch.is_some() {
+            let opened = self.open(&before, &place, give_up).await?;
+            let has_no_gap = opened.as_ref().is_some_and(|(_, revision)| *revision <= before.revision);
+            self.watch = opened.map(|(watch, _)| watch);
+            if has_no_gap || (self.watch.is_some() && leasehold_core::mutant!(EtcdWatchFromNow)) {
                 return Ok(true);
             }
-            // Its beginning was compacted, perhaps; or a login ran out, which the look has made anew.
+            // The key may have ended before the watch began; or a login ran out, which the read renews.
             store.places.set_position(&owner, Position::Unknown);
         }
         Err(refused(OP, ErrorKind::Unavailable, "the servers do not watch the key before the place in line"))
     }
 
-    /// Opens the watch, and waits until it is acknowledged. None when the servers refuse.
+    /// Opens the watch, and returns it with the revision at which it began. None when the servers refuse.
     async fn open(
         &self,
-        before: Before,
+        before: &Before,
         place: &Place,
         give_up: BootTime,
-    ) -> Result<Option<Watch>, BackendError> {
-        let options = if leasehold_core::mutant!(EtcdWatchFromNow) {
-            WatchOptions::new()
-        } else {
-            WatchOptions::new().with_start_revision(before.revision + 1)
-        };
+    ) -> Result<Option<(Watch, i64)>, BackendError> {
+        let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
         let link = &self.store.link;
         let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
         let (mut stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
-        let Some(_) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
+        let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
+        // A proxy acknowledges without a revision.
+        let revision = first.header().map(ResponseHeader::revision).filter(|revision| *revision > 0);
         // This fails only on a broken stream, which the reader reports.
         let _ = stream.watch(place.key.as_str(), Some(options)).await;
-        let key = before.key.clone();
-        let reader = link.context.io().spawn(read_watch(stream, before, Arc::clone(&link.members), conn));
-        Ok(Some(Watch { key, created: place.created, _abort: Abort(reader.abort_handle()), reader }))
+        let reader =
+            link.context.io().spawn(read_watch(stream, before.clone(), Arc::clone(&link.members), conn));
+        let watch = Watch {
+            key: before.key.clone(),
+            created: place.created,
+            _abort: Abort(reader.abort_handle()),
+            reader,
+        };
+        Ok(Some((watch, revision.filter(|revision| *revision >= before.revision).unwrap_or(i64::MAX))))
     }
 }
 
-/// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends. Returns
-/// what the place waits for from then on.
-async fn read_watch(
-    mut stream: WatchStream,
-    mut before: Before,
-    members: Arc<Members>,
-    conn: u64,
-) -> Position {
+/// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends.
+async fn read_watch(mut stream: WatchStream, before: Before, members: Arc<Members>, conn: u64) -> Event {
     let mut is_left = pin!(members.left(conn));
     loop {
         let response = match select(pin!(stream.message()), &mut is_left).await {
             Either::Left((Ok(Some(response)), _)) if !response.canceled() => response,
-            Either::Left((Ok(Some(response)), _)) if response.compact_revision() > 0 => {
-                return Position::Unknown;
-            }
-            // The next wait resumes the watch, on the member that is in use then.
-            _ => return Position::After(before),
+            _ => return Event::Broken,
         };
-        for event in response.events() {
-            let predecessor = event.kv().filter(|kv| kv.key() == before.key.as_bytes());
-            match (event.event_type(), predecessor) {
-                (EventType::Delete, Some(_)) if before.is_holder => return Position::Front,
-                (EventType::Delete, _) => return Position::Unknown,
-                // Not the header's revision, which may be later than events of the next message.
-                (EventType::Put, Some(kv)) => before.revision = before.revision.max(kv.mod_revision()),
-                (EventType::Put, None) => {}
-            }
+        if let Some(event) = response.events().iter().find(|event| event.event_type() == EventType::Delete) {
+            return match event.kv().is_some_and(|kv| kv.key() == before.key.as_bytes()) {
+                true if before.is_holder => Event::HolderEnded,
+                true => Event::PredecessorEnded,
+                false => Event::PlaceLost,
+            };
         }
     }
 }
@@ -177,29 +182,38 @@ impl Waiter for EtcdWaiter {
         let store = Arc::clone(&self.store);
         let link = &store.link;
         self.was_notified = false;
-        match self.watches().await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(_) => {
+        let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
+        // A few seconds, different for each.
+        let end = link.now() + left.min(LOOK_EVERY.mul_f64(0.5 + fastrand::f64() / 2.0));
+        loop {
+            match self.watches().await {
+                Ok(true) => self.was_notified = false,
+                Ok(false) => return,
                 // As those do who have no watch: a pause, and a look.
-                let until = link.now() + self.poll.next_pause(seen);
-                link.context.sleep_until(until).await;
+                Err(_) => return self.poll.wait(seen).await,
+            }
+            let Some(watch) = &mut self.watch else { return };
+            let is_lost = pin!(store.keep_place(OP, &self.request));
+            let over = select(link.context.sleep_until(end), is_lost);
+            let Either::Left((event, _)) = select(&mut watch.reader, over).await else { return };
+            let event = event.unwrap_or(Event::Broken);
+            (self.watch, self.was_notified) = (None, event != Event::Broken);
+            let position = match event {
+                Event::HolderEnded => Position::Front,
+                // Most likely it was granted. No revision is known, so a read follows the watch.
+                Event::PredecessorEnded => Position::After(Before {
+                    key: store.keys.lease(&self.request.name),
+                    revision: 0,
+                    is_holder: true,
+                }),
+                Event::PlaceLost => Position::Unknown,
+                Event::Broken => return,
+            };
+            store.places.set_position(&self.request.owner, position);
+            if event != Event::PredecessorEnded {
                 return;
             }
         }
-        let Some(watch) = &mut self.watch else { return };
-        let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
-        // A few seconds, different for each.
-        let left = left.min(LOOK_EVERY.mul_f64(0.5 + fastrand::f64() / 2.0));
-        let end = link.context.sleep_until(link.now() + left);
-        let is_lost = pin!(store.keep_place(OP, &self.request));
-        let Either::Left((position, _)) = select(&mut watch.reader, select(end, is_lost)).await else {
-            return;
-        };
-        self.watch = None;
-        // A stream that broke leaves the place behind the same key.
-        self.was_notified = matches!(position, Ok(Position::Front | Position::Unknown));
-        store.places.set_position(&self.request.owner, position.unwrap_or(Position::Unknown));
     }
 
     fn lag(&self) -> Option<Duration> {

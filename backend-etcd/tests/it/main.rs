@@ -4,6 +4,7 @@
 mod support;
 
 mod auth;
+mod combining;
 mod errors;
 mod events;
 mod fence;
