@@ -48,7 +48,9 @@ struct Made {
 }
 
 /// The children of the directory and the stat of `meta`, if it is there.
-fn around(looks: Vec<MultiReadResult>) -> Result<(Vec<String>, Option<Stat>), zookeeper_client::Error> {
+pub(crate) fn around(
+    looks: Vec<MultiReadResult>,
+) -> Result<(Vec<String>, Option<Stat>), zookeeper_client::Error> {
     let mut looks = looks.into_iter();
     match (looks.next(), looks.next()) {
         (Some(MultiReadResult::Children { children }), Some(MultiReadResult::Data { stat, .. })) => {
@@ -232,12 +234,12 @@ impl Store {
         }
     }
 
-    /// Stands in line, without asking whether that is enough. None while the directory takes no waiters ([`crate::wear`]).
+    /// Stands in line, without asking whether that is enough, and returns the place with the queue as it was then. None while the directory takes no waiters ([`crate::wear`]).
     pub(crate) async fn queue(
         self: &Arc<Self>,
         op: &'static str,
         request: &AcquireRequest,
-    ) -> Result<Option<Place>, BackendError> {
+    ) -> Result<Option<(Place, Line)>, BackendError> {
         let give_up = self.link.give_up(Duration::MAX);
         let (name, tag) = (&request.name, Tag::of(&request.owner));
         let mut asking = Asking::new(self, tag, false);
@@ -253,7 +255,7 @@ impl Store {
                 if let Some(entry) = self.find_own(op, request, tag, &session, &line, give_up).await? {
                     let place = entry.place;
                     self.table.put(entry);
-                    return Ok(Some(place));
+                    return Ok(Some((place, line)));
                 }
             }
             let Some(made) = self.make(op, request, &session, &mut asking, give_up).await? else { continue };
@@ -264,7 +266,7 @@ impl Store {
             if made.is_current() {
                 let place = made.entry.place;
                 self.table.put(made.entry);
-                return Ok(Some(place));
+                return Ok(Some((place, made.line)));
             }
             self.take_back(made.entry, give_up).await?;
             self.outdated(op, made.known, made.seen.as_ref(), give_up).await?;

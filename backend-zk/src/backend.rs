@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, Expiry, Facets, Inspection,
-    LeaseBackend, LeaseName, Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource,
-    TtlChange, WaitMode, Waiter, async_trait,
+    LeaseBackend, LeaseName, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource, TtlChange,
+    WaitMode, Waiter, async_trait,
 };
 
 use crate::core::Store;
@@ -38,7 +38,7 @@ impl ZkBackend {
             .with_durability(Durability::Replicated)
             .with_keep_for(Declared::Yes);
         profile.expiry = Expiry::Session;
-        profile.order = Order::Fifo;
+        profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;
         profile.token = TokenSource::Native;
         profile.ttl_change = TtlChange::Refused;

@@ -218,6 +218,11 @@ impl Session {
         state.anchor = state.anchor.max(sent);
     }
 
+    /// When the last answered write was sent.
+    pub(crate) fn anchor(&self) -> BootTime {
+        self.state().anchor
+    }
+
     /// Somebody joins it.
     pub(crate) fn used(&self, now: BootTime) {
         self.state().used = now;

@@ -3,16 +3,20 @@
 use std::sync::Arc;
 
 use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant};
+use zookeeper_client::Stat;
 
-use crate::acquire::Tried;
+use crate::acquire::{Tried, around};
 use crate::core::{Occupant, Store};
-use crate::decide::Decision;
+use crate::decide::{Decision, Line};
 use crate::error::{Does, Failure, busy, refused, session_over};
 use crate::keys::Place;
 use crate::pool::millis;
 use crate::session::Session;
 use crate::table::Entry;
 use crate::tokens::raised;
+
+/// A write within this part of the ttl anchors a grant, which spares the hand-over a heartbeat.
+const RECENT_DIVISOR: u32 = 20;
 
 impl Store {
     /// The same owner asks again: the same token, and a fresh end.
@@ -76,9 +80,10 @@ impl Store {
         if session.is_retired() {
             return self.elsewhere(entry, give_up).await;
         }
-        let line = self.line(session, OP, name, false, give_up).await;
-        let line = match line {
-            Ok(line) => line,
+        // Read first: a write proves the session only for nodes that are seen after it (I3).
+        let anchor = session.anchor();
+        let (line, meta) = match self.line_and_meta(entry, give_up).await {
+            Ok(seen) => seen,
             Err(Failure::SessionOver) => {
                 self.table.remove(place);
                 return Err(session_over(OP));
@@ -105,7 +110,27 @@ impl Store {
                 let failed = self.occupant(session, OP, name, &line, give_up).await.err();
                 Err(failed.map_or_else(|| busy(OP), |failure| failure.into_error(OP)))
             }
+            Decision::Granted if self.link.now().since(anchor) < session.granted / RECENT_DIVISOR => {
+                self.hold(request, entry, (anchor, meta), give_up).await
+            }
             Decision::Granted => self.take_turn(request, entry, give_up).await,
+        }
+    }
+
+    /// The queue of the entry's name and the stat of `meta`, in one request.
+    async fn line_and_meta(&self, entry: &Entry, give_up: BootTime) -> Result<(Line, Option<Stat>), Failure> {
+        let client = entry.session.client()?;
+        let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
+        let reading = async {
+            let mut reads = client.new_multi_reader();
+            reads.add_get_children(&dir)?;
+            reads.add_get_data(&meta)?;
+            reads.commit().await.and_then(around)
+        };
+        match self.link.call("acquire", Does::Read, give_up, reading).await {
+            Ok((children, meta)) => Ok((Line::new(children), meta)),
+            Err(Failure::NoNode) => Ok((Line::default(), None)),
+            Err(failure) => Err(failure),
         }
     }
 
@@ -136,6 +161,19 @@ impl Store {
             return Ok(Tried::Again);
         }
         let stat = stat.await.map_err(|failure| failure.into_error(OP))?;
+        self.hold(request, entry, (beat.sent, stat), give_up).await
+    }
+
+    /// Grants the first place. The queue and `meta` were read after the answered write that was sent at `anchor`.
+    async fn hold(
+        &self,
+        request: &AcquireRequest,
+        entry: &Entry,
+        (anchor, stat): (BootTime, Option<Stat>),
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        let place = entry.place;
         if stat.is_none_or(|stat| stat.mzxid != entry.meta_zxid) {
             self.tokens.doubt();
             self.table.end_now(place, self.link.now());
@@ -146,7 +184,7 @@ impl Store {
             self.lift(OP, give_up, |meta, zxid| raised(meta, zxid, floor)).await?;
             return Err(busy(OP));
         }
-        let grant = granted(request, entry, beat.sent);
+        let grant = granted(request, entry, anchor);
         if !self.table.hold(place, grant.anchor + grant.ttl) {
             return Ok(Tried::Again);
         }

@@ -3,7 +3,7 @@
 //! 1. A waiter is made when its node stands in the line. Its owner's attempts ask for that place, and make no other.
 //! 2. It lists the directory, and watches the node right before its own: each end wakes one, however many wait.
 //! 3. The node before it is gone already: it looks again, at once. So nothing falls between list and watch.
-//! 4. It is the first one: it returns, and its owner's attempt is granted.
+//! 4. That node ends: it returns without a look, since it is most likely first now, and its owner's attempt tells.
 //! 5. Dropped, its place goes, unless its owner was told that it holds the name.
 //! 6. When this host is close to the servers' connection limit, a waiter takes no place. It polls with backoff, without a
 //!    connection in between, and joins the queue when there is room.
@@ -24,7 +24,7 @@ use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWa
 use zookeeper_client::WatchedEvent;
 
 use crate::core::Store;
-use crate::decide::Decision;
+use crate::decide::{Decision, Line};
 use crate::error::{Does, Failure};
 use crate::keys::{Place, Tag};
 use crate::servers::jittered;
@@ -54,6 +54,8 @@ pub(crate) struct ZkWaiter {
     store: Arc<Store>,
     request: AcquireRequest,
     place: Option<Place>,
+    /// The queue as it was when the place was made, which spares the first wait a list.
+    line: Option<Line>,
     /// On the node before ours.
     watching: Option<Watch>,
     /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
@@ -74,6 +76,7 @@ impl ZkWaiter {
             store: Arc::clone(store),
             request,
             place: None,
+            line: None,
             watching: None,
             own: None,
             poll,
@@ -95,7 +98,7 @@ impl ZkWaiter {
         if Self::must_yield(&self.store).await {
             return Ok(Stand::Yielding);
         }
-        self.place = self.store.queue(OP, &self.request).await?;
+        (self.place, self.line) = self.store.queue(OP, &self.request).await?.unzip();
         Ok(if self.place.is_some() { Stand::Queued } else { Stand::Polling })
     }
 
@@ -122,6 +125,7 @@ impl ZkWaiter {
                     self.own = None;
                 }
                 self.watching = None;
+                return Ok(());
             }
             let Some(place) = self.place else { return Ok(()) };
             let name = &self.request.name;
@@ -130,7 +134,10 @@ impl ZkWaiter {
             self.place = entry.as_ref().map(|entry| entry.place);
             let Some(entry) = entry else { return Ok(()) };
             let give_up = self.store.link.give_up(entry.session.granted);
-            let line = self.store.line(&entry.session, OP, name, false, give_up).await?;
+            let line = match self.line.take() {
+                Some(line) => line,
+                None => self.store.line(&entry.session, OP, name, false, give_up).await?,
+            };
             let Decision::Behind { before, .. } = line.decide(entry.place) else { return Ok(()) };
             let client = entry.session.client()?;
             let path = format!("{}/{before}", self.store.keys.dir(name));
