@@ -60,10 +60,6 @@ impl Effort {
 /// A store on a server that was started for it.
 pub(crate) trait Store: Sized {
     const NAME: &'static str;
-    /// What the bare client's pair is.
-    const BARE: &'static str;
-    /// How near to it a lease must come, with one task and with [`MANY`].
-    const RATIOS: [f64; 2];
     /// Names that operations are counted on, all held at once.
     const NAMES: usize = 200;
     /// What [`Store::writes`] counts.
@@ -75,8 +71,6 @@ pub(crate) trait Store: Sized {
     const KEPT_BY: Option<(&'static str, f64)>;
     /// Most tries that are refused for a grant among [`WAITERS`] processes, where the store wakes one of them.
     const REFUSED_MAX: Option<f64> = None;
-
-    type Bare: Bare;
 
     async fn open() -> Result<Self, Failure>;
 
@@ -97,6 +91,16 @@ pub(crate) trait Store: Sized {
     fn keepers(&self) -> usize {
         1
     }
+}
+
+/// A store whose yardstick is its bare client. The others are compared with [peer libraries](crate::peers).
+pub(crate) trait Compared: Store {
+    /// What the bare client's pair is.
+    const BARE: &'static str;
+    /// How near to it a lease must come, with one task and with [`MANY`].
+    const RATIOS: [f64; 2];
+
+    type Bare: Bare;
 
     /// A bare client for each name, which a task of its own uses; with as many connections as the backend has for them.
     async fn bare(&self, names: &[LeaseName]) -> Result<Vec<Self::Bare>, Failure>;
@@ -110,12 +114,11 @@ pub(crate) trait Bare: Clone + Send + Sync + 'static {
 
 /// Measures everything that stores have in common.
 pub(crate) fn measure<S: Store>(report: &mut Report, effort: Effort) -> Result<(), Failure> {
-    let runtime = users_runtime()?;
-    let store = runtime.block_on(S::open())?;
-    runtime.block_on(measure_ratios(report, &store, effort))?;
     if effort.ratios_only {
         return Ok(());
     }
+    let runtime = users_runtime()?;
+    let store = runtime.block_on(S::open())?;
     runtime.block_on(async {
         measure_operations(report, &store).await?;
         measure_held(report, &store, effort.periods).await
@@ -128,28 +131,15 @@ pub(crate) fn count<S: Store>(report: &mut Report) -> Result<(), Failure> {
     users_runtime()?.block_on(async { measure_operations(report, &S::open().await?).await })
 }
 
-async fn measure_ratios<S: Store>(report: &mut Report, store: &S, effort: Effort) -> Result<(), Failure> {
-    for (tasks, least) in [1, MANY].into_iter().zip(S::RATIOS) {
-        let least = Target::AtLeast(least);
-        compare(report, &Pairs::on(store, tasks, least).await?, effort).await?;
-    }
-    Ok(())
-}
-
-/// Compares with another yardstick than the store's own, without a target: it shows where a cost comes from. There is a
-/// client for each task.
-pub(crate) async fn explain<S: Store>(
-    report: &mut Report,
-    store: &S,
-    (bare, clients): (&'static str, Vec<impl Bare>),
-    effort: Effort,
-) -> Result<(), Failure> {
-    for tasks in [1, MANY] {
-        let Pairs { at, client, names, least, .. } = Pairs::on(store, tasks, Target::None).await?;
-        let pairs = Pairs { at, client, bare, clients: clients.clone(), names, least };
-        compare(report, &pairs, effort).await?;
-    }
-    Ok(())
+/// The rates beside the bare client.
+pub(crate) fn measure_ratios<S: Compared>(report: &mut Report, effort: Effort) -> Result<(), Failure> {
+    users_runtime()?.block_on(async {
+        let store = S::open().await?;
+        for (tasks, least) in [1, MANY].into_iter().zip(S::RATIOS) {
+            compare(report, &Pairs::on(&store, tasks, Target::AtLeast(least)).await?, effort).await?;
+        }
+        Ok(())
+    })
 }
 
 /// The runtime that `#[tokio::main]` makes: what most programs run on.
@@ -181,7 +171,7 @@ pub(crate) struct Pairs<B> {
 
 impl<B: Bare> Pairs<B> {
     /// With so many tasks.
-    pub(crate) async fn on<S: Store<Bare = B>>(
+    pub(crate) async fn on<S: Compared<Bare = B>>(
         store: &S,
         tasks: usize,
         least: Target,

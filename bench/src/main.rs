@@ -7,7 +7,7 @@ use leasehold_bench::beside::Effort;
 use leasehold_bench::memory::Failure;
 use leasehold_bench::report::Report;
 use leasehold_bench::{
-    among, etcd, etcd_held, handover, memory, postgres, redis, sqlite, zk, zk_connections,
+    among, etcd, etcd_held, handover, memory, peers, postgres, redis, sqlite, zk, zk_connections,
 };
 
 #[global_allocator]
@@ -15,6 +15,7 @@ static ALLOCATOR: Counting = Counting;
 
 const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
+       leasehold-bench --peers [--chart] [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
 
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
@@ -22,6 +23,8 @@ Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
 etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with each COUNT
 zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
 
+      --peers   compare with other lock libraries under contention (needs Go, a JDK and Maven)
+      --chart   also write the ratios to bench/peers.svg
       --quick   fewer and shorter rounds: a look, not a measurement
       --ratios  only the rates beside the raw clients, on the servers
       --json    print JSON instead of a table
@@ -43,6 +46,8 @@ const STORES: &[(&str, Measure)] = &[
 
 #[derive(Debug, Default)]
 struct Options {
+    peers: bool,
+    chart: bool,
     quick: bool,
     ratios: bool,
     json: bool,
@@ -55,6 +60,8 @@ fn options() -> Result<Options, String> {
     let mut options = Options::default();
     for arg in std::env::args().skip(1) {
         match arg.as_str() {
+            "--peers" => options.peers = true,
+            "--chart" => options.chart = true,
             "--quick" => options.quick = true,
             "--ratios" => options.ratios = true,
             "--json" => options.json = true,
@@ -77,6 +84,18 @@ fn measure(options: &Options) -> Result<Report, Failure> {
     let mut report = Report::default();
     if let Some(counts) = &options.etcd_held {
         etcd_held::measure(&mut report, if counts.is_empty() { &etcd_held::COUNTS } else { counts })?;
+        return Ok(report);
+    }
+    if options.peers {
+        // Counting allocations would slow only our side.
+        leasehold_bench::alloc::pause(true);
+        for store in peers::STORES.into_iter().filter(|store| is_wanted(store)) {
+            eprintln!("{store} ...");
+            peers::measure(&mut report, store, options.quick).map_err(|e| format!("{store}: {e}"))?;
+        }
+        if options.chart {
+            std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/peers.svg"), peers::chart::svg(&report))?;
+        }
         return Ok(report);
     }
     for (store, measure) in STORES.iter().filter(|(store, _)| is_wanted(store)) {

@@ -19,7 +19,7 @@ use leasehold_testkit::Scratch;
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use tokio::sync::Mutex;
 
-use crate::beside::{self, Bare, Effort, Store};
+use crate::beside::{self, Bare, Compared, Effort, Store};
 use crate::memory::Failure;
 use crate::report::Report;
 
@@ -35,11 +35,6 @@ const ACQUIRE: &str = "INSERT INTO raw AS r (name, owner, token, expires)
     WHERE r.expires <= clock_timestamp() RETURNING token";
 const RELEASE: &str =
     "UPDATE raw SET owner = NULL, expires = '-infinity' WHERE name = $1 AND owner = $2 RETURNING token";
-const LOCK: &str =
-    "UPDATE raw SET owner = $2, token = token + 1, expires = clock_timestamp() + interval '30 s'
-    WHERE name = $1 AND expires <= clock_timestamp() AND pg_try_advisory_lock(id) RETURNING token";
-const UNLOCK: &str = "UPDATE raw SET owner = NULL, expires = '-infinity' WHERE name = $1 AND owner = $2
-    RETURNING pg_advisory_unlock(id)";
 
 struct Postgres<const LOCKS: bool, const ON_DISK: bool> {
     server: PostgresServer,
@@ -51,7 +46,7 @@ struct Postgres<const LOCKS: bool, const ON_DISK: bool> {
 }
 
 /// Has the server keep its log on a disk.
-fn log_to_disk(server: &PostgresServer) -> Result<Scratch, Failure> {
+pub(crate) fn log_to_disk(server: &PostgresServer) -> Result<Scratch, Failure> {
     let disk = Scratch::readable_by_all();
     let log = Path::new(server.sql("SHOW data_directory").trim()).join("pg_wal");
     server.stop();
@@ -68,18 +63,14 @@ fn log_to_disk(server: &PostgresServer) -> Result<Scratch, Failure> {
 
 /// A connection, shared where there are more tasks than connections.
 #[derive(Clone)]
-struct BarePostgres<const LOCKS: bool>(Arc<Mutex<PgConnection>>);
+struct BarePostgres(Arc<Mutex<PgConnection>>);
 
 impl<const LOCKS: bool, const ON_DISK: bool> Store for Postgres<LOCKS, ON_DISK> {
     const NAME: &'static str = if LOCKS { "postgres, advisory" } else { "postgres" };
-    const BARE: &'static str = if LOCKS { "two updates with a lock" } else { "upsert and update" };
-    const RATIOS: [f64; 2] = if LOCKS { [0.9, 0.9] } else { [0.9, 0.8] };
     // A lock takes a connection.
     const NAMES: usize = if LOCKS { 40 } else { 200 };
     const WRITES: &'static str = "transactions that write";
     const KEPT_BY: Option<(&'static str, f64)> = if LOCKS { None } else { Some(("table", 10.0)) };
-
-    type Bare = BarePostgres<LOCKS>;
 
     async fn open() -> Result<Self, Failure> {
         let server = PostgresOptions::new().set("max_connections", CONNECTIONS).start()?;
@@ -114,19 +105,23 @@ impl<const LOCKS: bool, const ON_DISK: bool> Store for Postgres<LOCKS, ON_DISK> 
         // Each transaction that writes takes a number, and this takes none.
         Ok(self.server.sql("SELECT pg_snapshot_xmax(pg_current_snapshot())").trim().parse()?)
     }
+}
 
-    async fn bare(&self, names: &[LeaseName]) -> Result<Vec<Self::Bare>, Failure> {
-        let most = if LOCKS { PostgresConfig::SESSIONS } else { PostgresConfig::CONNECTIONS };
-        let connections = BarePostgres::connect(self.server.port(), names.len().min(most as usize)).await?;
-        // A lock is taken of a row that is there.
-        let rows: Vec<String> = names.iter().map(|name| format!("('{name}', 0, '-infinity')")).collect();
-        let insert = "INSERT INTO raw (name, token, expires) VALUES";
-        self.server.sql(&format!("{TABLE}; {insert} {} ON CONFLICT DO NOTHING", rows.join(", ")));
+impl Compared for Postgres<false, true> {
+    const BARE: &'static str = "upsert and update";
+    const RATIOS: [f64; 2] = [0.9, 0.8];
+
+    type Bare = BarePostgres;
+
+    async fn bare(&self, names: &[LeaseName]) -> Result<Vec<BarePostgres>, Failure> {
+        let count = names.len().min(PostgresConfig::CONNECTIONS as usize);
+        let connections = BarePostgres::connect(self.server.port(), count).await?;
+        self.server.sql(TABLE);
         Ok(connections.iter().cycle().take(names.len()).cloned().collect())
     }
 }
 
-impl<const LOCKS: bool> BarePostgres<LOCKS> {
+impl BarePostgres {
     /// Connections that are driven by the runtime that polls this.
     async fn connect(port: u16, count: usize) -> Result<Vec<Self>, Failure> {
         let options = PgConnectOptions::new_without_pgpass()
@@ -143,10 +138,10 @@ impl<const LOCKS: bool> BarePostgres<LOCKS> {
     }
 }
 
-impl<const LOCKS: bool> Bare for BarePostgres<LOCKS> {
+impl Bare for BarePostgres {
     async fn pair(&self, name: &LeaseName) -> Result<(), Failure> {
         let owner = "0123456789abcdef0123456789abcdef";
-        for statement in if LOCKS { [LOCK, UNLOCK] } else { [ACQUIRE, RELEASE] } {
+        for statement in [ACQUIRE, RELEASE] {
             // Others may have the connection in between.
             let mut connection = self.0.lock().await;
             let query = sqlx::query(statement).bind(name.as_str()).bind(owner);
@@ -163,15 +158,9 @@ impl<const LOCKS: bool> Bare for BarePostgres<LOCKS> {
 /// # Errors
 /// The server's, or when a name is held by somebody.
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
+    beside::measure_ratios::<Postgres<false, true>>(report, effort)?;
     beside::measure::<Postgres<false, true>>(report, effort)?;
-    beside::measure::<Postgres<true, true>>(report, effort)?;
-    beside::users_runtime()?.block_on(async {
-        let store = Postgres::<true, true>::open().await?;
-        // As ours are, so that they can be renewed while the caller's runtime is blocked.
-        let connecting = BarePostgres::<true>::connect(store.server.port(), beside::MANY);
-        let clients = store.watchdog.context().io().spawn(connecting).await??;
-        beside::explain(report, &store, ("two updates on the I/O thread", clients), effort).await
-    })
+    beside::measure::<Postgres<true, true>>(report, effort)
 }
 
 /// The counts alone.

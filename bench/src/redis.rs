@@ -14,7 +14,7 @@ use leasehold_redis::{Address, RedisBackend, RedisConfig};
 use leasehold_testkit::proxy::{Direction, Proxy};
 use leasehold_testkit::redis::RedisServer;
 
-use crate::beside::{self, Bare, Effort, MANY, Pairs, Store, compare, users_runtime};
+use crate::beside::{self, Bare, Compared, Effort, MANY, Pairs, Store, compare, users_runtime};
 use crate::handover;
 use crate::memory::{Failure, runtime};
 use crate::report::{RATIO, Report, Target};
@@ -62,13 +62,9 @@ impl Redis {
 
 impl Store for Redis {
     const NAME: &'static str = "redis";
-    const BARE: &'static str = "SET NX PX and compare-delete";
-    const RATIOS: [f64; 2] = [0.75, 0.55];
     const WRITES: &'static str = "scripts run";
     const WRITES_MAX: [f64; 3] = [1.0, 1.0, 1.0];
     const KEPT_BY: Option<(&'static str, f64)> = Some(("server", 20.0));
-
-    type Bare = BareRedis;
 
     async fn open() -> Result<Self, Failure> {
         Self::behind(Duration::ZERO).await
@@ -93,6 +89,13 @@ impl Store for Redis {
     fn writes(&self) -> Result<u64, Failure> {
         Ok(self.server.calls("evalsha"))
     }
+}
+
+impl Compared for Redis {
+    const BARE: &'static str = "SET NX PX and compare-delete";
+    const RATIOS: [f64; 2] = [0.75, 0.55];
+
+    type Bare = BareRedis;
 
     async fn bare(&self, names: &[LeaseName]) -> Result<Vec<BareRedis>, Failure> {
         let addr = self.link.as_ref().map_or(self.server.addr(), Proxy::addr);
@@ -121,6 +124,7 @@ impl Bare for BareRedis {
 /// # Errors
 /// The server's, or when a name is held by somebody.
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
+    beside::measure_ratios::<Redis>(report, effort)?;
     beside::measure::<Redis>(report, effort)?;
     measure_delayed(report, effort)?;
     for tasks in [1, MANY] {

@@ -13,7 +13,7 @@ use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
 use tokio::sync::Mutex;
 
-use crate::beside::{self, Bare, Effort, Store};
+use crate::beside::{self, Bare, Compared, Effort, Store};
 use crate::memory::{Failure, runtime};
 use crate::report::Report;
 
@@ -41,12 +41,8 @@ struct BareSqlite(Arc<Mutex<SqliteConnection>>);
 
 impl Store for Sqlite {
     const NAME: &'static str = "sqlite";
-    const BARE: &'static str = "upsert and update";
-    const RATIOS: [f64; 2] = [0.9, 0.9];
     const WRITES: &'static str = "transactions that write";
     const KEPT_BY: Option<(&'static str, f64)> = Some(("file", 20.0));
-
-    type Bare = BareSqlite;
 
     async fn open() -> Result<Self, Failure> {
         let scratch = Scratch::new();
@@ -79,6 +75,13 @@ impl Store for Sqlite {
         let count = index.get(8..12).ok_or("the log's index has no header")?;
         Ok(u64::from(u32::from_ne_bytes(count.try_into()?)))
     }
+}
+
+impl Compared for Sqlite {
+    const BARE: &'static str = "upsert and update";
+    const RATIOS: [f64; 2] = [0.9, 0.9];
+
+    type Bare = BareSqlite;
 
     async fn bare(&self, names: &[LeaseName]) -> Result<Vec<BareSqlite>, Failure> {
         let mut raw = SqliteConnectOptions::new()
@@ -131,6 +134,7 @@ pub fn statements_of_a_pair(pairs: usize) -> Result<f64, Failure> {
 /// # Errors
 /// The store's.
 pub fn measure(report: &mut Report, effort: Effort) -> Result<(), Failure> {
+    beside::measure_ratios::<Sqlite>(report, effort)?;
     beside::measure::<Sqlite>(report, effort)
 }
 

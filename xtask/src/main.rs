@@ -55,6 +55,7 @@ Usage: cargo xtask COMMAND
   docs [--check]      write the generated parts of the pages anew, or compare them
   api COMMIT          write the listing of a release's public API (docs/compat.md)
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
+  bench --peers       compare with other lock libraries (needs Go, a JDK and Maven)
   bench --baseline    write the request counts that the full tier compares with
   bench --migration   measure what a migration from Redis to etcd costs
   bench --quorum      measure an acquire on a quorum of five Redis servers

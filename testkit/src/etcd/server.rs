@@ -201,11 +201,22 @@ impl EtcdServer {
     /// When it does not answer.
     #[track_caller]
     pub fn proposals(&self) -> u64 {
+        self.metric("etcd_server_proposals_applied_total")
+    }
+
+    /// The sum of a metric over all its labels.
+    ///
+    /// # Panics
+    /// When the server does not answer, or has no such metric.
+    pub fn metric(&self, name: &str) -> u64 {
         let metrics = self.page("/metrics", ANSWER_WITHIN).expect("a server that answers");
-        let value =
-            metrics.lines().find_map(|line| line.strip_prefix("etcd_server_proposals_applied_total "));
+        let samples = metrics
+            .lines()
+            .filter_map(|line| line.strip_prefix(name))
+            .filter(|rest| rest.starts_with([' ', '{']));
         // Large numbers are written with an exponent.
-        value.and_then(|text| text.trim().parse::<f64>().ok()).expect("a count") as u64
+        let values = samples.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|sum, value| sum + value).expect("a count") as u64
     }
 
     fn page(&self, path: &str, within: Duration) -> io::Result<String> {

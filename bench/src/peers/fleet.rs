@@ -1,0 +1,87 @@
+//! leasehold's side of a round: clients with default settings, each with its own watchdog and connections.
+
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use leasehold_core::{LeaseClient, LeaseName, Settings, Wait, Watchdog};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::runtime::Runtime;
+
+use super::Load;
+use crate::beside::{names, users_runtime};
+use crate::memory::Failure;
+
+pub(super) struct Fleet {
+    url: String,
+    clients: Vec<LeaseClient>,
+    runtime: Runtime,
+}
+
+impl Fleet {
+    pub(super) fn new(url: String) -> Result<Self, Failure> {
+        Ok(Fleet { url, clients: Vec::new(), runtime: users_runtime()? })
+    }
+
+    /// The grants of each task.
+    pub(super) fn round(&mut self, load: Load, length: Duration) -> Result<Vec<u64>, Failure> {
+        self.runtime.block_on(async {
+            while self.clients.len() < load.clients {
+                let watchdog = Watchdog::start()?;
+                self.clients.push(LeaseClient::with_backend(
+                    leasehold::connect(&self.url, &watchdog).await?,
+                    &watchdog,
+                ));
+            }
+            let names: Vec<_> =
+                names("peers", load.names)?.into_iter().map(|name| (name, Arc::default())).collect();
+            let end = Instant::now() + length;
+            let start = |task: usize| {
+                let (client, (name, is_held)) =
+                    (&self.clients[task % load.clients], &names[task % load.names]);
+                tokio::spawn(work(client.clone(), name.clone(), Arc::clone(is_held), load.hold, end))
+            };
+            futures_util::future::try_join_all((0..load.tasks).map(start)).await?.into_iter().collect()
+        })
+    }
+}
+
+/// Counts the grants before `end`.
+async fn work(
+    client: LeaseClient,
+    name: LeaseName,
+    is_held: Arc<AtomicBool>,
+    hold: Duration,
+    end: Instant,
+) -> Result<u64, Failure> {
+    let (timer, settings, mut grants) = (hold_timer()?, Settings::new(), 0);
+    while Instant::now() < end {
+        let lease = client.acquire(&name, &settings, Wait::Forever).await?;
+        if is_held.swap(true, Ordering::SeqCst) {
+            return Err(format!("{name} has two holders").into());
+        }
+        grants += u64::from(Instant::now() < end);
+        if !hold.is_zero() {
+            let once = Itimerspec { it_interval: Timespec::default(), it_value: hold.try_into()? };
+            timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
+            timer.async_io(Interest::READABLE, |fd| Ok(rustix::io::read(fd, &mut [0; 8])?)).await?;
+        }
+        is_held.store(false, Ordering::SeqCst);
+        lease.release().await?;
+    }
+    Ok(grants)
+}
+
+/// Tokio's timer would double a hold of one millisecond.
+#[allow(deprecated, reason = "the replacement is unsafe, and an OwnedFd never swaps its descriptor")]
+fn hold_timer() -> std::io::Result<AsyncFd<OwnedFd>> {
+    AsyncFd::with_interest(
+        timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK)?,
+        Interest::READABLE,
+    )
+}

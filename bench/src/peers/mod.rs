@@ -1,0 +1,143 @@
+//! leasehold beside the library that a user would otherwise pick: `leasehold-bench --peers`.
+//!
+//! Both sides use one server and take turns. A ratio is the median of the rounds' ratios.
+
+pub mod chart;
+mod driver;
+mod fleet;
+mod server;
+
+use std::time::Duration;
+
+use self::driver::Driver;
+use self::fleet::Fleet;
+use self::server::Server;
+use crate::memory::Failure;
+use crate::report::{EACH, RATIO, Report, Target};
+use crate::stats::percentile;
+
+/// The stores, of which the last two have no peer.
+pub const STORES: [&str; 6] = ["redis", "etcd", "zk", "postgres", "sqlite", "memory"];
+
+/// Tasks that each acquire, hold and release in a loop.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    clients: usize,
+    tasks: usize,
+    names: usize,
+    hold: Duration,
+}
+
+const fn contended(clients: usize, tasks: usize) -> Load {
+    Load { clients, tasks, names: 1, hold: Duration::from_millis(1) }
+}
+
+const ALONE: (&str, Load) = ("1 task", Load { clients: 1, tasks: 1, names: 1, hold: Duration::ZERO });
+const NAMES: (&str, Load) = ("64 names", Load { clients: 1, tasks: 64, names: 64, hold: Duration::ZERO });
+const CLIENTS: (&str, Load) = ("16 clients, one name", contended(16, 16));
+const TASKS: (&str, Load) = ("200 tasks, one name", contended(1, 200));
+
+/// Store, peer, load, and the least ratio where there is a target.
+type Row = (&'static str, &'static str, (&'static str, Load), Option<f64>);
+
+const ROWS: &[Row] = &[
+    ("redis", "redisson", ALONE, None),
+    ("redis", "redisson", NAMES, None),
+    ("redis", "redisson", TASKS, Some(1.1)),
+    ("redis", "redisson-fair", CLIENTS, Some(1.2)),
+    ("etcd", "go-mutex", ALONE, None),
+    ("etcd", "go-mutex", NAMES, Some(1.7)),
+    ("etcd", "go-mutex", TASKS, Some(1.5)),
+    ("etcd", "go-mutex", CLIENTS, Some(1.5)),
+    ("zk", "curator", ALONE, None),
+    ("zk", "curator", NAMES, Some(1.3)),
+    ("zk", "curator", TASKS, None),
+    ("zk", "curator", CLIENTS, Some(1.0)),
+    ("postgres", "spring", ALONE, None),
+    ("postgres", "spring", NAMES, None),
+    ("postgres", "spring", TASKS, None),
+    ("postgres", "spring", CLIENTS, Some(1.1)),
+];
+
+const ROUND: Duration = Duration::from_secs(1);
+const ROUNDS: usize = 5;
+/// A JVM compiles its hot code during this time.
+const WARM_UP: Duration = Duration::from_secs(12);
+/// From an equal share, in percent.
+const DEVIATION_MAX: f64 = 10.0;
+const REQUESTS_MAX: f64 = 8.0;
+
+/// Compares one store with its peers, and measures fairness and requests per grant. `quick` has fewer rounds and little warm-up.
+///
+/// # Errors
+/// When a server or a driver does not start, a call fails, or a name has two holders.
+pub fn measure(report: &mut Report, store: &str, quick: bool) -> Result<(), Failure> {
+    let server = Server::start(store)?;
+    let mut fleet = Fleet::new(server.url())?;
+    if let Some(address) = server.address() {
+        let mut driver = if store == "etcd" { Driver::go()? } else { Driver::java()? };
+        let (rounds, warm_up) =
+            if quick { (3, ROUND) } else { (ROUNDS, if store == "etcd" { ROUND } else { WARM_UP }) };
+        for &(_, library, (title, load), least) in ROWS.iter().filter(|row| row.0 == store) {
+            let mut peer = |load, length| driver.round(library, address, load, length);
+            // Without holds the code of the load runs more often.
+            peer(Load { hold: Duration::ZERO, ..load }, warm_up)?;
+            fleet.round(load, ROUND)?;
+            let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+            for round in 0..2 * rounds {
+                // Each side goes first in turn.
+                match round % 4 {
+                    0 | 3 => ours.push(rate(&fleet.round(load, ROUND)?)),
+                    _ => theirs.push(rate(&peer(load, ROUND)?)),
+                }
+            }
+            let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
+            report.note(format!("{store}, {title}: leasehold"), percentile(&ours, 50), "grants/s");
+            report.note(format!("{store}, {title}: {library}"), percentile(&theirs, 50), "grants/s");
+            let target = least.map_or(Target::None, Target::AtLeast);
+            report.check(
+                format!("{store}, {title}: leasehold / {library}"),
+                percentile(&ratios, 50),
+                RATIO,
+                target,
+            );
+        }
+    }
+    measure_contention(report, store, &server, &mut fleet)
+}
+
+fn rate(grants: &[u64]) -> f64 {
+    grants.iter().sum::<u64>() as f64 / ROUND.as_secs_f64()
+}
+
+fn measure_contention(
+    report: &mut Report,
+    store: &str,
+    server: &Server,
+    fleet: &mut Fleet,
+) -> Result<(), Failure> {
+    const LENGTH: Duration = Duration::from_secs(3);
+    for clients in [2, 16, 64] {
+        let (load, at) = (contended(clients, clients), format!("{store}, {clients} clients"));
+        fleet.round(load, ROUND / 2)?;
+        let (before, grants) = (server.requests()?, fleet.round(load, LENGTH)?);
+        let total = grants.iter().sum::<u64>() as f64;
+        report.note(format!("{at}: rate"), total / LENGTH.as_secs_f64(), "grants/s");
+        if let Some((before, after)) = before.zip(server.requests()?) {
+            // All but one are still waiting at the end, and are granted after it.
+            let each = (after - before) as f64 / (total + clients as f64 - 1.0);
+            report.check(format!("{at}: requests per grant"), each, EACH, Target::AtMost(REQUESTS_MAX));
+        }
+        if clients == CLIENTS.1.clients {
+            let deviation = |count: &u64| (*count as f64 * clients as f64 / total - 1.0).abs() * 100.0;
+            let largest = grants.iter().map(deviation).fold(0.0, f64::max);
+            report.check(
+                format!("{at}: largest deviation from an equal share"),
+                largest,
+                "%",
+                Target::AtMost(DEVIATION_MAX),
+            );
+        }
+    }
+    Ok(())
+}
