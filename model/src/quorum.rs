@@ -2,8 +2,9 @@
 //! never.
 //!
 //! The validity of a round begins before its first message is sent, and a node frees a lease only after the round that it
-//! was last extended by. A node that restarts with its data has only been slow. So the one event beside messages and time
-//! is a node that forgets. Others read from the rest what it has to exceed, and let it vote again.
+//! was last extended by. A node that restarts with its data has only been slow. So the events beside messages and time are
+//! a node that forgets, and one that restarts from a snapshot: it is still in the quorum's epoch, but its process is a new one.
+//! Clients read from the other nodes what it has to exceed, and readmit it.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -50,11 +51,13 @@ pub enum Mutant {
     LateRenewal,
     /// The proposed token is taken when a majority has issued it or a larger one.
     ProposalTaken,
+    /// A node that has restarted from a snapshot votes.
+    RestartedVotes,
 }
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 12] = [
+    pub const ALL: [Mutant; 13] = [
         Mutant::NoWriteBack,
         Mutant::WrittenToAnybody,
         Mutant::NotLookedAtAgain,
@@ -67,6 +70,7 @@ impl Mutant {
         Mutant::SeededFromOne,
         Mutant::LateRenewal,
         Mutant::ProposalTaken,
+        Mutant::RestartedVotes,
     ];
 }
 
@@ -91,6 +95,8 @@ pub struct Scope {
     pub renewals: u8,
     /// How often a node forgets.
     pub losses: u8,
+    /// Whether such a node restarts from a snapshot of the initial state, instead of empty.
+    pub has_snapshots: bool,
     /// How many requests arrive twice.
     pub duplicates: u8,
     /// The time that each client proposes for its tokens; none where the list ends.
@@ -348,6 +354,7 @@ impl Scope {
         attempts: &[1, 1],
         renewals: 0,
         losses: 0,
+        has_snapshots: false,
         duplicates: 0,
         proposals: &[],
         floors: [1, 0, 0],
@@ -366,6 +373,10 @@ impl Scope {
     fn serve(&self, state: &mut State, owner: Owner, n: u8, message: Message) -> Option<Message> {
         let node = &mut state.nodes[usize::from(n)];
         let is_mine = node.lease.is_some_and(|(holder, _)| holder == owner);
+        if self.has_snapshots && node.forgot.is_some() && !self.lacks(Mutant::RestartedVotes) {
+            // Clients discard the responses of a process that was not admitted.
+            return None;
+        }
         Some(match message {
             // The same owner asks again.
             Message::Ask if is_mine => Message::Granted(node.token?),
@@ -623,7 +634,8 @@ impl Model for Scope {
             Action::Forget(n) => {
                 let begun = state.clients.iter().map(|client| (client.attempt, client.begun)).collect();
                 let forgot = Some(Forgot { begun, seed: None });
-                state.nodes[usize::from(n)] = Node { lease: None, token: None, floor: None, forgot };
+                let floor = Token::from_parts(EPOCH, 0).ok().filter(|_| self.has_snapshots);
+                state.nodes[usize::from(n)] = Node { lease: None, token: None, floor, forgot };
                 state.losses += 1;
             }
             Action::Seed(n) => {
@@ -634,7 +646,8 @@ impl Model for Scope {
                     return None;
                 }
                 let others = (0..NODES).filter(|other| *other != n);
-                let highest: Vec<Option<Token>> = others.map(|other| state.nodes[other].floor).collect();
+                let of_member = |node: &Node| node.floor.filter(|_| node.forgot.is_none());
+                let highest: Vec<Option<Token>> = others.map(|other| of_member(&state.nodes[other])).collect();
                 let read = match (self.lacks(Mutant::NotSeeded), self.lacks(Mutant::SeededFromOne)) {
                     (true, _) => Token::from_parts(EPOCH, 0).ok(),
                     (_, true) => highest.into_iter().flatten().min(),

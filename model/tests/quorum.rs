@@ -68,6 +68,15 @@ fn a_node_that_forgot_must_wait() {
 }
 
 #[test]
+fn a_node_that_restarts_from_a_snapshot_must_wait_and_be_seeded() {
+    const SNAPSHOT: Scope = Scope { has_snapshots: true, ..LOSS };
+    holds(SNAPSHOT);
+    fails(&[Mutant::RestartedVotes], SNAPSHOT);
+    fails(&[Mutant::VotesAgainAtOnce], SNAPSHOT);
+    fails(&[Mutant::NotSeeded], SNAPSHOT);
+}
+
+#[test]
 fn a_node_that_returns_exceeds_what_a_majority_of_the_others_stores_in_the_end() {
     fails(&[Mutant::NotSeeded], LOSS);
     fails(&[Mutant::SeededFromOne], LOSS);
