@@ -7,7 +7,7 @@
 //! In a cluster the namespace's floor has a copy in each slot. All are written before the names are visited, and a raise
 //! that broke off is repeated: none is ever lowered. The first one decides which of two operators was quicker.
 
-mod member;
+pub(crate) mod member;
 mod movable;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -76,6 +76,7 @@ pub(crate) struct Store {
     /// They know where the server is, where that address is theirs.
     pub(crate) sentinels: Option<Sentinels>,
     pub(crate) clock: ServerClock,
+    pub(crate) generation: crate::admin::member::Generation,
     pub(crate) keys: Keys,
     /// The epoch that the namespace was seen in.
     pub(crate) epoch: AtomicU32,
@@ -125,6 +126,7 @@ impl Store {
             transport: config.transport()?,
             sentinels: Sentinels::of(&config)?,
             clock: ServerClock::default(),
+            generation: Default::default(),
             keys: Keys::new(&config.namespace).with_slots(config.in_cluster()),
             epoch: AtomicU32::new(0),
             hub: Arc::default(),

@@ -298,6 +298,7 @@ impl Store {
             let mut wire =
                 Wire::open(op, &way, &store.config, look, &store.clock, &store.context, hub).await?;
             wire.watched = watched;
+            store.generation.connected_to(&wire.server.run_id);
             Ok(wire)
         });
         let stop = Aborted(opening.abort_handle());

@@ -55,8 +55,15 @@ fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> R
         let client = crate::connect::client(&store, &watchdog, op_timeout, Patience::None).await?;
         let context = watchdog.context();
         let give_up = context.now() + op_timeout;
+        let asking = async {
+            let ending = question.ask(&client, &context, give_up).await?;
+            if matches!(question, Question::Init(_)) {
+                crate::pin::print_pinned_url(&store, &context).await?;
+            }
+            Ok(ending)
+        };
         let answer = tokio::select! {
-            answer = question.ask(&client, &context, give_up) => answer,
+            answer = asking => answer,
             () = context.sleep_until(give_up) => Err(Failure::new(
                 Exit::Unavailable,
                 format_args!("{} did not answer within {}", store.url, show(op_timeout)),

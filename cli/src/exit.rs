@@ -65,7 +65,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Unavailable,
         code: 69,
         name: "unavailable",
-        meaning: "The store is unreachable, or did not respond within the operation timeout. The command was not started. From `check` and `fence`, the result is unknown.",
+        meaning: "The store is unreachable, did not respond within the operation timeout, or is a quorum without a majority. The command was not started. From `check` and `fence`, the result is unknown.",
         advice: "Check the store, then retry.",
     },
     Row {
@@ -100,7 +100,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Config,
         code: 78,
         name: "config",
-        meaning: "The store URL or configuration file is invalid, or the store does not support the request. This includes a store that cannot issue a token: a migration has sealed it, its epoch is exhausted, or most nodes of a quorum have lost their data.",
+        meaning: "The store URL or configuration file is invalid, or the store does not support the request. This includes a store that cannot issue a token: a migration has sealed it, or its epoch is exhausted.",
         advice: "Fix the URL or the file that the message names.",
     },
     Row {

@@ -30,6 +30,7 @@ mod exit;
 mod explain;
 mod help;
 mod migrate;
+mod pin;
 mod revoke;
 mod run;
 mod schema;

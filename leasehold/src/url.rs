@@ -33,6 +33,7 @@ const SHOWN_PARAMETERS: &[&str] = &[
     "host",
     "immutable",
     "max_ttl",
+    "quorum_id",
     "max_client_cnxns",
     "mode",
     "namespace",

@@ -1,6 +1,7 @@
 //! `quorum:?node=URL&node=URL&node=URL` and, for nodes that differ by their host alone, `redis+quorum://a,b,c`.
 //!
-//! `max_ttl=10m` is the longest ttl that anybody may ask for: so long a node that has lost its data does not vote.
+//! `max_ttl=10m` is the longest TTL of any lease, and the length of a node's quarantine. `quorum_id=…` pins the quorum's
+//! identity: such a URL never founds a quorum.
 //!
 //! A majority is enough to begin with. Nodes that cannot be reached, or that refuse, are connected to when they come back.
 
@@ -26,7 +27,8 @@ const SCHEME: &str = "quorum";
 /// What is written behind the scheme of nodes that differ by their host.
 const SUFFIX: &str = "+quorum";
 /// What belongs to the quorum and to none of its nodes.
-const PARAMS: Params = Params::new(SCHEME, &["max_ttl"]);
+const PARAMS: Params = Params::new(SCHEME, &["max_ttl", ID]);
+const ID: &str = "quorum_id";
 /// Once a majority is connected, the others have so long.
 const OTHERS_AWAITED: Duration = Duration::from_millis(500);
 /// Nodes that cannot be reached are tried again so often.
@@ -37,12 +39,49 @@ pub(crate) fn is_quorum(scheme: &str) -> bool {
     scheme == SCHEME || scheme.ends_with(SUFFIX)
 }
 
-/// Connects to a majority of the nodes, and to the others as they come.
+impl Registry {
+    /// The ID of the quorum that `url` names, which is founded if its nodes are empty. None if `url` names no quorum, or has an
+    /// ID already. Give clients the URL with `quorum_id=ID`: they then never found a second quorum.
+    ///
+    /// # Errors
+    /// As [`Registry::connect`] and [`QuorumBackend::id`].
+    ///
+    /// # Cancel safety
+    /// Dropped, the quorum may have been founded.
+    pub async fn quorum_id(
+        &self,
+        url: &StoreUrl,
+        context: BackendContext,
+    ) -> Result<Option<String>, ConnectError> {
+        if !is_quorum(url.scheme()) || pin(url).is_some() {
+            return Ok(None);
+        }
+        let (url, _) = crate::demand::taken(url.clone())?;
+        let quorum = quorum(self, &url, context).await?;
+        let id = quorum.id().await;
+        quorum.close().await;
+        Ok(Some(id?))
+    }
+}
+
+fn pin(url: &StoreUrl) -> Option<&str> {
+    url.params().iter().find(|(name, _)| name == ID).map(|(_, id)| id.as_str())
+}
+
 pub(crate) async fn connect(
     registry: &Registry,
     url: &StoreUrl,
     context: BackendContext,
 ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
+    Ok(Arc::new(quorum(registry, url, context).await?))
+}
+
+/// Connects to a majority of the nodes, and to the others as they come.
+async fn quorum(
+    registry: &Registry,
+    url: &StoreUrl,
+    context: BackendContext,
+) -> Result<QuorumBackend, ConnectError> {
     let (urls, max_ttl) = (nodes(url)?, max_ttl(url)?);
     let most = majority(urls.len());
     let places: Vec<Arc<Place>> = urls.iter().map(|_| Arc::default()).collect();
@@ -70,7 +109,7 @@ pub(crate) async fn connect(
     let Some(profile) = places.iter().find_map(|place| Some(place.store.get()?.profile().clone())) else {
         return Err(places.iter().find_map(|place| place.why()).unwrap_or_else(|| {
             // why: nobody has been asked for a lease.
-            BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, "connect", "no node answers")
+            BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, "connect", "no node responds")
                 .into()
         }));
     };
@@ -79,8 +118,13 @@ pub(crate) async fn connect(
         Some(store) => Arc::clone(store),
         None => Arc::new(Awaited { profile: profile.clone(), place }) as _,
     });
-    match QuorumBackend::connect(stores.collect(), max_ttl, context).await {
-        Ok(quorum) => Ok(Arc::new(quorum)),
+    let stores = stores.collect();
+    let joined = match pin(url) {
+        Some(id) => QuorumBackend::connect_pinned(stores, id, max_ttl, context).await,
+        None => QuorumBackend::connect(stores, max_ttl, context).await,
+    };
+    match joined {
+        Ok(quorum) => Ok(quorum),
         // The node that refuses was needed after all: waiting does not help.
         Err(error) if error.is_retryable() => Err(refusal.unwrap_or_else(|| error.into())),
         Err(error) => Err(error.into()),
@@ -112,7 +156,7 @@ fn hopeless(places: &[Arc<Place>]) -> Option<ConnectError> {
 
 /// The longest ttl that anybody may ask for.
 fn max_ttl(url: &StoreUrl) -> Result<Duration, ConnectError> {
-    let own = url.params().iter().filter(|(name, _)| PARAMS.known().contains(&name.as_str()));
+    let own = url.params().iter().filter(|(name, _)| name == "max_ttl");
     let own = own.map(|(name, value)| (name, value));
     match PARAMS.read(own).next() {
         Some(param) => Ok(param.and_then(|param| param.time()).map_err(BackendError::from)?),
@@ -126,7 +170,7 @@ fn nodes(url: &StoreUrl) -> Result<Vec<StoreUrl>, ConnectError> {
     let urls = match url.scheme().strip_suffix(SUFFIX) {
         Some(scheme) => url.each_host(scheme)?,
         None => {
-            refuse_unknown(url, &["node", "max_ttl"])?;
+            refuse_unknown(url, &["node", "max_ttl", ID])?;
             if !url.path().is_empty() || !url.hosts()?.is_empty() || url.params().is_empty() {
                 return Err(UrlError::Shape(
                     "a quorum is written as quorum:?node=URL&node=URL&node=URL, each URL percent-encoded (':' is %3A, '/' is %2F, '?' is %3F, '&' is %26, '%' is %25), or as redis+quorum://a,b,c",
@@ -252,7 +296,7 @@ impl Awaited {
             return Ok(&**store);
         }
         let why =
-            self.place.why().map_or_else(|| "it has not answered yet".to_owned(), |why| why.to_string());
+            self.place.why().map_or_else(|| "it has not responded yet".to_owned(), |why| why.to_string());
         let message = format!("this node is not connected: {why}");
         // why: nothing has been sent.
         Err(BackendError::new(ErrorKind::Unavailable, Effect::None, self.profile.name, op, message))

@@ -1,6 +1,12 @@
-//! What a quorum asks of a server that has lost its data.
+//! What a quorum asks of a server that has restarted or lost its data.
+//!
+//! One key names the server process that the quorum has admitted, by its `run_id`. A snapshot brings that key back with the
+//! `run_id` of an earlier process.
 
-use leasehold_core::quorum::Member;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use leasehold_core::quorum::{Member, Restart};
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 use redis::Value;
 
@@ -9,8 +15,63 @@ use crate::backend::RedisBackend;
 use crate::calls::bad_floor;
 use crate::core::Request;
 use crate::error::{Does, strange};
+use crate::examine::setting;
 use crate::keys::What;
 use crate::{record, scripts};
+
+const OP: &str = "restart";
+/// Follows the `run_id` of a process that syncs every write.
+const DURABLE: &str = " durable";
+
+/// How often a new connection has reached another process than the connection before, and the last `run_id`.
+#[derive(Debug, Default)]
+pub(crate) struct Generation(Mutex<(u64, String)>);
+
+impl Generation {
+    pub(crate) fn connected_to(&self, run_id: &str) {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.1 != run_id {
+            *last = (last.0 + 1, run_id.to_owned());
+        }
+    }
+}
+
+fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
+    info.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+}
+
+/// A promoted replica lacks the last writes of its primary, whatever its uptime and persistence are.
+fn was_promoted(info: &str) -> bool {
+    field(info, "second_repl_offset").is_some_and(|offset| offset != "-1")
+}
+
+impl RedisBackend {
+    fn admitted_key(&self) -> String {
+        format!("{}:process", self.store.keys.namespace_in(0))
+    }
+
+    async fn info(&self) -> Result<String, BackendError> {
+        redis::from_redis_value(self.read(OP, 0, &redis::cmd("INFO")).await?)
+            .map_err(|_| strange(OP, Does::Read))
+    }
+
+    /// False where the login may not read the configuration.
+    async fn is_durable(&self, info: &str) -> bool {
+        if field(info, "aof_enabled") != Some("1") || was_promoted(info) {
+            return false;
+        }
+        let fsync = self.read(OP, 0, redis::cmd("CONFIG").arg("GET").arg("appendfsync")).await;
+        fsync.ok().as_ref().and_then(setting).as_deref() == Some("always")
+    }
+
+    async fn write_admitted(&self, run_id: &str, is_durable: bool) -> Result<(), BackendError> {
+        let value = [run_id, if is_durable { DURABLE } else { "" }].concat();
+        self.store
+            .command(OP, Does::Write, redis::cmd("SET").arg(self.admitted_key()).arg(value))
+            .await
+            .map(drop)
+    }
+}
 
 #[async_trait]
 impl Member for RedisBackend {
@@ -42,5 +103,42 @@ impl Member for RedisBackend {
             Value::Int(_) => Err(bad_floor(OP, "namespace")),
             _ => Err(strange(OP, Does::Write)),
         }
+    }
+
+    fn generation(&self) -> u64 {
+        self.store.generation.0.lock().unwrap_or_else(PoisonError::into_inner).0
+    }
+
+    /// None also for a server without `INFO`, whose restarts cannot be detected.
+    async fn restart(&self) -> Result<Option<Restart>, BackendError> {
+        if self.generation() == 0 {
+            return Ok(None);
+        }
+        // Before `INFO`: a restart between the two must not pair the earlier process with a later key.
+        let admitted = self.read(OP, 0, redis::cmd("GET").arg(self.admitted_key())).await?;
+        let admitted: Option<String> =
+            redis::from_redis_value(admitted).map_err(|_| strange(OP, Does::Read))?;
+        let info = self.info().await?;
+        let Some(run_id) = field(&info, "run_id") else { return Ok(None) };
+        if admitted.as_ref().is_some_and(|admitted| admitted.trim_end_matches(DURABLE) == run_id) {
+            return Ok(None);
+        }
+        let is_durable = self.is_durable(&info).await;
+        if admitted.is_none_or(|admitted| is_durable && admitted.ends_with(DURABLE)) {
+            return self.write_admitted(run_id, is_durable).await.map(|()| None);
+        }
+        let seconds = field(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse::<u64>().ok());
+        // The server subtracts whole seconds, which can add almost one.
+        let uptime =
+            seconds.filter(|_| !was_promoted(&info)).map(|s| Duration::from_secs(s.saturating_sub(1)));
+        Ok(Some(Restart::new(run_id, uptime)))
+    }
+
+    async fn admit(&self, restart: &Restart) -> Result<(), BackendError> {
+        let info = self.info().await?;
+        if field(&info, "run_id") != Some(&restart.process) {
+            return Ok(());
+        }
+        self.write_admitted(&restart.process, self.is_durable(&info).await).await
     }
 }

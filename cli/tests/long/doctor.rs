@@ -412,14 +412,15 @@ mod postgres {
 #[test]
 fn a_quorum_works_beside_a_broken_node_and_says_which() {
     let bench = Bench::new();
-    let servers = [(); 4].map(|()| RedisServer::plain().expect("a server"));
+    let servers = [(); 4].map(|()| sound().start().expect("a server"));
     let url = format!("redis+quorum://{}", servers.each_ref().map(|s| s.addr().to_string()).join(","));
     let run = || finish(bench.program().args(["--store", &url, "run", "--wait", "60s", "j", "true"]));
-    doctor(&bench, &url, &[]).assert("four nodes", "LH602", 0);
+    let found = doctor(&bench, &url, &[]);
+    assert!(found.ids == ["LH602", "LH603"] && found.ran.code == 0, "{found:?}");
 
     servers[1].must(["FLUSHALL"]);
     let found = doctor(&bench, &url, &[]);
-    assert_eq!(found.ids, ["LH601", "LH602"], "{found:?}");
+    assert_eq!(found.ids, ["LH601", "LH602", "LH603"], "{found:?}");
     assert!(found.ran.code == 1 && found.ran.stdout.contains("node 2 of 4"), "{found:?}");
 
     servers[1].must(["CONFIG", "SET", "requirepass", "unknown"]);

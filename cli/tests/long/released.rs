@@ -105,7 +105,7 @@ fn check(commit: &str, url: &str) {
     }
     contend(&old, &new);
     gets_a_turn(&old, &new);
-    // A quorum cannot be migrated.
+    // The releases cannot migrate a quorum.
     if commit != FIRST && !url.contains("quorum:") {
         finishes_migration(&old, &new, token);
     }

@@ -7,3 +7,4 @@ mod any_store;
 mod conformance;
 mod etcd;
 mod migration_page;
+mod quorum;

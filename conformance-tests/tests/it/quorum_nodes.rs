@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use leasehold_conformance::fixtures::until;
 use leasehold_conformance::{Fate, Faulty, Op};
+use leasehold_core::migrate::Movable;
 use leasehold_core::quorum::Member;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Clock, Effect, ErrorKind, Facets, Grant,
-    Inspection, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, ManualClock, MemoryBackend, OwnerId,
-    Profile, QuorumBackend, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, TokenSource,
-    Wait, Waiter, Watchdog, async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, Clock, Effect, ErrorKind, Facets, Fenced,
+    FencedStore, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, ManualClock,
+    MemoryBackend, OwnerId, Profile, QuorumBackend, ReleaseRequest, Released, RenewAnswer, Renewal, Settings,
+    Token, TokenSource, Wait, Waiter, Watchdog, async_trait,
 };
 
 const TTL: Duration = Duration::from_secs(30);
@@ -519,7 +520,7 @@ async fn what_cannot_vote_is_refused() {
     // Two of three have forgotten: who holds what is not known any more.
     let member = store();
     member.raise_epoch().await.expect("in memory");
-    assert_eq!(refused(join(vec![member, store(), store()]).await), ErrorKind::TokenRegression);
+    assert_eq!(refused(join(vec![member, store(), store()]).await), ErrorKind::Unavailable);
     assert!(join(vec![store(), store(), store(), store()]).await.is_ok(), "an even number is allowed");
 }
 
@@ -582,4 +583,45 @@ async fn a_renewal_beside_its_release_releases_nothing() {
     assert!(matches!(renewed[..], [Ok(RenewAnswer::Lost(_))]), "the danger: {renewed:?}");
     assert!(matches!(released, Ok(Released::Released)), "{released:?}");
     assert!(cluster.try_for(&quorum, "job").await.is_none(), "the name was to stay taken");
+}
+
+/// A migration seals its source, writes its record there, and may reopen it. A coordinator can die between two nodes.
+#[tokio::test]
+async fn a_sealed_quorum_grants_nothing_and_keeps_its_values_writable() {
+    let cluster = Cluster::new(0);
+    let stores = [(); 3].map(|()| MemoryBackend::new(cluster.context.clone()));
+    let connect = async || {
+        let stores = stores.iter().map(|store| Arc::new(store.shared_with(cluster.context.clone())) as _);
+        QuorumBackend::connect(stores.collect(), MAX_TTL, cluster.context.clone())
+            .await
+            .expect("all nodes answer")
+    };
+    let (quorum, name) = (connect().await, "record".parse::<LeaseName>().expect("legal"));
+    let write = async |quorum: &QuorumBackend, value: &[u8]| {
+        assert_eq!(quorum.put(&name, "k", value, Token::FIRST).await.expect("written"), Fenced::Accepted);
+        assert_eq!(quorum.get(&name, "k").await.expect("read").expect("there").value, value);
+    };
+    let held = cluster.try_for(&quorum, "held").await.expect("it is free");
+    let seal = Token::from_parts(2, Token::NATIVE_MAX).expect("legal");
+    write(&quorum, b"open").await;
+
+    stores[0].raise_floor(None, seal).await.expect("in memory");
+    write(&quorum, b"one node is sealed").await;
+
+    quorum.raise_floor(None, seal).await.expect("sealed");
+    let late = connect().await;
+    let refused = late.acquire(&cluster.request("job")).await.expect_err("sealed");
+    assert_eq!(refused.kind(), ErrorKind::TokenRegression, "{refused}");
+    assert_eq!(late.epoch().await.expect("read"), 2);
+    assert_eq!(
+        late.inspect(&held.name).await.expect("read").holder().map(|holder| holder.token),
+        Some(held.token)
+    );
+    let renewed = quorum.renew(&[Renewal::new(held.claim(), TTL, cluster.context.now())]).await;
+    assert!(matches!(renewed[..], [Ok(RenewAnswer::Renewed { .. })]), "{renewed:?}");
+    write(&late, b"sealed").await;
+
+    late.raise_floor(None, Token::from_parts(3, 0).expect("legal")).await.expect("reopened");
+    assert_eq!(cluster.try_for(&quorum, "job").await.expect("it is free").token.epoch(), 3);
+    write(&quorum, b"reopened").await;
 }

@@ -10,7 +10,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::backend::QuorumBackend;
-use super::decide::{majority, remembers};
+use super::decide::majority;
+use super::fenced::floor_of;
+use super::movable::is_seal;
 use super::nodes::{NAME, Nodes, STRAGGLERS};
 use super::quarantine::PATIENCE;
 use super::view;
@@ -66,7 +68,7 @@ impl LeaseAdmin for QuorumBackend {
             self.nodes.context.sleep_until(now + STRAGGLERS * 2_u32.pow(looks)).await;
         }
         let message =
-            "the nodes do not agree who holds the name: somebody is just coming or leaving. Ask again";
+            "the nodes disagree on the holder, because the lease is being acquired or released: retry";
         Err(BackendError::new(ErrorKind::Unavailable, effect, NAME, OP, message).with_name(&request.name))
     }
 
@@ -80,14 +82,7 @@ impl LeaseAdmin for QuorumBackend {
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "raise_epoch";
         self.refuse_closed(OP)?;
-        let said = self.nodes.of_majority(OP, None, self.nodes.highest().await)?;
-        let epoch = self.nodes.epoch;
-        let members = || said.iter().flatten().filter(move |token| remembers(**token, epoch));
-        let (Some(highest), true) = (members().max(), members().count() >= majority(self.nodes.stores.len()))
-        else {
-            return Err(self.nodes.no_majority(OP, None, &[]));
-        };
-        let epoch = highest.epoch() + 1;
+        let epoch = self.nodes.epoch(OP).await? + 1;
         let floor = Token::from_parts(epoch, 0).map_err(|e| {
             // why: no floor was raised.
             BackendError::new(ErrorKind::TokenRegression, Effect::None, NAME, OP, e.to_string())
@@ -128,30 +123,45 @@ enum Forced {
 impl Nodes {
     /// A piece of the list, and where the next one begins.
     async fn list(
-        &self,
+        self: &Arc<Self>,
         prefix: &str,
         page: &Page,
     ) -> Result<(Vec<Inspection>, Option<LeaseName>), BackendError> {
         let asked = Arc::new((prefix.to_owned(), page.clone()));
-        let said = self.ask_all(1, |store| {
-            let asked = Arc::clone(&asked);
-            async move { admin(&*store, "list")?.list(&asked.0, &asked.1).await }
-        });
-        let lists = self.of_majority("list", None, said.await)?;
+        let list_at = |node, store: Arc<dyn LeaseBackend>| {
+            let (nodes, asked) = (Arc::clone(self), Arc::clone(&asked));
+            async move {
+                let is_sealed = is_seal(floor_of(&*store).await?);
+                let list = admin(&*store, "list")?.list(&asked.0, &asked.1).await?;
+                nodes.check_member(node).await?;
+                Ok((is_sealed, list))
+            }
+        };
+        let said = self
+            .ask_until(1, list_at, |said| said.iter().flatten().flatten().any(|(is_sealed, _)| *is_sealed));
+        let (sealed, lists): (Vec<bool>, _) = self.of_readers("list", said.await)?.into_iter().unzip();
+        self.refuse_unclear_seal("list", sealed.into_iter())?;
         Ok(view::listed(lists, page.limit, self.stores.len()))
     }
 
     /// Raises the floor of all names at a majority of members.
     async fn raise(self: &Arc<Self>, op: &'static str, floor: Token) -> Result<(), BackendError> {
-        let said = self.ask_each(1, |node, _| {
+        let raise_at = |node, _| {
             let nodes = Arc::clone(self);
             async move { nodes.raise_at(node, floor).await }
-        });
-        self.of_majority(op, None, said.await).map(drop)
+        };
+        // Slow nodes are awaited: the process may exit next.
+        self.of_majority(op, None, self.ask_until(1, raise_at, |_| true).await).map(drop)
+    }
+
+    /// The highest epoch at a majority of members.
+    pub(super) async fn epoch(self: &Arc<Self>, op: &'static str) -> Result<u64, BackendError> {
+        let highest = self.of_readers(op, self.highest().await)?;
+        Ok(highest.into_iter().flatten().map(Token::epoch).max().unwrap_or_default())
     }
 
     /// Ends the grant if the holder's token is the one that is asked for.
-    async fn force_release(&self, request: &ForceRelease) -> Result<Forced, BackendError> {
+    async fn force_release(self: &Arc<Self>, request: &ForceRelease) -> Result<Forced, BackendError> {
         const OP: &str = "force_release";
         let (name, count) = (&request.name, self.stores.len());
         let said = self.inspect(name).await;
@@ -178,7 +188,7 @@ impl Nodes {
                     }
                     view::Has::Nothing => Ok(Released::AlreadyReleased),
                     view::Has::Unknown => {
-                        let message = "this node did not tell who holds the name";
+                        let message = "this node did not report the holder";
                         // why: it is not asked to release anything.
                         Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, OP, message))
                     }

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use super::ballot::Desk;
 use super::nodes::{NAME, Nodes};
 use super::quarantine::Quarantine;
-use super::{join, view};
+use super::{identity, join, movable, view};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Effect, ErrorKind, Expiry,
     Facets, Finding, Inspection, LeaseBackend, LeaseName, PollWaiter, Profile, ReleaseRequest, Released,
@@ -19,19 +19,20 @@ use crate::{
 
 /// Leases on a majority of independent stores: any minority of them may fail.
 ///
-/// See the [module](super) for the protocol, and for what it needs of its nodes.
+/// See the [module](super) for the protocol and its requirements.
 ///
 /// # Contract
-/// * A name is held while a majority of the nodes holds it. No node is waited for that a majority can do without.
+/// * A name is held while a majority of the nodes holds it. No call waits for a node that the majority does not need.
 /// * Tokens increase from grant to grant, whichever nodes have granted them.
-/// * An owner that asks again may get a larger token, if it uses another client or nodes have failed since.
-/// * A node that has lost its data does not count until the longest ttl has passed since it was found out.
+/// * An owner that acquires again may get a larger token, if it uses another client or nodes have failed since.
+/// * A node that may have lost data does not vote until `max_ttl` has passed.
 /// * The fenced values of one name have at most 1 MiB together.
 /// * Permits and shared leases are not offered.
 #[derive(Debug)]
 pub struct QuorumBackend {
     pub(super) nodes: Arc<Nodes>,
     pub(super) found_at_connect: Vec<Finding>,
+    pub(super) is_pinned: bool,
     desk: Desk,
     profile: Profile,
     is_closed: AtomicBool,
@@ -41,23 +42,22 @@ pub struct QuorumBackend {
 const NODES_MIN: usize = 3;
 
 impl QuorumBackend {
-    /// The longest ttl, lock delay included, where nobody says otherwise.
+    /// The default of the longest TTL, lock delay included.
     pub const MAX_TTL: Duration = Duration::from_secs(600);
 
-    /// Joins the quorum of `stores`, or founds it: that needs an answer of every one of them, later a majority will do.
-    /// An even number is allowed, and survives no more losses than one node less.
+    /// Joins the quorum of `stores`, or founds it if they are all empty. Founding needs every node, and later a majority is
+    /// enough. Prefer [`QuorumBackend::connect_pinned`] once the quorum exists.
     ///
-    /// No lease may be asked for that is longer than `max_ttl`, lock delay included: so long a node that has lost its data is
-    /// kept out. The first client fixes it, and the number of nodes, for all later ones.
+    /// `max_ttl` bounds every lease, lock delay included, and is the length of a node's quarantine. The founder fixes it, and
+    /// the number of nodes, for all clients.
     ///
     /// # Errors
     /// With no effect on any lease:
-    /// * `ConfigInvalid` for fewer than three nodes, where two of them are one store or belong to different quorums,
-    ///   for another number of nodes or another `max_ttl` than the first client had,
-    ///   and for a `max_ttl` that a node cannot keep a name for four times over;
+    /// * `ConfigInvalid` for fewer than three nodes, for two that are one store or belong to different quorums, for another
+    ///   number of nodes or `max_ttl` than the founder's, for a `max_ttl` above a fifth of a node's longest TTL, and when
+    ///   founding on a node with held names;
     /// * `Unsupported` for a store that numbers its grants itself, or keeps them by a session;
-    /// * `Unavailable`, or the nodes' own kind, when too few of them answer;
-    /// * `TokenRegression` when a majority has lost its data.
+    /// * `Unavailable`, or the nodes' own kind, when no majority responds or a majority is in quarantine.
     ///
     /// # Cancel safety
     /// Dropped, a quorum may have been founded. No lease is touched.
@@ -66,14 +66,78 @@ impl QuorumBackend {
         max_ttl: Duration,
         context: BackendContext,
     ) -> Result<Self, BackendError> {
+        Self::join(stores, None, max_ttl, context).await
+    }
+
+    /// Joins the quorum that has this [`id`](QuorumBackend::id). Never founds one, so neither wrong addresses nor emptied
+    /// nodes can create a second quorum next to the first.
+    ///
+    /// # Errors
+    /// As [`QuorumBackend::connect`]; `ConfigInvalid` for a malformed `id` and for nodes of another quorum; `Unavailable` if all
+    /// nodes are empty.
+    ///
+    /// # Cancel safety
+    /// Dropped, no lease is touched.
+    pub async fn connect_pinned(
+        stores: Vec<Arc<dyn LeaseBackend>>,
+        id: &str,
+        max_ttl: Duration,
+        context: BackendContext,
+    ) -> Result<Self, BackendError> {
+        if id.len() != identity::PIN_DIGITS || !id.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+            let message = format!(
+                "the ID of a quorum has {} hexadecimal digits: copy the URL that `leasehold init` prints",
+                identity::PIN_DIGITS
+            );
+            // why: nothing was sent.
+            return Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, NAME, "connect", message));
+        }
+        Self::join(stores, Some(&id.to_ascii_lowercase()), max_ttl, context).await
+    }
+
+    /// The quorum's ID for [`QuorumBackend::connect_pinned`]. A quorum that has none receives one.
+    ///
+    /// # Errors
+    /// `Unavailable`, or the nodes' own kind, when no majority responds; `Unsupported` if the nodes keep no fenced values.
+    ///
+    /// # Cancel safety
+    /// Dropped, some nodes may have received the ID.
+    pub async fn id(&self) -> Result<String, BackendError> {
+        const OP: &str = "id";
+        self.refuse_closed(OP)?;
+        let nodes = &self.nodes;
+        if !nodes.keeps_values() {
+            let message = "these nodes keep no fenced values, in which a quorum's ID is stored";
+            // why: nothing was sent.
+            return Err(BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, OP, message));
+        }
+        let read = |_, store: Arc<dyn LeaseBackend>| async move { identity::read(&*store).await };
+        let ids = nodes.of_readers(OP, nodes.ask_until(1, read, |_| true).await)?;
+        let new = || identity::new_id(&identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl));
+        let id = identity::commonest(&ids).cloned().unwrap_or_else(new);
+        let said = nodes.ask_all(1, |store| {
+            let id = id.clone();
+            async move { identity::write(&*store, &id).await }
+        });
+        nodes.of_majority(OP, None, said.await)?;
+        Ok(identity::pin(&id).to_owned())
+    }
+
+    async fn join(
+        stores: Vec<Arc<dyn LeaseBackend>>,
+        pin: Option<&str>,
+        max_ttl: Duration,
+        context: BackendContext,
+    ) -> Result<Self, BackendError> {
         let profile = profile(&stores, max_ttl)?;
         if stores.len().is_multiple_of(2) {
             crate::events::even_quorum(NAME, stores.len());
         }
-        let (nodes, found_at_connect) = join::join(stores, context, profile.margin, max_ttl).await?;
+        let (nodes, found_at_connect) = join::join(stores, pin, context, profile.margin, max_ttl).await?;
         Ok(QuorumBackend {
-            nodes: Arc::new(nodes),
+            nodes,
             found_at_connect,
+            is_pinned: pin.is_some(),
             desk: Desk::default(),
             profile,
             is_closed: AtomicBool::new(false),
@@ -97,7 +161,7 @@ impl QuorumBackend {
         if keep_for.is_zero() || self.profile.keep_for == Declared::Yes {
             return Ok(());
         }
-        let message = "not every node keeps a name taken after its release; nothing was released. Release it at once, or let it run out";
+        let message = "not every node keeps a name taken after its release; nothing was released. Release it at once, or let it expire";
         // why: nobody has been asked.
         Err(BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, op, message).with_name(name))
     }
@@ -138,7 +202,7 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
     let (ttl_min, margin) = (longest(|p| p.ttl_min), longest(|p| p.margin));
     if max_ttl < ttl_min || Quarantine::record_lasts(max_ttl, margin) > kept_max {
         let message = format!(
-            "the longest ttl of a quorum cannot be {max_ttl:?} on these nodes: choose one between {ttl_min:?} and {:?}",
+            "max_ttl, the longest ttl of a quorum, cannot be {max_ttl:?} on these nodes: choose one between {ttl_min:?} and {:?}",
             kept_max / 5
         );
         return refuse(ErrorKind::ConfigInvalid, message);
@@ -209,6 +273,7 @@ impl LeaseBackend for QuorumBackend {
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         self.refuse_closed("inspect")?;
         let seen = self.nodes.of_majority("inspect", Some(name), self.nodes.inspect(name).await)?;
+        self.nodes.refuse_unclear_seal("inspect", seen.iter().map(movable::shows_seal))?;
         Ok(view::inspection(name, seen, self.nodes.stores.len()))
     }
 
@@ -219,8 +284,15 @@ impl LeaseBackend for QuorumBackend {
     }
 
     fn facets(&self) -> Facets<'_> {
-        let fenced = self.nodes.keeps_values().then_some(self as _);
-        Facets { admin: Some(self), examine: Some(self), fenced, ..Facets::default() }
+        let keeps_values = self.nodes.keeps_values();
+        Facets {
+            admin: Some(self),
+            examine: Some(self),
+            fenced: keeps_values.then_some(self as _),
+            movable: keeps_values.then_some(self as _),
+            audit: self.nodes.keeps_audit_log().then_some(self as _),
+            ..Facets::default()
+        }
     }
 
     async fn close(&self) {

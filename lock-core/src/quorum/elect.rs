@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::ballot::Held;
 use super::decide::{Choice, Vote, choose, is_unsurpassed, majority};
+use super::movable::blocks_majority;
 use super::nodes::{Answers, DECIDING_AWAITED, NAME, Nodes, STRAGGLERS, is_free};
 use super::view;
 use crate::{
@@ -113,6 +114,8 @@ impl Election<'_> {
             match choice {
                 Choice::Grant(token) => {
                     if let Some(grant) = self.grant(token) {
+                        // These have missed the reopening of the quorum.
+                        self.sealed().for_each(|node| nodes.look_after(node));
                         return Ok(Attempt::Granted(grant));
                     }
                 }
@@ -120,7 +123,7 @@ impl Election<'_> {
                     let now = nodes.context.now();
                     let patience = now.since(request.sent_at).max(STRAGGLERS);
                     let mut told_until = *told_until.get_or_insert(now + patience);
-                    if self.awaits_holder() {
+                    if self.awaits_holder() || self.awaits_seal() {
                         told_until = told_until + deciding;
                     }
                     if now >= told_until || !self.votes.contains(&Vote::Awaited) {
@@ -173,7 +176,7 @@ impl Election<'_> {
                 Some((node, said)) => self.hear(node, said),
                 None if nodes.context.now() < until => {
                     self.take_back();
-                    let message = "the watchdog has stopped: nobody is left to ask the nodes";
+                    let message = "the watchdog has stopped: no request was completed";
                     return Err(self.error(ErrorKind::Closed, Effect::Unknown, message));
                 }
                 None => {}
@@ -214,6 +217,20 @@ impl Election<'_> {
     fn awaits_holder(&self) -> bool {
         let has_vote = self.votes.iter().any(|vote| matches!(vote, Vote::Mine { .. }));
         !has_vote && view::tokens_differ(&self.seen, self.votes.len())
+    }
+
+    /// The nodes that have no token left.
+    fn sealed(&self) -> impl Iterator<Item = usize> {
+        self.errors
+            .iter()
+            .filter(|(_, error)| error.kind() == ErrorKind::TokenRegression)
+            .map(|(node, _)| *node)
+    }
+
+    /// Whether the remaining nodes decide if the quorum is sealed or only unavailable.
+    fn awaits_seal(&self) -> bool {
+        let sealed = self.sealed().count();
+        sealed > 0 && !blocks_majority(sealed, self.votes.len())
     }
 
     fn hear(&mut self, node: usize, said: Said) {
@@ -283,13 +300,17 @@ impl Election<'_> {
     fn failed(self) -> BackendError {
         let error = self.nodes.no_majority("acquire", Some(&self.request.name), &self.errors);
         let is_free = self.votes.iter().zip(&self.free).all(|(vote, free)| *free && *vote != Vote::Awaited);
+        if !is_free && error.kind() == ErrorKind::TokenRegression {
+            // No retry can use the votes of unsealed nodes.
+            self.take_back();
+        }
         if is_free { error } else { error.with_unknown_effect() }
     }
 
     fn too_late(self) -> BackendError {
         self.take_back();
         let message = format!(
-            "no majority of the {} nodes has granted the name within its ttl of {:?}; what some have granted is given back",
+            "no majority of the {} nodes has granted the name within its TTL of {:?}; the votes were released",
             self.votes.len(),
             self.request.store_ttl
         );

@@ -1,16 +1,17 @@
 //! What `leasehold doctor` says of a quorum. It works while a minority is out, so nothing else would tell an operator.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 
 use super::backend::QuorumBackend;
-use super::fenced::floor_of;
-use crate::{BackendError, Diagnosis, Examine, Finding, Severity};
+use crate::{BackendError, Diagnosis, Examine, Finding, LeaseBackend, Severity};
 
 pub(super) static NODE_OUT: Diagnosis = Diagnosis::new(
     "LH601",
     Severity::Warning,
     "A node of the quorum does not vote. Leases work, and the quorum tolerates one failure fewer.",
-    "Repair or replace the node. One that has lost its data is readmitted by the first client after max_ttl.",
+    "Repair or replace the node. One that has restarted or lost its data is readmitted by the first client after max_ttl.",
 );
 static EVEN: Diagnosis = Diagnosis::new(
     "LH602",
@@ -19,26 +20,64 @@ static EVEN: Diagnosis = Diagnosis::new(
     "Use three or five nodes.",
 );
 
-/// Everything that a quorum can find wrong with its set-up.
-pub static DIAGNOSES: &[&Diagnosis] = &[&NODE_OUT, &EVEN];
+pub(super) static NOT_PINNED: Diagnosis = Diagnosis::new(
+    "LH603",
+    Severity::Note,
+    "The URL does not pin the quorum's identity. After a typo, or when all nodes restart empty, a client founds a second quorum.",
+    "Run `leasehold init`, and give all clients the URL that it prints.",
+);
+
+/// Everything that a quorum can find wrong with its deployment.
+pub static DIAGNOSES: &[&Diagnosis] = &[&NODE_OUT, &EVEN, &NOT_PINNED];
+
+/// The findings of the nodes, each once, with the numbers of the nodes that have it.
+fn merged(of_nodes: Vec<(usize, Finding)>) -> impl Iterator<Item = Finding> {
+    let mut found: Vec<(Finding, Vec<String>)> = Vec::new();
+    for (node, new) in of_nodes {
+        let is_same =
+            |known: &Finding| (known.diagnosis.id, &known.detail) == (new.diagnosis.id, &new.detail);
+        match found.iter_mut().find(|(known, _)| is_same(known)) {
+            Some((_, nodes)) => nodes.push(node.to_string()),
+            None => found.push((new, vec![node.to_string()])),
+        }
+    }
+    found.into_iter().map(|(finding, nodes)| {
+        let plural = if nodes.len() == 1 { "" } else { "s" };
+        finding.diagnosis.found(format!("node{plural} {}: {}", nodes.join(", "), finding.detail))
+    })
+}
 
 #[async_trait]
 impl Examine for QuorumBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         self.refuse_closed("examine")?;
-        let said = self.nodes.ask_until(1, |_, store| async move { floor_of(&*store).await }, |_| true).await;
-        let count = said.len();
-        let out = (1..).zip(said).filter_map(|(node, said)| {
+        let examine = |node, store: Arc<dyn LeaseBackend>| {
+            let nodes = Arc::clone(&self.nodes);
+            async move {
+                let findings = match store.facets().examine {
+                    Some(examine) => examine.examine().await?,
+                    None => Vec::new(),
+                };
+                Ok((nodes.check_member(node).await.err(), findings))
+            }
+        };
+        let said = self.nodes.ask_until(1, examine, |_| true).await;
+        let (count, mut found, mut of_nodes) = (said.len(), Vec::new(), Vec::new());
+        for (node, said) in (1..).zip(said) {
             let why = match said {
-                None => "it does not answer".to_owned(),
-                Some(floor) => {
-                    let member = floor.and_then(|floor| self.nodes.refuse_forgetful(floor));
-                    member.err()?.message().to_owned()
+                None => Some("it does not respond".to_owned()),
+                Some(Err(error)) => Some(error.message().to_owned()),
+                Some(Ok((out, findings))) => {
+                    of_nodes.extend(findings.into_iter().map(|finding| (node, finding)));
+                    out.map(|error| error.message().to_owned())
                 }
             };
-            Some(NODE_OUT.found(format!("node {node} of {count}: {why}")))
-        });
-        Ok(out.chain(count.is_multiple_of(2).then(|| EVEN.found(format!("{count} nodes")))).collect())
+            found.extend(why.map(|why| NODE_OUT.found(format!("node {node} of {count}: {why}"))));
+        }
+        found.extend(count.is_multiple_of(2).then(|| EVEN.found(format!("{count} nodes"))));
+        found.extend((!self.is_pinned).then(|| NOT_PINNED.found("the URL has no quorum_id")));
+        found.extend(merged(of_nodes));
+        Ok(found)
     }
 
     fn found_at_connect(&self) -> &[Finding] {

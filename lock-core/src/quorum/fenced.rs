@@ -9,6 +9,9 @@
 //!
 //! A read returns what a majority stores under one round. If there is no such majority, it runs a round without a change.
 //!
+//! A sealed quorum grants no internal lease, but a migration still writes its record there. Rounds are then *drawn*: above the
+//! last one, with random low bits, in a range that no clock reaches. The leases of a later epoch outnumber them again.
+//!
 //! # What can go wrong, and where it is handled
 //! * A writer stalls beyond its internal lease: the promises of the next round refuse it.
 //! * A write reaches a minority: the next round adopts it or discards it for good. It cannot appear after a later
@@ -27,7 +30,8 @@ use super::backend::QuorumBackend;
 use super::ballot::Desk;
 use super::decide::majority;
 use super::identity;
-use super::nodes::{NAME, Nodes};
+use super::movable::{is_seal, names_on};
+use super::nodes::{NAME, Nodes, Said};
 use super::snapshot::{self, Replica, Snapshot, Versioned};
 use super::view::{RESERVED, reserved};
 use crate::{
@@ -46,6 +50,12 @@ const STRIPES: u32 = 251;
 const RESTORED_AT_ONCE: usize = 16;
 /// Under this key a node records in which quarantine a name was restored.
 const RESTORED: &str = "quorum/restored";
+/// Drawn rounds begin at this native part, which clocks reach in 2077.
+const DRAWN_MIN: u64 = 3 << 50;
+/// Two writers that race for one name draw the same round once in 2^28 times. Leaves four million rounds for each name.
+const DRAWN_BITS: u32 = 28;
+/// The longest backoff of a writer whose drawn round was overtaken.
+const DRAWN_BACKOFF_MS: u64 = 20;
 
 #[derive(Clone, Copy)]
 enum Change<'a> {
@@ -99,6 +109,27 @@ fn unchanged(cause: BackendError) -> BackendError {
     error(cause.kind(), cause.message()).with_source(cause)
 }
 
+/// Whether a round has failed for a passing reason, and a repetition cannot apply its change twice.
+fn is_repeatable(result: &Result<Committed, BackendError>, change: Option<(Change<'_>, Token)>) -> bool {
+    result.as_ref().is_err_and(|e| {
+        let is_passing = matches!(e.kind(), ErrorKind::Unavailable | ErrorKind::TokenRegression);
+        is_passing && (e.effect() == Effect::None || change.is_none())
+    })
+}
+
+/// A drawn round above `highest`.
+fn draw(highest: Token) -> Result<Token, BackendError> {
+    let counter = (highest.native().max(DRAWN_MIN) >> DRAWN_BITS) + 1;
+    let round = Token::from_parts(highest.epoch(), counter << DRAWN_BITS | fastrand::u64(..1 << DRAWN_BITS));
+    round.map_err(|_| error(ErrorKind::Other, "this sealed quorum accepts no more writes under this name"))
+}
+
+/// The place of the copy that a majority stores.
+fn committed<'a>(copies: impl Iterator<Item = &'a Versioned> + Clone, nodes: usize) -> Option<usize> {
+    let stored_by = |round| copies.clone().filter(|(other, _)| *other == round).count();
+    copies.clone().position(|(round, _)| stored_by(*round) >= majority(nodes))
+}
+
 impl Nodes {
     /// Whether enough nodes keep fenced values.
     pub(super) fn keeps_values(&self) -> bool {
@@ -113,20 +144,19 @@ impl Nodes {
     }
 
     /// Runs `call` between two checks of the node's epoch: it may be readmitted, or lose its data, during the call.
-    async fn as_member<T>(
+    pub(super) async fn as_member<T>(
         self: &Arc<Self>,
         node: usize,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, BackendError> {
-        self.check_epoch(node).await?;
+        self.check_member(node).await?;
         let answer = call.await?;
-        self.check_epoch(node).await?;
+        self.check_member(node).await?;
         Ok(answer)
     }
 
-    async fn check_epoch(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
-        let floor = floor_of(&*self.stores[node]).await?;
-        self.refuse_forgetful(floor).inspect_err(|_| self.look_after(node))
+    pub(super) async fn check_member(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
+        self.refuse_outsider(node, floor_of(&*self.stores[node]).await?).await
     }
 
     /// Refuses answers so old that their node may have lost its data and been readmitted since.
@@ -134,7 +164,7 @@ impl Nodes {
         if self.context.now().since(began) < self.quarantine.max_ttl {
             return Ok(());
         }
-        Err(error(ErrorKind::Timeout, "the nodes took longer than the quorum's longest ttl: retry"))
+        Err(error(ErrorKind::Timeout, "the nodes took longer than the quorum's max_ttl: retry"))
     }
 
     /// The snapshots of a majority, each read after its node has promised `round`, if one is given.
@@ -143,7 +173,7 @@ impl Nodes {
         name: &LeaseName,
         round: Option<Token>,
     ) -> Result<Vec<Versioned>, BackendError> {
-        let said = self.ask_each(1, |node, _| {
+        let load_at = |node, _| {
             let (nodes, name) = (Arc::clone(self), name.clone());
             async move {
                 let replica = nodes.replica(node, &name)?;
@@ -155,18 +185,20 @@ impl Nodes {
                 };
                 nodes.as_member(node, load).await
             }
-        });
-        self.of_majority(OP, Some(name), said.await).map_err(unchanged)
+        };
+        // A slow node may spare a reader its own round, which would wait for the lease of a dead writer.
+        let is_ambiguous: fn(&Said<Versioned>) -> bool = match round {
+            None => |said| committed(said.iter().flatten().flatten(), said.len()).is_none(),
+            Some(_) => |_| false,
+        };
+        self.of_majority(OP, Some(name), self.ask_until(1, load_at, is_ambiguous).await).map_err(unchanged)
     }
 
     async fn read(self: &Arc<Self>, name: &LeaseName) -> Result<Snapshot, BackendError> {
         let began = self.context.now();
         let mut copies = self.load(name, None).await?;
         self.refuse_outdated(began)?;
-        let is_committed = |(round, _): &Versioned| {
-            copies.iter().filter(|(other, _)| other == round).count() >= majority(self.stores.len())
-        };
-        match copies.iter().position(is_committed) {
+        match committed(copies.iter(), self.stores.len()) {
             Some(at) => Ok(copies.swap_remove(at).1),
             None => Ok(self.commit(name, None).await.map_err(unchanged)?.snapshot),
         }
@@ -188,7 +220,7 @@ impl Nodes {
         while self.context.now() < give_up {
             let request = AcquireRequest::new(lease.clone(), OwnerId::random(), ttl, self.context.now());
             let held = desk.ask(request.owner, &request.holder_info, request.sent_at);
-            let committed = match self.elect(&request, &held).await {
+            let mut committed = match self.elect(&request, &held).await {
                 Ok(Attempt::Granted(grant)) => self.round(name, grant.token, change).await,
                 Ok(Attempt::Held(seen)) => {
                     waiter.wait(&seen).await;
@@ -200,9 +232,36 @@ impl Nodes {
             let (held, _) = desk.leave(request.owner, now);
             // What is not released expires.
             drop(self.release(&ReleaseRequest::new(request.claim(), now), &held.ballot).await);
+            while is_repeatable(&committed, change)
+                && self.context.now() < give_up
+                && let Some(round) = self.drawn_round(name).await?
+            {
+                committed = self.round(name, round, change).await;
+                if is_repeatable(&committed, change) {
+                    let backoff = Duration::from_millis(fastrand::u64(1..=DRAWN_BACKOFF_MS));
+                    self.context.sleep_until(self.context.now() + backoff).await;
+                }
+            }
             return committed;
         }
         Err(error(ErrorKind::Timeout, "other writers kept the fenced values busy; nothing was written"))
+    }
+
+    /// The next round of a name if leases cannot number it: a node is sealed, or has promised a drawn round.
+    async fn drawn_round(self: &Arc<Self>, name: &LeaseName) -> Result<Option<Token>, BackendError> {
+        let said = self.ask_each(1, |node, store| {
+            let (nodes, name) = (Arc::clone(self), name.clone());
+            async move {
+                let floor = floor_of(&*store).await?;
+                nodes.refuse_outsider(node, floor).await?;
+                Ok((is_seal(floor), nodes.replica(node, &name)?.promised().await?))
+            }
+        });
+        // The caller's own error says more.
+        let Ok(seen) = self.of_majority(OP, Some(name), said.await) else { return Ok(None) };
+        let promised = seen.iter().map(|(_, promised)| *promised).max().unwrap_or(Token::FIRST);
+        let is_drawn = promised.native() >= DRAWN_MIN || seen.iter().any(|(is_sealed, _)| *is_sealed);
+        is_drawn.then(|| draw(promised)).transpose()
     }
 
     async fn round(
@@ -237,43 +296,57 @@ impl Nodes {
         Ok(Committed { round, snapshot, answer })
     }
 
-    /// Copies every register to a node at the end of the quarantine whose record has the token `record`. Any client
-    /// continues where another one stopped.
-    pub(super) async fn restore(self: &Arc<Self>, node: usize, record: Token) -> Result<(), BackendError> {
+    /// Copies every register to a node at the end of the quarantine that `marker` identifies. Any client continues where
+    /// another one stopped.
+    pub(super) async fn restore(self: &Arc<Self>, node: usize, marker: &[u8]) -> Result<(), BackendError> {
         let Some(store) = values_of(&*self.stores[node]) else { return Ok(()) };
         let said = self.ask_each(1, |other, store| {
             let nodes = Arc::clone(self);
-            async move {
-                let list = async {
-                    let Some(movable) = store.facets().movable else { return Ok(Default::default()) };
-                    Ok((
-                        movable.fenced_names().try_collect::<Vec<_>>().await?,
-                        identity::read(&*store).await?,
-                    ))
-                };
-                nodes.as_member(other, list).await
-            }
+            async move { nodes.as_member(other, identity::read(&*store)).await }
         });
-        let (names, ids): (Vec<Vec<LeaseName>>, Vec<Vec<String>>) =
-            self.of_majority(OP, None, said.await)?.into_iter().unzip();
-        for id in BTreeSet::from_iter(ids.concat()) {
+        for id in BTreeSet::from_iter(self.of_majority(OP, None, said.await)?.concat()) {
             identity::write(&*self.stores[node], &id).await?;
         }
-        let mut names = Vec::from_iter(BTreeSet::from_iter(names.concat()));
-        names.retain(|name| !name.as_str().starts_with(RESERVED));
+        let mut names = Vec::from_iter(self.fenced_names().await?);
         // Clients that restore at the same time share the work.
         fastrand::shuffle(&mut names);
-        let record = record.get().to_be_bytes();
         let restoring = futures_util::stream::iter(names).map(|name: LeaseName| async move {
-            if store.get(&name, RESTORED).await?.is_some_and(|found| found.value == record) {
+            if store.get(&name, RESTORED).await?.is_some_and(|found| found.value == marker) {
                 return Ok(());
             }
             let Committed { round, snapshot, .. } = self.commit(&name, None).await?;
             let replica = Replica { store, name: &name };
             replica.save(round, &snapshot.encode()).await?;
-            replica.put(RESTORED, &record, round).await
+            replica.put(RESTORED, marker, round).await
         });
         restoring.buffer_unordered(RESTORED_AT_ONCE).try_collect::<()>().await
+    }
+
+    /// Gives a node the newest copy of every register that any node has, without a round. Those were all proposed before, so
+    /// storing them once more is safe.
+    pub(super) async fn copy_newest(&self, node: usize) -> Result<(), BackendError> {
+        let Some(own) = values_of(&*self.stores[node]) else { return Ok(()) };
+        let mut names = BTreeSet::new();
+        for store in &self.stores {
+            names.extend(names_on(&**store).await?);
+        }
+        let copying = futures_util::stream::iter(names).map(|name: LeaseName| async move {
+            let mut newest = Versioned::default();
+            for store in self.stores.iter().filter_map(|store| values_of(&**store)) {
+                let copy = Replica { store, name: &name }.load().await?;
+                if copy.0 > newest.0 {
+                    newest = copy;
+                }
+            }
+            let replica = Replica { store: own, name: &name };
+            match newest {
+                (Some(round), snapshot) if round >= replica.promised().await? => {
+                    replica.save(round, &snapshot.encode()).await
+                }
+                _ => Ok(()),
+            }
+        });
+        copying.buffer_unordered(RESTORED_AT_ONCE).try_collect::<()>().await
     }
 }
 

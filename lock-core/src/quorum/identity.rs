@@ -4,6 +4,8 @@
 //! some may die halfway, so a node has a set of ids: two members belong to the same quorum if they share one. A node
 //! that is readmitted receives the ids of the others. A node without ids is not judged.
 //!
+//! A client that is *pinned* to an id never founds, and refuses nodes that do not have it.
+//!
 //! An id ends with the founder's terms: the number of nodes and the longest ttl. A client with other terms would count
 //! majorities that do not intersect, or readmit a node too early.
 
@@ -15,6 +17,8 @@ use crate::{BackendError, LeaseBackend, OwnerId, Token};
 
 /// The ids are the keys of this name's fenced values.
 const IDS: &str = "ids";
+/// Enough to tell quorums apart, and short enough for a URL.
+pub(super) const PIN_DIGITS: usize = 16;
 
 /// What all clients of a quorum have to agree on, as ids and messages write it. Nodes store this text: never reword it.
 pub(super) fn terms(nodes: usize, max_ttl: Duration) -> String {
@@ -23,6 +27,16 @@ pub(super) fn terms(nodes: usize, max_ttl: Duration) -> String {
 
 pub(super) fn new_id(terms: &str) -> String {
     format!("{}/{terms}", OwnerId::random().to_hex())
+}
+
+/// The part of an id that clients are pinned to.
+pub(super) fn pin(id: &str) -> &str {
+    id.get(..PIN_DIGITS).unwrap_or(id)
+}
+
+/// The id that most nodes have; the smallest of those.
+pub(super) fn commonest(ids: &[Vec<String>]) -> Option<&String> {
+    ids.iter().flatten().min_by_key(|id| (ids.iter().filter(|of_node| !of_node.contains(id)).count(), *id))
 }
 
 /// The terms that the quorum was founded with, if no founder had `ours`.

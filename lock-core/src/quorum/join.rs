@@ -7,14 +7,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::decide::{Membership, majority, membership};
-use super::examine::NODE_OUT;
+use futures_util::future::try_join_all;
+
+use super::decide::{Membership, majority, membership, remembers};
+use super::examine::{NODE_OUT, NOT_PINNED};
+use super::fenced::floor_of;
 use super::identity;
-use super::nodes::{NAME, Nodes, Said};
+use super::nodes::{MEMBER_EPOCH, NAME, Nodes, Said};
 use super::quarantine::{PATIENCE, Quarantine};
+use super::restart::Restarts;
+use super::view::RESERVED;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, Finding, LeaseBackend,
-    LeaseName, OwnerId, ReleaseRequest, Token,
+    LeaseName, OwnerId, Page, ReleaseRequest, Token,
 };
 
 /// What a node is asked for when somebody joins. Several, so that those who join do not meet.
@@ -32,25 +37,33 @@ const PROBED: [&str; 8] = [
 const TRIES: usize = 3 * PROBED.len();
 const PAUSE: Duration = Duration::from_millis(50);
 
-type Probe = (OwnerId, Attempt);
+enum Probe {
+    Asked(OwnerId, Attempt),
+    /// The node grants nothing; with its floor.
+    Sealed(Token),
+}
 
 fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     // why: names of leases are not touched here.
     BackendError::new(kind, Effect::None, NAME, "connect", message)
 }
 
-/// Asks the nodes who they are, and founds the quorum if nobody has. Also returns which nodes do not vote.
+/// Asks the nodes who they are, and founds the quorum if nobody has and the client has no `pin`. Also returns which nodes do not
+/// vote.
 pub(super) async fn join(
     stores: Vec<Arc<dyn LeaseBackend>>,
+    pin: Option<&str>,
     context: BackendContext,
     margin: Duration,
     max_ttl: Duration,
-) -> Result<(Nodes, Vec<Finding>), BackendError> {
-    let quarantine = Quarantine::new(stores.len(), max_ttl, margin);
-    let mut nodes = Nodes { stores, context, margin, epoch: 0, quarantine };
+) -> Result<(Arc<Nodes>, Vec<Finding>), BackendError> {
+    let (quarantine, restarts) =
+        (Quarantine::new(stores.len(), max_ttl, margin), Restarts::new(stores.len()));
+    let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts });
+    let (mut findings, mut has_readmitted) = (Vec::new(), false);
     let mut names = PROBED;
     fastrand::shuffle(&mut names);
-    let mut last = error(ErrorKind::Unavailable, "no node has answered");
+    let mut last = error(ErrorKind::Unavailable, "no node has responded");
     // Somebody else asked for the same name at the same time: the next name will do.
     let mut is_crossed = false;
     for (tried, name) in names.iter().cycle().take(TRIES).enumerate() {
@@ -61,42 +74,70 @@ pub(super) async fn join(
         let said = probe(&nodes, &name).await;
         give_back(&nodes, &name, &said);
         refuse_twins(&said)?;
-        is_crossed = said.iter().any(|said| matches!(said, Some(Ok((_, Attempt::Held(_))))));
+        is_crossed = said.iter().any(|said| matches!(said, Some(Ok(Probe::Asked(_, Attempt::Held(_))))));
         let epochs: Vec<Option<u64>> = said.iter().map(epoch).collect();
         match membership(&epochs) {
-            Membership::Of(epoch) => {
-                nodes.epoch = epoch;
-                refuse_foreign(&nodes, &epochs).await?;
-                return Ok((nodes, not_voting(&said, epoch)));
+            Membership::Of(_) => {
+                check_identity(&nodes, pin, &epochs).await?;
+                findings.extend(not_voting(&said));
+                return Ok((nodes, findings));
             }
+            Membership::New if pin.is_some() => return Err(vanished()),
             Membership::New => {
                 found(&nodes, &name).await?;
-                is_crossed = true;
+                let founded = "these nodes were empty, so a new quorum was founded on them. Run `leasehold init`, and give all clients the URL that it prints";
+                (findings, is_crossed) = (vec![NOT_PINNED.found(founded)], true);
             }
             Membership::Partial => last = partial(&epochs),
-            Membership::Unknown => last = unknown(&nodes, &name, said),
+            Membership::Unknown => {
+                last = unknown(&nodes, &name, said);
+                if !has_readmitted {
+                    has_readmitted = readmit_restarted(&nodes).await;
+                }
+            }
         }
     }
     Err(last)
 }
 
+/// No client may have run since the quarantine of these nodes ended. Returns whether there were any.
+async fn readmit_restarted(nodes: &Arc<Nodes>) -> bool {
+    let restarted: Vec<usize> =
+        (0..nodes.stores.len()).filter(|node| nodes.restarts.was_found(*node)).collect();
+    for node in &restarted {
+        // The next probe shows the result.
+        let _ = nodes.readmit(*node).await;
+    }
+    !restarted.is_empty()
+}
+
 /// Asks every node for a name that nobody needs, each as somebody else.
-async fn probe(nodes: &Nodes, name: &LeaseName) -> Said<Probe> {
+async fn probe(nodes: &Arc<Nodes>, name: &LeaseName) -> Said<Probe> {
     let ttl = nodes.stores.iter().map(|store| store.profile().ttl_min).max().unwrap_or_default();
     let ttl = ttl.max(Duration::from_secs(1));
-    nodes
-        .ask_all(3, |store| {
-            let mut request = AcquireRequest::new(name.clone(), OwnerId::random(), ttl, nodes.context.now());
-            request.unaided = true;
-            async move { Ok((request.owner, store.acquire(&request).await?)) }
-        })
-        .await
+    let probe_at = |node, store: Arc<dyn LeaseBackend>| {
+        let mut request = AcquireRequest::new(name.clone(), OwnerId::random(), ttl, nodes.context.now());
+        request.unaided = true;
+        let nodes = Arc::clone(nodes);
+        async move {
+            if nodes.has_restarted(node).await? && remembers(floor_of(&*store).await?, MEMBER_EPOCH) {
+                return Err(nodes.restarted());
+            }
+            match store.acquire(&request).await {
+                Err(e) if e.kind() == ErrorKind::TokenRegression => {
+                    Ok(Probe::Sealed(floor_of(&*store).await?))
+                }
+                attempt => Ok(Probe::Asked(request.owner, attempt?)),
+            }
+        }
+    };
+    nodes.ask_each(3, probe_at).await
 }
 
 /// Gives back what was probed, without waiting. What is not released ends by itself.
 fn give_back(nodes: &Nodes, name: &LeaseName, said: &Said<Probe>) {
     for (store, said) in nodes.stores.iter().zip(said) {
-        let Some(Ok((owner, Attempt::Granted(_)))) = said else { continue };
+        let Some(Ok(Probe::Asked(owner, Attempt::Granted(_)))) = said else { continue };
         let claim = Claim::new(name.clone(), *owner, None);
         let (store, request) = (Arc::clone(store), ReleaseRequest::new(claim, nodes.context.now()));
         nodes.context.io().spawn(async move { drop(store.release(&request).await) });
@@ -105,17 +146,18 @@ fn give_back(nodes: &Nodes, name: &LeaseName, said: &Said<Probe>) {
 
 fn epoch(said: &Option<Result<Probe, BackendError>>) -> Option<u64> {
     match said {
-        Some(Ok((_, Attempt::Granted(grant)))) => Some(grant.token.epoch()),
+        Some(Ok(Probe::Asked(_, Attempt::Granted(grant)))) => Some(grant.token.epoch()),
+        Some(Ok(Probe::Sealed(floor))) => Some(floor.epoch()),
         _ => None,
     }
 }
 
 /// The nodes that failed the probe, or are not in the quorum's epoch. A slow one is not judged.
-fn not_voting(said: &Said<Probe>, members: u64) -> Vec<Finding> {
+fn not_voting(said: &Said<Probe>) -> Vec<Finding> {
     let out = (1..).zip(said).filter_map(|(node, answer)| {
         let why = match answer {
             Some(Err(error)) => error.message(),
-            _ if epoch(answer)? < members => "it is new or has lost its data, and is in quarantine",
+            _ if epoch(answer)? < MEMBER_EPOCH => "it is new or has lost its data, and is in quarantine",
             _ => return None,
         };
         Some(NODE_OUT.found(format!("node {node} of {} does not vote: {why}", said.len())))
@@ -125,8 +167,12 @@ fn not_voting(said: &Said<Probe>, members: u64) -> Vec<Finding> {
 
 /// Refuses two nodes that are one store: it would vote twice.
 fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
-    let answers =
-        || said.iter().enumerate().filter_map(|(node, said)| Some((node, said.as_ref()?.as_ref().ok()?)));
+    let answers = || {
+        said.iter().enumerate().filter_map(|(node, said)| match said {
+            Some(Ok(Probe::Asked(owner, attempt))) => Some((node, (owner, attempt))),
+            _ => None,
+        })
+    };
     for (node, (_, attempt)) in answers() {
         let Attempt::Held(contention) = attempt else { continue };
         let Some(holder) = &contention.holder else { continue };
@@ -142,21 +188,57 @@ fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
     Ok(())
 }
 
+/// Refuses nodes that are not those of the pinned quorum, or not of one quorum.
+async fn check_identity(
+    nodes: &Nodes,
+    pin: Option<&str>,
+    epochs: &[Option<u64>],
+) -> Result<(), BackendError> {
+    let read = |_, store: Arc<dyn LeaseBackend>| async move { identity::read(&*store).await };
+    let has_no_id = |said: &Said<Vec<String>>| said.iter().flatten().flatten().all(Vec::is_empty);
+    let said = nodes.ask_until(3, read, has_no_id).await;
+    let is_member = |node: usize| epochs[node] >= Some(MEMBER_EPOCH);
+    let of_node = |node: usize| said[node].as_ref()?.as_ref().ok();
+    // A node in quarantine may have received only some of its ids yet.
+    let ids =
+        (0..said.len()).map(|node| of_node(node).filter(|_| is_member(node)).cloned().unwrap_or_default());
+    refuse_foreign(nodes, &ids.collect::<Vec<_>>())?;
+    let Some(pin) = pin else { return Ok(()) };
+    let known = || (0..said.len()).filter_map(of_node).flatten();
+    if let Some(id) = known().find(|id| identity::pin(id) == pin) {
+        // An operator has readmitted these by hand. They may be the only ones left later.
+        for node in
+            (0..said.len()).filter(|node| is_member(*node) && of_node(*node).is_some_and(Vec::is_empty))
+        {
+            drop(identity::write(&*nodes.stores[node], id).await);
+        }
+        return Ok(());
+    }
+    let found = known().next().map_or_else(|| "none".to_owned(), |id| identity::pin(id).to_owned());
+    match nodes.of_readers("connect", said) {
+        // A login for leases alone cannot read the ids. It still founds nothing.
+        Err(e) if e.kind() == ErrorKind::PermissionDenied => Ok(()),
+        Err(e) => Err(e),
+        Ok(_) => {
+            let message = format!(
+                "these nodes are not the quorum with the ID {pin}: their ID is {found}. Check the hosts, database and namespace in the URL"
+            );
+            Err(error(ErrorKind::ConfigInvalid, message))
+        }
+    }
+}
+
 /// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once. Refuses
 /// other terms than the founder's, too.
-async fn refuse_foreign(nodes: &Nodes, epochs: &[Option<u64>]) -> Result<(), BackendError> {
-    let said = nodes.ask_all(3, |store| async move { identity::read(&*store).await }).await;
-    // A node in quarantine may have received only some of its ids yet.
-    let of_members = said.into_iter().zip(epochs).map(|(ids, epoch)| ids?.ok().filter(|_| *epoch > Some(0)));
-    let ids: Vec<Vec<String>> = of_members.map(Option::unwrap_or_default).collect();
+fn refuse_foreign(nodes: &Nodes, ids: &[Vec<String>]) -> Result<(), BackendError> {
     let ours = identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl);
-    if let Some(founded) = identity::other_terms(&ids, &ours) {
+    if let Some(founded) = identity::other_terms(ids, &ours) {
         let message = format!(
             "this quorum was founded with {founded}, and this client has {ours}: two clients could hold one name. Use the same URL as the other clients"
         );
         return Err(error(ErrorKind::ConfigInvalid, message));
     }
-    let Some((one, other)) = identity::mismatch(&ids) else { return Ok(()) };
+    let Some((one, other)) = identity::mismatch(ids) else { return Ok(()) };
     let message = format!(
         "nodes {} and {} belong to different quorums: correct the list of nodes, or empty the one that is to join",
         one + 1,
@@ -165,12 +247,38 @@ async fn refuse_foreign(nodes: &Nodes, epochs: &[Option<u64>]) -> Result<(), Bac
     Err(error(ErrorKind::ConfigInvalid, message))
 }
 
+/// Refuses a node that serves clients of its own URL: a majority of the others would grant their names again.
+async fn refuse_used(store: &dyn LeaseBackend, node: usize) -> Result<(), BackendError> {
+    let Some(admin) = store.facets().admin else { return Ok(()) };
+    let taken = admin.list("", &Page::first()).await?;
+    let Some(held) = taken.iter().find(|seen| !seen.name.as_str().starts_with(RESERVED)) else {
+        return Ok(());
+    };
+    // Another founder was faster, and its clients are at work.
+    if remembers(floor_of(store).await?, MEMBER_EPOCH) {
+        return Ok(());
+    }
+    let message = format!(
+        "no quorum was founded, because node {} is in use as a single store: {:?} is held there. Found the quorum on empty stores or in another namespace, and move the clients with `leasehold migrate`",
+        node + 1,
+        held.name
+    );
+    Err(error(ErrorKind::ConfigInvalid, message))
+}
+
 /// Lifts all nodes out of the epoch in which stores begin. May be done by several at once.
 async fn found(nodes: &Nodes, name: &LeaseName) -> Result<(), BackendError> {
-    let first = Token::from_parts(1, 0).map_err(|e| error(ErrorKind::Other, e.to_string()))?;
+    let first = Token::from_parts(MEMBER_EPOCH, 0).map_err(|e| error(ErrorKind::Other, e.to_string()))?;
+    try_join_all(nodes.stores.iter().enumerate().map(|(node, store)| refuse_used(&**store, node))).await?;
+    for node in 0..nodes.stores.len() {
+        // It has restarted since an attempt that founded nothing.
+        if let Some(restart) = nodes.restart_of(node).await? {
+            nodes.admit(node, &restart).await?;
+        }
+    }
     let id = identity::new_id(&identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl));
     let writing = nodes.stores.iter().map(|store| identity::write(&**store, &id));
-    futures_util::future::try_join_all(writing).await?;
+    try_join_all(writing).await?;
     let said = nodes.ask_all(PATIENCE, |store| async move {
         match store.facets().admin {
             Some(admin) => admin.raise_floor(None, first).await,
@@ -180,13 +288,20 @@ async fn found(nodes: &Nodes, name: &LeaseName) -> Result<(), BackendError> {
     nodes.of_majority("connect", Some(name), said.await).map(drop)
 }
 
+fn vanished() -> BackendError {
+    error(
+        ErrorKind::Unavailable,
+        "all nodes are empty: either the hosts, database or namespace in the URL are wrong, or the quorum has lost its data. After a loss, wait for max_ttl and run `leasehold init` without quorum_id",
+    )
+}
+
 fn partial(epochs: &[Option<u64>]) -> BackendError {
     let forgot: Vec<String> =
         (1..).zip(epochs).filter(|(_, e)| **e == Some(0)).map(|(n, _)| n.to_string()).collect();
     error(
-        ErrorKind::TokenRegression,
+        ErrorKind::Unavailable,
         format!(
-            "{} of the {} nodes belong to this quorum, and {} are needed: nodes {} are new or have lost their data. Wait until the longest ttl in use has passed since they started, then raise the epoch of each above those of the others with `leasehold epoch raise`",
+            "{} of the {} nodes belong to this quorum, and {} are needed: nodes {} are new or have lost their data. Check the URL. After a loss, wait for max_ttl, then raise the epoch of each above those of the others with `leasehold epoch raise`",
             epochs.len() - forgot.len(),
             epochs.len(),
             majority(epochs.len()),
@@ -204,7 +319,7 @@ fn unknown(nodes: &Nodes, name: &LeaseName, said: Said<Probe>) -> BackendError {
     let away: Vec<String> =
         errors.iter().map(|(node, error)| format!("node {}: {error}", node + 1)).collect();
     let message = format!(
-        "this quorum is new, or most of its nodes have lost their data: it needs an answer of every node once ({})",
+        "this quorum is new, or most of its nodes have lost their data: every node must respond ({})",
         away.join("; ")
     );
     error(ErrorKind::Unavailable, message)

@@ -1,13 +1,33 @@
-//! What a store does so that it can vote again when it has lost its data.
+//! What a store provides so that a quorum can quarantine and readmit it.
 
 use std::fmt::Debug;
+use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::{BackendError, LeaseName, Token};
 
-/// What a quorum asks of its nodes beside leases. A facet of backends: a node without it votes, and stays out when it has
-/// lost its data until an operator has raised its epoch.
+/// A server process that may have started from outdated data, and was not admitted since.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restart {
+    /// Identifies the process: at most 64 letters and digits.
+    pub process: String,
+    /// A lower bound of the time since the previous process stopped serving; none if the store cannot tell.
+    pub uptime: Option<Duration>,
+}
+
+impl Restart {
+    /// The restart that started `process`.
+    pub fn new(process: impl Into<String>, uptime: Option<Duration>) -> Self {
+        Restart { process: process.into(), uptime }
+    }
+}
+
+/// What a quorum needs from its nodes besides leases. A node without this facet votes, but after a data loss it stays out
+/// until an operator raises its epoch.
+///
+/// The default methods suit a store that makes every write durable before it acknowledges it.
 #[async_trait]
 pub trait Member: Debug + Send + Sync {
     /// The largest token that the store has granted or promised under any name; none where there is none.
@@ -24,7 +44,7 @@ pub trait Member: Debug + Send + Sync {
     /// it is, however late the call arrives.
     ///
     /// # Errors
-    /// As [`LeaseAdmin::raise_floor`](crate::LeaseAdmin::raise_floor). Asking again is right.
+    /// As [`LeaseAdmin::raise_floor`](crate::LeaseAdmin::raise_floor). Safe to retry.
     ///
     /// # Cancel safety
     /// Dropped, the floor may have been raised. It is never lowered.
@@ -34,4 +54,34 @@ pub trait Member: Debug + Send + Sync {
         token: Token,
         floor: Token,
     ) -> Result<bool, BackendError>;
+
+    /// A number that changes before this client uses a connection to another server process. Does no I/O. The quorum calls
+    /// [`Member::restart`] once for each value.
+    fn generation(&self) -> u64 {
+        0
+    }
+
+    /// The restart in which the server may have lost acknowledged writes, until its process is [admitted](Member::admit).
+    /// A store that has no admitted process on record admits the current one.
+    ///
+    /// # Errors
+    /// Any kind. Safe to retry.
+    ///
+    /// # Cancel safety
+    /// Dropped, the first process may have been admitted.
+    async fn restart(&self) -> Result<Option<Restart>, BackendError> {
+        Ok(None)
+    }
+
+    /// Records for all clients that the process of `restart` may vote. Never admits a later process.
+    ///
+    /// # Errors
+    /// Any kind. Safe to retry.
+    ///
+    /// # Cancel safety
+    /// Dropped, the process may have been admitted.
+    async fn admit(&self, restart: &Restart) -> Result<(), BackendError> {
+        let _ = restart;
+        Ok(())
+    }
 }

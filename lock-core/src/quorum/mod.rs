@@ -1,34 +1,35 @@
-//! Leases on a majority of independent stores, for those who have no store that replicates by itself.
+//! Leases on a majority of independent stores, for deployments without a replicated store.
 //!
 //! ```text
 //! acquire ──► n nodes at once ──► a majority grants within the ttl ──► token in the middle ──► valid still? granted
 //!                                                    └─ they disagree: written back to a majority first ─┘
 //! ```
 //!
-//! It is the RedLock algorithm, with two faults of it mended: its tokens increase, and a node that has lost its data does
-//! not vote.
+//! It is the RedLock algorithm with two fixes: tokens increase, and a node that may have lost data does not vote.
 //!
 //! * **Token**: what a majority stores and a majority has not exceeded (`decide.rs`). Where it has to be written back, that
 //!   is done by a renewal, which compares the owner: a floor that is raised without looking orders nothing.
-//! * **Deadline**: counted from before the first request, and looked at last.
-//! * **Failure**: what some nodes have granted is given back at all of them, whenever they answer (`nodes.rs`).
+//! * **Deadline**: counted from before the first request, and checked last.
+//! * **Failure**: the votes of a failed attempt are released at every node, whenever it responds (`nodes.rs`).
 //! * **Renewal**: at all nodes. One that is free is taken again, and counts only while the old deadline is ahead.
-//! * **A node that forgot** issues tokens of the epoch in which every store begins, and is not counted (`join.rs`). It votes
-//!   again when all is over that it has forgotten, above what a majority of the others stores (`quarantine.rs`).
+//! * **Data loss**: an emptied node issues tokens of epoch 0, and a restarted one has a new process ID (`restart.rs`). Neither
+//!   counts until the longest TTL has passed and its floor was raised above the others' tokens (`quarantine.rs`).
 //! * **Fenced values**: one replicated register for each name (`fenced.rs`).
+//! * **Migration**: the quorum is sealed when too few nodes are left unsealed for a majority (`movable.rs`).
 //!
-//! # What can go wrong, and where it is handled
-//! * A node is slow or dead: every call to it is a task of its own, and nobody waits for it.
-//! * Two clients get half of the nodes each: both are refused, give back what they have, and wait for different times.
-//! * A renewal is overtaken by one with a longer ttl, and cuts it when it arrives: the node counts for the shorter one
-//!   (`ballot.rs`). Nobody waits for slow nodes, so that a call may still be under way when its answer is given.
-//! * Somebody asks again for what it holds, or renews it, in vain: nothing is given back that it may believe in.
-//! * A release is on its way when its holder asks again: it goes on under another owner id (`ballot.rs`).
-//! * A majority forgets at once: an operator has to tell when everything is over.
-//! * A node comes back with an older copy of its data: nothing can tell. It must stay away until the longest ttl in use has
-//!   passed.
+//! # Failure cases
+//! * A node is slow or down: every request to it is a separate task, which no caller waits for.
+//! * Two clients get half of the nodes each: both are refused, release their votes, and back off for different times.
+//! * A renewal is overtaken by one with a longer TTL, and shortens it on arrival: the node counts for the shorter one
+//!   (`ballot.rs`).
+//! * A holder's repeated acquire or renewal fails: no vote that it may rely on is released.
+//! * A release is in flight when its holder acquires again: the holder continues under another owner ID (`ballot.rs`).
+//! * A majority restarts from snapshots: it is readmitted after the longest TTL, with the newest data of any node.
+//! * A majority is emptied: the quorum is unavailable until an operator restores or replaces it.
+//! * A node is restored from a backup and cannot [report that](Member::restart): keep it offline for the longest TTL.
 
 mod admin;
+mod audit;
 mod backend;
 mod ballot;
 pub mod decide;
@@ -38,12 +39,14 @@ mod fenced;
 mod identity;
 mod join;
 mod member;
+mod movable;
 mod nodes;
 mod quarantine;
 mod renew;
+mod restart;
 mod snapshot;
 mod view;
 
 pub use backend::QuorumBackend;
 pub use examine::DIAGNOSES;
-pub use member::Member;
+pub use member::{Member, Restart};

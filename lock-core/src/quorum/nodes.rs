@@ -13,7 +13,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::ballot::Ballot;
 use super::decide::{Countdown, majority, remembers};
 use super::quarantine::Quarantine;
-use super::view;
+use super::restart::Restarts;
+use super::{movable, view};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, Inspection,
     LeaseBackend, LeaseName, ReleaseRequest, Released, RenewAnswer, Renewal, Token, deadline,
@@ -28,6 +29,9 @@ pub(super) const DECIDING_AWAITED: Duration = Duration::from_millis(250);
 
 pub(super) const NAME: &str = "quorum";
 
+/// The epoch into which founding raises the nodes. A node that has only missed a later raise has lost nothing, and votes.
+pub(super) const MEMBER_EPOCH: u64 = 1;
+
 /// The stores that vote.
 #[derive(Debug)]
 pub(super) struct Nodes {
@@ -35,9 +39,8 @@ pub(super) struct Nodes {
     pub(super) context: BackendContext,
     /// Of the store that is least exact.
     pub(super) margin: Duration,
-    /// Members issue no tokens of an earlier epoch.
-    pub(super) epoch: u64,
     pub(super) quarantine: Quarantine,
+    pub(super) restarts: Restarts,
 }
 
 /// Answers in the order in which they come, with the node's place.
@@ -96,13 +99,21 @@ impl Nodes {
     }
 
     /// What the nodes have of a name. Slow ones are awaited where the holder's token depends on them.
-    pub(super) async fn inspect(&self, name: &LeaseName) -> Said<Inspection> {
-        let inspect = |_, store: Arc<dyn LeaseBackend>| {
-            let name = name.clone();
-            async move { store.inspect(&name).await }
+    pub(super) async fn inspect(self: &Arc<Self>, name: &LeaseName) -> Said<Inspection> {
+        let inspect = |node, store: Arc<dyn LeaseBackend>| {
+            let (nodes, name) = (Arc::clone(self), name.clone());
+            async move {
+                let seen = store.inspect(&name).await?;
+                // A node in quarantine would hide a holder that relies on its lost vote.
+                nodes.refuse_outsider(node, seen.token_floor.unwrap_or(Token::FIRST)).await?;
+                Ok(seen)
+            }
         };
-        self.ask_until(1, inspect, |said| view::is_ambiguous(said.iter().flatten().flatten(), said.len()))
-            .await
+        let is_ambiguous = |said: &Said<Inspection>| {
+            let seen = || said.iter().flatten().flatten();
+            view::is_ambiguous(seen(), said.len()) || seen().any(movable::shows_seal)
+        };
+        self.ask_until(1, inspect, is_ambiguous).await
     }
 
     /// As [`Nodes::ask_each`], and up to [`DECIDING_AWAITED`] longer while the answers are ambiguous.
@@ -164,6 +175,13 @@ impl Nodes {
         Err(if answers.is_empty() { error } else { error.with_unknown_effect() })
     }
 
+    /// As [`Nodes::of_majority`], for a call that changes nothing.
+    pub(super) fn of_readers<T>(&self, op: &'static str, said: Said<T>) -> Result<Vec<T>, BackendError> {
+        // why: the nodes were only read.
+        let unchanged = |e: BackendError| BackendError::new(e.kind(), Effect::None, NAME, op, e.message());
+        self.of_majority(op, None, said).map_err(unchanged)
+    }
+
     /// The error of a call that fewer nodes than a majority have answered. It has no effect if none of theirs has.
     pub(super) fn no_majority(
         &self,
@@ -172,12 +190,18 @@ impl Nodes {
         errors: &[(usize, BackendError)],
     ) -> BackendError {
         let nodes = self.stores.len();
-        let mut message =
-            format!("no majority of the {nodes} nodes has answered, and {} are needed", majority(nodes));
+        let mut message = format!("no majority: {} of the {nodes} nodes are needed", majority(nodes));
         for (node, error) in errors {
             let _ = write!(message, "; node {}: {error}", node + 1);
         }
-        let kind = errors.first().map_or(ErrorKind::Unavailable, |(_, error)| error.kind());
+        let kinds = || errors.iter().map(|(_, error)| error.kind());
+        let sealed = kinds().filter(|kind| *kind == ErrorKind::TokenRegression).count();
+        // A migration relies on this kind: it says that no majority can grant the name any more.
+        let kind = if movable::blocks_majority(sealed, nodes) {
+            ErrorKind::TokenRegression
+        } else {
+            kinds().find(|kind| *kind != ErrorKind::TokenRegression).unwrap_or(ErrorKind::Unavailable)
+        };
         let is_harmless =
             !errors.is_empty() && errors.iter().all(|(_, error)| error.effect() == Effect::None);
         let effect = if is_harmless { Effect::None } else { Effect::Unknown };
@@ -193,17 +217,25 @@ impl Nodes {
 
     /// Refuses the grant of a node that has lost its data: it has forgotten who holds what.
     pub(super) fn refuse_forgetful(&self, token: Token) -> Result<(), BackendError> {
-        if remembers(token, self.epoch) {
+        if remembers(token, MEMBER_EPOCH) {
             return Ok(());
         }
         let message = format!(
-            "this node does not count: it is in epoch {} and the quorum in {}, so it is new or has lost its data. It votes again {:?} after it was first seen so, if a majority of the others remembers",
-            token.epoch(),
-            self.epoch,
-            self.quarantine.lasts
+            "this node is new or has lost its data, so it is in quarantine. It votes again {:?} (max_ttl) after that was noticed, if a majority of the nodes is intact",
+            self.quarantine.max_ttl
         );
         // why: whoever is refused gives the grant back.
-        Err(BackendError::new(ErrorKind::TokenRegression, Effect::None, NAME, "acquire", message))
+        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "vote", message))
+    }
+
+    /// Refuses the response of a node in quarantine, given a token or floor in that response.
+    pub(super) async fn refuse_outsider(
+        self: &Arc<Self>,
+        node: usize,
+        shown: Token,
+    ) -> Result<(), BackendError> {
+        self.refuse_forgetful(shown).inspect_err(|_| self.look_after(node))?;
+        self.refuse_restarted(node).await
     }
 
     /// Asks one node for the name, in a task. What it grants once the ballot is over is given back. A grant is late when
@@ -227,12 +259,11 @@ impl Nodes {
             let now = nodes.context.now();
             ballot.counted(node, ttl, is_clear(&answer), now);
             let refused = match &answer {
-                Ok(Attempt::Granted(grant)) => nodes.refuse_forgetful(grant.token).err(),
+                Ok(Attempt::Granted(grant)) => nodes.refuse_outsider(node, grant.token).await.err(),
                 _ => None,
             };
             let is_mine = !is_free(&answer) && refused.is_none();
             if let Some(refused) = refused {
-                nodes.look_after(node);
                 nodes.dismiss(node, &request.name, &ballot).await;
                 answer = Err(refused);
             }
@@ -251,6 +282,26 @@ impl Nodes {
         kept_for
     }
 
+    /// Renews at one node. A restarted one may have brought back a lease that had ended.
+    pub(super) async fn renew_on(
+        self: &Arc<Self>,
+        node: usize,
+        batch: &[Renewal],
+    ) -> Vec<Result<RenewAnswer, BackendError>> {
+        let mut answers = self.stores[node].renew(batch).await;
+        let is_renewed = |answer: &Result<_, _>| matches!(answer, Ok(RenewAnswer::Renewed { .. }));
+        if answers.iter().any(is_renewed)
+            && let Err(refused) = self.refuse_restarted(node).await
+        {
+            let refused = refused.with_unknown_effect();
+            answers
+                .iter_mut()
+                .filter(|answer| is_renewed(answer))
+                .for_each(|answer| *answer = Err(refused.clone()));
+        }
+        answers
+    }
+
     /// Renews at one node, in a task that `then` goes on with.
     pub(super) fn renew_at<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
@@ -263,7 +314,7 @@ impl Nodes {
         ballot.sent();
         ballot.count(node, ttl, self.context.now());
         self.context.io().spawn(async move {
-            let answer = nodes.stores[node].renew(&[renewal]).await.pop();
+            let answer = nodes.renew_on(node, &[renewal]).await.pop();
             ballot.counted(node, ttl, answer.as_ref().is_some_and(is_clear), nodes.context.now());
             if let Some(answer) = answer {
                 then(answer).await;

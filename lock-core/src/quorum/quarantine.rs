@@ -1,17 +1,21 @@
 //! A node that has lost its data: kept out until all is over that it has forgotten, then brought up to the others.
 //!
-//! 1. It gives itself away by a token of the epoch in which every store begins, and is not counted.
+//! 1. It gives itself away by a token of the epoch in which every store begins, or by a restart (`restart.rs`), and is not
+//!    counted.
 //! 2. Whoever meets it takes a name at that node alone, for much longer than the quarantine lasts. This record shows, by the
 //!    node's own clock, for how long it has remembered everything.
 //! 3. When that is longer than the longest ttl, nobody relies any more on anything that the node has forgotten. Only now
 //!    its fenced values are restored, and the largest tokens of a majority of others are read ([`seed`]).
 //! 4. The node's floor is raised above them in the step in which it finds the record still there. So its tokens are of the
-//!    quorum's epoch again, and it votes.
+//!    quorum's epoch again. A restarted process is admitted after that, and the node votes.
+//!
+//! A snapshot can bring an old record back, so the quarantine of a restarted node counts from the start of its process.
 //!
 //! # What can go wrong, and where it is handled
 //! * It forgets again: the record is gone with everything else, and all of this begins anew.
 //! * Whoever began goes away: anybody may go on, since the record is the node's.
 //! * Two do the same at once, or one is held up for hours: the raise compares the token of the record.
+//! * So many nodes restart that no majority of members is left: see [`Nodes::salvage`].
 //! * Nobody asks this quorum for anything: nobody needs the node, and the record runs out.
 
 use std::pin::pin;
@@ -21,14 +25,19 @@ use std::time::Duration;
 use futures_util::future::select;
 use tokio::sync::watch;
 
-use super::decide::seed;
-use super::nodes::{NAME, Nodes, Said};
+use super::Restart;
+use super::decide::{majority, remembers, seed};
+use super::fenced::floor_of;
+use super::movable::is_seal;
+use super::nodes::{MEMBER_EPOCH, NAME, Nodes, Said};
 use super::view::reserved;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, HolderInfo, LeaseBackend,
-    OwnerId, ReleaseRequest, Token, deadline, events,
+    OwnerId, Token, deadline, events,
 };
 
+/// The name of the record.
+const RECORD: &str = "quarantine";
 /// The record lasts at least so many quarantines: that long others have to end the first one.
 const RECORD_LASTS: u32 = 4;
 /// And so long where the node allows it: the only client may be a monthly job.
@@ -113,82 +122,152 @@ impl Nodes {
         select(finished, self.context.sleep_until(self.context.now() + CLOSE_AWAITS)).await;
     }
 
-    /// One look at a node that has lost its data. How long until the next one makes sense.
-    async fn readmit(self: &Arc<Self>, node: usize) -> Result<Duration, BackendError> {
-        let (store, lasts) = (&self.stores[node], self.quarantine.lasts);
-        // An operator will raise its epoch.
-        let Some(member) = store.facets().member else { return Ok(lasts) };
-        let name = reserved("quarantine")?;
-        let record_lasts = (lasts * RECORD_LASTS).max(RECORD_WANTED.min(store.profile().ttl_max));
-        let mut record =
-            AcquireRequest::new(name.clone(), OwnerId::random(), record_lasts, self.context.now());
-        record.unaided = true;
-        record.holder_info = HolderInfo::default().with_note(LASTS_KEY, record_lasts.as_millis().to_string());
-        let seen = match store.acquire(&record).await? {
-            Attempt::Granted(_) => {
-                events::forgot(store.profile().name, node + 1, lasts);
-                return Ok(lasts);
+    /// The token and age of a node's record, which is created if it is missing. None if a seal prevents that.
+    async fn record(&self, node: usize, what: &str) -> Result<Option<(Token, Duration)>, BackendError> {
+        let (store, name) = (&self.stores[node], reserved(what)?);
+        let seen = store.inspect(&name).await?;
+        let seen = if seen.holder().is_some() {
+            Contention::new(seen.holder().cloned(), seen.free_in)
+        } else if seen.token_floor.is_some_and(is_seal) {
+            return Ok(None);
+        } else {
+            let lasts =
+                (self.quarantine.lasts * RECORD_LASTS).max(RECORD_WANTED.min(store.profile().ttl_max));
+            let mut record = AcquireRequest::new(name, OwnerId::random(), lasts, self.context.now());
+            record.unaided = true;
+            record.holder_info = HolderInfo::default().with_note(LASTS_KEY, lasts.as_millis().to_string());
+            match store.acquire(&record).await? {
+                Attempt::Granted(grant) => return Ok(Some((grant.token, Duration::ZERO))),
+                Attempt::Held(seen) => seen,
             }
-            Attempt::Held(seen) => seen,
         };
-        let Some((token, remembered)) = remembered(&seen) else { return Ok(AGAIN) };
-        if remembered < lasts {
-            return Ok(lasts - remembered);
+        remembered(&seen).map(Some).ok_or_else(|| unavailable("this node's quarantine record cannot be read"))
+    }
+
+    /// One look at a node that does not vote. How long until the next one makes sense.
+    pub(super) async fn readmit(self: &Arc<Self>, node: usize) -> Result<Duration, BackendError> {
+        let (store, lasts) = (&self.stores[node], self.quarantine.lasts);
+        if store.facets().member.is_none() {
+            // An operator will raise its epoch.
+            return Ok(lasts);
         }
-        self.restore(node, token).await?;
-        let mut highest: Vec<Option<Token>> =
-            self.highest().await.into_iter().map(|said| said?.ok()?).collect();
-        highest.remove(node);
-        if let Some(floor) = seed(&highest, self.epoch)
-            && member.raise_floor_while(&name, token, floor).await?
-        {
-            events::votes_again(store.profile().name, node + 1);
+        // First: what is read below holds for as long as this record stands.
+        let record = self.record(node, RECORD).await?;
+        let (token, restart) = (record.map(|(token, _)| token), self.restart_of(node).await?);
+        let age = |record: Option<(Token, Duration)>| record.map(|(_, age)| age).unwrap_or_default();
+        let waited = match &restart {
+            Some(Restart { uptime: Some(uptime), .. }) => *uptime,
+            Some(Restart { process, .. }) => age(self.record(node, &format!("{RECORD}/{process}")).await?),
+            None if remembers(floor_of(&**store).await?, MEMBER_EPOCH) => {
+                return self.catch_up(node, token).await.map(|()| AGAIN);
+            }
+            None => age(record),
+        };
+        if waited < lasts {
+            events::forgot(store.profile().name, node + 1, lasts - waited);
+            return Ok(lasts - waited);
         }
+        let salvaged = if restart.is_some() { self.salvage(node).await? } else { None };
+        let floor = if salvaged.is_some() {
+            salvaged
+        } else {
+            let process = restart.as_ref().map_or("", |restart| &restart.process);
+            let token = token.map_or(0, Token::get).to_be_bytes();
+            self.restore(node, &[&token, process.as_bytes()].concat()).await?;
+            let mut highest: Vec<_> = self.highest().await.into_iter().map(|said| said?.ok()?).collect();
+            highest.remove(node);
+            seed(&highest, MEMBER_EPOCH)
+        };
+        let Some(floor) = floor else { return Ok(AGAIN) };
+        self.lift(node, token, floor).await?;
+        if let Some(restart) = &restart {
+            self.admit(node, restart).await?;
+        }
+        events::votes_again(store.profile().name, node + 1);
         Ok(AGAIN)
     }
 
-    /// The largest token of each node.
-    pub(super) async fn highest(&self) -> Said<Option<Token>> {
-        self.ask_all(PATIENCE, |store| async move {
-            match store.facets().member {
-                Some(member) => member.highest_token().await,
-                None => Err(no_member(&*store)),
-            }
-        })
-        .await
+    /// The floor of a restarted node when the other members are no majority, so that nothing could ever restore it. Every
+    /// node must respond, and a majority must still have data. The node receives the newest values that any of them has.
+    ///
+    /// No lease survives the quarantine. But if a majority has lost the same writes, tokens rise by the clocks alone and those
+    /// values are lost, as on a single server.
+    async fn salvage(self: &Arc<Self>, node: usize) -> Result<Option<Token>, BackendError> {
+        let read = |other, store: Arc<dyn LeaseBackend>| {
+            let nodes = Arc::clone(self);
+            async move { Ok((highest_of(&*store).await?, nodes.restart_of(other).await?.is_some())) }
+        };
+        let said = self.ask_until(1, read, |_| true).await;
+        let Some(all) = said.into_iter().map(|said| said?.ok()).collect::<Option<Vec<_>>>() else {
+            return Ok(None);
+        };
+        let most = majority(all.len());
+        let with_data =
+            || all.iter().filter(|(highest, _)| highest.is_some_and(|t| remembers(t, MEMBER_EPOCH)));
+        if with_data().count() < most || with_data().filter(|(_, is_restarted)| !is_restarted).count() >= most
+        {
+            return Ok(None);
+        }
+        self.copy_newest(node).await?;
+        Ok(with_data().filter_map(|(highest, _)| *highest).max())
     }
 
-    /// Raises the floor of all names at one node, unless it has lost its data: that would make it vote too early. A grant
-    /// shows that it has not, and the raise compares that grant.
-    pub(super) async fn raise_at(&self, node: usize, floor: Token) -> Result<(), BackendError> {
-        let store = &self.stores[node];
-        let member = store.facets().member.ok_or_else(|| no_member(&**store))?;
-        let owner = OwnerId::random();
-        let name = reserved(&format!("floor/{}", owner.fingerprint()))?;
-        let ttl = store.profile().ttl_min.max(AGAIN);
-        let mut proof = AcquireRequest::new(name.clone(), owner, ttl, self.context.now());
-        proof.unaided = true;
-        let raised = match store.acquire(&proof).await? {
-            Attempt::Granted(grant) => match self.refuse_forgetful(grant.token) {
-                Ok(()) => member.raise_floor_while(&name, grant.token, floor).await,
-                Err(forgot) => Err(forgot),
-            },
-            Attempt::Held(_) => Ok(false),
-        };
-        // What is not released ends by itself.
-        drop(store.release(&ReleaseRequest::new(proof.claim(), self.context.now())).await);
-        if raised? {
-            return Ok(());
-        }
-        let message = "this node lost its data just now, or was too slow: its floor stays as it is";
-        // why: the raise found no grant to compare.
-        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "raise_floor", message))
+    /// Repeats a raise that a member has missed, wholly or for some names.
+    async fn catch_up(&self, node: usize, record: Option<Token>) -> Result<(), BackendError> {
+        let floors = self.ask_all(1, |store| async move { floor_of(&*store).await }).await;
+        let highest = self.of_readers("raise_floor", floors)?.into_iter().max();
+        self.lift(node, record, highest.unwrap_or(Token::FIRST)).await
     }
+
+    /// The largest token of each member.
+    pub(super) async fn highest(self: &Arc<Self>) -> Said<Option<Token>> {
+        let highest = |node, store: Arc<dyn LeaseBackend>| {
+            let nodes = Arc::clone(self);
+            async move {
+                let highest = highest_of(&*store).await?;
+                nodes.refuse_outsider(node, highest.unwrap_or(Token::FIRST)).await?;
+                Ok(highest)
+            }
+        };
+        self.ask_until(1, highest, |_| true).await
+    }
+
+    /// Raises the floor of all names at one node, unless it has lost its data: that would make it vote too early.
+    pub(super) async fn raise_at(self: &Arc<Self>, node: usize, floor: Token) -> Result<(), BackendError> {
+        let record = self.record(node, RECORD).await?;
+        self.check_member(node).await?;
+        self.lift(node, record.map(|(token, _)| token), floor).await?;
+        // A restart from a snapshot keeps the record, and may undo the raise.
+        self.refuse_restarted(node).await.map_err(BackendError::with_unknown_effect)
+    }
+
+    /// Raises a node's floor if its record still stands. Only a node that was sealed for longer than a record lasts has none.
+    async fn lift(&self, node: usize, record: Option<Token>, floor: Token) -> Result<(), BackendError> {
+        let store = &*self.stores[node];
+        match (record, store.facets().member, store.facets().admin) {
+            (Some(token), Some(member), _) => {
+                let is_raised = member.raise_floor_while(&reserved(RECORD)?, token, floor).await?;
+                is_raised.then_some(()).ok_or_else(|| unavailable("this node has just lost its data"))
+            }
+            (None, Some(_), Some(admin)) => admin.raise_floor(None, floor).await,
+            _ => Err(no_member(store)),
+        }
+    }
+}
+
+async fn highest_of(store: &dyn LeaseBackend) -> Result<Option<Token>, BackendError> {
+    store.facets().member.ok_or_else(|| no_member(store))?.highest_token().await
+}
+
+fn unavailable(cause: &str) -> BackendError {
+    let message = format!("{cause}; its floor was not raised");
+    // why: the raise was not sent, or found no record to compare.
+    BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "raise_floor", message)
 }
 
 fn no_member(store: &dyn LeaseBackend) -> BackendError {
     let message = format!(
-        "nodes on {} have no floor that can be raised from here: do it at each of them, by its own URL",
+        "this {} node is not connected, or its floor can only be raised through its own URL",
         store.profile().name
     );
     // why: nobody has been asked.

@@ -155,7 +155,7 @@ impl Nodes {
         }
         let nodes = Arc::clone(self);
         self.context.io().spawn(async move {
-            let answers = if batch.is_empty() { Vec::new() } else { nodes.stores[node].renew(&batch).await };
+            let answers = if batch.is_empty() { Vec::new() } else { nodes.renew_on(node, &batch).await };
             let now = nodes.context.now();
             let mut told = Vec::with_capacity(answers.len());
             let mut gone = Vec::new();
@@ -211,7 +211,7 @@ impl Nodes {
             let mut is_over = true;
             if granted.is_some_and(|granted| granted < token) {
                 (floor.token_floor, floor.sent_at) = (Some(token), nodes.context.now());
-                let raised = nodes.stores[node].renew(&[floor]).await.pop();
+                let raised = nodes.renew_on(node, &[floor]).await.pop();
                 is_over = raised.as_ref().is_some_and(is_clear);
                 if !matches!(raised, Some(Ok(RenewAnswer::Renewed { .. }))) {
                     // A vote that would not keep later tokens above the holder's.

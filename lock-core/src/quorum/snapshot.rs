@@ -88,6 +88,14 @@ impl Replica<'_> {
         self.accepted(self.store.advance(self.name, round).await?)
     }
 
+    /// The latest round that the node has seen: the smallest token is refused with it.
+    pub(super) async fn promised(&self) -> Result<Token, BackendError> {
+        Ok(match self.store.advance(self.name, Token::FIRST).await? {
+            Fenced::Accepted => Token::FIRST,
+            Fenced::Stale(stale) => stale.highest,
+        })
+    }
+
     pub(super) async fn load(&self) -> Result<Versioned, BackendError> {
         let Some(Head { round, bank, further, chunk: mut bytes }) = self.head().await? else {
             return Ok(Versioned::default());

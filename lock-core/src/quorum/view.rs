@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::decide::majority;
+use super::movable::shows_seal;
 use super::nodes::{NAME, Said};
 use crate::{
     BackendError, Contention, Effect, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName, NameError,
@@ -167,12 +168,21 @@ pub(super) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) 
     let (answered, silent) = (seen.len(), nodes - seen.len());
     one.free_in = free_in(seen.iter().map(|seen| seen.free_in.unwrap_or_default()).collect(), nodes);
     one.token_floor = seen.iter().filter_map(|seen| seen.token_floor).max();
+    let on_sealed: Vec<HolderView> =
+        seen.iter().filter(|seen| shows_seal(seen)).flat_map(|seen| seen.holders.clone()).collect();
     let holders = seen.into_iter().flat_map(|seen| seen.holders);
     // The votes of an attempt that is refused may be seen before they are given back.
     let is_majority = |votes: usize| votes + silent >= majority(nodes);
     one.holders.extend(
         holder(holders, answered, nodes).filter(|(_, votes)| is_majority(*votes)).map(|(view, _)| view),
     );
+    // One vote from before the seal may still become a grant, with the unsealed nodes.
+    if one.holders.is_empty()
+        && let Some((view, _)) = holder(on_sealed.into_iter(), 0, nodes)
+    {
+        one.free_in = one.free_in.max(view.remaining);
+        one.holders.push(view);
+    }
     one
 }
 
@@ -233,6 +243,21 @@ mod tests {
 
         let split = [vec![view(&a, 7, 9)], vec![view(&b, 3, 8)], vec![]].into_iter().map(held).collect();
         assert!(inspection(&name, split, 3).holders.is_empty(), "two attempts that will both be refused");
+    }
+
+    #[test]
+    fn one_vote_on_a_sealed_node_shows_a_holder() {
+        let owner = OwnerId::random();
+        let holders = |is_sealed: [bool; 3]| {
+            let mut seen = [vec![view(&owner, 7, 9)], vec![], vec![]].map(held);
+            for (seen, is_sealed) in seen.iter_mut().zip(is_sealed) {
+                seen.token_floor = Token::from_parts(1, if is_sealed { Token::NATIVE_MAX } else { 7 }).ok();
+            }
+            let one = inspection(&"job".parse().expect("legal"), seen.into(), 3);
+            (one.holders.len(), one.free_in.is_some())
+        };
+        assert_eq!(holders([true, true, false]), (1, true), "the third node can complete the majority");
+        assert_eq!(holders([false, true, true]), (0, false), "no other node can vote for it");
     }
 
     #[test]

@@ -1,0 +1,60 @@
+//! The audit log of a quorum whose nodes have tables for it: written to a majority, and read from one.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::backend::QuorumBackend;
+use super::decide::majority;
+use super::nodes::{NAME, Nodes};
+use crate::{AuditLog, BackendError, Effect, ErrorKind, LeaseBackend, LeaseName};
+
+const OP: &str = "history";
+
+fn log_of(store: &dyn LeaseBackend) -> Result<&dyn AuditLog, BackendError> {
+    store.facets().audit.ok_or_else(|| {
+        let message = "this node is not connected, or has no table for the audit log";
+        // why: nothing was sent.
+        BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, OP, message)
+    })
+}
+
+impl Nodes {
+    pub(super) fn keeps_audit_log(&self) -> bool {
+        self.stores.iter().filter(|store| store.facets().audit.is_some()).count()
+            >= majority(self.stores.len())
+    }
+}
+
+#[async_trait]
+impl AuditLog for QuorumBackend {
+    async fn create(&self) -> Result<(), BackendError> {
+        self.refuse_closed(OP)?;
+        let said = self.nodes.ask_all(1, |store| async move { log_of(&*store)?.create().await });
+        self.nodes.of_majority(OP, None, said.await).map(drop)
+    }
+
+    async fn append(&self, name: &LeaseName, record: &str) -> Result<(), BackendError> {
+        self.refuse_closed(OP)?;
+        let record: Arc<str> = record.into();
+        let said = self.nodes.ask_all(1, |store| {
+            let (name, record) = (name.clone(), Arc::clone(&record));
+            async move { log_of(&*store)?.append(&name, &record).await }
+        });
+        self.nodes.of_majority(OP, Some(name), said.await).map(drop)
+    }
+
+    /// The longest log keeps its order, and the records that it lacks follow.
+    async fn records(&self, prefix: &str) -> Result<Vec<String>, BackendError> {
+        self.refuse_closed(OP)?;
+        let said = self.nodes.ask_all(1, |store| {
+            let prefix = prefix.to_owned();
+            async move { log_of(&*store)?.records(&prefix).await }
+        });
+        let mut logs = self.nodes.of_readers(OP, said.await)?;
+        logs.sort_by_key(|log| std::cmp::Reverse(log.len()));
+        let mut seen = HashSet::new();
+        Ok(logs.into_iter().flatten().filter(|record| seen.insert(record.clone())).collect())
+    }
+}

@@ -1,0 +1,85 @@
+//! A quorum as the source or target of a migration.
+//!
+//! A seal is raised at the nodes, so it also refuses clients that know of no migration. It is complete when the unsealed
+//! nodes are no majority. Every grant from then on needs a vote that a sealed node cast before its seal, so an inspection
+//! must hear enough sealed nodes to include it, and shows even a single such vote as a holder (`view.rs`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::backend::QuorumBackend;
+use super::decide::majority;
+use super::nodes::{NAME, Nodes};
+use super::view::RESERVED;
+use crate::migrate::{Movable, NameStream};
+use crate::{BackendError, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Token};
+
+pub(super) fn is_seal(floor: Token) -> bool {
+    floor.native() == Token::NATIVE_MAX
+}
+
+pub(super) fn shows_seal(seen: &Inspection) -> bool {
+    seen.token_floor.is_some_and(is_seal)
+}
+
+/// Whether every majority includes one of `count` nodes.
+pub(super) const fn blocks_majority(count: usize, nodes: usize) -> bool {
+    count > nodes - majority(nodes)
+}
+
+/// The names that have a mark on one node, without the quorum's own.
+pub(super) async fn names_on(store: &dyn LeaseBackend) -> Result<Vec<LeaseName>, BackendError> {
+    let Some(movable) = store.facets().movable else { return Ok(Vec::new()) };
+    let mut names: Vec<LeaseName> = movable.fenced_names().try_collect().await?;
+    names.retain(|name| !name.as_str().starts_with(RESERVED));
+    Ok(names)
+}
+
+impl Nodes {
+    /// Refuses responses that could miss a grant which got past a seal. `sealed` has an item for each node that responded.
+    pub(super) fn refuse_unclear_seal(
+        &self,
+        op: &'static str,
+        sealed: impl Iterator<Item = bool>,
+    ) -> Result<(), BackendError> {
+        let nodes = self.stores.len();
+        let (silent, sealed) =
+            sealed.fold((nodes, 0), |(silent, count), is| (silent - 1, count + usize::from(is)));
+        if sealed == 0 || blocks_majority(sealed, nodes) || !blocks_majority(sealed + silent, nodes) {
+            return Ok(());
+        }
+        let message = format!(
+            "a migration has sealed {sealed} of the {nodes} nodes, and {silent} did not respond: retry, or run `leasehold migrate finish` again"
+        );
+        // why: the nodes were only read.
+        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, op, message))
+    }
+
+    /// Every committed register is on a majority, so the union over any majority has them all.
+    pub(super) async fn fenced_names(self: &Arc<Self>) -> Result<BTreeSet<LeaseName>, BackendError> {
+        let said = self.ask_each(1, |node, store| {
+            let nodes = Arc::clone(self);
+            async move { nodes.as_member(node, names_on(&*store)).await }
+        });
+        Ok(self.of_readers("fenced_names", said.await)?.into_iter().flatten().collect())
+    }
+}
+
+#[async_trait]
+impl Movable for QuorumBackend {
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        self.refuse_closed("epoch")?;
+        self.nodes.epoch("epoch").await
+    }
+
+    fn fenced_names(&self) -> NameStream<'_> {
+        let names = async {
+            self.refuse_closed("fenced_names")?;
+            Ok::<_, BackendError>(stream::iter(self.nodes.fenced_names().await?.into_iter().map(Ok)))
+        };
+        stream::once(names).try_flatten().boxed()
+    }
+}
