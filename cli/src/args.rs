@@ -334,9 +334,9 @@ pub(crate) struct RevokeArgs {
     /// Force the release after the grace period
     #[arg(long)]
     pub(crate) force: bool,
-    /// Keep the lease unavailable for this time after a forced release
-    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", requires = "force", allow_hyphen_values = true)]
-    pub(crate) keep_for: Duration,
+    /// Keep the lease unavailable for this time after a forced release [default: until the holder's deadline]
+    #[arg(long, value_name = "DURATION", value_parser = parse, requires = "force", allow_hyphen_values = true)]
+    pub(crate) keep_for: Option<Duration>,
 }
 
 #[derive(Debug, Args)]

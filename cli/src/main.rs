@@ -37,6 +37,7 @@ mod schema;
 mod show;
 mod step;
 mod supervise;
+mod text;
 mod toml_file;
 mod top;
 mod trail;

@@ -1,10 +1,10 @@
-//! `leasehold revoke`: asks a holder to let go, and waits until it has. With `--force` it is forced out when its time
-//! is over.
+//! `leasehold revoke`: requests the release of a lease and waits for it. `--force` ends the lease after the grace period.
 
 use std::time::Duration;
 
 use leasehold::{
-    BackendContext, BackendError, LeaseClient, Released, RevokeError, RevokeRequest, RevokeStanding,
+    BackendContext, BackendError, LeaseClient, PendingRevoke, Released, RevokeError, RevokeRequest,
+    RevokeStanding,
 };
 
 use crate::admin::print;
@@ -38,12 +38,12 @@ async fn revoke(
     let within = show(args.within);
     let pending = match client.request_revoke(&request).await {
         Ok(pending) => {
-            write_line(&format!("leasehold: the holder of {name:?} is asked to let go within {within}"));
+            write_line(&format!("leasehold: the holder of {name:?} must release it within {within}"));
             pending
         }
         Err(e) if args.force && e.is_untold() && holder == Some(token) => {
             write_line(&format!(
-                "leasehold: the holder of {name:?} cannot be asked: it has {within} all the same"
+                "leasehold: the holder of {name:?} cannot be notified: waiting {within} anyway"
             ));
             client.untold_revoke(request)
         }
@@ -61,24 +61,36 @@ async fn revoke(
         }
     }
     match standing {
-        RevokeStanding::Ended => print(format!("The holder of {name:?} has let go.\n")),
-        _ if args.force => match pending.force(args.keep_for).await.map_err(failed)? {
-            Released::Released => print(format!(
-                "Forced the holder of {name:?} out. It is told with its next renewal; what it still writes with token {token} is refused where tokens are compared.\n"
-            )),
-            _ => print(format!("The holder of {name:?} has let go in the last moment.\n")),
-        },
+        RevokeStanding::Ended => print(format!("The holder of {name:?} has released it.\n")),
+        _ if args.force => force(&pending, args).await,
         standing => {
             let silent = match standing {
                 RevokeStanding::Refused { .. } => "",
-                _ => " (a command hears who asks only under `run --on-revoke`)",
+                _ => " (a command receives the request only under `run --on-revoke`)",
             };
             Err(Failure::new(
                 Exit::Busy,
                 format_args!(
-                    "{name:?} is still held with token {token}{silent}: `leasehold force-release` ends that grant, and --force does so when the time is over"
+                    "{name:?} is still held with token {token}{silent}: `leasehold force-release` ends that grant, and --force does so after the grace period"
                 ),
             ))
         }
     }
+}
+
+async fn force(pending: &PendingRevoke, args: &RevokeArgs) -> Result<Ending, Failure> {
+    let name = &args.name;
+    let forced = match args.keep_for {
+        Some(keep_for) => pending.force(keep_for).await.map(|released| (released, keep_for)),
+        None => pending.force_until_deadline().await,
+    };
+    let kept = match forced.map_err(failed)? {
+        (Released::Released, Duration::ZERO) => {
+            "The name is free now, so the next holder can overlap with it unless the resource checks tokens"
+                .to_owned()
+        }
+        (Released::Released, keep_for) => format!("The name stays taken for {}", show(keep_for)),
+        _ => return print(format!("The holder of {name:?} has released it.\n")),
+    };
+    print(format!("Forced the holder of {name:?} out; it learns that at its next renewal. {kept}.\n"))
 }

@@ -6,6 +6,7 @@ use leasehold::{HolderView, Inspection};
 use serde_json::{Value, json};
 
 use crate::duration::{is_endless, show};
+use crate::text::{plain, plain_lines, width};
 
 /// Whole milliseconds.
 pub(crate) fn millis(duration: Duration) -> u64 {
@@ -45,7 +46,7 @@ pub(crate) fn with_place(meta: &[(String, String)]) -> Vec<(String, String)> {
 pub(crate) fn describe(holder: &HolderView) -> String {
     let label = match holder.info.label() {
         "" => String::new(),
-        label => format!("{label} "),
+        label => format!("{} ", plain(label)),
     };
     format!("held by {label}(#{}) with token {}", holder.fingerprint, holder.token)
 }
@@ -82,7 +83,7 @@ pub(crate) fn inspection_json(inspection: &Inspection) -> Value {
 }
 
 pub(crate) fn to_json_text(value: &Value) -> String {
-    format!("{value:#}\n")
+    plain_lines(&format!("{value:#}\n")).into_owned()
 }
 
 /// Which columns a table has.
@@ -141,14 +142,16 @@ pub(crate) fn table(found: &[Inspection], columns: Columns) -> String {
 
 /// Rows of as many cells each, as columns.
 pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(width).collect();
+    let rows: Vec<Vec<_>> = rows.iter().map(|row| row.iter().map(|cell| plain(cell)).collect()).collect();
+    let widest = |column: usize| rows.iter().filter_map(|row| row.get(column)).map(|cell| width(cell)).max();
+    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).filter_map(widest).collect();
     let mut text = String::new();
-    for row in rows {
-        let cells: Vec<String> =
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+    for row in &rows {
+        let cells: Vec<String> = row
+            .iter()
+            .zip(&widths)
+            .map(|(cell, wanted)| format!("{cell}{}", " ".repeat(wanted - width(cell))))
+            .collect();
         text.push_str(cells.join("  ").trim_end());
         text.push('\n');
     }
@@ -184,7 +187,7 @@ pub(crate) fn card(inspection: &Inspection) -> String {
     if let Some(floor) = inspection.token_floor {
         text.push_str(&format!("floor     {floor}\n"));
     }
-    text
+    plain_lines(&text).into_owned()
 }
 
 #[cfg(test)]
@@ -214,6 +217,13 @@ mod tests {
         assert!(lines[1].contains("(kept)") && lines[1].contains("3.0s"));
         assert!(card(&kept).contains("nobody holds it, and it stays taken for 3.0s"));
         assert_eq!(inspection_json(&held)["holders"][0]["token"], "123456789");
+    }
+
+    #[test]
+    fn wide_and_active_characters_shift_no_column() {
+        let rows =
+            [["日本", "x"], ["a\u{202e}", "x"], ["abc", "x"]].map(|row| row.map(str::to_owned).to_vec());
+        assert_eq!(aligned(&rows), "日本     x\na\\u202e  x\nabc      x\n");
     }
 
     #[test]

@@ -4,14 +4,19 @@
 //! 2. A step that is in the log is not run; what it printed then is printed again, if that was kept.
 //! 3. Any other is run, and recorded when it succeeds. The log is that of [`StepLog`], and `leasehold run` deletes it when
 //!    the whole job has succeeded.
+//!
+//! A record is a hash of the command, a line break and the saved output. A command may change from one attempt to the next, but
+//! not within one: so a skipped step is recorded again under the current token, and a second command with that key is refused.
 
 use std::ffi::OsString;
 use std::io::{ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use leasehold::{LeaseClient, StepError, StepLog, Watchdog};
+use leasehold::{LeaseClient, StepError, StepLog, Token, Watchdog};
+use sha2::{Digest, Sha256};
 
 use crate::admin::{print, token_of_job};
 use crate::args::StepArgs;
@@ -20,6 +25,7 @@ use crate::connect::Patience;
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::run::report::write_line;
 use crate::show::held;
+use crate::text::quoted;
 
 /// What `leasehold run --steps` tells its command.
 pub(crate) const JOB_VAR: &str = "LEASEHOLD_JOB";
@@ -58,28 +64,36 @@ fn step(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<En
         let recorded = log.result(&args.key).await.map_err(failed)?;
         Ok((log, recorded))
     });
-    let ending = match opened {
-        Ok((_, Some((record, by)))) => {
-            let (command, output) = split(&record);
-            if by == token && command != told(&args.argv).as_bytes() {
-                Err(failed(StepError::KeyTaken(args.key.clone())))
-            } else {
-                if !args.quiet {
-                    write_line(&format!("leasehold: the step {:?} is done already", args.key));
-                }
-                print(output)
-            }
+    let command = hash(token, &args.argv);
+    let record = |log: &StepLog, output: &[u8]| {
+        let recorded = runtime.block_on(log.record(&args.key, &[command.as_bytes(), b"\n", output].concat()));
+        if let Err(StepError::Stale(stale)) = &recorded {
+            crate::trail::refused(&args.name, stale, "the log of its steps");
         }
+        recorded
+    };
+    let skip = |log: &StepLog, found: &[u8], by: Token| {
+        let (recorded, output) = split(found);
+        if by != token {
+            match record(log, output) {
+                // An old record can have a shorter first line.
+                Ok(()) | Err(StepError::TooLarge { .. }) => {}
+                Err(e) => return Err(failed(e)),
+            }
+        } else if recorded != command.as_bytes() && recorded != in_clear(&args.argv).as_bytes() {
+            return Err(failed(StepError::KeyTaken(args.key.clone())));
+        }
+        if !args.quiet {
+            write_line(&format!("leasehold: the step {:?} is done already", args.key));
+        }
+        print(output)
+    };
+    let ending = match opened {
+        Ok((log, Some((found, by)))) => skip(&log, &found, by),
         Ok((log, None)) => carry_out(args).and_then(|(ending, output)| {
-            if ending != Ending::Command(0) {
-                return Ok(ending);
+            if ending == Ending::Command(0) {
+                record(&log, &output).map_err(failed)?;
             }
-            let record = [told(&args.argv).as_bytes(), b"\n", &output].concat();
-            let recorded = runtime.block_on(log.record(&args.key, &record));
-            if let Err(StepError::Stale(stale)) = &recorded {
-                crate::trail::refused(&args.name, stale, "the log of its steps");
-            }
-            recorded.map_err(failed)?;
             Ok(ending)
         }),
         Err(failure) => Err(failure),
@@ -87,6 +101,11 @@ fn step(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<En
     runtime.block_on(crate::connect::finish(&client, &watchdog, Duration::from_millis(500)));
     runtime.shutdown_background();
     ending
+}
+
+/// Refuses a job before its command starts, if the name has the log of another one.
+pub(crate) async fn verify(client: &LeaseClient, lease: &leasehold::Lease, job: &str) -> Result<(), Failure> {
+    StepLog::verify(client, lease.name(), lease.token(), job).await.map_err(failed)
 }
 
 /// Deletes the log of a job that has succeeded.
@@ -136,8 +155,15 @@ fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
     Ok((ending, output))
 }
 
-/// The command as a record tells it: one line.
-fn told(argv: &[OsString]) -> String {
+/// Identifies a command within one attempt. Arguments can be secret, and larger than a record. The token is the salt.
+fn hash(token: Token, argv: &[OsString]) -> String {
+    let salted = Sha256::new_with_prefix(token.get().to_be_bytes());
+    let hash = argv.iter().fold(salted, |hash, word| hash.chain_update(word.as_bytes()).chain_update([0]));
+    format!("{:x}", hash.finalize())
+}
+
+/// The command as earlier versions recorded it.
+fn in_clear(argv: &[OsString]) -> String {
     let words: Vec<_> = argv.iter().map(|word| word.to_string_lossy()).collect();
     serde_json::json!(words).to_string()
 }
@@ -162,7 +188,9 @@ fn failed(error: StepError) -> Failure {
         StepError::OtherJob { name, found, .. } => Failure::new(
             exit,
             format_args!(
-                "{error}: `leasehold run --steps {found:?} {name} -- …` goes on with it, and with `true` as its command deletes the log"
+                "{error}: `leasehold run --steps {} {} -- …` resumes it, or deletes the log if the command is `true`",
+                quoted(found),
+                quoted(name.as_str())
             ),
         ),
         _ => Failure::new(exit, error),

@@ -75,17 +75,17 @@ async fn watch(
             Ok(notices) => {
                 has_looked = true;
                 if std::mem::take(&mut is_away) {
-                    write_line("leasehold: the store answers again");
+                    write_line("leasehold: the store responds again");
                 }
                 let text: String = notices.iter().map(|notice| line(notice, args.output)).collect();
-                if !write(&text)? {
+                if !write(&crate::text::plain_lines(&text))? {
                     return Ok(Exit::Ok.into());
                 }
             }
             Err(e) if !has_looked => return Err(Failure::new(of_kind(e.kind()), e)),
             Err(e) => {
                 if !std::mem::replace(&mut is_away, true) {
-                    write_line(&format!("leasehold: nobody is watched until the store answers again: {e}"));
+                    write_line(&format!("leasehold: supervision is paused until the store responds: {e}"));
                 }
             }
         }
@@ -172,14 +172,15 @@ impl Written {
             (None, None) => None,
             _ => return Err(format!("{of} needs both grants_at_most and grants_within, or none of them")),
         };
-        let force = match (self.force, self.keep_for) {
-            (true, keep_for) => Some(keep_for.map_or(Duration::ZERO, |Time(time)| time)),
-            (false, None) => None,
-            (false, Some(_)) => return Err(format!("{of} has keep_for without `force = true`")),
-        };
+        if !self.force && self.keep_for.is_some() {
+            return Err(format!("{of} has keep_for without `force = true`"));
+        }
         let mut rule = Rule::new(self.prefix);
+        if self.force {
+            rule = rule.force_until_deadline();
+        }
         type With = fn(Rule, Duration) -> Rule;
-        let times: [(Option<Time>, With); 7] = [
+        let times: [(Option<Time>, With); 8] = [
             (self.renewed_within, Rule::renewed_within),
             (self.progress_within, Rule::progress_within),
             (self.held_at_most, Rule::held_at_most),
@@ -187,12 +188,12 @@ impl Written {
             (self.ill_after, Rule::ill_after),
             (self.well_after, Rule::well_after),
             (self.ask, Rule::ask),
+            (self.keep_for, Rule::force),
         ];
         for (time, with) in times {
             rule = set(rule, time, |rule, Time(time)| with(rule, time));
         }
         rule = set(rule, grants, |rule, (count, window)| rule.grants_at_most(count, window));
-        rule = set(rule, force, Rule::force);
         Ok(set(rule, self.observers, Rule::observers))
     }
 }
@@ -249,7 +250,9 @@ mod tests {
             .ask(s(60))
             .force(s(10))
             .observers(2);
-        assert_eq!(parse(text), Ok((vec![rule], s(2))));
+        assert_eq!(parse(text), Ok((vec![rule.clone()], s(2))));
+        let by_default = parse(&text.replace("keep_for = \"10s\"", ""));
+        assert_eq!(by_default, Ok((vec![rule.force_until_deadline()], s(2))));
     }
 
     #[test]

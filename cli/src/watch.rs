@@ -127,7 +127,7 @@ fn changes<'a>(before: Option<&'a Taken>, now: &'a Taken) -> Vec<Change<'a>> {
 fn tell(changes: &[Change<'_>], output: Output) -> Result<bool, Failure> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let text: String = changes.iter().map(|change| line(change, &rfc3339(millis(now)), output)).collect();
-    write(&text)
+    write(&crate::text::plain_lines(&text))
 }
 
 /// Writes to stdout, maybe nothing. Whether anybody reads it.

@@ -30,15 +30,15 @@ use crate::cell::LeaseCell;
 use crate::migrate::unmarked_holder;
 use crate::sync::{Arc, Mutex, lock};
 use crate::{
-    BackendError, BootTime, Effect, ErrorKind, Facets, Fenced, FencedStore, ForceRelease, HolderView, Lease,
-    LeaseClient, LeaseName, OwnerId, Released, Stale, Token,
+    BackendError, BootTime, Declared, Effect, ErrorKind, Facets, Fenced, FencedStore, ForceRelease,
+    HolderView, Lease, LeaseClient, LeaseName, OwnerId, Released, Stale, Token,
 };
 
 /// What the keys of fenced values begin with that leasehold writes beside a user's own.
 pub(crate) const OWN_KEYS: &str = "leasehold/";
 const BELL: &str = "leasehold:revokes";
 const BELL_KEY: &str = "last";
-const REQUEST: &str = "leasehold/revoke";
+pub(crate) const REQUEST: &str = "leasehold/revoke";
 const ANSWER: &str = "leasehold/revoke-answer";
 /// Of a request. A larger one is a newer version's.
 const FORMAT: u32 = 1;
@@ -53,17 +53,17 @@ const WAIT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// again.
 const RINGS_MAX: usize = 4;
 
-/// What is asked of a holder. See [`LeaseClient::request_revoke`].
+/// A request to release a lease. See [`LeaseClient::request_revoke`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RevokeRequest {
     /// The name.
     pub name: LeaseName,
-    /// The token that the caller saw: nobody else is asked.
+    /// The token that the caller saw: no other holder is affected.
     pub token: Token,
-    /// How long the holder has.
+    /// The grace period.
     pub within: Duration,
-    /// Who asks.
+    /// The requester.
     pub by: String,
     /// Why.
     pub reason: String,
@@ -82,12 +82,12 @@ impl RevokeRequest {
     }
 }
 
-/// Why a holder was not asked, or an answer not given.
+/// Why a request or a refusal was not written.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum RevokeError {
-    /// There is nobody to ask.
-    #[error("{name:?} is not held with token {token}: nobody was asked")]
+    /// The name is not held with this token.
+    #[error("{name:?} is not held with token {token}: nothing was revoked")]
     NotHeld {
         /// The name.
         name: LeaseName,
@@ -96,16 +96,16 @@ pub enum RevokeError {
         /// Who holds the name instead.
         by: Option<Box<HolderView>>,
     },
-    /// Who asks, or why, is no text for a log.
+    /// The requester or the reason is not fit for a log.
     #[error(
-        "who asks and why are texts of 1 to {max} bytes without control characters: nothing was written",
+        "requester and reason must have 1 to {max} bytes without control characters: nothing was written",
         max = TEXT_BYTES_MAX
     )]
     BadText,
-    /// Somebody with a newer token was at the values of this name.
+    /// The fenced values of this name have seen a newer token.
     #[error(transparent)]
     Stale(#[from] Stale),
-    /// The store did not answer, or keeps no fenced values.
+    /// The store did not respond, or keeps no fenced values.
     #[error(transparent)]
     Backend(#[from] BackendError),
 }
@@ -113,7 +113,7 @@ pub enum RevokeError {
 crate::debug_as_display!(RevokeError);
 
 impl RevokeError {
-    /// Whether no word reaches the holder, however often it is asked: the store keeps no fenced values, or refuses the
+    /// Whether no request can reach the holder: the store keeps no fenced values, or refuses the
     /// holder's token there. Its release can be forced: see [`LeaseClient::untold_revoke`].
     pub fn is_untold(&self) -> bool {
         match self {
@@ -199,7 +199,7 @@ fn bell() -> LeaseName {
 }
 
 impl LeaseClient {
-    /// Asks a holder to give its lease back within a time. A holder that [listens](Lease::revokes) hears it no later
+    /// Requests that a holder release its lease in time. A holder that [listens](Lease::revokes) receives this no later
     /// than at its next renewal. Nothing is forced: see [`PendingRevoke::force`].
     ///
     /// # Errors
@@ -252,7 +252,7 @@ impl LeaseClient {
 
     fn notes(&self) -> Result<&dyn FencedStore, BackendError> {
         self.backend().facets().fenced.ok_or_else(|| {
-            let message = "this store keeps no fenced values, by which a holder is asked; nothing was written. Force the release, or stop the holder";
+            let message = "this store keeps no fenced values, which a revocation needs; nothing was written. Force the release, or stop the holder";
             // why: nothing was asked of it.
             let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
             BackendError::new(kind, effect, self.profile().name, "revoke", message)
@@ -271,7 +271,7 @@ impl LeaseClient {
                 Fenced::Stale(stale) => token = stale.highest,
             }
         }
-        let message = "the request was written, and its holder may not look at it: ask again";
+        let message = "the request was written, but the holder may not notice it: retry";
         let (kind, effect) = (ErrorKind::Unavailable, Effect::Unknown);
         Err(BackendError::new(kind, effect, self.profile().name, "revoke", message))
     }
@@ -322,7 +322,7 @@ impl LeaseClient {
     }
 }
 
-/// A holder that was asked to give its lease back. Dropping it takes nothing back.
+/// A revocation in progress. Dropping it does not withdraw the request.
 #[derive(Clone, Debug)]
 pub struct PendingRevoke {
     client: LeaseClient,
@@ -358,7 +358,7 @@ impl PendingRevoke {
         self.until
     }
 
-    /// One look.
+    /// Polls the store once.
     ///
     /// # Errors
     /// The backend's, or a timeout; nothing changed.
@@ -383,10 +383,10 @@ impl PendingRevoke {
         Ok(if is_over { RevokeStanding::Overdue } else { RevokeStanding::Waiting })
     }
 
-    /// Waits until the holder has let go or refused, or its time is over.
+    /// Waits until the holder has released or refused, or its time is over.
     ///
     /// # Errors
-    /// As [`PendingRevoke::look`]; a store that does not answer is asked again until the time is over.
+    /// As [`PendingRevoke::look`]; an unavailable store is polled until the time is over.
     ///
     /// # Cancel safety
     /// May be called again.
@@ -401,6 +401,26 @@ impl PendingRevoke {
             let next = (self.client.now() + pause).min(self.until);
             self.client.0.watchdog.sleep_until(next).await;
         }
+    }
+
+    /// As [`PendingRevoke::force`], and keeps the name until the old holder's lease would have expired. The holder learns of the
+    /// loss only at its next renewal, so an earlier grant would run concurrently with it. Returns how long the name is kept:
+    /// zero on a store that cannot keep a released name.
+    ///
+    /// # Errors
+    /// As [`PendingRevoke::force`].
+    ///
+    /// # Cancel safety
+    /// Dropped, the grant may have been ended.
+    pub async fn force_until_deadline(&self) -> Result<(Released, Duration), BackendError> {
+        let (profile, mut keep_for) = (self.client.profile(), Duration::ZERO);
+        if profile.keep_for == Declared::Yes {
+            let seen = self.client.inspect(&self.request.name).await?;
+            let holder = seen.holders.iter().find(|holder| holder.token == self.request.token);
+            let remaining = holder.and_then(|holder| holder.remaining).or(seen.free_in).unwrap_or_default();
+            keep_for = remaining.saturating_add(profile.ttl_granularity).min(profile.ttl_max);
+        }
+        Ok((self.force(keep_for).await?, keep_for))
     }
 
     /// Ends the grant, whether or not the time is over, if its token is still the one that was asked for. The name
@@ -435,11 +455,11 @@ impl PendingRevoke {
     }
 }
 
-/// Somebody asks for a lease back. See [`Lease::revokes`].
+/// A request to release this lease. See [`Lease::revokes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RevokeRequested {
-    /// Who asks.
+    /// The requester.
     pub by: String,
     /// Why.
     pub reason: String,
@@ -449,7 +469,7 @@ pub struct RevokeRequested {
     id: String,
 }
 
-/// Hears whoever asks for a lease back. See [`Lease::revokes`].
+/// Receives the requests to release a lease. See [`Lease::revokes`].
 pub struct Revokes {
     cell: Arc<LeaseCell>,
     client: LeaseClient,
@@ -464,12 +484,11 @@ pub struct Revokes {
 }
 
 impl Lease {
-    /// Listens to those who ask for this lease back ([`LeaseClient::request_revoke`]). What then happens is the
-    /// holder's choice: let go, write a checkpoint first, work on, or [refuse](Revokes::refuse).
+    /// Listens for requests to release this lease ([`LeaseClient::request_revoke`]). The holder can then release it, write a
+    /// checkpoint first, continue, or [refuse](Revokes::refuse).
     ///
-    /// While somebody waits for [`Revokes::next`] the store is asked one question in each renewal interval, and every
-    /// 10 s at least, however many leases of this client listen; after an error a quarter of that time later. Without that
-    /// it is asked nothing.
+    /// While [`Revokes::next`] is awaited, the client polls the store once per renewal interval and at least every 10 s, however
+    /// many of its leases listen. After an error it polls four times as often.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -508,11 +527,11 @@ fn interval(cell: &LeaseCell) -> Duration {
 }
 
 impl Revokes {
-    /// Completes when somebody asks for the lease back; each request is told once. Never, once the lease is over, and
+    /// Returns the next request; each is returned once. Never, once the lease is over, and
     /// on a store that keeps no fenced values or refuses to show them.
     ///
     /// # Cancel safety
-    /// Dropped, no request is missed: the next call tells it.
+    /// Dropped, no request is missed: the next call returns it.
     pub async fn next(&mut self) -> RevokeRequested {
         loop {
             self.client.0.watchdog.sleep_until(self.due).await;
@@ -553,7 +572,7 @@ impl Revokes {
         Ok(Some(RevokeRequested { by, reason, until: clear_at + Duration::from_millis(within_ms), id }))
     }
 
-    /// Tells who asks that the holder works on, and why. It may be forced out all the same.
+    /// Reports to the requester that the holder continues, and why. It may be forced out all the same.
     ///
     /// # Errors
     /// [`RevokeError`]. With an unknown effect the answer may have been given.

@@ -4,7 +4,8 @@
 //! 2. Each step has a key. One whose result is in the log is skipped, and the result handed out; any other is run, and its
 //!    result written under the token.
 //! 3. The process ends or the lease is lost: the next holder opens the same log and goes on where it ends.
-//! 4. The job is done, and its log deleted.
+//! 4. The job is done, and its log deleted. A store deletes only all values of a name at once, so next to the user's own values
+//!    the records are blanked instead.
 //!
 //! # What can go wrong, and where it is handled
 //! * The process ends after a step has had its effect and before that is written: the next holder runs the step again.
@@ -21,6 +22,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::revoke::{OWN_KEYS, REQUEST};
 use crate::{
     BackendError, Effect, ErrorKind, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Fenced, FencedStore,
     FencedValue, Lease, LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Stale, Token,
@@ -34,6 +36,8 @@ const VERSION: &str = "1";
 const STEP: &str = "step/";
 /// Digits of the number of a run, before each result.
 const RUN_BYTES: usize = 32;
+/// Replaces the record of a finished job's step. No run has this number.
+const BLANK: [u8; RUN_BYTES] = [b'-'; RUN_BYTES];
 /// A store that does not answer is asked again for so long: a holder with the default ttl has lost its lease by then.
 const ASK_FOR: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -43,21 +47,21 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[non_exhaustive]
 pub enum StepError {
     /// The lease is over: the step was not started, was stopped where it waited, or ended too late to be recorded.
-    #[error("{0}; the next holder goes on with this step")]
+    #[error("{0}; the next holder continues with this step")]
     Over(#[from] LeaseOver),
-    /// A newer holder goes on with the job: nothing was recorded.
+    /// A newer holder has taken over the job: nothing was recorded.
     #[error(transparent)]
     Stale(#[from] Stale),
-    /// The name has the log of another job, which did not come to its end.
+    /// The name has the log of another job, which did not finish.
     #[error(
-        "{name:?} has the steps of the job {found:?}, which did not come to its end, and not of {wanted:?}; nothing was changed. Run that job to its end, or delete its log"
+        "{name:?} has the steps of the unfinished job {found:?}, not of {wanted:?}; nothing was changed. Finish that job, or delete its log"
     )]
     OtherJob {
         /// The lease.
         name: LeaseName,
         /// The job whose log is there.
         found: String,
-        /// The job that was asked for.
+        /// The requested job.
         wanted: String,
     },
     /// Two steps of one job have the same key: the second would be taken for done.
@@ -92,18 +96,16 @@ pub enum StepError {
         /// What is wrong with it.
         why: String,
     },
-    /// The store refused, or did not answer for long.
+    /// The store refused, or did not respond for 30 s.
     #[error(transparent)]
     Backend(#[from] BackendError),
 }
 
 crate::debug_as_display!(StepError);
 
-/// The recorded steps of one job, as bytes: for who holds a lease by its token alone. Under a [`Lease`] use
-/// [`Lease::steps`].
+/// The recorded steps of one job, as bytes, for a caller that has only the token. With a [`Lease`], use [`Lease::steps`].
 ///
-/// The log is kept by the store's [`FencedStore`], under the name of the lease; [`StepLog::delete`] deletes all fenced
-/// values under that name.
+/// The log is kept in the store's [`FencedStore`] under the name of the lease, in the keys `steps` and `step/…`.
 #[derive(Clone)]
 pub struct StepLog {
     client: LeaseClient,
@@ -149,7 +151,25 @@ impl StepLog {
         Ok(log)
     }
 
-    /// Deletes the log of `job`, so that its next run begins with the first step. No log is as good.
+    /// Fails as [`StepLog::open`] would, but creates no log.
+    ///
+    /// # Errors
+    /// As [`StepLog::open`].
+    ///
+    /// # Cancel safety
+    /// Dropped, former holders may have been fenced out.
+    pub async fn verify(
+        client: &LeaseClient,
+        name: &LeaseName,
+        token: Token,
+        job: &str,
+    ) -> Result<(), StepError> {
+        let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
+        log.look(job).await.map(drop)
+    }
+
+    /// Deletes the log of `job`, if there is one, so that its next run begins with the first step. The caller's own fenced
+    /// values stay.
     ///
     /// # Errors
     /// As [`StepLog::open`].
@@ -163,7 +183,28 @@ impl StepLog {
         job: &str,
     ) -> Result<(), StepError> {
         let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
-        if log.look(job).await? { log.write(Change::Purge).await } else { Ok(()) }
+        if log.look(job).await? { log.clear().await } else { Ok(()) }
+    }
+
+    async fn clear(&self) -> Result<(), StepError> {
+        let keys = self.retrying(|store| store.list(&self.name, "")).await?;
+        if !keys.iter().any(|key| is_users(key)) {
+            let request = self.read(REQUEST).await?.filter(|request| request.token == self.token);
+            self.write(Change::Purge).await?;
+            // The holder may not have read it yet.
+            return match request {
+                Some(request) => self.write(Change::Put(REQUEST, &request.value)).await,
+                None => Ok(()),
+            };
+        }
+        // The head first: without it no record counts.
+        self.write(Change::Put(HEAD, &[])).await?;
+        for key in keys.iter().filter(|key| key.starts_with(STEP)) {
+            if self.read(key).await?.is_some_and(|found| found.value != BLANK) {
+                self.write(Change::Put(key, &BLANK)).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Locks former holders out, and reads the number of the run; whether there is a log.
@@ -171,8 +212,10 @@ impl StepLog {
         check(job)?;
         // Before anything is read: what is read then is the last word.
         self.write(Change::Advance).await?;
-        let Some(head) = self.read(HEAD).await? else { return Ok(false) };
-        let text = String::from_utf8(head.value).map_err(|_| self.unreadable(HEAD, "it is no text"))?;
+        let Some(head) = self.read(HEAD).await?.filter(|head| !head.value.is_empty()) else {
+            return Ok(false);
+        };
+        let text = String::from_utf8(head.value).map_err(|_| self.unreadable(HEAD, "it is not text"))?;
         let mut lines = text.splitn(3, '\n');
         match lines.next().and_then(|first| first.strip_prefix(FORMAT)) {
             Some(VERSION) => {}
@@ -256,9 +299,21 @@ impl StepLog {
     }
 
     async fn read(&self, key: &str) -> Result<Option<FencedValue>, StepError> {
+        self.retrying(|store| store.get(&self.name, key)).await
+    }
+
+    async fn retrying<'a, T, F>(
+        &'a self,
+        call: impl Fn(&'a dyn FencedStore) -> F + Send,
+    ) -> Result<T, StepError>
+    where
+        T: Send,
+        F: Future<Output = Result<T, BackendError>> + Send,
+    {
         let give_up = self.client.now() + ASK_FOR;
         loop {
-            match self.store()?.get(&self.name, key).await {
+            let answer = call(self.store()?);
+            match answer.await {
                 Err(e) if e.is_retryable() && self.client.now() < give_up => self.pause().await,
                 answer => return Ok(answer?),
             }
@@ -291,6 +346,26 @@ impl StepLog {
     async fn pause(&self) {
         self.client.0.watchdog.sleep_until(self.client.now() + PAUSE).await;
     }
+}
+
+/// Whether the user, and not leasehold, wrote the fenced value with this key.
+fn is_users(key: &str) -> bool {
+    key != HEAD && !key.starts_with(STEP) && !key.starts_with(OWN_KEYS)
+}
+
+/// How many of a name's `keys` hold a step record or a value of the user.
+pub(crate) async fn count_records(
+    store: &dyn FencedStore,
+    name: &LeaseName,
+    keys: &[String],
+) -> Result<usize, BackendError> {
+    let mut count = keys.iter().filter(|key| !key.starts_with(OWN_KEYS)).count();
+    if keys.iter().any(|key| is_users(key)) {
+        for key in keys.iter().filter(|key| key.starts_with(STEP)) {
+            count -= usize::from(store.get(name, key).await?.is_some_and(|found| found.value == BLANK));
+        }
+    }
+    Ok(count)
 }
 
 /// Refuses a key or the name of a job.
@@ -351,11 +426,11 @@ impl Lease {
 }
 
 impl Steps<'_> {
-    /// Does the step `key` by `work`, or hands out its result if it is done already.
+    /// Does the step `key` by `work`, or returns its result if it is done already.
     ///
     /// `work` gets the fencing token for the resource. It is dropped where it waits when the lease is over
     /// ([`Lease::run`]). Its result is kept as JSON, of up to [`StepLog::RESULT_BYTES_MAX`] bytes. An error of `work` is
-    /// returned and not recorded: the step is not done.
+    /// returned and not recorded: the step is not done, and can be retried with the same key.
     ///
     /// # Errors
     /// That of `work`, or a [`StepError`].
@@ -378,7 +453,11 @@ impl Steps<'_> {
                 return Err(StepError::Over(over).into());
             }
         };
-        self.done(key, &output).await?;
+        if let Err(error) = self.done(key, &output).await {
+            // The record may have been written: a retry then returns it.
+            self.taken.remove(key);
+            return Err(error.into());
+        }
         Ok(output)
     }
 
@@ -388,12 +467,14 @@ impl Steps<'_> {
     /// [`StepError`]: the step is not to be run.
     ///
     /// # Cancel safety
-    /// Dropped, the key is taken.
+    /// Dropped, nothing remains.
     pub async fn begin<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, StepError> {
-        if !self.taken.insert(key.to_owned()) {
+        let recorded = self.log.result(key).await?;
+        // Without a record the earlier step has failed, and this is its retry.
+        if !self.taken.insert(key.to_owned()) && recorded.is_some() {
             return Err(StepError::KeyTaken(key.to_owned()));
         }
-        match self.log.result(key).await? {
+        match recorded {
             Some((result, _)) => {
                 serde_json::from_slice(&result).map(Some).map_err(|e| self.log.unreadable(key, e))
             }
@@ -433,6 +514,6 @@ impl Steps<'_> {
     /// # Cancel safety
     /// As [`StepLog::delete`].
     pub async fn finish(self) -> Result<(), StepError> {
-        self.log.write(Change::Purge).await
+        self.log.clear().await
     }
 }

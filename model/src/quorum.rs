@@ -647,7 +647,8 @@ impl Model for Scope {
                 }
                 let others = (0..NODES).filter(|other| *other != n);
                 let of_member = |node: &Node| node.floor.filter(|_| node.forgot.is_none());
-                let highest: Vec<Option<Token>> = others.map(|other| of_member(&state.nodes[other])).collect();
+                let highest: Vec<Option<Token>> =
+                    others.map(|other| of_member(&state.nodes[other])).collect();
                 let read = match (self.lacks(Mutant::NotSeeded), self.lacks(Mutant::SeededFromOne)) {
                     (true, _) => Token::from_parts(EPOCH, 0).ok(),
                     (_, true) => highest.into_iter().flatten().min(),

@@ -16,6 +16,7 @@ use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 use leasehold::Watchdog;
 use leasehold::metrics::METRICS;
+use metrics_exporter_prometheus::formatting::{sanitize_label_key, sanitize_label_value};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -42,12 +43,15 @@ pub(super) struct Figures {
 struct Page {
     recorder: PrometheusHandle,
     watchdog: Watchdog,
+    /// The lease name, which is the value of the label `election`.
+    name: String,
 }
 
 impl Page {
     fn text(&self) -> String {
         self.watchdog.publish_metrics();
-        self.recorder.render()
+        let label = |value: &str| format!("election=\"{}\"", sanitize_label_value(value));
+        self.recorder.render().replace(&label(&self.name), &label(&literal(&self.name)))
     }
 }
 
@@ -63,7 +67,11 @@ impl Figures {
         if args.metrics_listen.is_none() && args.metrics_textfile.is_none() {
             return Ok(None);
         }
-        let page = Arc::new(Page { recorder: record(args)?, watchdog: watchdog.clone() });
+        let page = Arc::new(Page {
+            recorder: record(args)?,
+            watchdog: watchdog.clone(),
+            name: args.name.to_string(),
+        });
         if let Some(addr) = args.metrics_listen {
             let listener = TcpListener::bind(addr).await.map_err(|e| {
                 Failure::config(format_args!("--metrics-listen {addr}: {e}; nothing was acquired"))
@@ -94,6 +102,27 @@ impl Figures {
     }
 }
 
+/// The exporter takes a backslash before a backslash or a quote for an escape that the caller has made.
+fn literal(value: &str) -> String {
+    value.replace('\\', r"\\")
+}
+
+/// Refuses a label that would appear twice in a series, which makes Prometheus reject the whole page.
+fn refuse_duplicate_labels(labels: &[(String, String)]) -> Result<(), Failure> {
+    for (key, _) in labels {
+        let shown = sanitize_label_key(key);
+        let why = if matches!(shown.as_str(), "le" | "quantile" | "__name__") {
+            "is reserved by Prometheus".to_owned()
+        } else if labels.iter().any(|(other, _)| other != key && sanitize_label_key(other) == shown) {
+            format!("and another label would both be written as {shown}")
+        } else {
+            continue;
+        };
+        return Err(Failure::usage(format_args!("--metrics-label: {key:?} {why}; choose another key")));
+    }
+    Ok(())
+}
+
 fn record(args: &RunArgs) -> Result<PrometheusHandle, Failure> {
     let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Internal, format_args!("no figures: {e}"));
     let mut builder = PrometheusBuilder::new();
@@ -101,8 +130,9 @@ fn record(args: &RunArgs) -> Result<PrometheusHandle, Failure> {
         let name = Matcher::Full(metric.name.to_owned());
         builder = builder.set_buckets_for_metric(name, metric.buckets).map_err(|e| failed(&e))?;
     }
+    refuse_duplicate_labels(&args.metrics_label)?;
     for (key, value) in &args.metrics_label {
-        builder = builder.add_global_label(key, value);
+        builder = builder.add_global_label(key, literal(value));
     }
     let recorder = builder.install_recorder().map_err(|e| failed(&e))?;
     leasehold::metrics::enable();

@@ -62,7 +62,13 @@ impl Wrapper<'_> {
         })?;
         if let Some(errno) = self.wake(&guardian, &context).await? {
             guardian.dismiss();
-            return Ok(Outcome { job: JobEnd::Unguarded(errno), loss: None, left: 0, unknown: 0 });
+            return Ok(Outcome {
+                job: JobEnd::Unguarded(errno),
+                loss: None,
+                was_stopped: false,
+                left: 0,
+                unknown: 0,
+            });
         }
         self.await_renewal(lease, &context).await?;
         lease.ensure(self.plan.least()).map_err(|over| {

@@ -51,6 +51,7 @@ pub(crate) mod report;
 pub(crate) mod signals;
 mod spawn;
 mod stage;
+mod steps;
 mod supervise;
 mod tree;
 mod words;

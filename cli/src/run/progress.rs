@@ -3,7 +3,7 @@
 //!
 //! A command shows its progress on a descriptor that it gets for that (`--progress-fd`), or by changing a file
 //! (`--progress-file`). Every sign is told to the lease, which ends when none came for `--progress-every`; the command is
-//! stopped then as at any other loss.
+//! stopped then as at any other loss. Progress is also published in the store, for `leasehold supervise`.
 //!
 //! What can go wrong, and where it is handled:
 //! * The machine is slow to start the command: until it runs nobody asks for progress.
@@ -18,11 +18,12 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold::{BackendContext, EndReason, Lease, LeaseState, Token};
+use leasehold::{BackendContext, EndReason, Lease, LeaseState, StepError, Token};
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::pipe::{PipeFlags, pipe_with};
 use serde_json::json;
 use tokio::net::unix::pipe;
+use tokio::sync::Notify;
 
 use super::Wrapper;
 use super::report::Weight;
@@ -32,6 +33,9 @@ use crate::config::Store;
 /// How often the file is looked at, at least and at most.
 const LOOK_MIN: Duration = Duration::from_millis(10);
 const LOOK_MAX: Duration = Duration::from_secs(1);
+/// The shortest and longest time between two writes of progress to the store.
+const PUBLISH_MIN: Duration = Duration::from_millis(500);
+const PUBLISH_MAX: Duration = Duration::from_secs(10);
 /// How long the end of the program waits for the command of `--on-overrun`.
 const OVERRUN_LIMIT: Duration = Duration::from_secs(60);
 
@@ -64,6 +68,7 @@ enum Signs {
 pub(super) struct Progress {
     signs: Option<(Signs, Duration)>,
     has_started: AtomicBool,
+    unpublished: Notify,
 }
 
 /// What changes when a file is written or touched.
@@ -90,7 +95,11 @@ impl Progress {
             }
             (None, None) => None,
         };
-        Ok(Progress { signs: signs.zip(args.progress_every), has_started: AtomicBool::new(false) })
+        Ok(Progress {
+            signs: signs.zip(args.progress_every),
+            has_started: AtomicBool::new(false),
+            unpublished: Notify::new(),
+        })
     }
 
     /// What the command gets to write to, and as which of its descriptors.
@@ -128,7 +137,26 @@ impl Progress {
             if goes_on || !self.has_started.load(Ordering::Relaxed) {
                 lease.report_progress();
             }
+            if goes_on {
+                self.unpublished.notify_one();
+            }
         }
+    }
+
+    /// Writes progress to the store. Separate from [`Progress::tell`], which a slow store must not delay.
+    async fn publish(&self, lease: &Lease, context: &BackendContext) -> Infallible {
+        let Some((_, every)) = &self.signs else { return std::future::pending().await };
+        for count in 1_u64.. {
+            self.unpublished.notified().await;
+            match lease.publish_progress(&count.to_string()).await {
+                Ok(()) => {}
+                Err(StepError::Backend(e)) if e.is_retryable() => self.unpublished.notify_one(),
+                // The lease is lost, or this store or login has no fenced values.
+                Err(_) => break,
+            }
+            context.sleep_until(context.now() + (*every / 10).clamp(PUBLISH_MIN, PUBLISH_MAX)).await;
+        }
+        std::future::pending().await
     }
 }
 
@@ -162,6 +190,7 @@ impl Wrapper<'_> {
         let over = tokio::select! {
             output = &mut run => return (output, false),
             never = self.progress.tell(lease, context) => match never {},
+            never = self.progress.publish(lease, context) => match never {},
             over = lease.lost(), if self.plan.on_lost == OnLost::Warn => over,
         };
         let mut telling = pin!(self.tell_overrun(Some(&over.state), over.token, store, context));

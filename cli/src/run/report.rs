@@ -148,6 +148,6 @@ pub(crate) fn write_line(line: &str) {
     let stderr = std::io::stderr();
     let mut ready = [PollFd::new(&stderr, PollFlags::OUT)];
     if matches!(poll(&mut ready, Some(&PATIENCE)), Ok(n) if n > 0) {
-        let _ = stderr.lock().write_all(format!("{line}\n").as_bytes());
+        let _ = stderr.lock().write_all(format!("{}\n", crate::text::plain_lines(line)).as_bytes());
     }
 }

@@ -22,6 +22,7 @@ use leasehold::{BackendContext, BootTime, EndReason, Lease, LeaseState, RevokeRe
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use rustix::process::Pid;
+use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
@@ -64,6 +65,8 @@ pub(crate) struct Supervisor<'a> {
     /// When to stop the command for somebody who asks for the lease.
     give_back_at: BootTime,
     is_given_back: bool,
+    /// See [`Outcome::was_stopped`].
+    was_stopped: bool,
 }
 
 impl<'a> Supervisor<'a> {
@@ -99,6 +102,7 @@ impl<'a> Supervisor<'a> {
             on_revoke,
             give_back_at: BootTime::MAX,
             is_given_back: false,
+            was_stopped: false,
         }
     }
 
@@ -376,6 +380,7 @@ impl<'a> Supervisor<'a> {
 
     fn signal(&mut self, heard: Heard) {
         let Heard { signal, reached, by_terminal, at } = heard;
+        self.was_stopped |= self.watch.job().is_none() && matches!(signal, SIGINT | SIGTERM);
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
             if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, at, self.context.now()) };
@@ -412,6 +417,7 @@ impl<'a> Supervisor<'a> {
     /// The process that started leasehold has ended, and the command is to end with it.
     fn on_parent_gone(&mut self) {
         self.parent_is_gone = true;
+        self.was_stopped |= self.watch.job().is_none();
         self.lease.mark_cut_off();
         let instruction = self.watch.stop(self.context.now());
         self.guardian.instruct(instruction);
@@ -440,7 +446,7 @@ impl<'a> Supervisor<'a> {
         if self.is_given_back || self.watch.job().is_some() || self.watch.loss().is_some() {
             return;
         }
-        self.is_given_back = true;
+        (self.is_given_back, self.was_stopped) = (true, true);
         self.lease.mark_cut_off();
         let instruction = self.watch.stop(self.context.now());
         self.guardian.instruct(instruction);
@@ -535,7 +541,7 @@ impl<'a> Supervisor<'a> {
             self.told.left_behind(LeftoverAction::Kill, killed.count, &killed.who, self.plan);
         }
         self.told.run_on(left, unknown);
-        Outcome { job, loss: self.watch.loss().cloned(), left, unknown }
+        Outcome { job, loss: self.watch.loss().cloned(), was_stopped: self.was_stopped, left, unknown }
     }
 }
 

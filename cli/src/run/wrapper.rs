@@ -122,6 +122,10 @@ impl Wrapper<'_> {
                 self.release(lease, false).await;
                 return Err(failure);
             }
+            if let Err(failure) = self.verify_steps(&client, &lease).await {
+                self.release(lease, false).await;
+                return Err(failure);
+            }
             Ok(lease)
         };
         let lease = match acquiring.await {
@@ -205,7 +209,7 @@ impl Wrapper<'_> {
                 if let Some(job) = &self.args.steps
                     && outcome.ending() == Ending::Command(0)
                 {
-                    finished = crate::step::finish(client, &lease, job).await;
+                    finished = self.finish_steps(client, &lease, job, &outcome).await;
                 }
                 if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
                     self.observers.stopped(&lease, end);

@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use leasehold::LeaseName;
-use leasehold::history::{AuditRecord, Event, Hold, holds};
+use leasehold::history::{AuditRecord, Event, Hold};
 
 use crate::duration::show;
 use crate::show::rfc3339;
+use crate::text::{plain, shortened};
 
 const STYLE: &str = include_str!("timeline.css");
 /// The part of the picture that time runs through.
@@ -22,6 +23,8 @@ const NAME: u64 = 30;
 const ROW: u64 = 26;
 /// Letters that fit beside the rows.
 const LABEL_MAX: usize = 19;
+/// A name has a row to itself.
+const NAME_MAX: usize = 100;
 const YEAR_9999_MS: u64 = 253_402_300_799_999;
 
 /// Distances of the marks below, in milliseconds.
@@ -52,10 +55,10 @@ const STEPS: [u64; 22] = [
 
 /// How a hold can end: its class in the style sheet, and in words.
 const ENDS: [(&str, &str); 5] = [
-    ("released", "given back"),
+    ("released", "released"),
     ("limit", "ended by a limit"),
     ("lost", "lost"),
-    ("silent", "ended without a word"),
+    ("silent", "no end recorded"),
     ("held", "held"),
 ];
 
@@ -147,12 +150,11 @@ impl Span {
 }
 
 /// The picture of what `records` tell, from their first to their last one unless a `window` is given.
-pub(super) fn svg(records: &[AuditRecord], window: Option<(u64, u64)>) -> String {
+pub(super) fn svg(records: &[AuditRecord], all: &[Hold], window: Option<(u64, u64)>) -> String {
     let times = || records.iter().map(|record| record.unix_ms.min(YEAR_9999_MS));
     let whole = (times().min().unwrap_or_default(), times().max().unwrap_or_default());
     let (from, to) = window.unwrap_or(whole);
     let span = Span { from, to };
-    let all = holds(records);
     let shown: Vec<&Hold> = all.iter().filter(|hold| span.has(hold)).collect();
     let (labels, rows, bottom) = rows(&shown);
     let row_of = |hold: &Hold| rows.get(&(&hold.lease, hold.by.as_str())).copied().unwrap_or(TOP);
@@ -176,7 +178,7 @@ pub(super) fn svg(records: &[AuditRecord], window: Option<(u64, u64)>) -> String
     }
     if shown.iter().any(|hold| span.late(hold).is_some()) {
         let sample = format!("<path class=\"late\" d=\"M{} {}h16\"/>\n", key.x, y - 4);
-        key.add(&sample, "over, and not noticed yet");
+        key.add(&sample, "expired, not yet noticed");
     }
     if !crosses.is_empty() {
         let words = "late write refused";
@@ -214,10 +216,10 @@ fn rows<'a>(shown: &[&'a Hold]) -> (String, Rows<'a>, u64) {
     }
     let (mut labels, mut rows, mut y) = (String::new(), Rows::new(), TOP);
     for (name, holders) in names {
-        labels.push_str(&label("name", 20, y + 19, name.as_str()));
+        labels.push_str(&label("name", 20, y + 19, name.as_str(), NAME_MAX));
         y += NAME;
         for by in holders {
-            labels.push_str(&label("small", 32, y + 13, by));
+            labels.push_str(&label("small", 32, y + 13, by, LABEL_MAX));
             rows.insert((name, by), y);
             y += ROW;
         }
@@ -225,12 +227,8 @@ fn rows<'a>(shown: &[&'a Hold]) -> (String, Rows<'a>, u64) {
     (labels, rows, y + 4)
 }
 
-fn label(class: &str, x: u64, y: u64, text: &str) -> String {
-    let short = match text.char_indices().nth(LABEL_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
-    };
-    let (short, text) = (escaped(&short), escaped(text));
+fn label(class: &str, x: u64, y: u64, text: &str, columns: usize) -> String {
+    let (short, text) = (escaped(&shortened(&plain(text), columns)), escaped(text));
     format!("<text class=\"{class}\" x=\"{x}\" y=\"{y}\">{short}<title>{text}</title></text>\n")
 }
 
@@ -260,12 +258,12 @@ impl Key {
 /// A text of anybody's, for XML.
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
+    for c in plain(text).chars() {
         match c {
             '&' => out.push_str("&amp;"),
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
-            c if c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}') => {}
+            '\u{fffe}' | '\u{ffff}' => {}
             c => out.push(c),
         }
     }
@@ -275,6 +273,10 @@ fn escaped(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn svg(records: &[AuditRecord], window: Option<(u64, u64)>) -> String {
+        super::svg(records, &leasehold::history::holds(records), window)
+    }
 
     fn records(lines: &[&str]) -> Vec<AuditRecord> {
         lines.iter().map(|line| serde_json::from_str(line).expect("a record")).collect()

@@ -4,14 +4,15 @@
 //! `LEASEHOLD_HISTORY` names the place for all of them, and for the commands of a job: their refusals belong to it.
 
 mod draw;
+mod open;
 mod place;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use leasehold::history::{AuditRecord, Event, Hold, holds, read_matching, read_store};
-use leasehold::{LeaseClient, LeaseName};
+use leasehold::history::{AuditRecord, Event, Hold, read_matching, read_store};
+use leasehold::{BackendError, LeaseClient, LeaseName};
 use serde_json::{Value, json};
 
 use crate::admin::print;
@@ -21,6 +22,7 @@ use crate::exit::{Ending, Failure, of_kind};
 use crate::run::report::write_line;
 use crate::show::{aligned, millis, rfc3339, to_json_text};
 
+use open::{checked_holds, known_until};
 pub(crate) use place::{FLUSH_LIMIT, HISTORY_VAR, Place, refused};
 
 #[derive(Debug, Args)]
@@ -94,9 +96,16 @@ async fn of_store(
     prefix: &str,
     wanted: impl Fn(&LeaseName) -> bool,
 ) -> Result<Vec<AuditRecord>, Failure> {
-    let found = read_store(client, prefix).await.map_err(|e| Failure::new(of_kind(e.kind()), e))?;
+    let found = read_store(client, prefix).await.map_err(failed)?;
     let records = match found {
-        Some(found) => readable("the store's history", found),
+        Some(found) => {
+            let mut records = readable("the store's history", found);
+            // Earlier versions kept the history of a quorum or a migration there.
+            if let Some(file) = place::local_file(client).ok().filter(|file| file.exists()) {
+                records.extend(of_file(&file, wanted)?);
+            }
+            records
+        }
         None => of_file(&place::local_file(client)?, wanted)?,
     };
     if records.is_empty() {
@@ -105,6 +114,10 @@ async fn of_store(
         ));
     }
     Ok(records)
+}
+
+fn failed(error: BackendError) -> Failure {
+    Failure::new(of_kind(error.kind()), error)
 }
 
 fn readable(
@@ -135,10 +148,11 @@ fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
 pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs) -> Ending {
     told(args.files.records(store, op_timeout, args.name.as_str(), |name| *name == args.name).and_then(
         |records| {
+            let holds = checked_holds(&records, store, op_timeout);
             if args.json {
-                print(to_json_text(&object(&args.name, &records)))
+                print(to_json_text(&object(&args.name, &records, &holds)))
             } else {
-                print(table(&records))
+                print(table(&records, &holds))
             }
         },
     ))
@@ -149,18 +163,15 @@ pub(crate) fn timeline(store: Option<&str>, op_timeout: Duration, args: &Timelin
     told(args.files.records(store, op_timeout, &args.prefix, |_| true).and_then(|records| {
         let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
         let last = args.last.map(|last| (now.saturating_sub(millis(last)), now));
-        print(draw::svg(&records, last.or_else(|| up_to(now, &records))))
+        let holds = checked_holds(&records, store, op_timeout);
+        print(draw::svg(&records, &holds, last.or_else(|| up_to(now, &records, &holds))))
     }))
 }
 
-/// All that is recorded, and what is still held up to now; none where nothing is, or where that would be most of the
-/// picture: then the records are those of an old accident.
-fn up_to(now: u64, records: &[AuditRecord]) -> Option<(u64, u64)> {
-    const HOUR_MS: u64 = 3_600_000;
-    let (first, last) = (records.first()?.unix_ms, records.last()?.unix_ms);
-    let since = now.checked_sub(last)?;
-    let is_held = holds(records).iter().any(|hold| hold.until_ms().is_none());
-    (is_held && since <= HOUR_MS.max(last - first)).then_some((first, now))
+/// From the first record up to now, if a lease is still held.
+fn up_to(now: u64, records: &[AuditRecord], holds: &[Hold]) -> Option<(u64, u64)> {
+    let is_held = holds.iter().any(|hold| hold.until_ms().is_none());
+    is_held.then_some((records.first()?.unix_ms, now.max(records.last()?.unix_ms)))
 }
 
 fn told(done: Result<Ending, Failure>) -> Ending {
@@ -174,24 +185,24 @@ fn told(done: Result<Ending, Failure>) -> Ending {
 fn end(hold: &Hold) -> &str {
     match (hold.how(), hold.taken_over_ms) {
         (Some(how), _) => how,
-        (None, Some(_)) => "without a word",
+        (None, Some(_)) => "no end recorded",
         (None, None) => "held",
     }
 }
 
 /// One row a hold, and one a write that was refused.
-fn table(records: &[AuditRecord]) -> String {
+fn table(records: &[AuditRecord], holds: &[Hold]) -> String {
     let dash = || "-".to_owned();
     let mut rows: Vec<(u64, Vec<String>)> = Vec::new();
-    for hold in holds(records) {
-        let held = hold.until_ms().map(|until| Duration::from_millis(until.saturating_sub(hold.since_ms)));
+    for hold in holds {
+        let held = known_until(hold).map(|until| Duration::from_millis(until.saturating_sub(hold.since_ms)));
         let cells = vec![
             rfc3339(hold.since_ms),
             held.map_or_else(dash, show),
             format!("#{}", hold.owner),
             hold.token.to_string(),
             hold.by.clone(),
-            end(&hold).to_owned(),
+            end(hold).to_owned(),
         ];
         rows.push((hold.since_ms, cells));
     }
@@ -207,15 +218,16 @@ fn table(records: &[AuditRecord]) -> String {
     aligned(&std::iter::once(head).chain(rows.into_iter().map(|(_, cells)| cells)).collect::<Vec<_>>())
 }
 
-fn object(name: &LeaseName, records: &[AuditRecord]) -> Value {
-    let hold = |hold: Hold| {
+fn object(name: &LeaseName, records: &[AuditRecord], holds: &[Hold]) -> Value {
+    let hold = |hold: &Hold| {
         json!({
             "fingerprint": hold.owner,
             "token": hold.token.to_string(),
             "label": hold.by,
             "since": rfc3339(hold.since_ms),
-            "until": hold.until_ms().map(rfc3339),
+            "until": known_until(hold).map(rfc3339),
             "end": hold.how(),
+            "held": hold.until_ms().is_none(),
         })
     };
     let refused = |record: &AuditRecord| match &record.event {
@@ -229,7 +241,7 @@ fn object(name: &LeaseName, records: &[AuditRecord]) -> Value {
     };
     json!({
         "name": name.as_str(),
-        "holds": holds(records).into_iter().map(hold).collect::<Vec<_>>(),
+        "holds": holds.iter().map(hold).collect::<Vec<_>>(),
         "refused": records.iter().filter_map(refused).collect::<Vec<_>>(),
     })
 }

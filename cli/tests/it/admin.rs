@@ -154,7 +154,7 @@ fn a_job_in_steps_goes_on_where_it_was_stopped() {
     std::fs::write(bench.scratch.join("go"), "").expect("written");
 
     let other = run("tuesday", &[leasehold, "step", "j", "one", "--", "touch", "never"]);
-    assert!(other.code == 78 && other.stderr.contains("--steps \"monday\""), "{other:?}");
+    assert!(other.code == 78 && other.stderr.contains("--steps monday j "), "{other:?}");
     let second = run("monday", &["sh", "-c", &script]);
     assert!(second.code == 0 && second.stderr.contains("\"count\" is done already"), "{second:?}");
     let log = || std::fs::read_to_string(bench.scratch.join("log")).expect("written");

@@ -19,7 +19,7 @@ fn a_command_writes_a_checkpoint_when_its_lease_is_asked_for() {
     let holder = bench.start(&run);
     bench.written("up");
     let asked = bench.ran(&["revoke", "j", "--within", "40s", "--reason", "an update", "--by", "alice"]);
-    assert!(asked.code == 0 && asked.stdout.contains("has let go"), "{asked:?}");
+    assert!(asked.code == 0 && asked.stdout.contains("has released it"), "{asked:?}");
     assert_eq!(bench.written("checkpoint"), "saved");
     let told = finish_started(holder);
     assert_eq!(told.code, 0, "{told:?}");
@@ -37,7 +37,7 @@ fn a_command_has_the_time_that_it_was_given_and_no_more() {
     bench.written("up");
     let began = boot_now();
     let asked = bench.ran(&["revoke", "j", "--within", "6s", "--reason", "an update"]);
-    assert!(asked.code == 0 && asked.stdout.contains("has let go"), "{asked:?}");
+    assert!(asked.code == 0 && asked.stdout.contains("has released it"), "{asked:?}");
     // It is stopped 1.4 s before its time is over, which is counted from a look before the request.
     assert!(boot_now() - began > Duration::from_secs(1), "stopped at once");
     assert_eq!(finish_started(holder).code, 143);
@@ -97,6 +97,43 @@ fn a_supervisor_forces_out_who_holds_for_too_long() {
     assert_eq!(events, ["ill", "asked", "forced"]);
     let told = finish_started(holder);
     assert!(told.code == 76 && told.stderr.contains("revoked by night watch: held for"), "{told:?}");
+}
+
+#[test]
+fn a_forced_revocation_keeps_the_name_until_the_holders_deadline() {
+    let bench = Bench::new();
+    let force = |name: &str, args: &[&str]| {
+        let _holder = bench.start(&["--ttl", "5m", name, "-c", &format!("echo up >{name}; sleep 120")]);
+        bench.written(name);
+        let forced = bench
+            .ran(&[&["revoke", name, "--within", "0", "--reason", "an update", "--force"], args].concat());
+        assert_eq!(forced.code, 0, "{forced:?}");
+        let seen = bench.ran(&["inspect", name, "-o", "json"]).stdout;
+        serde_json::from_str::<serde_json::Value>(&seen).expect("JSON")["free_in_ms"].as_u64()
+    };
+    let kept = force("default", &[]);
+    assert!(kept.is_some_and(|ms| (240_000..=300_100).contains(&ms)), "{kept:?}");
+    assert_eq!(force("explicit", &["--keep-for", "0"]), None);
+}
+
+/// The job reports progress for longer than the limit, and then stops.
+#[test]
+fn the_supervisor_counts_the_progress_of_a_command() {
+    for (flag, report) in [(["--progress-fd", "3"], "echo . >&3"), (["--progress-file", "p"], "echo . >>p")] {
+        let bench = Bench::new();
+        let job = format!(
+            "echo up >up; for i in $(seq 40); do {report}; sleep 0.1; done; echo done >done; sleep 60"
+        );
+        let _holder = bench.start(&[&flag[..], &["--progress-every", "8s", "j", "-c", &job]].concat());
+        bench.written("up");
+        let rules = "every = \"200ms\"\n[[rule]]\nprefix = \"j\"\nprogress_within = \"3s\"\n";
+        std::fs::write(bench.scratch.join("rules.toml"), rules).expect("written");
+        let mut supervisor =
+            Proc::spawn(bench.program().args(["supervise", "rules.toml"])).expect("it starts");
+        let mut lines = BufReader::new(supervisor.child_mut().stdout.take().expect("piped")).lines();
+        let first = lines.next().expect("a notice").expect("text");
+        assert!(first.contains("no progress") && bench.exists("done"), "{flag:?}: {first}");
+    }
 }
 
 /// A quorum does not know who waits.

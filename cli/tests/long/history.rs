@@ -32,7 +32,7 @@ fn story(file: &Path) -> Vec<(String, &'static str, bool)> {
         let end = match hold.how() {
             Some("released") => "released",
             Some(_) => "lost",
-            None => "without a word",
+            None => "no end recorded",
         };
         (hold.by.clone(), end, is_late(hold.token))
     };
@@ -81,7 +81,7 @@ fn the_book_shows_two_takeovers_and_a_refused_write() {
     let recorded = bench.scratch.join("history.jsonl");
     let told = story(&recorded);
     let expected =
-        [("web-1", "lost", true), ("web-2", "without a word", false), ("web-3", "released", false)];
+        [("web-1", "lost", true), ("web-2", "no end recorded", false), ("web-3", "released", false)];
     assert_eq!(told, expected.map(|(by, end, late)| (by.to_owned(), end, late)));
     let listed = bench.ran(&["history", "-f", "history.jsonl", "nightly"]);
     assert_eq!((listed.code, listed.stdout.lines().count()), (0, 5), "{listed:?}");

@@ -1,11 +1,10 @@
-//! An audit trail: who held a name from when to when, with which token, and how it ended.
+//! An audit log: who held a name, when, with which token, and how each lease ended.
 //!
-//! 1. A [`Recorder`] listens to the [events](crate::events) of its process, and appends a line of JSON to a file for
-//!    each grant and each end. Who was told by a resource that a write came late adds that with [`History::refused`].
-//! 2. Any number of processes write one file. Each line is one write to its end, without a lock: nobody waits for a
-//!    process that is frozen.
-//! 3. A file that is full is put aside as `FILE.1`, in the place of the one before.
-//! 4. [`read`] gives the lines, and [`holds`] what people want to know.
+//! 1. A [`Recorder`] listens to the [events](crate::events) of its process, and appends a line of JSON to a file for each grant
+//!    and each end. [`History::refused`] adds a write that a resource rejected.
+//! 2. Any number of processes write one file. Each line is one append without a lock, so a frozen process blocks no other.
+//! 3. A full file is rotated to `FILE.1`, replacing the previous one.
+//! 4. [`read`] returns the records, and [`holds`] pairs grants with their ends.
 //!
 //! SQLite and PostgreSQL can keep the same records in a table, for all their clients: [`History::in_store`] writes it
 //! and [`read_store`] reads it.
@@ -31,15 +30,15 @@
 //! # }
 //! ```
 //!
-//! # What can go wrong, and where it is handled
-//! * A process dies, or the disk is full, amid a line: the next line stands behind the torn one, and is found there.
-//! * A holder is killed, and nobody tells of its end: the next grant shows when it was over at the latest
-//!   ([`Hold::taken_over_ms`]).
-//! * A process is frozen while it puts the file aside: others write on, up to twice the size. What comes then is
-//!   missed, and counted ([`History::missed`]).
-//! * The disk hangs: so does who writes. Ends are written by the watchdog's I/O thread, which also renews: keep the
-//!   file on a local disk. Loss signals are never delayed.
-//! * Power fails: the last lines may be gone. Nothing waits for the disk.
+//! # Failure cases
+//! * A process dies or the disk fills in the middle of a line: the next record is still found after the torn one.
+//! * A holder is killed and records no end: the next grant bounds it ([`Hold::taken_over_ms`]). Until then only the store can
+//!   tell whether the lease is still held.
+//! * A process is frozen while it rotates the file: others continue up to twice the size. Later records are dropped and counted
+//!   ([`History::missed`]).
+//! * The disk hangs: ends are written by the watchdog's I/O thread, which also renews, so keep the file on a local disk. Loss
+//!   notifications are never delayed.
+//! * Power fails: the last lines may be lost, because nothing is synced.
 //! * The store with the table is unavailable: records wait in a bounded queue, and are lost if the process ends first.
 
 mod reader;
@@ -83,7 +82,7 @@ pub struct AuditRecord {
     pub event: Event,
 }
 
-/// What a line tells.
+/// What a record reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[non_exhaustive]
@@ -170,7 +169,7 @@ impl Missed {
 }
 
 impl History {
-    /// A file of this size is full, and put aside: two of them are kept, which is some ten thousand holds.
+    /// A file of this size is rotated. Two are kept, which is some ten thousand holds.
     pub const BYTES_MAX: u64 = 4 * 1024 * 1024;
 
     /// The history in the file at `path`, which is made where it is missing.
@@ -255,7 +254,7 @@ impl LogFile {
             self.put_aside(&file)?;
             file = self.file()?;
             if file.metadata()?.len() >= 2 * History::BYTES_MAX {
-                return Err(io::Error::other("the history is full, and nobody puts it aside"));
+                return Err(io::Error::other("the history is full and cannot be rotated"));
             }
         }
         file.write_all(line.as_bytes())
@@ -362,7 +361,7 @@ pub struct Hold {
     pub since_ms: u64,
     /// When its end was seen, and how it ended: see [`Event::Ended`].
     pub end: Option<(u64, String)>,
-    /// When somebody else was granted the name, before anybody had told of this one's end.
+    /// When the name was granted again, if no end had been recorded by then.
     pub taken_over_ms: Option<u64>,
 }
 
@@ -373,7 +372,7 @@ impl Hold {
         seen.into_iter().chain(self.taken_over_ms).min()
     }
 
-    /// How it ended, where somebody saw it.
+    /// How it ended, if that was recorded.
     pub fn how(&self) -> Option<&str> {
         self.end.as_ref().map(|(_, how)| how.as_str())
     }

@@ -74,6 +74,8 @@ pub(super) struct Sight {
     pub(super) token: Token,
     /// How long the store keeps the grant without a renewal; none where it does not say.
     pub(super) remaining: Option<Duration>,
+    /// How long it had held the name when this supervisor first saw it.
+    pub(super) age: Duration,
     pub(super) is_waited_for: bool,
     /// Changes with each sign of progress; none where it was not read.
     pub(super) progress: Option<String>,
@@ -254,7 +256,7 @@ impl Chart {
         let lost = self.most.saturating_sub(sight.remaining.unwrap_or(self.most));
         let not_renewed = now.since(self.renewed_at).min(lost);
         let no_progress = now.since(self.progressed_at);
-        let held = now.since(self.since);
+        let held = now.since(self.since).saturating_add(sight.age);
         let waiting = self.waited_for_since.map_or(Duration::ZERO, |since| now.since(since));
         let grants = u32::try_from(self.grants.len()).unwrap_or(u32::MAX);
         if broken(rule.renewed, not_renewed) {
@@ -323,6 +325,7 @@ mod tests {
             let sight = Sight {
                 token: Token::new(self.token).expect("legal"),
                 remaining: Some(TTL.saturating_sub(self.now.since(self.renewed_at))),
+                age: Duration::ZERO,
                 is_waited_for: self.is_waited_for,
                 progress: Some(self.progress.to_string()),
             };

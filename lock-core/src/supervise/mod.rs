@@ -1,21 +1,18 @@
-//! A second opinion on those who hold leases, and a way to take a lease back without breaking anything.
+//! Monitors the holders of leases, and revokes the leases of those that break a rule.
 //!
-//! A lease shows that its holder's process lives. Whether the work goes on, and whether it takes too long, is for
-//! somebody else to see. A [`Supervisor`] looks at all names of its [rules](Rule), again and again:
+//! A lease shows only that its holder's process is alive. A [`Supervisor`] polls all names of its [rules](Rule):
 //!
-//! 1. What it sees of a holder is judged without I/O (`decide.rs`): healthy, suspect, ill.
-//! 2. An ill holder is asked to let go by a time (`revoke.rs`), if the rule says so.
-//! 3. When that is over it is forced out: the token is compared, later ones are larger, the name stays taken for the
-//!    lock delay, and who did it and why is recorded. The old holder is told with that cause.
+//! 1. It rates each holder without I/O (`decide.rs`): healthy, suspect or ill.
+//! 2. If the rule says so, it revokes an ill holder's lease with a grace period (`revoke.rs`).
+//! 3. After that it can force the release. The old holder learns who did that and why.
 //!
-//! # What can go wrong, and where it is handled
-//! * The holder is healthy, and this process is not, or is cut off from it: the old holder's token is stale from the
-//!   forced release on, so that a resource that compares tokens refuses it, and a job in [steps](crate::Lease::steps)
-//!   does none of them twice. Several observers may have to agree ([`Rule::observers`]): each keeps a small lease as
-//!   its vote, which ends with it.
-//! * This process is restarted: it begins anew, and all that it holds against a holder with it.
-//! * The store is away: time in which nobody looked speaks against nobody.
-//! * The holder changes between look and deed: whatever is done compares the token.
+//! # Failure cases
+//! * The supervisor misjudges a healthy holder: the old token is stale after the forced release, so a fenced resource refuses
+//!   it, and a job in [steps](crate::Lease::steps) repeats none. [`Rule::observers`] makes several supervisors agree first;
+//!   each keeps a small lease as its vote.
+//! * The supervisor restarts: it reads the age of each lease from the store, and starts its other timers again.
+//! * The store is unavailable: that time counts against no holder.
+//! * The holder changes between a poll and an action: every action compares the token.
 
 mod decide;
 mod rule;
@@ -24,7 +21,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::revoke::{OWN_KEYS, check_text};
+use crate::migrate::unmarked_holder;
+use crate::revoke::check_text;
+use crate::steps::count_records;
 use crate::{
     AcquireError, BackendError, BootTime, Effect, ErrorKind, Expiry, Fenced, HolderInfo, HolderView,
     Inspection, Lease, LeaseClient, LeaseName, OwnerId, PendingRevoke, Released, RevokeError, RevokeRequest,
@@ -39,6 +38,8 @@ use rule::rule_of;
 
 /// Where a holder says how far its work is.
 const PROGRESS: &str = "leasehold/progress";
+/// When a supervisor first saw the holder, in milliseconds since 1970.
+const FIRST_SEEN: &str = "leasehold/first-seen";
 /// The names of votes begin so.
 const VOTES: &str = "leasehold:ill/";
 /// A vote outlives so many looks.
@@ -58,7 +59,7 @@ pub struct Notice {
     pub what: Happening,
 }
 
-/// What a [`Notice`] tells.
+/// What a [`Notice`] reports.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Happening {
@@ -69,14 +70,14 @@ pub enum Happening {
         /// The limit that it breaks now.
         complaint: Option<Complaint>,
     },
-    /// The holder was asked to let go.
+    /// The holder's lease was revoked with a grace period.
     Asked {
         /// When its time is over.
         until: BootTime,
         /// Why.
         complaint: Complaint,
     },
-    /// The holder answers that it works on.
+    /// The holder refuses to release.
     Refused {
         /// Its words.
         why: String,
@@ -86,10 +87,9 @@ pub enum Happening {
         /// Why.
         complaint: Complaint,
     },
-    /// What was to be done about the holder failed. It is tried again with each look, and told once.
+    /// What was to be done about the holder failed. It is retried at each poll, and reported once.
     Failed(BackendError),
-    /// The store does not show what a limit is about, so that nobody is ever found to break it. Told once by each
-    /// supervisor.
+    /// The store does not expose what a limit measures, so it is never enforced. Reported once.
     Unseen {
         /// What is not shown, in words.
         what: &'static str,
@@ -121,7 +121,7 @@ impl Happening {
             Happening::Refused { why } => why.clone(),
             Happening::Failed(error) => error.to_string(),
             Happening::Unseen { what } => {
-                format!("this store does not show {what}: nobody breaks that limit")
+                format!("this store does not show {what}: that limit is not enforced")
             }
         }
     }
@@ -161,6 +161,8 @@ pub struct Supervisor {
     /// Tells its votes from those of others.
     id: String,
     due: BootTime,
+    /// When the last successful poll began.
+    polled_at: Option<BootTime>,
     watched: HashMap<LeaseName, Watched>,
     /// What the store does not show, and was told.
     unseen: HashSet<&'static str>,
@@ -171,6 +173,8 @@ pub struct Supervisor {
 struct Watched {
     chart: Chart,
     holder: Token,
+    /// See [`Sight::age`].
+    age: Duration,
     asked: Option<PendingRevoke>,
     is_refused: bool,
     is_failing: bool,
@@ -178,13 +182,13 @@ struct Watched {
 }
 
 impl Watched {
-    fn new(chart: Chart, holder: Token) -> Self {
-        Watched { chart, holder, asked: None, is_refused: false, is_failing: false, vote: None }
+    fn new(chart: Chart, holder: Token, age: Duration) -> Self {
+        Watched { chart, holder, age, asked: None, is_refused: false, is_failing: false, vote: None }
     }
 }
 
 impl Supervisor {
-    /// Default time between two looks.
+    /// The default poll interval.
     pub const EVERY: Duration = Duration::from_secs(5);
 
     /// A supervisor that holders know as `by`.
@@ -206,19 +210,20 @@ impl Supervisor {
             every: Self::EVERY,
             id: OwnerId::random().fingerprint(),
             due: BootTime::ZERO,
+            polled_at: None,
             watched: HashMap::new(),
             unseen: HashSet::new(),
         })
     }
 
-    /// The same with another time between two looks. Each look lists all names of the rules.
+    /// Sets the poll interval. Each poll lists all names of the rules.
     #[must_use]
     pub fn every(mut self, every: Duration) -> Self {
         self.every = every.max(EVERY_MIN);
         self
     }
 
-    /// The next look, when it is due: what it has found and done.
+    /// Waits for the next poll, and returns what it found and did.
     ///
     /// # Errors
     /// As [`Supervisor::look`]; the next call looks again, a while later.
@@ -231,7 +236,7 @@ impl Supervisor {
         self.look().await
     }
 
-    /// One look, now.
+    /// Polls now.
     ///
     /// # Errors
     /// The store did not list its names. What concerns one name alone is a [`Notice`].
@@ -240,7 +245,7 @@ impl Supervisor {
     /// Dropped, a holder may have been asked or forced out, and nobody is told. Of one name all may be forgotten.
     pub async fn look(&mut self) -> Result<Vec<Notice>, BackendError> {
         let rules = Arc::clone(&self.rules);
-        let mut taken = Vec::new();
+        let (began, mut taken) = (self.client.now(), Vec::new());
         for prefix in rule::roots(&rules) {
             taken.extend(self.client.taken(prefix).await?);
         }
@@ -250,6 +255,7 @@ impl Supervisor {
             held.insert(&seen.name);
             self.see(rule, seen, holder, &mut notices).await;
         }
+        self.polled_at = Some(began);
         let now = self.client.now();
         self.watched.retain(|name, watched| {
             held.contains(name) || {
@@ -261,8 +267,15 @@ impl Supervisor {
     }
 
     async fn see(&mut self, rule: &Rule, seen: &Inspection, holder: &HolderView, notices: &mut Vec<Notice>) {
+        let known = self.watched.get(&seen.name).filter(|watched| watched.holder == holder.token);
+        let age = match known {
+            Some(watched) => watched.age,
+            None if rule.held.is_some() => self.age(&seen.name, holder).await.unwrap_or_default(),
+            None => Duration::ZERO,
+        };
         let sight = Sight {
             token: holder.token,
+            age,
             remaining: holder.remaining,
             is_waited_for: seen.waiting.is_some_and(|waiting| waiting > 0),
             progress: self.progress(rule, &seen.name).await,
@@ -270,8 +283,8 @@ impl Supervisor {
         let now = self.client.now();
         let mut watched = match self.watched.remove(&seen.name) {
             Some(watched) if watched.holder == holder.token => watched,
-            Some(watched) => Watched::new(watched.chart, holder.token),
-            None => Watched::new(Chart::new(now), holder.token),
+            Some(watched) => Watched::new(watched.chart, holder.token, age),
+            None => Watched::new(Chart::new(now), holder.token, age),
         };
         let verdict = watched.chart.see(&sight, rule, self.every, now);
         let tell = |what| Notice { name: seen.name.clone(), holder: holder.clone(), what };
@@ -294,6 +307,30 @@ impl Supervisor {
         self.watched.insert(seen.name.clone(), watched);
     }
 
+    /// How long a holder that is new to this supervisor has held the name.
+    async fn age(&self, name: &LeaseName, holder: &HolderView) -> Option<Duration> {
+        let now_ms = self.client.0.watchdog.context().clock().unix_micros() / 1_000;
+        let since_ms = match self.client.profile().expiry {
+            // A session's record may date from when the holder joined the queue.
+            Expiry::Session | Expiry::Mixed => self.first_seen(name, holder, now_ms).await?,
+            _ => holder.acquired_unix_ms?,
+        };
+        let age = Duration::from_millis(now_ms.saturating_sub(since_ms));
+        // The last poll did not show it, whatever the wall clocks say.
+        Some(self.polled_at.map_or(age, |polled_at| age.min(self.client.now().since(polled_at))))
+    }
+
+    /// When any supervisor first saw this holder. Records `now_ms` if none has.
+    async fn first_seen(&self, name: &LeaseName, holder: &HolderView, now_ms: u64) -> Option<u64> {
+        let (values, token) = (self.client.backend().facets().fenced?, unmarked_holder(holder.clone()).token);
+        match values.get(name, FIRST_SEEN).await.ok()?.filter(|found| found.token == token) {
+            Some(found) => std::str::from_utf8(&found.value).ok()?.parse().ok(),
+            None => {
+                values.put(name, FIRST_SEEN, now_ms.to_string().as_bytes(), token).await.ok().map(|_| now_ms)
+            }
+        }
+    }
+
     /// What the rule wants to see of a name and the store does not show, unless that was told.
     fn not_shown(&mut self, rule: &Rule, seen: &Inspection) -> impl Iterator<Item = &'static str> {
         let is_noted = self.client.backend().facets().fenced.is_some();
@@ -314,7 +351,7 @@ impl Supervisor {
         let values = self.client.backend().facets().fenced.filter(|_| rule.progress.is_some())?;
         let keys = values.list(name, "").await.ok()?;
         let said = values.get(name, PROGRESS).await.ok()?;
-        let steps = keys.iter().filter(|key| !key.starts_with(OWN_KEYS)).count();
+        let steps = count_records(values, name, &keys).await.ok()?;
         let said = said.map_or_else(String::new, |said| String::from_utf8_lossy(&said.value).into_owned());
         Some(format!("{steps} {said}"))
     }
@@ -360,7 +397,10 @@ impl Supervisor {
                 Ok(Some(Happening::Asked { until, complaint }))
             }
             (Sanction::Force(keep_for), Some(asked)) => {
-                let released = asked.force(keep_for).await?;
+                let released = match rule.keeps_until_deadline {
+                    true => asked.force_until_deadline().await?.0,
+                    false => asked.force(keep_for).await?,
+                };
                 Ok(matches!(released, Released::Released).then_some(Happening::Forced { complaint }))
             }
             _ => Ok(None),
@@ -407,9 +447,8 @@ impl Supervisor {
 }
 
 impl Lease {
-    /// Says how far the work is, for a [`Supervisor`] with [`Rule::progress_within`]: any text that was not said
-    /// before. One write to the store's fenced values. [`Lease::report_progress`] tells this process's own watchdog,
-    /// and costs nothing.
+    /// Publishes progress for a [`Supervisor`] with [`Rule::progress_within`]: any text that differs from the last one. Costs one
+    /// write to the store's fenced values. [`Lease::report_progress`] notifies only this process's watchdog, and costs nothing.
     ///
     /// # Errors
     /// [`StepError::Stale`], and [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no fenced

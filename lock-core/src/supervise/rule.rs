@@ -1,4 +1,4 @@
-//! What is expected of whoever holds a name, and what is done where it is not met.
+//! The limits for the holders of a name, and the action when one is exceeded.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::{Declared, LeaseName, Profile};
 /// use std::time::Duration;
 /// use leasehold_core::Rule;
 /// let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
-/// // A job that records no step for ten minutes is asked to let go within one, and then forced out.
-/// let rule = Rule::new("jobs/").progress_within(minute * 10).held_at_most(hour).ask(minute).force(Duration::ZERO);
+/// // A job that records no step for ten minutes must release within one, and is then forced out.
+/// let rule = Rule::new("jobs/").progress_within(minute * 10).held_at_most(hour).ask(minute).force_until_deadline();
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
@@ -27,6 +27,8 @@ pub struct Rule {
     pub(super) ask: Option<Duration>,
     /// For how long the name then stays taken.
     pub(super) force: Option<Duration>,
+    /// It stays taken until the old holder's deadline instead.
+    pub(super) keeps_until_deadline: bool,
     pub(super) observers: u32,
 }
 
@@ -64,7 +66,7 @@ pub enum RuleError {
     },
     /// Holders are to be forced out who were never asked.
     #[error(
-        "the rule for {prefix:?} forces holders out without asking them first: say how long they have to let go; zero is allowed"
+        "the rule for {prefix:?} forces holders out without asking them first: set a grace period with `ask`; zero is allowed"
     )]
     ForcedUnasked {
         /// Whose rule.
@@ -72,7 +74,7 @@ pub enum RuleError {
     },
     /// Holders are to be asked, and none is ever to blame.
     #[error(
-        "the rule for {prefix:?} asks holders to let go, and has no limit that one of them could break: that a name changes hands too often is only reported"
+        "the rule for {prefix:?} revokes leases, but has no limit that one of them could break: too many grants are only reported"
     )]
     NobodyToAsk {
         /// Whose rule.
@@ -105,7 +107,7 @@ pub enum RuleError {
         backend: &'static str,
     },
     /// Who supervises is told to the holders.
-    #[error("who supervises is a text of 1 to 512 bytes without control characters")]
+    #[error("the name of a supervisor must have 1 to 512 bytes without control characters")]
     BadText,
 }
 
@@ -130,6 +132,7 @@ impl Rule {
             well_after: Self::WELL_AFTER,
             ask: None,
             force: None,
+            keeps_until_deadline: false,
             observers: 1,
         }
     }
@@ -151,14 +154,15 @@ impl Rule {
         self
     }
 
-    /// A lease is held no longer than this, as far as this supervisor has seen.
+    /// A lease is held no longer than this. The age of a lease that is older than the supervisor is computed from wall clocks,
+    /// which must therefore agree.
     #[must_use]
     pub fn held_at_most(mut self, limit: Duration) -> Self {
         self.held = Some(limit);
         self
     }
 
-    /// Nobody waits for longer than this beside one holder, where the store knows who waits.
+    /// One holder has waiters for no longer than this, if the store counts waiters.
     #[must_use]
     pub fn waits_at_most(mut self, limit: Duration) -> Self {
         self.waiting = Some(limit);
@@ -188,18 +192,26 @@ impl Rule {
         self
     }
 
-    /// An ill holder is asked to let go within this time.
+    /// An ill holder's lease is revoked with this grace period.
     #[must_use]
     pub fn ask(mut self, within: Duration) -> Self {
         self.ask = Some(within);
         self
     }
 
-    /// A holder that was asked and has not let go in time is forced out. The name then stays taken for `keep_for`:
-    /// the lock delay, in which what the holder still had on its way arrives.
+    /// After the grace period the holder is forced out, and the name stays taken for `keep_for`. A shorter time than the TTL
+    /// lets the next holder overlap with the old one: prefer [`Rule::force_until_deadline`] unless the resource checks tokens.
     #[must_use]
     pub fn force(mut self, keep_for: Duration) -> Self {
-        self.force = Some(keep_for);
+        (self.force, self.keeps_until_deadline) = (Some(keep_for), false);
+        self
+    }
+
+    /// After the grace period the holder is forced out, and the name stays taken until its lease would have expired. See
+    /// [`PendingRevoke::force_until_deadline`](crate::PendingRevoke::force_until_deadline).
+    #[must_use]
+    pub fn force_until_deadline(mut self) -> Self {
+        (self.force, self.keeps_until_deadline) = (Some(Duration::ZERO), true);
         self
     }
 

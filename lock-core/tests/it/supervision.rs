@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Facets, Fenced, FencedStore, FencedValue, Inspection, Lease,
-    LeaseBackend, LeaseClient, LeaseName, LeaseState, LostCause, MemoryBackend, Profile, ReleaseRequest,
-    Released, RenewAnswer, Renewal, RevokeRequest, Rule, Settings, Supervisor, Token, Waiter, Watchdog,
-    async_trait,
+    AcquireRequest, Attempt, BackendError, Expiry, Facets, Fenced, FencedStore, FencedValue, Inspection,
+    Lease, LeaseBackend, LeaseClient, LeaseName, LeaseState, LostCause, MemoryBackend, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, RevokeRequest, Rule, Settings, StepError, Supervisor,
+    Token, Waiter, Watchdog, async_trait,
 };
 
 use crate::support::{PATIENCE, granted, name};
@@ -160,4 +160,60 @@ async fn observers_that_have_to_agree_force_nobody_out_alone() {
         LeaseState::Lost(LostCause::Revoked { by, reason }) if !by.is_empty() && reason.starts_with("held for")
     );
     assert!(is_told, "{state:?}");
+}
+
+#[tokio::test]
+async fn the_age_of_a_lease_survives_a_restart_of_the_supervisor() {
+    for expiry in [Expiry::Ttl, Expiry::Session] {
+        let clock = leasehold_core::ManualClock::new();
+        let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+        let mut profile = MemoryBackend::PROFILE;
+        profile.expiry = expiry;
+        let client = LeaseClient::new(MemoryBackend::declaring(profile, watchdog.context()), &watchdog);
+        let held = client.try_acquire(&name("job"), &Settings::new().ttl(S * 3_600)).await;
+        let _lease = granted(held.expect("answer"));
+        for wanted in [None, None, Some("held for 80s")] {
+            let rule = Rule::new("job").held_at_most(S * 60);
+            let notices = Supervisor::new(&client, "new", [rule]).expect("a sound rule").look().await;
+            let detail = notices.expect("answer").first().map(|notice| notice.what.detail());
+            assert_eq!(detail.as_deref(), wanted, "{expiry:?}");
+            clock.advance(S * 40);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failed_step_can_be_retried_and_a_finished_one_keeps_its_key() {
+    let store = TestStore::new().expect("threads");
+    let lease = granted(store.client().try_acquire(&name("job"), &Settings::new()).await.expect("answer"));
+    let mut steps = lease.steps("today").await.expect("a log");
+    let failed = steps.step("mail", |_| async { Err::<u8, _>(StepError::BadKey(String::new())) }).await;
+    assert!(matches!(failed, Err(StepError::BadKey(_))));
+    assert_eq!(steps.step("mail", |_| async { Ok::<u8, StepError>(1) }).await.expect("retried"), 1);
+    let again = steps.step("mail", |_| async { Ok::<u8, StepError>(2) }).await;
+    assert!(matches!(again, Err(StepError::KeyTaken(_))), "{again:?}");
+}
+
+/// The second job reuses the first one's keys, and each of its steps is progress all the same.
+#[tokio::test]
+async fn finishing_a_job_keeps_the_users_values() {
+    let store = TestStore::new().expect("threads");
+    let (client, name) = (store.client(), name("job"));
+    let lease = granted(client.try_acquire(&name, &Settings::new()).await.expect("answer"));
+    let values = client.backend().facets().fenced.expect("declared");
+    assert_eq!(values.put(&name, "cursor", b"7", lease.token()).await.expect("answer"), Fenced::Accepted);
+    let rule = Rule::new("job").progress_within(Supervisor::EVERY * 2);
+    let mut supervisor =
+        Supervisor::new(&store.rival().expect("threads"), "watch", [rule]).expect("a sound rule");
+    for job in ["monday", "tuesday"] {
+        let mut steps = lease.steps(job).await.expect("a new log");
+        for key in ["a", "b", "c", "d"] {
+            let result = steps.step(key, |_| async { Ok::<_, StepError>(job.to_owned()) }).await;
+            assert_eq!(result.expect("recorded"), job);
+            store.pass(Supervisor::EVERY).await;
+            assert!(supervisor.look().await.expect("answer").is_empty(), "{job} {key}");
+        }
+        steps.finish().await.expect("finished");
+        assert_eq!(values.get(&name, "cursor").await.expect("answer").expect("kept").value, b"7");
+    }
 }

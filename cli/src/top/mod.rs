@@ -1,5 +1,7 @@
 //! `leasehold top`: who holds what, again and again on one screen, those in trouble first.
 
+mod keys;
+
 use std::collections::HashMap;
 use std::io::IsTerminal;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,7 +13,9 @@ use crate::connect::session;
 use crate::duration::{is_endless, parse_positive, show};
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::show::{aligned, millis, rfc3339};
+use crate::text::{plain, plain_lines, shortened, width};
 use crate::watch::write;
+use keys::Keys;
 
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
@@ -24,7 +28,15 @@ pub(crate) struct TopArgs {
 }
 
 pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &TopArgs) -> Ending {
-    session(store, op_timeout, async |client, context| follow(client, context, args).await)
+    session(store, op_timeout, async |client, context| {
+        let Some(keys) = std::io::stdout().is_terminal().then(Keys::open).flatten() else {
+            return follow(client, context, args).await;
+        };
+        tokio::select! {
+            ended = follow(client, context, args) => ended,
+            () = keys.quit() => Ok(Exit::Ok.into()),
+        }
+    })
 }
 
 /// Draws until nobody looks any more; once, where that is no terminal.
@@ -33,15 +45,19 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
     let mut seen = Sights::default();
     let mut last = None;
     loop {
-        let text = match client.taken(&args.prefix).await {
+        let taken = client.taken(&args.prefix).await;
+        let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok();
+        let size = size.map(|size| (usize::from(size.ws_row), usize::from(size.ws_col)));
+        let size = size.filter(|(rows, columns)| *rows > 0 && *columns > 0).unwrap_or((24, 80));
+        let text = match taken {
             Ok(taken) => {
-                let text = page(&mut seen, &taken, client.profile().name);
+                let text = page(&mut seen, &taken, client.profile().name, is_terminal.then_some(size.1));
                 last = Some(text.clone());
                 text
             }
             // What was seen last, and that it is old.
             Err(e) => match &last {
-                Some(last) => format!("the store does not answer: {e}\n{last}"),
+                Some(last) => format!("the store does not respond: {}\n{last}", plain_lines(&e.to_string())),
                 None => return Err(Failure::new(of_kind(e.kind()), e)),
             },
         };
@@ -49,9 +65,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
             write(&text)?;
             return Ok(Exit::Ok.into());
         }
-        let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok();
-        let size = size.map(|size| (usize::from(size.ws_row), usize::from(size.ws_col)));
-        if !write(&frame(&text, size.filter(|(rows, columns)| *rows > 0 && *columns > 0)))? {
+        if !write(&frame(&text, size))? {
             return Ok(Exit::Ok.into());
         }
         context.sleep_until(context.now() + args.every).await;
@@ -111,7 +125,7 @@ impl Health {
 }
 
 /// A line that tells how many there are of each, and the table.
-fn page(seen: &mut Sights, taken: &[Inspection], store: &str) -> String {
+fn page(seen: &mut Sights, taken: &[Inspection], store: &str, columns: Option<usize>) -> String {
     let mut rows: Vec<(Health, &Inspection, Option<&HolderView>)> = Vec::new();
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut now = Sights::new();
@@ -159,21 +173,41 @@ fn page(seen: &mut Sights, taken: &[Inspection], store: &str) -> String {
                 .to_owned(),
             holder.map_or_else(dash, |holder| format!("#{}", holder.fingerprint)),
             since.map_or_else(dash, |since| show(clock.saturating_sub(since))),
-            left.map_or_else(dash, |left| if is_endless(left) { "for ever".to_owned() } else { show(left) }),
+            left.map_or_else(dash, |left| if is_endless(left) { "forever".to_owned() } else { show(left) }),
             name.waiting.map_or_else(dash, |waiting| waiting.to_string()),
         ]
     };
-    let table: Vec<Vec<String>> = [Vec::from(titles)].into_iter().chain(rows.iter().map(cells)).collect();
+    let mut table: Vec<Vec<String>> = [Vec::from(titles)].into_iter().chain(rows.iter().map(cells)).collect();
+    if let Some(columns) = columns {
+        narrow(&mut table, columns);
+    }
     head + &aligned(&table)
 }
 
-/// The text over what stood there before, line by line, so that nothing flickers; cut to `size`, in rows and columns.
-fn frame(text: &str, size: Option<(usize, usize)>) -> String {
+/// Shortens names and owners until the columns after them fit the screen.
+fn narrow(table: &mut [Vec<String>], columns: usize) {
+    const NAME: usize = 1;
+    const OWNER: usize = 2;
+    const WIDTH_MIN: usize = 8;
+    let widest = |column: usize| table.iter().map(|row| width(&plain(&row[column]))).max().unwrap_or(0);
+    let (name, owner) = (widest(NAME), widest(OWNER));
+    let all = (0..table[0].len()).map(|column| widest(column) + 2).sum::<usize>() - 2;
+    let room = columns.saturating_sub(all - name - owner);
+    let owner = owner.min(room.saturating_sub(name).max(room / 3).max(WIDTH_MIN));
+    let name = room.saturating_sub(owner).max(WIDTH_MIN);
+    for row in table {
+        for (column, wanted) in [(NAME, name), (OWNER, owner)] {
+            row[column] = shortened(&plain(&row[column]), wanted).into_owned();
+        }
+    }
+}
+
+/// The text over what stood there before, line by line, so that nothing flickers; cut to the screen.
+fn frame(text: &str, (rows, columns): (usize, usize)) -> String {
     // Letters may be two columns wide: the terminal cuts off what is too long for its line, and moves no other one.
     const TOP_LEFT: &str = "\x1b[?7l\x1b[H";
     const CLEAR_LINE: &str = "\x1b[K";
     const CLEAR_BELOW: &str = "\x1b[J\x1b[?7h";
-    let (rows, columns) = size.unwrap_or((24, 80));
     // The last row stays free: a line break there would move all others.
     let lines = text.lines().take(rows - 1);
     // Cleared before: behind a full line the cursor stands on its last letter.
@@ -200,12 +234,12 @@ mod tests {
     #[test]
     fn those_in_trouble_stand_first() {
         let mut seen = Sights::default();
-        let first = page(&mut seen, &[taken("a", 1, 20), taken("b", 1, 30), taken("c", 1, 30)], "test");
+        let first = page(&mut seen, &[taken("a", 1, 20), taken("b", 1, 30), taken("c", 1, 30)], "test", None);
         assert!(first.contains("test: 3 held, 0 kept\n"), "one look cannot tell who is late: {first}");
         let mut kept = Inspection::free("k".parse().expect("legal"));
         kept.free_in = Some(S);
         let now = [taken("a", 1, 30), taken("b", 1, 14), taken("c", 1, 7), taken("d", 1, 3), kept];
-        let text = page(&mut seen, &now, "test");
+        let text = page(&mut seen, &now, "test", None);
         assert!(text.contains("test: 4 held, 1 kept, 1 late, 1 at risk\n"), "{text}");
         let rows: Vec<String> = text
             .lines()
@@ -217,13 +251,24 @@ mod tests {
             .collect();
         assert_eq!(rows, ["ATRISK:c", "late:b", "kept:k", "held:d", "ok:a"]);
         // Another holder has its own time.
-        assert!(page(&mut seen, &[taken("c", 2, 7)], "test").contains("1 held, 0 kept, 0 late"));
+        assert!(page(&mut seen, &[taken("c", 2, 7)], "test", None).contains("1 held, 0 kept, 0 late"));
+    }
+
+    #[test]
+    fn long_names_push_no_column_off_the_screen() {
+        let long = |end: &str| taken(&format!("{}{end}", "jobs/".repeat(20)), 1, 20);
+        let text = page(&mut Sights::default(), &[long("eu"), long("us")], "test", Some(80));
+        assert!(text.lines().all(|line| width(line) <= 80), "{text}");
+        assert!(
+            ["/eu ", "/us ", "LEFT", "20.0s", "WAITING"].iter().all(|part| text.contains(part)),
+            "{text}"
+        );
     }
 
     #[test]
     fn a_frame_fits_the_screen() {
         let text = "first line\nsecond\nthird\n";
         let shown = "\x1b[?7l\x1b[H\x1b[Kfirst\n\x1b[Ksecon\n\x1b[J\x1b[?7h";
-        assert_eq!(frame(text, Some((3, 5))), shown);
+        assert_eq!(frame(text, (3, 5)), shown);
     }
 }
