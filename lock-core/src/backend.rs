@@ -172,6 +172,8 @@ pub struct Facets<'a> {
     pub member: Option<&'a dyn crate::quorum::Member>,
     /// A table for the audit trail.
     pub audit: Option<&'a dyn crate::AuditLog>,
+    /// Of a migration: the store that clients rely on at present. For inspection only.
+    pub serving: Option<&'a dyn LeaseBackend>,
 }
 
 /// Operations for people who look after leases. They never touch a grant without comparing it.

@@ -84,6 +84,12 @@ impl BackendError {
         copy
     }
 
+    /// The same error with `context` before its message.
+    pub(crate) fn with_context(mut self, context: impl fmt::Display) -> Self {
+        self.0.message = format!("{context}: {}", self.0.message);
+        self
+    }
+
     /// An error of `backend` (its profile's name) in `op` (`acquire`, `renew`, `connect`, …).
     ///
     /// `message` says what happened and what to do, in words, without secrets. Beside an

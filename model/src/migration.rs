@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use leasehold_core::Token;
 use leasehold_core::migrate::decide::{
     AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Seal, Side, Situation, Stage, Verdict,
-    carry, epoch_without_source, floor_after_switch, next_move, next_step, seal, verdict,
+    carry, epoch_without_source, floor_after_switch, next_move, next_step_in, seal, verdict,
 };
 use stateright::{Model, Property};
 
@@ -65,6 +65,10 @@ pub enum Mutant {
     WrittenBackWhileDraining,
     /// An abort reopens a source that drains.
     DrainTakenBack,
+    /// The start raises the source into the target's epoch.
+    SourceRaisedAtStart,
+    /// A client writes back every token of an epoch later than the source's.
+    SharedEpochIgnored,
 }
 
 /// Without the seal: presences alone keep clients apart.
@@ -72,7 +76,7 @@ pub const NO_SEAL: [Mutant; 2] = [Mutant::NotSealed, Mutant::StrangersNotAwaited
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 20] = [
+    pub const ALL: [Mutant; 22] = [
         Mutant::ClientsNotAwaited,
         Mutant::NoSecondLook,
         Mutant::GrantOutlivesPresence,
@@ -93,6 +97,8 @@ impl Mutant {
         Mutant::AnySealPassed,
         Mutant::WrittenBackWhileDraining,
         Mutant::DrainTakenBack,
+        Mutant::SourceRaisedAtStart,
+        Mutant::SharedEpochIgnored,
     ];
 }
 
@@ -117,6 +123,8 @@ pub struct Scope {
     pub is_lossy: bool,
     /// How coordinators may finish: by sealing first (true), or by a drain (false).
     pub over_strangers: &'static [bool],
+    /// The target's epoch at the outset; the source's is 0.
+    pub target_epoch: u64,
     /// Rules that are left out.
     pub without: &'static [Mutant],
 }
@@ -308,6 +316,7 @@ impl Scope {
         repeats: 0,
         is_lossy: false,
         over_strangers: &[true],
+        target_epoch: 0,
         without: &[],
     };
 
@@ -328,7 +337,12 @@ impl Scope {
         let owner = (c as u8, state.clients[c].attempt);
         let draining = state.clients[c].draining;
         let is_opposite = self.lacks(Mutant::OppositeOrder) && c == 0 && phase == Phase::Both;
-        let step = match next_step(phase, &locks) {
+        // A client's own copy is at most this. A lower one only adds write-backs, which `SharedEpochIgnored` explores.
+        let shared_epoch = match state.is_lost || self.lacks(Mutant::SharedEpochIgnored) {
+            true => 0,
+            false => state.epoch - u64::from(state.stage == Stage::Target),
+        };
+        let step = match next_step_in(phase, &locks, shared_epoch) {
             _ if is_opposite && locks.target.is_none() => AcquireStep::Lock(Side::Target),
             AcquireStep::WriteBack { token, .. } if self.lacks(Mutant::NoWriteBack) => {
                 AcquireStep::Grant(token)
@@ -434,8 +448,15 @@ impl Scope {
                     // The switch asks for this same epoch, and so changes nothing.
                     state.target.lift(epoch + 1);
                 }
+                if self.lacks(Mutant::SourceRaisedAtStart) {
+                    state.source.lift(state.target.epoch());
+                }
                 state.is_joined = true;
-                (Stage::Both, epoch)
+                if self.lacks(Mutant::EpochRaisedAtStart) {
+                    return Some((Stage::Both, epoch));
+                }
+                state.target.lift(state.source.epoch());
+                (Stage::Both, epoch.max(state.target.epoch()))
             }
             Move::BackToSource => (Stage::Source, epoch),
             Move::Seal | Move::Drain => {
@@ -445,8 +466,11 @@ impl Scope {
                     return Some((to, epoch));
                 }
                 let epoch = if self.lacks(Mutant::EpochChosenLate) { state.unused_epoch()? } else { epoch };
-                state.source.lift(epoch);
-                state.target.lift(epoch);
+                // An abort is possible until `draining` is written, so a drain leaves the source's epoch alone.
+                if next == Move::Seal {
+                    state.source.lift(epoch);
+                }
+                state.target.lift(epoch - u64::from(next == Move::Drain));
                 (to, epoch)
             }
             Move::Switch => {
@@ -489,7 +513,7 @@ impl Model for Scope {
         clients.extend(vec![client(true); usize::from(self.strangers)]);
         vec![State {
             source: Store::default(),
-            target: Store::default(),
+            target: Store { lock: None, floor: Token::from_parts(self.target_epoch, 0).ok() },
             stage: Stage::Source,
             epoch: 0,
             is_final: false,
@@ -797,6 +821,11 @@ impl Model for Scope {
             Property::always("tokens rise", |_, state: &State| !state.went_back),
             Property::always("the holder has the highest token", |_, state: &State| {
                 tokens(state).all(|token| Some(token) == state.highest)
+            }),
+            // Otherwise a source that loses its data after an abort would restart below its own tokens.
+            Property::always("an abort leaves the source's epoch alone", |scope: &Scope, state: &State| {
+                let may_abort = matches!(state.stage, Stage::Source | Stage::Both);
+                !may_abort || scope.over_strangers.contains(&true) || state.source.epoch() == 0
             }),
             Property::always("no wait cycle", |_, state: &State| {
                 let has_only = |stores: (bool, bool)| {

@@ -57,6 +57,18 @@ fn each_rule_of_the_drain_is_needed() {
     fails(Scope { without: &[Mutant::AnySealPassed], aborts: 1, ..MIXED });
 }
 
+/// A quorum, or a store that an earlier migration has left, is in a later epoch than the source.
+#[test]
+fn the_sources_epoch_stays_while_an_abort_is_possible() {
+    const AHEAD: Scope = Scope { target_epoch: 1, ..DRAINED };
+    holds(Scope { steps: 6, aborts: 1, ..AHEAD });
+    holds(Scope { repeats: 1, ..AHEAD });
+    fails(Scope { without: &[Mutant::SourceRaisedAtStart], ..AHEAD });
+    fails(Scope { without: &[Mutant::SharedEpochIgnored], ..AHEAD });
+    // Clients of 0993979 ignore the shared epoch. That raises the source, and is safe.
+    holds(Scope { without: &[Mutant::SharedEpochIgnored], target_epoch: 1, ..MIXED });
+}
+
 #[test]
 fn presences_alone_keep_clients_apart() {
     holds(Scope { without: &NO_SEAL, ..Scope::SMALL });

@@ -6,6 +6,8 @@
 
 #[path = "mortal.rs"]
 mod mortal;
+#[path = "paired.rs"]
+mod paired;
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -540,7 +542,7 @@ async fn a_source_that_restarts_from_older_data_while_it_drains_is_reported_and_
         let (place, older) = (name("leasehold:migration"), MemoryBackend::new(watchdog.context()));
         let record = stores.source.get(&place, "out").await.expect("answered").expect("it is there");
         older.put(&place, "out", &record.value, record.token).await.expect("answered");
-        let floor = Token::from_parts(stores.source.epoch().await.expect("answered"), 0).expect("legal");
+        let floor = Token::from_parts(stores.source.epoch().await.expect("answered"), 1).expect("legal");
         older.raise_floor(None, floor).await.expect("answered");
         go_until(&stores.migration(), FINISH, Some(Stage::Target)).await.expect("moved");
         let last = stores.token_of_the_fleet().await;
@@ -809,7 +811,7 @@ async fn a_right_that_is_missing_on_one_side_changes_nothing() {
         sides[forbidden].may_raise = false;
         let [source, target] = sides.map(|store| Arc::new(store) as _);
         let migration = Migration::new(source, target, stores.context.clone()).expect("both can take part");
-        for refused in [migration.plan().await.map(drop), migration.step(FINISH).await.map(drop)] {
+        for refused in [migration.prepare(true).await.map(drop), migration.step(FINISH).await.map(drop)] {
             let Err(MigrationError::Store(e)) = refused else { panic!("{refused:?}") };
             assert_eq!(e.kind(), ErrorKind::PermissionDenied, "{e}");
         }
@@ -1246,7 +1248,7 @@ async fn a_client_two_migrations_behind_gets_an_error() {
         go(&stores.migration(), FINISH).await.expect("moved");
     }
     let refused = first.token(&first.client()).await.expect_err("both of its stores are sealed");
-    assert!(refused.message().contains("has left the new store"), "{refused}");
+    assert!(refused.message().contains("has left the target"), "{refused}");
 }
 
 #[tokio::test]

@@ -11,13 +11,8 @@ use super::record::RESERVED;
 use crate::{BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token};
 
 impl MigratingBackend {
-    fn admin(&self, side: Side) -> Result<&dyn LeaseAdmin, BackendError> {
-        // Looked for when the backend was made.
-        let store = self.at(side);
-        store
-            .facets()
-            .admin
-            .ok_or_else(|| super::presence::unsupported(store.profile().name, "list of its names"))
+    fn admin(&self, side: Side) -> &dyn LeaseAdmin {
+        self.desk.stores.at(side)
     }
 
     /// The stores that a phase locks, the source first.
@@ -33,7 +28,7 @@ impl MigratingBackend {
         let epoch =
             told.lifted.filter(|_| told.is_draining()).and_then(|lifted| lifted.epoch().checked_sub(1));
         let Some(seal) = epoch.and_then(decide::seal) else { return Ok(sides(told.phase)) };
-        self.admin(Side::Source)?.raise_floor(None, seal).await?;
+        self.admin(Side::Source).raise_floor(None, seal).await?;
         Ok(sides(Phase::Target))
     }
 }
@@ -68,7 +63,7 @@ impl LeaseAdmin for MigratingBackend {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         let phase = self.desk.phase().await?;
         let listed = async |side| match phase.locks(side) {
-            true => names(self.admin(side)?, prefix, page).await,
+            true => names(self.admin(side), prefix, page).await,
             false => Ok(Vec::new()),
         };
         let (here, there) = try_join(listed(Side::Source), listed(Side::Target)).await?;
@@ -95,7 +90,7 @@ impl LeaseAdmin for MigratingBackend {
             }
         }
         if phase.locks(Side::Source) {
-            source = Some(self.admin(Side::Source)?.force_release(request).await?);
+            source = Some(self.admin(Side::Source).force_release(request).await?);
         }
         if !phase.locks(Side::Target) || matches!(source, Some(Released::NotHeld { .. })) {
             return Ok(source.unwrap_or(Released::AlreadyReleased));
@@ -109,7 +104,7 @@ impl LeaseAdmin for MigratingBackend {
         {
             own.token = holder.token;
         }
-        let target = self.admin(Side::Target)?.force_release(&own).await?;
+        let target = self.admin(Side::Target).force_release(&own).await?;
         Ok(match source {
             Some(source) => released(phase, source, target),
             None => target,
@@ -118,7 +113,7 @@ impl LeaseAdmin for MigratingBackend {
 
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         for side in self.granting().await? {
-            self.admin(side)?.raise_floor(name, token).await?;
+            self.admin(side).raise_floor(name, token).await?;
         }
         Ok(())
     }
@@ -140,7 +135,7 @@ impl LeaseAdmin for MigratingBackend {
         }
         let mut epoch = 0;
         for side in sides {
-            epoch = epoch.max(self.admin(side)?.raise_epoch().await?);
+            epoch = epoch.max(self.admin(side).raise_epoch().await?);
         }
         if let Ok(floor) = Token::from_parts(epoch, 0) {
             // One epoch for both, or the later one's tokens would look like a regression.
@@ -152,19 +147,19 @@ impl LeaseAdmin for MigratingBackend {
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         let mut removed = 0;
         for side in self.locked().await? {
-            removed += self.admin(side)?.collect_garbage().await?;
+            removed += self.admin(side).collect_garbage().await?;
         }
         Ok(removed)
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
-        self.admin(Side::Source)?.prepare().await?;
-        self.admin(Side::Target)?.prepare().await
+        self.admin(Side::Source).prepare().await?;
+        self.admin(Side::Target).prepare().await
     }
 
     async fn probe(&self) -> Result<(), BackendError> {
         for side in self.locked().await? {
-            self.admin(side)?.probe().await?;
+            self.admin(side).probe().await?;
         }
         Ok(())
     }

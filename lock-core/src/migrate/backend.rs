@@ -1,45 +1,49 @@
 //! Leases on two stores at once, while a fleet moves from one to the other.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::join;
+use futures_util::future::{Either, join, select};
 
-use super::coordinator::refuse_unfit;
 use super::decide::{self, AcquireStep, Locks, Phase, Seal, Side};
+use super::facets::found_at_connect;
 use super::presence::{Acting, Desk, Stores};
+use super::reader::{OPTIONAL_WITHIN, Told};
 use super::record::RESERVED;
+use super::store::{Connector, SideStore};
 use super::waiter::MigratingWaiter;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Effect,
-    ErrorKind, Expiry, Facets, Grant, HolderInfo, HolderView, Inspection, LeaseBackend, LeaseName, Order,
-    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenSource, TtlChange, WaitMode, Waiter,
+    ErrorKind, Expiry, Facets, Finding, Grant, HolderInfo, HolderView, Inspection, LeaseBackend, LeaseName,
+    Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenSource, TtlChange, WaitMode,
+    Waiter,
 };
 
-/// Leases of a fleet that moves from one store to another, under load and without a moment of two holders.
+/// Leases of clients that move from one store to another, under load and without two holders.
 ///
-/// Clients follow the migration's record, which a [`Migration`](super::Migration) moves: they lock the source alone, then
-/// the source and the target, then the target alone, and carry the leases that they hold. See the
-/// [module](super) for the protocol.
+/// Clients follow the migration's record, which a [`Migration`](super::Migration) advances: they lock the source alone, then
+/// both stores, then the target alone, and carry the leases that they hold. See the [module](super) for the protocol.
 ///
 /// # Contract
-/// * While no migration has begun, an acquire costs what it costs on the source; after the last step, what it costs
-///   on the target. In between it costs both, one after the other.
-/// * A client that cannot read the record holds what it has as long as its presence lasts, and gets nothing new
-///   after that.
+/// * Before the start, an acquire costs what it costs on the source; after the last step, what it costs on the target. In
+///   between it costs both, one after the other.
+/// * A client that cannot read the record keeps its leases while its registration lasts, and gets no new ones after that.
 /// * While the source [drains](super::Stage::Draining), an acquire of a sealed name costs one more call, and a client's first
-///   one three. At [`Stage::Sealed`](super::Stage::Sealed) it is refused as if the name were taken: whoever waits goes on
-///   waiting.
+///   one three. At [`Stage::Sealed`](super::Stage::Sealed) it is refused as if the name were held, and waiters keep waiting.
 /// * Names that begin with `leasehold:migration` are refused.
 ///
-/// Fenced values move with the fleet: while clients lock both stores they are written to both, and copied before the
-/// switch.
+/// While clients lock both stores, fenced values are written to both. Older ones are copied before the switch.
 #[derive(Clone)]
 pub struct MigratingBackend {
     pub(super) desk: Arc<Desk>,
     profile: Profile,
+    pub(super) found_at_connect: Arc<[Finding]>,
+    /// By [`Side`].
+    pub(super) has_audit_table: Arc<[AtomicBool; 2]>,
 }
 
 /// Under this key a holder tells the target which token it has.
@@ -55,21 +59,91 @@ enum Tried {
 }
 
 impl MigratingBackend {
-    /// Leases on `source`, and wherever a migration to `target` has got to.
+    /// Leases on two connected stores, within the limits of both. It checks no migration id, so prefer
+    /// [`MigratingBackend::connect`].
     ///
     /// # Errors
-    /// [`ErrorKind::Unsupported`] when one of the stores cannot take part: it has no fenced values, no list of its names,
-    /// or cannot be sealed.
+    /// [`ErrorKind::Unsupported`] if a store cannot take part: it has no fenced values, cannot list its names, or cannot be
+    /// sealed.
     pub fn new(
         source: Arc<dyn LeaseBackend>,
         target: Arc<dyn LeaseBackend>,
         context: BackendContext,
     ) -> Result<Self, BackendError> {
         let profile = profile(source.profile(), target.profile());
-        refuse_unfit(&*source)?;
-        refuse_unfit(&*target)?;
-        let desk = Desk::new(Stores { source, target, context });
-        Ok(MigratingBackend { desk: Arc::new(desk), profile })
+        let source = SideStore::connected(Side::Source, source)?;
+        let target = SideStore::connected(Side::Target, target)?;
+        Ok(Self::of(Desk::new(Stores { source, target, context }, None), profile, Vec::new()))
+    }
+
+    /// Connects to the stores that the migration's stage needs, and to the other one when it is needed. `id` is what
+    /// [`Migration::prepare`](super::Migration::prepare) returned. Without it, wrong stores are not always detected.
+    ///
+    /// Before the start, the target may be unavailable, and the profile has the source's limits. After the finish the same
+    /// holds for the source, given an `id`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::ConfigInvalid`] if the stores lack the id; the error of a store that is needed; as
+    /// [`MigratingBackend::new`].
+    ///
+    /// # Cancel safety
+    /// Dropped, no lease exists yet. Attempts to connect end in the background.
+    pub async fn connect(
+        source: Connector,
+        target: Connector,
+        id: Option<String>,
+        context: BackendContext,
+    ) -> Result<Self, BackendError> {
+        let source = SideStore::connecting(Side::Source, source, context.clone());
+        let target = SideStore::connecting(Side::Target, target, context.clone());
+        let desk = Desk::new(Stores { source, target, context }, id);
+        let Stores { source, target, context } = &desk.stores;
+        let staged = async {
+            // A source that hangs must not delay the clients of a finished migration.
+            let (both, alone) = (pin!(desk.read(true)), pin!(desk.reader.read_final(&desk.stores)));
+            let told = match select(both, alone).await {
+                Either::Left((told, _)) => told?,
+                Either::Right((Some(told), _)) => told,
+                Either::Right((None, both)) => both.await?,
+            };
+            if told.phase.locks(Side::Target) {
+                target.connect().await?;
+            } else if desk.reader.target_failure().is_none() {
+                let timeout = pin!(context.sleep_until(context.now() + OPTIONAL_WITHIN));
+                select(pin!(target.connect()), timeout).await;
+            }
+            Ok(told)
+        };
+        let told: Told = match staged.await {
+            Ok(told) => told,
+            Err(e) => {
+                join(source.close(), target.close()).await;
+                return Err(e);
+            }
+        };
+        let profile = match told.phase {
+            Phase::Source => {
+                let known = target.connected_store().unwrap_or(source);
+                with_limits_of(source.profile(), profile(source.profile(), known.profile()))
+            }
+            Phase::Both => profile(source.profile(), target.profile()),
+            Phase::Target => profile(target.profile(), target.profile()),
+        };
+        if told.is_final {
+            desk.found(Some(told));
+        }
+        let found = found_at_connect(&desk);
+        Ok(Self::of(desk, profile, found))
+    }
+
+    fn of(desk: Desk, profile: Profile, found: Vec<Finding>) -> Self {
+        let (desk, found_at_connect) = (Arc::new(desk), found.into());
+        MigratingBackend { desk, profile, found_at_connect, has_audit_table: Arc::default() }
+    }
+
+    /// A store's countdown, less the part of its margin that the profile lacks: it may have connected later.
+    pub(super) fn net_of_margin(&self, side: Side, ttl: Duration) -> Duration {
+        ttl.saturating_sub(self.at(side).profile().margin.saturating_sub(self.profile.margin))
     }
 
     pub(super) fn now(&self) -> BootTime {
@@ -90,7 +164,7 @@ impl MigratingBackend {
             if locks.is_any() { e.with_unknown_effect() } else { e }
         };
         loop {
-            match decide::next_step(acting.phase, &locks) {
+            match decide::next_step_in(acting.phase, &locks, self.desk.reader.shared_epoch()) {
                 AcquireStep::Lock(side) => {
                     let mut ask = request.clone();
                     ask.sent_at = sent_at;
@@ -133,7 +207,8 @@ impl MigratingBackend {
                         Side::Source => (&mut locks.source, &mut countdowns[0]),
                         Side::Target => (&mut locks.target, &mut countdowns[1]),
                     };
-                    (*slot, *countdown) = (Some(grant.token), Some((grant.anchor, grant.ttl)));
+                    (*slot, *countdown) =
+                        (Some(grant.token), Some((grant.anchor, self.net_of_margin(side, grant.ttl))));
                     if drains && Some(grant.token) <= request.token_floor {
                         // The target meets that floor, once the name is sealed.
                         self.undo(request, &locks).await?;
@@ -192,7 +267,7 @@ impl MigratingBackend {
         // Counted from the request, also where the phase had to be read first (I3).
         let (anchor, ttl) = decide::within((anchor.min(request.sent_at), ttl), until);
         if self.now() >= anchor + ttl {
-            let message = format!("the stores took longer than {ttl:?}; what they granted is over");
+            let message = format!("the stores took longer than {ttl:?}; the grant has expired");
             let error = BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "acquire", message);
             return Err(error.with_name(&request.name));
         }
@@ -228,7 +303,7 @@ impl MigratingBackend {
             Some(Err(e)) => Err(e),
             Some(Ok(RenewAnswer::Lost(_))) | None => {
                 let message =
-                    "one store took the name back before the other one had answered: ask again, or release";
+                    "the lease expired in one store before the other had responded: retry, or release";
                 let error =
                     BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "acquire", message);
                 Err(error.with_name(&request.name))
@@ -277,8 +352,7 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
     let mut profile = Profile::new("migrate")
         .with_ttl_range(
             source.ttl_min.max(target.ttl_min),
-            // A presence lasts longer than the leases under it.
-            (source.ttl_max / 4).min(target.ttl_max),
+            source.ttl_max.min(target.ttl_max),
             source.ttl_granularity.max(target.ttl_granularity),
         )
         .with_margin(source.margin.max(target.margin))
@@ -300,6 +374,12 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
     };
     profile.expiry = if source.expiry == target.expiry { source.expiry } else { Expiry::Mixed };
     profile
+}
+
+/// `profile` with the limits of one store, which decide the settings that a client may use.
+fn with_limits_of(store: &Profile, profile: Profile) -> Profile {
+    let profile = profile.with_ttl_range(store.ttl_min, store.ttl_max, store.ttl_granularity);
+    Profile { ttl_change: store.ttl_change, expiry: store.expiry, keep_for: store.keep_for, ..profile }
 }
 
 #[async_trait]
@@ -386,7 +466,14 @@ impl LeaseBackend for MigratingBackend {
     }
 
     fn facets(&self) -> Facets<'_> {
-        Facets { admin: Some(self), fenced: Some(self), ..Facets::default() }
+        Facets {
+            admin: Some(self),
+            fenced: Some(self),
+            examine: Some(self),
+            audit: self.audit_log().map(|_| self as _),
+            serving: Some(self.at(self.serving())),
+            ..Facets::default()
+        }
     }
 
     async fn close(&self) {
@@ -401,7 +488,7 @@ pub(super) fn refuse_reserved(name: &LeaseName) -> Result<(), BackendError> {
         return Ok(());
     }
     let message = format!(
-        "names that begin with {RESERVED:?} belong to the migration: nothing was asked. Choose another"
+        "names that begin with {RESERVED:?} are reserved for migrations; nothing was sent. Choose another name"
     );
     // why: refused before anything was sent.
     Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "migrate", "acquire", message)
@@ -435,6 +522,12 @@ pub(crate) fn unmarked_holder(mut holder: HolderView) -> HolderView {
         holder.token = token;
     }
     holder
+}
+
+/// The token that a holder was granted. For a lease that a migration carried into a store, it differs from
+/// [`HolderView::token`], which is that store's own number.
+pub fn granted_token(holder: &HolderView) -> Token {
+    unmarked_holder(holder.clone()).token
 }
 
 /// A name in the target, whose holders may have been granted it before the switch.

@@ -1,7 +1,6 @@
 //! What is decided in a migration, without I/O: (what is known) → what to do next.
 //!
-//! Backend, coordinator and the model that walks through every interleaving call these same functions.
-//! Each rule names the run that goes wrong without it.
+//! The backend, the coordinator and the model checker call these same functions. Each rule names the failure that it prevents.
 
 use std::time::Duration;
 
@@ -12,9 +11,9 @@ use crate::{BootTime, Token};
 /// One of the two stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Side {
-    /// The store that the fleet comes from.
+    /// The store that clients leave.
     Source,
-    /// The store that it goes to.
+    /// The store that they move to.
     Target,
 }
 
@@ -61,7 +60,7 @@ impl Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// Not begun, or taken back.
+    /// Not started, or aborted.
     Source,
     /// Clients lock both stores.
     Both,
@@ -121,7 +120,7 @@ pub enum Verdict {
     Act(Phase),
     /// Read the target's part too.
     AskTarget,
-    /// Begin nothing: nobody knows where the fleet is.
+    /// Grant nothing: the stage is unknown.
     Closed,
 }
 
@@ -170,9 +169,9 @@ pub enum Seal {
     /// Nothing.
     #[default]
     NotMet,
-    /// The source grants the name to nobody any more.
+    /// The source no longer grants the name.
     Met,
-    /// And nobody else still has it there.
+    /// And no other client still holds it there.
     Passed,
 }
 
@@ -191,7 +190,7 @@ impl Seal {
 pub enum AcquireStep {
     /// Lock the name here.
     Lock(Side),
-    /// Look whether somebody else still has the name in the source.
+    /// Check whether another client still holds the name in the source.
     InspectSource,
     /// Read the record again.
     ReadRecord,
@@ -206,26 +205,34 @@ pub enum AcquireStep {
     Grant(Token),
 }
 
-/// The next step of an acquire in `phase`.
+/// [`next_step_in`] for a migration whose record is in epoch 0.
+pub fn next_step(phase: Phase, locks: &Locks) -> AcquireStep {
+    next_step_in(phase, locks, 0)
+}
+
+/// The next step of an acquire in `phase`. `shared_epoch` is the record's epoch while clients lock both stores: every grant
+/// by the target alone is in a later one.
 ///
-/// * The source comes first, always: with two orders, two clients wait for each other for ever.
-/// * Everybody locks the source until the switch, so its tokens order all grants before that; the epoch, which the
-///   switch raises in the target, orders them against those after it. The target's token is nobody's.
-/// * Unless it is of a later epoch: then somebody may have been granted the name there alone. So it is returned, and
-///   the source learns it first: otherwise the next client, who may lock the source alone, gets a smaller one.
-/// * But not while the source drains: the name may not be sealed there yet, and the source would go on granting in the
-///   target's epoch. The source's token is in order then, since nobody passes a name that is locked there.
+/// * The source comes first, always: with two orders, two clients can deadlock.
+/// * All clients lock the source until the switch, so its tokens order all grants before that. The switch raises the
+///   target's epoch, which orders them against later grants. The target's token is not used.
+/// * Unless its epoch is later than both the source's and `shared_epoch`: the target may then have granted the name alone.
+///   That token is returned, and written to the source first, or the next client of the source would get a smaller one.
+/// * But not while the source drains: the name may not be sealed there yet, and the source would continue in the target's
+///   epoch. The source's token is in order then, since no client passes a name that is locked there.
 /// * A name that is sealed and free in the source stays so. Only then is the target enough.
 ///
-/// So the target need not be told the source's token: where tokens are the store's own, that would cost a write of what
-/// all its grants compare. An attempt that is repeated after the switch needs [`floor_after_switch`] instead.
-pub fn next_step(phase: Phase, locks: &Locks) -> AcquireStep {
+/// So the source's token is never written to the target. An attempt that is repeated after the switch needs
+/// [`floor_after_switch`] instead.
+pub fn next_step_in(phase: Phase, locks: &Locks, shared_epoch: u64) -> AcquireStep {
     let phase = locks.seal.phase(phase);
     match (locks.source, locks.target) {
         _ if locks.seal == Seal::Met => AcquireStep::InspectSource,
         (None, _) if phase.locks(Side::Source) => AcquireStep::Lock(Side::Source),
         (_, None) if phase.locks(Side::Target) => AcquireStep::Lock(Side::Target),
-        (Some(source), Some(target)) if source.epoch() >= target.epoch() => AcquireStep::Grant(source),
+        (Some(source), Some(target)) if source.epoch().max(shared_epoch) >= target.epoch() => {
+            AcquireStep::Grant(source)
+        }
         (Some(_), Some(_)) if locks.is_still_draining.is_none() => AcquireStep::ReadRecord,
         (Some(source), Some(_)) if locks.is_still_draining == Some(true) => AcquireStep::Grant(source),
         (Some(_), Some(token)) if !locks.written_back => AcquireStep::WriteBack { side: Side::Source, token },
@@ -236,10 +243,10 @@ pub fn next_step(phase: Phase, locks: &Locks) -> AcquireStep {
     }
 }
 
-/// What the token of a grant in `phase` has to exceed, where the target was lifted to `lifted` by the switch.
+/// What the token of a grant in `phase` has to exceed, where the switch raised the target to `lifted`.
 ///
-/// An owner who asks again is told the token that he has. If he locked the target while clients locked both, and never
-/// learned of it, that token was nobody's: it may lie below one that the source has granted to somebody before him.
+/// A retry by the same owner returns its existing token. If the first attempt locked the target before the switch, that token
+/// was never used, and may be below one that the source granted earlier.
 pub fn floor_after_switch(phase: Phase, lifted: Option<Token>) -> Option<Token> {
     lifted.filter(|_| phase == Phase::Target)
 }
@@ -284,7 +291,7 @@ pub fn may_move(to: Phase, mut present: impl Iterator<Item = Phase>) -> bool {
     present.all(|phase| phase.is_beside(to))
 }
 
-/// The floor that seals a source after both stores were lifted to `epoch`; none when the epochs are used up. It also
+/// The floor that seals a source whose record is in `epoch`; none when the epochs are used up. It also
 /// covers the target's next epoch, whose tokens clients may write back.
 ///
 /// A floor that could not be passed would have to be lowered by an abort. Then a late seal and a repeated abort reopen
@@ -296,9 +303,9 @@ pub fn seal(epoch: u64) -> Option<Token> {
 /// How many epochs above the sealing one a source is that was opened again.
 pub const OPENED_ABOVE: u64 = 2;
 
-/// The epoch in which a target goes on whose source is lost, when it has just been raised to `raised`. At each start and
-/// each seal both stores were in one epoch. Since then the source can have been opened again, and lifted once more by a
-/// start that died before the target was.
+/// The epoch in which a target goes on whose source is lost, when it has just been raised to `raised`. Each start, drain
+/// and seal raises the target to the source's epoch. Since then the source can have been reopened, and raised once more by a
+/// seal that was interrupted before it reached the target.
 pub fn epoch_without_source(raised: u64) -> u64 {
     raised + OPENED_ABOVE + 1
 }
@@ -306,13 +313,13 @@ pub fn epoch_without_source(raised: u64) -> u64 {
 /// What an operator wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Goal {
-    /// Clients lock both stores, or have got further. Nothing that cannot be taken back is done for it, whoever else has
-    /// started meanwhile.
+    /// Clients lock both stores, or are further. Takes no irreversible step, even if another coordinator has started
+    /// meanwhile.
     Start,
     /// All clients on the target.
     Finish {
-        /// Seal the source first, although clients that know of no migration may hold names there. Nobody is granted a
-        /// name until they have ended and all names were compared; an abort is possible until then. Otherwise the
+        /// Seal the source first, although unmigrated clients may hold names there. No name is granted
+        /// until they have ended and all names were compared; an abort is possible until then. Otherwise the
         /// coordinator waits for a moment without such clients, and the fleet does not pause ([`Stage::Draining`]).
         over_strangers: bool,
     },
@@ -330,11 +337,11 @@ pub struct Situation<'a> {
     /// Names that are taken in the source and not by the same holder in the target: those of clients that know of
     /// no migration. At [`Stage::Sealed`] and [`Stage::Draining`] they are counted after the source was sealed.
     pub strangers: usize,
-    /// At those stages: somebody has raised the source's epoch above its seal, so it grants again.
+    /// At those stages: the source's epoch was raised above its seal, so it grants again.
     pub is_seal_broken: bool,
 }
 
-/// A step of the coordinator. Each may be repeated, and is, by whoever goes on after a crash.
+/// A step of the coordinator. Each is idempotent, so another coordinator can repeat it after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Move {
     /// Write `source`.
@@ -343,9 +350,9 @@ pub enum Move {
     ToBoth,
     /// Ask both stores for a fresh epoch, and write [`Stage::Sealed`]; the source is sealed after that.
     Seal,
-    /// Ask both stores for a fresh epoch, and write [`Stage::Draining`]; the next step seals the source.
+    /// Write [`Stage::Draining`] with an epoch above both stores'; the next step seals the source.
     Drain,
-    /// Lift the target above that epoch, then write [`Stage::Target`].
+    /// Raise the target above that epoch, then write [`Stage::Target`].
     Switch,
     /// Write [`Stage::Opening`], with an epoch above all that either store has.
     Open,
@@ -355,7 +362,7 @@ pub enum Move {
     Final,
     /// Clients are present in a phase that is no neighbour of the next one.
     WaitForClients,
-    /// Clients that know of no migration hold names in the source.
+    /// Unmigrated clients hold names in the source.
     WaitForStrangers,
     /// Names may be held in the target alone.
     TooLate,
@@ -447,6 +454,7 @@ mod tests {
         let later = Token::from_parts(1, 3).expect("legal");
         locks.target = Some(later);
         assert_eq!(next_step(Phase::Both, &locks), AcquireStep::ReadRecord);
+        assert_eq!(next_step_in(Phase::Both, &locks, 1), AcquireStep::Grant(token(5)));
         locks.is_still_draining = Some(true);
         assert_eq!(next_step(Phase::Both, &locks), AcquireStep::Grant(token(5)));
         locks.is_still_draining = Some(false);

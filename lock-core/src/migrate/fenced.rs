@@ -17,7 +17,7 @@ use async_trait::async_trait;
 
 use super::backend::{MigratingBackend, refuse_reserved};
 use super::decide::{Phase, Side};
-use super::presence::{Acting, unsupported};
+use super::presence::Acting;
 use crate::{
     BackendError, Effect, ErrorKind, Fenced, FencedStore, FencedValue, HolderInfo, LeaseName, Token,
 };
@@ -33,10 +33,8 @@ enum Write<'a> {
 }
 
 impl MigratingBackend {
-    fn values(&self, side: Side) -> Result<&dyn FencedStore, BackendError> {
-        // Looked for when the backend was made.
-        let store = self.at(side);
-        store.facets().fenced.ok_or_else(|| unsupported(store.profile().name, "fenced values"))
+    fn values(&self, side: Side) -> &dyn FencedStore {
+        self.desk.stores.at(side)
     }
 
     async fn write_at(
@@ -46,7 +44,7 @@ impl MigratingBackend {
         token: Token,
         write: Write<'_>,
     ) -> Result<Fenced, BackendError> {
-        let store = self.values(side)?;
+        let store = self.values(side);
         match write {
             Write::Advance => store.advance(name, token).await,
             Write::Put { key, value } => store.put(name, key, value, token).await,
@@ -60,8 +58,7 @@ impl MigratingBackend {
         acting.map_err(|e| match e.kind() {
             // A presence is a lease of the source, which takes no new ones before the switch.
             ErrorKind::TokenRegression => {
-                let message =
-                    "the fleet is being switched to the other store; nothing was written. Ask again";
+                let message = "clients are being switched to the target; nothing was written. Retry";
                 // why: only a presence was asked for.
                 BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "fence", message)
             }
@@ -93,7 +90,7 @@ impl MigratingBackend {
             answer = there.map_err(|e| if has_written { e.with_unknown_effect() } else { e })?;
         }
         if self.now() > acting.until {
-            let message = "the stores took so long that the fleet may have moved meanwhile: look whether the write is there, or write again";
+            let message = "the write took so long that the migration may have advanced meanwhile: read the value, or write it again";
             let error = BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "fence", message);
             return Err(error.with_name(name));
         }
@@ -124,22 +121,22 @@ impl FencedStore for MigratingBackend {
 
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         if self.desk.phase().await? != Phase::Target {
-            let value = self.values(Side::Source)?.get(name, key).await?;
+            let value = self.values(Side::Source).get(name, key).await?;
             if !self.has_left_the_source().await? {
                 return Ok(value);
             }
         }
-        self.values(Side::Target)?.get(name, key).await
+        self.values(Side::Target).get(name, key).await
     }
 
     async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         if self.desk.phase().await? != Phase::Target {
-            let keys = self.values(Side::Source)?.list(name, prefix).await?;
+            let keys = self.values(Side::Source).list(name, prefix).await?;
             if !self.has_left_the_source().await? {
                 return Ok(keys);
             }
         }
-        self.values(Side::Target)?.list(name, prefix).await
+        self.values(Side::Target).list(name, prefix).await
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {

@@ -1,52 +1,57 @@
-//! Moving a fleet from one store to another, under load: no moment of two holders, and no token that goes back.
+//! Moves running clients from one store to another, without two holders and without a token that falls.
 //!
 //! ```text
 //! phase      source ───► both ───► target        clients lock …
-//!            S           S, T      T             … and two neighbours share a store
+//!            S           S, T      T             … and adjacent phases share a store
 //! ```
 //!
-//! * Clients ([`MigratingBackend`]) read the phase in a record that the source keeps, and are *present* in it by a lease
-//!   of its own, which the coordinator sees. No grant outlives the presence that it was made under.
-//! * In `both` a client locks the source, then the target. The source's token is the grant's: everybody locks the source
+//! * [`Migration::prepare`] writes one id into both stores. Clients and coordinators compare it with their own.
+//! * Clients ([`MigratingBackend`]) read the phase from a record in the source, and register in it with a lease of their
+//!   own. No grant outlives the registration that it was made under.
+//! * In `both` a client locks the source, then the target. The grant has the source's token: all clients lock the source
 //!   until the switch, and the target is in a later epoch from then on.
-//! * The coordinator ([`Migration`]) moves the record to a neighbour of every phase that somebody is present in. Its last
-//!   step seals the source: its own acquire refuses everybody, who never heard of a migration too. Then the target is
-//!   lifted above every token of the source, and the record says `target`.
-//! * Sealing a store and comparing its names takes the longer the more there are. So the fleet need not wait for it: the
-//!   record says `draining` first, and a name that is sealed and free in the source is locked in the target alone
-//!   ([`Stage::Draining`]). Only a finish over strangers seals first, and pauses the fleet ([`Stage::Sealed`]).
+//! * The coordinator ([`Migration`]) moves the record only to a phase adjacent to those of all registered clients. Its last
+//!   step seals the source, which then refuses every client, including unmigrated ones. The target is raised above every
+//!   token of the source, and the record says `target`.
+//! * Sealing takes time per name, so the record says `draining` first, and a name that is sealed and free in the source is
+//!   locked in the target alone ([`Stage::Draining`]). Only a finish over unmigrated clients seals first, which pauses all
+//!   grants ([`Stage::Sealed`]).
 //!
 //! # What can go wrong, and where it is handled
-//! * The coordinator dies: every step may be repeated, by anybody, and until the last one all can be taken back.
+//! * The coordinator dies: every step is idempotent, and all but the last can be aborted.
 //! * Two coordinators: the record is changed by compare-and-set on its version (`record.rs`).
-//! * A client stalls between reading the phase and acting in it: it reads again once it is present (`presence.rs`).
-//! * A client cannot read the phase: it ends with its presence.
-//! * A store does not answer: in `source` the target is not needed, in `target` the source is not. In `both` nothing new
-//!   is granted, what is held ends with its ttl, and an abort needs the source alone.
-//! * The source is lost for good while clients lock both: an operator may say so, and the target goes on alone, in an epoch
-//!   above all that the source can have had ([`Migration::finish_without_source`]). A source that answers is never left
-//!   that way, and one that does not answer is not taken for lost.
-//! * Two migrations from one store, or to one: the record has the source's id, in both stores, and whoever finds another
-//!   one there begins nothing.
-//! * A call of an overtaken coordinator arrives late: it is a raise to a floor that has been passed (`movable.rs`), or a write
-//!   of a record whose version has been, or a copy of a fenced value under a mark that later holders have passed (`values.rs`).
+//! * A client stalls between reading the phase and acting in it: it reads again once it is registered (`presence.rs`).
+//! * A client cannot read the phase: its leases end with its registration.
+//! * A client has a wrong URL: its stores lack the id (`reader.rs`). One that uses the target too early is refused (`guard.rs`).
+//! * A store is down: `source` does not need the target, and `target` does not need the source. In `both` nothing new is
+//!   granted, held leases expire, and an abort needs only the source.
+//! * The source is permanently lost while clients lock both: an operator declares that, and the target continues in an epoch
+//!   above any that the source can have had ([`Migration::finish_without_source`]).
+//! * A call of an overtaken coordinator arrives late: it raises a floor that has been passed (`movable.rs`), writes an outdated
+//!   version of the record, or copies a fenced value under a token that is fenced out (`coordinator/values.rs`).
 
 mod admin;
 mod backend;
 mod coordinator;
 pub mod decide;
+mod facets;
 mod fenced;
+mod guard;
 mod movable;
-mod plan;
 mod presence;
+mod reader;
 mod record;
 mod renew;
-mod values;
+mod store;
 mod waiter;
 
-pub use backend::MigratingBackend;
 pub(crate) use backend::unmarked_holder;
-pub use coordinator::{Migration, MigrationError, MigrationStatus, Moved, PresentClient, Waiting};
+pub use backend::{MigratingBackend, granted_token};
+pub use coordinator::{
+    DryRun, Loss, Migration, MigrationError, MigrationStatus, Moved, PresentClient, Property, Waiting,
+};
 pub use decide::{Goal, Phase, Stage};
+pub use facets::DIAGNOSES;
+pub use guard::guard_target;
 pub use movable::{Movable, NameStream, is_sealed, is_unfinished_target, moves_seal, paged_names};
-pub use plan::{DryRun, Loss, Property};
+pub use store::Connector;

@@ -7,24 +7,25 @@
 //! Floors only rise. A seal or a reopening that arrives late therefore changes nothing.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::decide::Stage;
-use super::record::{Part, Place};
+use super::record::{MigrationRecord, Part, Place};
 use crate::{BackendError, LeaseBackend, LeaseName, Page, Token};
 
 /// Names that are read from a store as they are needed: see [`Movable::fenced_names`].
 pub type NameStream<'a> = BoxStream<'a, Result<LeaseName, BackendError>>;
 
-/// What a migration asks of its stores beyond leases, names and fenced values. A facet of backends.
+/// What a migration needs from its stores beyond leases, names and fenced values. A facet of backends.
 ///
 /// # Contract
 /// After [`raise_floor`](crate::LeaseAdmin::raise_floor) of all names to the last token of an epoch, acquires fail with
 /// [`TokenRegression`](crate::ErrorKind::TokenRegression), until the floor is raised into a later epoch. The raise may
-/// reach one name after the other. But a name that was refused once is refused to everybody from then on, and a grant that
+/// reach one name after the other. But a name that was refused once is refused to all clients from then on, and a grant that
 /// got past the seal is shown by every later [`inspect`](LeaseBackend::inspect): clients take such a name in the target alone.
 #[async_trait]
 pub trait Movable: Debug + Send + Sync {
@@ -46,6 +47,12 @@ pub trait Movable: Debug + Send + Sync {
     /// # Cancel safety
     /// Dropped, nothing remains.
     fn fenced_names(&self) -> NameStream<'_>;
+
+    /// The store behind the check that [`guard_target`](super::guard_target) adds. Backends do not implement this.
+    #[doc(hidden)]
+    fn unguarded(&self) -> Option<Arc<dyn LeaseBackend>> {
+        None
+    }
 }
 
 /// A [`NameStream`] over a sorted table. `page` reads at most [`Page::LIMIT_MAX`] keys after the one that it is given,
@@ -69,7 +76,7 @@ where
     pages.try_flatten().boxed()
 }
 
-/// Whether a migration has sealed `store`. Raising its epoch would reopen it, beside the store that the fleet moved to.
+/// Whether a migration has sealed `store`. Raising its epoch would reopen it, although clients have moved to another store.
 ///
 /// # Errors
 /// As [`LeaseBackend::inspect`]; the effect is always none.
@@ -77,11 +84,12 @@ where
 /// # Cancel safety
 /// Dropped, nothing remains.
 pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
-    Ok(matches!(stage_in(store, Part::Out).await?, Some(Stage::Sealed | Stage::Draining | Stage::Target)))
+    let stage = record_in(store, Part::Out).await?.map(|record| record.stage);
+    Ok(matches!(stage, Some(Stage::Sealed | Stage::Draining | Stage::Target)))
 }
 
-/// Whether a fleet is on its way to `store` and has not arrived. A client that uses it alone now does not exclude those that
-/// still use the old store alone. `leasehold run` asks this once, when it connects.
+/// Whether `store` is the target of a migration that is prepared or started, and not finished. A client that uses it alone
+/// does not exclude the clients of the source. [`guard_target`](super::guard_target) applies this check.
 ///
 /// # Errors
 /// As [`LeaseBackend::inspect`]; the effect is always none.
@@ -89,19 +97,18 @@ pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
 /// # Cancel safety
 /// Dropped, nothing remains.
 pub async fn is_unfinished_target(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
-    Ok(matches!(stage_in(store, Part::In).await?, Some(Stage::Both | Stage::Draining)))
+    Ok(record_in(store, Part::In).await?.is_some_and(|record| record.is_unfinished()))
 }
 
 /// What a part of the record says; none where there is no record, or the store cannot take part in a migration.
-async fn stage_in(store: &dyn LeaseBackend, part: Part) -> Result<Option<Stage>, BackendError> {
+async fn record_in(store: &dyn LeaseBackend, part: Part) -> Result<Option<MigrationRecord>, BackendError> {
     let facets = store.facets();
     let (Some(values), Some(_)) = (facets.fenced, facets.movable) else { return Ok(None) };
-    let record = Place { store: values, backend: store.profile().name, part }.read().await?;
-    Ok(record.map(|record| record.stage))
+    Place { store: values, backend: store.profile().name, part }.read().await
 }
 
 /// Whether raising the floor of all names to `floor` seals a store that is in `epoch`, or reopens it. For stores that
-/// make tokens of a base and a counter of their own: they replace the base then, which they otherwise only lift.
+/// make tokens of a base and a counter of their own: they replace the base then, which they otherwise only raise.
 pub fn moves_seal(epoch: u64, is_sealed: bool, floor: Token) -> bool {
     if floor.native() == Token::NATIVE_MAX {
         floor.epoch() >= epoch

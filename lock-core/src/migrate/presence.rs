@@ -8,14 +8,16 @@
 //! Nothing runs in the background. An acquire or a renewal renews the presence when that would end before the lease
 //! does, and looks at the record once a second; a client that does neither is gone when its presence has run out.
 //!
-//! Presences only hold back an abort and the last step. So from [`Stage::Draining`] on nobody needs one.
+//! Presences only hold back an abort and the last step. So from [`Stage::Draining`](super::Stage::Draining) on nobody needs one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::decide::{Found, Phase, Side, Stage, Verdict, verdict};
-use super::record::{MigrationRecord, Part, Place, RESERVED, is_exchanged};
+use super::decide::{Phase, Side};
+use super::reader::{Reader, Told, closed};
+use super::record::{Part, Place, RESERVED};
+use super::store::SideStore;
 use super::waiter::Refusals;
 use crate::deadline::valid_until;
 use crate::{
@@ -37,71 +39,35 @@ const SEALED_PAUSE: [Duration; 2] = [Duration::from_millis(5), Duration::from_mi
 /// The two stores of a migration.
 #[derive(Clone, Debug)]
 pub(super) struct Stores {
-    pub(super) source: Arc<dyn LeaseBackend>,
-    pub(super) target: Arc<dyn LeaseBackend>,
+    pub(super) source: SideStore,
+    pub(super) target: SideStore,
     pub(super) context: BackendContext,
 }
 
 impl Stores {
-    pub(super) fn at(&self, side: Side) -> &dyn LeaseBackend {
+    pub(super) fn at(&self, side: Side) -> &SideStore {
         match side {
-            Side::Source => &*self.source,
-            Side::Target => &*self.target,
+            Side::Source => &self.source,
+            Side::Target => &self.target,
         }
     }
 
     /// Where the store of a side keeps its part of the record.
-    pub(super) fn place(&self, side: Side) -> Result<Place<'_>, BackendError> {
+    pub(super) fn place(&self, side: Side) -> Place<'_> {
         place(self.at(side), side)
     }
 }
 
 /// Where the store of a side keeps its part of the record.
-pub(super) fn place(store: &dyn LeaseBackend, side: Side) -> Result<Place<'_>, BackendError> {
+pub(super) fn place(store: &SideStore, side: Side) -> Place<'_> {
     let part = if side == Side::Source { Part::Out } else { Part::In };
-    let backend = store.profile().name;
-    match store.facets().fenced {
-        Some(store) => Ok(Place { store, backend, part }),
-        None => Err(unsupported(backend, "fenced values, in which the record of a migration is kept")),
-    }
+    Place { store, backend: store.profile().name, part }
 }
 
 pub(super) fn unsupported(backend: &'static str, what: &str) -> BackendError {
-    let message = format!("this store has no {what}; it can take no part in a migration");
+    let message = format!("this store has no {what}; it cannot take part in a migration");
     // why: nothing was sent.
     BackendError::new(ErrorKind::Unsupported, Effect::None, backend, "migrate", message)
-}
-
-/// Nobody knows where the fleet is.
-fn closed(which: &str, error: Option<BackendError>) -> BackendError {
-    let why = error.map_or_else(|| "no answer".to_owned(), |e| e.to_string());
-    let message = format!(
-        "the store that the fleet {which} cannot be asked where the fleet is, so nothing was granted ({why})"
-    );
-    // why: records were read only.
-    BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "phase", message)
-}
-
-/// Why the two parts of the record permit nothing, if they do not fit each other.
-fn mismatch(
-    source: &Found<MigrationRecord>,
-    target: &Found<MigrationRecord>,
-    id: &str,
-) -> Option<&'static str> {
-    const OTHER: &str = "the two stores of this URL are not of one migration, or one of them has lost its data; nothing was granted. Compare the URL with the one that `leasehold migrate` was given";
-    const MOVED_ON: &str = "the fleet has left the new store of this URL too; nothing was granted. Use the URL of the store that it is on now";
-    match (source, target) {
-        (Found::Is(_), Found::Missing) => Some(OTHER),
-        (Found::Is(here), Found::Is(there)) if !here.is_pair_of(there) => Some(OTHER),
-        (Found::Is(here), Found::Is(there)) => {
-            (here.stage == Stage::Target && *there == here.at(Stage::Source, here.epoch)).then_some(MOVED_ON)
-        }
-        (Found::Missing, Found::Is(there)) => {
-            let is_final = there.stage == Stage::Target && there.id == id;
-            (there.stage != Stage::Source && !is_final).then_some(OTHER)
-        }
-        _ => None,
-    }
 }
 
 /// The name of a presence; its phase can be read off it.
@@ -168,10 +134,6 @@ struct State {
     is_final: bool,
     /// Once there is no way back: the floor of grants in the target alone.
     lifted: Option<Token>,
-    /// A record of the source, as soon as it has one: it names both stores.
-    pair: Option<MigrationRecord>,
-    /// The target was seen to belong to the move of that source.
-    is_joined: bool,
     current: Option<u64>,
     present: BTreeMap<u64, Present>,
     next: u64,
@@ -185,6 +147,7 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Desk {
     pub(super) stores: Stores,
+    pub(super) reader: Reader,
     pub(super) refusals: Refusals,
     state: Mutex<State>,
     /// One look at the record at a time; the others wait for what it brings.
@@ -201,22 +164,7 @@ pub(super) struct Acting {
     pub(super) lifted: Option<Token>,
 }
 
-/// What the record permits.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Told {
-    pub(super) phase: Phase,
-    /// The target says so too.
-    is_final: bool,
-    pub(super) lifted: Option<Token>,
-}
-
 impl Acting {
-    pub(super) fn is_draining(&self) -> bool {
-        self.phase == Phase::Both && self.lifted.is_some()
-    }
-}
-
-impl Told {
     pub(super) fn is_draining(&self) -> bool {
         self.phase == Phase::Both && self.lifted.is_some()
     }
@@ -263,9 +211,10 @@ impl State {
 }
 
 impl Desk {
-    pub(super) fn new(stores: Stores) -> Self {
+    pub(super) fn new(stores: Stores, id: Option<String>) -> Self {
         Desk {
             stores,
+            reader: Reader::new(id),
             refusals: Refusals::default(),
             state: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
@@ -283,18 +232,19 @@ impl Desk {
         need: BootTime,
         info: &HolderInfo,
     ) -> Result<Acting, BackendError> {
+        let present_until = self.reachable(need);
         loop {
             let now = self.stores.context.now();
             {
                 let mut state = self.state();
-                if let Some(acting) = state.acting(need, now.before(LOOK_EVERY)) {
+                if let Some(acting) = state.acting(present_until, now.before(LOOK_EVERY)) {
                     // An attempt that is given up may arrive as late as its own time limit.
                     let until = need + need.since(now) + PRESENCE_MIN;
                     state.remember(claim, acting, info, until, now);
                     return Ok(acting);
                 }
             }
-            self.look(need, info).await?;
+            self.look(present_until, info).await?;
         }
     }
 
@@ -304,6 +254,7 @@ impl Desk {
         need: BootTime,
         info: &HolderInfo,
     ) -> Result<Acting, BackendError> {
+        let need = self.reachable(need);
         loop {
             let oldest = self.stores.context.now().before(LOOK_EVERY);
             if let Some(acting) = self.state().acting(need, oldest) {
@@ -358,69 +309,15 @@ impl Desk {
         (now.since(since) / 2).clamp(shortest, longest)
     }
 
-    /// What the record permits. That the target is final counts only where it is known to belong to this source: it may
-    /// have been the target of another one.
+    /// Reads what the record permits.
     pub(super) async fn read(&self, ask_target: bool) -> Result<Told, BackendError> {
-        let (source, error) = self.stores.place(Side::Source)?.look().await?;
-        let stage = MigrationRecord::stage_of(&source);
-        let (id, is_joined) = {
-            let mut state = self.state();
-            if let Found::Is(record) = &source
-                && state.pair.as_ref().is_none_or(|pair| !pair.is_pair_of(record))
-            {
-                (state.pair, state.is_joined) = (Some(record.clone()), false);
-            }
-            (state.pair.as_ref().map(|pair| pair.id.clone()).unwrap_or_default(), state.is_joined)
-        };
-        let has_forgotten = stage == Found::Missing && !id.is_empty();
-        let floor = |found: &Found<MigrationRecord>| match found {
-            Found::Is(record) => record.floor(),
-            Found::Nothing | Found::Missing => None,
-        };
-        let first = verdict(stage, if ask_target || has_forgotten { None } else { Some(Found::Missing) });
-        match first {
-            Verdict::Act(phase) if phase == Phase::Source || (phase == Phase::Both && is_joined) => {
-                return Ok(Told { phase, is_final: false, lifted: floor(&source) });
-            }
-            _ => {}
-        }
-        let (target, trouble) = self.stores.place(Side::Target)?.look().await?;
-        let is_ours = |record: &MigrationRecord| !id.is_empty() && record.id == id;
-        if let Some(message) = mismatch(&source, &target, &id) {
-            // The parts are read one after the other: a coordinator may have written both in between.
-            if self.stores.place(Side::Source)?.look().await?.0 != source {
-                return Box::pin(self.read(ask_target)).await;
-            }
-            // why: records were read only.
-            return Err(BackendError::new(
-                ErrorKind::ConfigInvalid,
-                Effect::None,
-                "migrate",
-                "phase",
-                message,
-            ));
-        }
-        let final_there = match &target {
-            Found::Is(record) => Found::Is(record.stage == Stage::Target && is_ours(record)),
-            Found::Missing => Found::Missing,
-            Found::Nothing => Found::Nothing,
-        };
-        let lifted = floor(&source).max(floor(&target).filter(|_| final_there == Found::Is(true)));
-        match verdict(stage, Some(final_there)) {
-            // Whether the target belongs to it could not be seen.
-            Verdict::Act(Phase::Both) if final_there == Found::Nothing => Err(closed("goes to", trouble)),
-            Verdict::Act(_) if has_forgotten && final_there == Found::Nothing => {
-                Err(closed("goes to", trouble))
-            }
-            Verdict::Act(phase) => {
-                let mut state = self.state();
-                if let (Some(pair), Found::Is(there)) = (&state.pair, &target) {
-                    state.is_joined |= pair.is_pair_of(there);
-                }
-                Ok(Told { phase, is_final: final_there == Found::Is(true), lifted })
-            }
-            _ => Err(closed("comes from", error)),
-        }
+        self.reader.read(&self.stores, ask_target).await
+    }
+
+    /// `need`, or as far as a presence can be relied on to reach. A grant ends with its presence, so a ttl close to the
+    /// source's maximum is shortened a little instead of being refused.
+    fn reachable(&self, need: BootTime) -> BootTime {
+        need.min(self.stores.context.now() + self.stores.source.profile().ttl_max / 4 * 3)
     }
 
     /// Reads the record, and sees to a presence that lasts until `need`. Renewals wait for it too: it runs on the I/O
@@ -429,7 +326,7 @@ impl Desk {
         let (desk, info) = (Arc::clone(self), info.clone());
         let looking = self.stores.context.io().spawn(async move { desk.look_in_turn(need, &info).await });
         // The watchdog has stopped.
-        looking.await.unwrap_or_else(|_| Err(closed("comes from", None)))
+        looking.await.unwrap_or_else(|_| Err(closed(Side::Source, None)))
     }
 
     async fn look_in_turn(&self, need: BootTime, info: &HolderInfo) -> Result<(), BackendError> {
@@ -465,7 +362,7 @@ impl Desk {
                 return Ok(());
             }
             if phase == Phase::Source {
-                self.refuse_exchanged().await?;
+                self.reader.refuse_exchanged(&self.stores).await?;
             }
             let length = need.since(now);
             if let Some((id, in_phase, until)) = current
@@ -480,23 +377,14 @@ impl Desk {
                 return Ok(());
             }
         }
-        let message = "the migration moves faster than this client can follow; nothing was asked. Ask again";
+        let message =
+            "the migration changes stage faster than this client can follow; nothing was granted. Retry";
         // why: only presences were written.
         Err(BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "phase", message))
     }
 
-    /// With source and target exchanged, a client would lock the real target alone, which does not exclude the source's clients.
-    async fn refuse_exchanged(&self) -> Result<(), BackendError> {
-        if !is_exchanged(self.stores.place(Side::Source)?, self.stores.place(Side::Target)?).await? {
-            return Ok(());
-        }
-        let message = "the migration between these two stores runs in the other direction; nothing was granted. Exchange `from` and `to` in the URL";
-        // why: records were read only.
-        Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "migrate", "phase", message))
-    }
-
     /// Notes what was read just now; none: what is known has to do for another while.
-    fn found(&self, told: Option<Told>) {
+    pub(super) fn found(&self, told: Option<Told>) {
         let now = self.stores.context.now();
         let mut state = self.state();
         if let Some(phase) = told.map(|told| told.phase).or(state.phase.map(|(phase, _)| phase)) {
@@ -589,6 +477,7 @@ impl Desk {
     /// Until when leases under a presence may be held, after it was renewed where `need` asks for it.
     pub(super) async fn lasts(&self, presence: Option<u64>, need: BootTime) -> BootTime {
         let Some(id) = presence else { return BootTime::MAX };
+        let need = self.reachable(need);
         let until = self.state().present.get(&id).map_or(BootTime::ZERO, |p| p.until);
         if until >= need || until == BootTime::ZERO {
             return until;

@@ -42,8 +42,8 @@ pub(super) struct MigrationRecord {
     /// How far the move is; in the target, [`Stage::Draining`] says that the source was sealed, and
     /// [`Stage::Target`] that it is final.
     pub(super) stage: Stage,
-    /// When it was written, no store had granted a token of a later epoch since the source was last sealed; 0 when it
-    /// never was. At [`Stage::Target`] the target grants tokens of this epoch, or of a later one.
+    /// Before [`Stage::Target`], every grant by the target alone is in a later epoch. At that stage the target grants tokens
+    /// of this epoch, or of a later one.
     pub(super) epoch: u64,
     /// Which source it is, for ever: the same in both parts, so that two moves from one store, or to one, are not taken
     /// for each other.
@@ -52,18 +52,53 @@ pub(super) struct MigrationRecord {
     /// Which target it is, for ever: the same in both parts. A former target of the same source has another one.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) target: String,
+    /// The stores were paired by `prepare`, and the migration was not aborted since.
+    #[serde(default, rename = "prepared", skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_prepared: bool,
 }
+
+/// Hexadecimal digits of each store's identity in a migration id.
+const ID_DIGITS: usize = 8;
 
 impl MigrationRecord {
     const FORMAT: u32 = 1;
 
     pub(super) fn new(stage: Stage, epoch: u64, id: &str) -> Self {
-        MigrationRecord { format: Self::FORMAT, stage, epoch, id: id.to_owned(), target: String::new() }
+        MigrationRecord {
+            format: Self::FORMAT,
+            stage,
+            epoch,
+            id: id.to_owned(),
+            target: String::new(),
+            is_prepared: false,
+        }
     }
 
-    /// The same migration at another stage.
+    /// The same migration at another stage. Returning to the source ends the pairing.
     pub(super) fn at(&self, stage: Stage, epoch: u64) -> Self {
-        MigrationRecord { stage, epoch, ..self.clone() }
+        let is_prepared = self.is_prepared && stage != Stage::Source;
+        MigrationRecord { stage, epoch, is_prepared, ..self.clone() }
+    }
+
+    /// The id in a migration's URL: the start of the source's identity, then of the target's.
+    pub(super) fn migration_id(&self) -> String {
+        [&self.id, &self.target].into_iter().flat_map(|id| id.chars().take(ID_DIGITS)).collect()
+    }
+
+    /// Whether `migration_id` names this record's source, with any target.
+    pub(super) fn has_source_of(&self, migration_id: &str) -> bool {
+        migration_id.get(..ID_DIGITS).is_some_and(|source| self.id.starts_with(source))
+    }
+
+    /// Whether the migration is prepared or started, and not finished.
+    pub(super) fn is_unfinished(&self) -> bool {
+        self.stage.phase() == Phase::Both || (self.stage == Stage::Source && self.is_prepared)
+    }
+
+    /// Whether this record of the source can belong to the same run as the target's. A finished migration back resets the
+    /// source's record first, and keeps its epoch.
+    pub(super) fn is_before(&self, there: &Self) -> bool {
+        self.stage != Stage::Source || self.epoch < there.epoch
     }
 
     /// Whether both name the same two stores.
@@ -98,13 +133,13 @@ impl MigrationRecord {
         let message = match serde_json::from_slice::<Format>(bytes) {
             Ok(Format { format: Self::FORMAT }) => match serde_json::from_slice::<MigrationRecord>(bytes) {
                 Ok(record) => return Ok(record),
-                Err(_) => "the record of the migration is damaged; nothing was changed. `leasehold migrate abort` does not mend it: ask who wrote to the store".to_owned(),
+                Err(_) => "the record of the migration is damaged; nothing was changed. No command repairs it: find out what wrote to the store".to_owned(),
             },
             Ok(Format { format }) => format!(
                 "the record of the migration has format {format}, and this version knows {}; nothing was changed. Use the newer version",
                 Self::FORMAT
             ),
-            Err(_) => "what is there is no record of a migration; nothing was changed. Ask who wrote to the store".to_owned(),
+            Err(_) => "the stored value is no record of a migration; nothing was changed. Find out what wrote to the store".to_owned(),
         };
         // why: it was only read.
         Err(BackendError::new(ErrorKind::Corrupt, Effect::None, backend, "migrate", message))
@@ -196,34 +231,38 @@ impl Place<'_> {
 
     /// Writes the record, unless somebody else has begun meanwhile. One change writes once.
     pub(super) async fn commit(&self, change: Change, record: &MigrationRecord) -> Result<(), BackendError> {
-        let text = serde_json::to_vec(record).unwrap_or_default();
-        match self
-            .store
-            .put(&Self::name(), self.part.key(), &text, change.version)
-            .await
-            .map_err(without_advice)?
-        {
+        self.put_beside(&change, self.part.key(), &serde_json::to_vec(record).unwrap_or_default()).await
+    }
+
+    /// Writes a value under the record's name, unless another coordinator has begun since `change` did.
+    pub(super) async fn put_beside(
+        &self,
+        change: &Change,
+        key: &str,
+        value: &[u8],
+    ) -> Result<(), BackendError> {
+        match self.store.put(&Self::name(), key, value, change.version).await.map_err(without_advice)? {
             Fenced::Accepted => Ok(()),
             Fenced::Stale(_) => Err(self.beaten()),
         }
     }
 
     fn beaten(&self) -> BackendError {
-        let message = "somebody else changes this migration at the same time; this step was not taken. Look at its status, then go on";
+        let message = "another coordinator is changing this migration; this step was not taken. Check the status, then retry";
         // why: the store refused the write.
         BackendError::new(ErrorKind::Unavailable, Effect::None, self.backend, "migrate", message)
     }
 }
 
 /// A store advises to delete a damaged key and to raise the epoch. For this record that would reopen a sealed store, so only
-/// the first clause of its message is kept: what it found.
+/// the first clauses of its message are kept: which store it is, and what it found.
 fn without_advice(error: BackendError) -> BackendError {
     if error.kind() != ErrorKind::Corrupt {
         return error;
     }
-    let found = error.message().split([':', ';']).next().unwrap_or_default();
+    let found = error.message().split([':', ';']).take(2).collect::<Vec<_>>().join(":");
     let message = format!(
-        "the record of the migration cannot be read ({found}). Do not delete it or raise this store's epoch: that can reopen a sealed store, and give a name two holders. See the page on migration"
+        "the record of the migration cannot be read ({found}). Do not delete it or raise this store's epoch: that can reopen a sealed store, and give a name two holders. See the migration guide"
     );
     BackendError::new(ErrorKind::Corrupt, error.effect(), error.backend(), "migrate", message)
         .with_source(error)
@@ -235,11 +274,10 @@ fn without_advice(error: BackendError) -> BackendError {
 /// # Errors
 /// `source` is the target of a running migration, and `target` does not tell whether it is the source of that.
 pub(super) async fn is_exchanged(source: Place<'_>, target: Place<'_>) -> Result<bool, BackendError> {
-    let is_under_way = |record: &MigrationRecord| record.stage.phase() == Phase::Both;
     let here = Place { part: Part::In, ..source }.read().await.ok().flatten();
-    let Some(here) = here.filter(is_under_way) else { return Ok(false) };
+    let Some(here) = here.filter(MigrationRecord::is_unfinished) else { return Ok(false) };
     let there = Place { part: Part::Out, ..target }.read().await?;
-    Ok(there.is_some_and(|there| is_under_way(&there) && there.is_pair_of(&here)))
+    Ok(there.is_some_and(|there| there.is_unfinished() && there.is_pair_of(&here)))
 }
 
 impl fmt::Debug for Place<'_> {
@@ -271,6 +309,15 @@ mod tests {
             assert_eq!(serde_json::to_string(&record).expect("JSON"), text);
             assert_eq!(MigrationRecord::parse("memory", text.as_bytes()).expect("legal"), record);
         }
+    }
+
+    #[test]
+    fn a_prepared_record_keeps_format_1() {
+        let text = r#"{"format":1,"stage":"source","epoch":0,"id":"0123456789","target":"abcdefabcd","prepared":true}"#;
+        let record = MigrationRecord::parse("memory", text.as_bytes()).expect("legal");
+        assert_eq!(serde_json::to_string(&record).expect("JSON"), text);
+        assert_eq!(record.migration_id(), "01234567abcdefab");
+        assert!(record.is_unfinished() && !record.at(Stage::Source, 0).is_unfinished());
     }
 
     #[test]

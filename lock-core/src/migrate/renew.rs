@@ -108,7 +108,7 @@ impl MigratingBackend {
         if !self.desk.held(claim).is_some_and(|held| held.is_releasing) {
             return Ok(());
         }
-        let message = "the lease is being released, and only the old store still has it";
+        let message = "the lease is being released, and only the source still has it";
         Err(BackendError::new(ErrorKind::Unavailable, Effect::Unknown, "migrate", "renew", message)
             .with_name(&claim.name))
     }
@@ -131,7 +131,13 @@ impl MigratingBackend {
             return phases.iter().map(|_| None).collect();
         }
         let mut answers = self.at(side).renew(&batch).await.into_iter();
-        phases.iter().map(|phase| if is_there(phase) { answers.next() } else { None }).collect()
+        let mut next = || match answers.next() {
+            Some(Ok(RenewAnswer::Renewed { anchor, ttl, revoke })) => {
+                Some(Ok(RenewAnswer::Renewed { anchor, ttl: self.net_of_margin(side, ttl), revoke }))
+            }
+            answer => answer,
+        };
+        phases.iter().map(|phase| if is_there(phase) { next() } else { None }).collect()
     }
 
     async fn carry_all(&self, renewals: &[Renewal], answers: &mut [Answer], acting: Acting) {
@@ -187,7 +193,7 @@ impl MigratingBackend {
                     held.token.map_or_else(|| held.info.clone(), |token| marked(&held.info, token));
                 self.desk.update(claim, |held| held.touch(side, true));
                 match self.at(side).acquire(&ask).await {
-                    Ok(Attempt::Granted(grant)) => Some((grant.anchor, grant.ttl)),
+                    Ok(Attempt::Granted(grant)) => Some((grant.anchor, self.net_of_margin(side, grant.ttl))),
                     // The next renewal tries again.
                     Ok(Attempt::Held(_)) | Err(_) => return None,
                 }

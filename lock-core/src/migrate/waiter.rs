@@ -18,7 +18,7 @@ use futures_util::future::{Either, select};
 use super::backend::is_sealed;
 use super::decide::{Phase, Side};
 use super::presence::Desk;
-use crate::{AcquireRequest, BackendError, BootTime, Contention, LeaseName, OwnerId, Waiter};
+use crate::{AcquireRequest, BackendError, BootTime, Contention, LeaseBackend, LeaseName, OwnerId, Waiter};
 
 /// A waiter looks again so often: the store that it is subscribed to may have been left.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

@@ -4,15 +4,15 @@ use std::fmt;
 
 use futures_util::{StreamExt, TryStreamExt};
 
-use super::coordinator::{Migration, MigrationError, Walk};
-use super::decide::Side;
-use super::values;
+use super::census::Walk;
+use super::{Migration, MigrationError, values};
+use crate::migrate::decide::Side;
 use crate::{Declared, Durability, Expiry, Inspection, Order, Profile, TtlChange, WaitMode};
 
 /// Names that are looked up in the target at the same time.
 const NAMES_AT_ONCE: usize = 32;
 
-/// A promise of a store that a fleet may rely on.
+/// A guarantee of a store that clients may rely on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Property {
@@ -30,7 +30,7 @@ pub enum Property {
     LockDelay,
     /// Waiters are served in the order in which they came.
     Order,
-    /// Waiters are told, and need not look again and again.
+    /// Waiters are notified, and need not poll.
     Notify,
 }
 
@@ -94,13 +94,13 @@ impl Property {
             }
             Property::Notify => {
                 let can = |profile: &Profile| profile.wait == WaitMode::Notify;
-                not_any_more(can(from), can(to), "waiters are not told, and look again and again")
+                not_any_more(can(from), can(to), "waiters poll, and are not notified")
             }
         }
     }
 }
 
-/// A promise that the target does not make as the source does.
+/// A guarantee of the source that the target lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
@@ -130,32 +130,33 @@ pub struct DryRun {
     pub names: usize,
     /// How many wait for one of them; none where the source does not count its waiters.
     pub waiting: Option<u64>,
-    /// Names that have fenced values, or a mark: they are copied.
+    /// Names that have fenced values or a high-water mark: they are copied.
     pub fenced_names: usize,
-    /// What the fleet loses. Each has to be accepted.
+    /// Whether the source shows a sign of use, which [`Migration::prepare`] requires.
+    pub is_source_used: bool,
+    /// The guarantees that clients lose. Each has to be accepted.
     pub lost: Vec<Loss>,
 }
 
 impl Migration {
-    /// Tries both stores with a lease and a fenced value of its own, looks up each taken name in the target, and tells what
-    /// the fleet would lose. Moves nothing.
+    /// Reads both stores, looks up each held name in the target, and lists the guarantees that clients would lose. Writes
+    /// nothing.
     ///
     /// # Errors
-    /// As the first [`step`](Migration::step), but for what was not accepted; and what a store answers: a right that is
-    /// missing, or a name that is not legal there.
+    /// [`MigrationError::AnotherMigration`], [`MigrationError::TargetInUse`], [`MigrationError::TargetHasValues`], and a
+    /// store's error, such as a name that is not legal in the target.
     ///
     /// # Cancel safety
-    /// Dropped, a lease of a few seconds may remain.
+    /// Dropped, nothing remains.
     pub async fn plan(&self) -> Result<DryRun, MigrationError> {
         let here = self.place(Side::Source)?.read().await?;
+        self.refuse_wrong_id(Side::Source, here.as_ref())?;
         if let Some(here) = &here {
             self.refuse_other_move(here, true).await?;
         }
         self.refuse_taken_target(here.as_ref().map_or("", |here| &here.id)).await?;
         self.refuse_unfinished().await?;
         self.refuse_used_target().await?;
-        self.refuse_missing_rights().await?;
-        self.tell_apart().await?;
         let target = self.at(Side::Target)?;
         let (mut names, mut waiting) = (0, Some(0));
         let mut walk = Walk::new(self.admin(Side::Source)?);
@@ -178,7 +179,13 @@ impl Migration {
         }
         let fenced = values::moving(self.movable(Side::Source)?);
         let fenced_names = fenced.try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await?;
-        Ok(DryRun { names, waiting, fenced_names, lost: self.losses()? })
+        Ok(DryRun {
+            names,
+            waiting,
+            fenced_names,
+            is_source_used: self.is_source_used().await?,
+            lost: self.losses()?,
+        })
     }
 
     pub(super) fn losses(&self) -> Result<Vec<Loss>, MigrationError> {
