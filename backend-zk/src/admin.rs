@@ -47,8 +47,12 @@ impl LeaseAdmin for ZkBackend {
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "raise_epoch";
         let give_up = self.store.link.give_up(Duration::MAX);
-        let lift =
-            |meta: Meta, _| (meta.epoch < Token::EPOCH_MAX).then_some(Meta { epoch: meta.epoch + 1, ..meta });
+        // One backup that is restored twice has the same epoch, base and zxids both times. Only the clock differs.
+        let clock_us = self.store.link.context.clock().unix_micros().min(Token::NATIVE_MAX - HEADROOM);
+        let lift = |meta: Meta, _| {
+            (meta.epoch < Token::EPOCH_MAX)
+                .then_some(Meta { epoch: meta.epoch + 1, base: meta.base.max(clock_us) })
+        };
         Ok(self.store.lift(OP, give_up, lift).await?.epoch)
     }
 

@@ -14,7 +14,7 @@ use crate::args::{
     CheckArgs, Command, EpochCommand, FenceArgs, ForceReleaseArgs, InitArgs, InspectArgs, ListArgs, Output,
     token,
 };
-use crate::config::Surroundings;
+use crate::config::{Store, Surroundings};
 use crate::connect::Patience;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure, of_kind};
@@ -56,7 +56,7 @@ fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> R
         let context = watchdog.context();
         let give_up = context.now() + op_timeout;
         let asking = async {
-            let ending = question.ask(&client, &context, give_up).await?;
+            let ending = question.ask(&client, &store, &context, give_up).await?;
             if matches!(question, Question::Init(_)) {
                 crate::pin::print_pinned_url(&store, &context).await?;
             }
@@ -84,7 +84,7 @@ enum Question {
     Check { name: LeaseName, token: Token, quiet: bool },
     Fence { name: LeaseName, token: Token, quiet: bool },
     Init(InitArgs),
-    RaiseEpoch,
+    RaiseEpoch { above: Option<Token> },
     Gc,
 }
 
@@ -103,7 +103,7 @@ impl Question {
                 Question::Fence { name, token: token.map_or_else(token_of_job, Ok)?, quiet }
             }
             Command::Init(args) => Question::Init(args),
-            Command::Epoch(EpochCommand::Raise) => Question::RaiseEpoch,
+            Command::Epoch(EpochCommand::Raise { above }) => Question::RaiseEpoch { above },
             Command::Gc => Question::Gc,
             Command::Run(_)
             | Command::Completions { .. }
@@ -127,6 +127,7 @@ impl Question {
     async fn ask(
         &self,
         client: &LeaseClient,
+        store: &Store,
         context: &BackendContext,
         give_up: BootTime,
     ) -> Result<Ending, Failure> {
@@ -139,7 +140,7 @@ impl Question {
                 fence(client, name, *token, *quiet, context, give_up).await
             }
             Question::Init(_) => init(client).await,
-            Question::RaiseEpoch => raise_epoch(client).await,
+            Question::RaiseEpoch { above } => raise_epoch(client, store, *above).await,
             Question::Gc => gc(client).await,
         }
     }
@@ -290,9 +291,17 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
     }
 }
 
+/// A migration may have carried the lease into this store, which numbers it differently.
+pub(crate) fn is_held_with(inspection: &leasehold::Inspection, token: Token) -> bool {
+    inspection
+        .holders
+        .iter()
+        .any(|holder| [holder.token, leasehold::migrate::granted_token(holder)].contains(&token))
+}
+
 async fn check(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
     let inspection = client.inspect(name).await.map_err(failed)?;
-    if inspection.holders.iter().any(|holder| holder.token == token) {
+    if is_held_with(&inspection, token) {
         // After the store's answer, which may have taken long.
         if crate::run::deadline::has_passed(token) {
             return stale(
@@ -366,15 +375,18 @@ fn stale(quiet: bool, message: std::fmt::Arguments<'_>) -> Result<Ending, Failur
     if quiet { Ok(Exit::Lost.into()) } else { Err(Failure::new(Exit::Lost, message)) }
 }
 
-async fn raise_epoch(client: &LeaseClient) -> Result<Ending, Failure> {
-    if leasehold::migrate::is_sealed(&**client.backend()).await.map_err(failed)? {
-        return Err(Failure::config(
-            "a migration has sealed this store, and a new epoch would reopen it beside the new one; nothing was changed. Finish the migration and use the new store, or migrate back then",
-        ));
-    }
-    let epoch = admin(client)?.raise_epoch().await.map_err(failed)?;
+async fn raise_epoch(client: &LeaseClient, store: &Store, above: Option<Token>) -> Result<Ending, Failure> {
+    // Clients of this URL have been granted tokens in that epoch, whatever the store remembers.
+    let min_epoch = Token::from_parts(store.url.min_epoch().map_err(Failure::config)?, 0).ok();
+    let epoch = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch)).await.map_err(failed)?;
+    let exceeded = match above {
+        Some(token) => format!("{token} and every token that the store remembers"),
+        None => "every token that the store remembers; after a restore, use --above".to_owned(),
+    };
     print(format!(
-        "Epoch {epoch}: every later token is larger than all before. Leases that are held keep theirs until they end.\n"
+        "Epoch {epoch}: later tokens exceed {exceeded}. Held leases keep their tokens.\n\
+         So that tokens keep rising after a data loss, {}\n",
+        store.min_epoch_advice(epoch)
     ))
 }
 

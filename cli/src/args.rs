@@ -96,8 +96,12 @@ pub(crate) enum Command {
 /// What can be done with the epoch.
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub(crate) enum EpochCommand {
-    /// Make all future tokens larger than any granted so far. Use it after a restore from backup or data loss
-    Raise,
+    /// Make all future tokens larger than any that the store remembers. Use it after a restore or data loss
+    Raise {
+        /// Also exceed this token: the highest one that any resource has seen
+        #[arg(long, value_name = "TOKEN", value_parser = token)]
+        above: Option<Token>,
+    },
 }
 
 /// What the command's process tree gets when the lease is lost.

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold::{StoreUrl, did_you_mean};
+use leasehold::{MigrationUrl, StoreUrl, did_you_mean};
 
 use crate::exit::Failure;
 use crate::run::report::write_line;
@@ -54,12 +54,12 @@ const PROJECT_FILE: &str = "leasehold.toml";
 pub(crate) static CONFIG_FLAG: OnceLock<String> = OnceLock::new();
 
 /// The store that was chosen.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Store {
     pub(crate) url: StoreUrl,
     /// Secret: never shown.
     pub(crate) text: String,
-    /// The name that it was chosen by, where it has one.
+    /// The name that it was chosen by, or a migration URL that has names instead of secrets.
     pub(crate) name: Option<String>,
     /// `LEASEHOLD_STORE` chose it: a job inherits the choice.
     pub(crate) from_variable: bool,
@@ -130,14 +130,7 @@ impl Surroundings {
             None => (self.var)(STORE_VAR).map(|text| (text, STORE_VAR.to_owned())),
         };
         match chosen {
-            Some((text, origin)) if text.contains(':') => self.parse(text, None, &origin),
-            Some((text, origin)) => {
-                let config = self.config()?;
-                if text.contains('=') && !config.stores.contains_key(&text) {
-                    return self.parse(text, None, &origin);
-                }
-                self.named(&config, &text, &origin)
-            }
+            Some((text, origin)) => self.with_names_resolved(self.url_or_name(text, &origin)?),
             // A default would be another store: its fence accepts any token, and it grants the name a second time.
             None if ["LEASEHOLD_HELD", "LEASEHOLD_OVERRUN"].into_iter().find_map(self.var).is_some() => {
                 Err(Failure::config(
@@ -147,9 +140,11 @@ impl Surroundings {
             None => {
                 let config = self.config()?;
                 match &config.default {
-                    Some((name, file)) => {
-                        self.named(&config, name, &format!("default in {}", file.display()))
-                    }
+                    Some((name, file)) => self.with_names_resolved(self.named(
+                        &config,
+                        name,
+                        &format!("default in {}", file.display()),
+                    )?),
                     None => {
                         let store = self.own_file()?;
                         if let Some(cause) = self.fallback_cause(&config) {
@@ -163,6 +158,36 @@ impl Surroundings {
                 }
             }
         }
+    }
+
+    /// The store that `text` names. `origin` says where the text came from, for errors.
+    pub(crate) fn url_or_name(&self, text: String, origin: &str) -> Result<Store, Failure> {
+        if text.contains(':') {
+            return self.parse(text, None, origin);
+        }
+        let config = self.config()?;
+        if text.contains('=') && !config.stores.contains_key(&text) {
+            return self.parse(text, None, origin);
+        }
+        self.named(&config, &text, origin)
+    }
+
+    /// Replaces the store names in a migration URL by their URLs.
+    fn with_names_resolved(&self, store: Store) -> Result<Store, Failure> {
+        let is_name = |key| store.url.param(key).is_some_and(|value| !value.contains([':', '=']));
+        if store.url.scheme() != "migrate" || !(is_name("from") || is_name("to")) {
+            return Ok(store);
+        }
+        let [from, to] = ["from", "to"].map(|key| {
+            let text = store.url.param(key).unwrap_or_default().to_owned();
+            self.url_or_name(text, &format!("`{key}` in the migration URL"))
+        });
+        let (from, to) = (from?, to?);
+        let with_names =
+            from.for_others().zip(to.for_others()).map(|(from, to)| migration_text(&store.url, &from, &to));
+        let resolved =
+            self.parse(migration_text(&store.url, &from.text, &to.text), None, "the migration URL")?;
+        Ok(Store { name: store.name.or(with_names), from_variable: store.from_variable, ..resolved })
     }
 
     fn fallback_cause(&self, config: &Config) -> Option<String> {
@@ -212,7 +237,7 @@ impl Surroundings {
         })?;
         let dir = state.join("leasehold");
         make_private_dir(&dir).map_err(|e| {
-            Failure::config(format_args!("cannot make {} for the default store: {e}", dir.display()))
+            Failure::config(format_args!("cannot create {} for the default store: {e}", dir.display()))
         })?;
         self.parse(sqlite_url(&dir.join("leases.db")), None, "the default store")
     }
@@ -224,7 +249,7 @@ impl Surroundings {
             .ok_or_else(|| Failure::config("there is no home directory for the history: name a file"))?
             .join("leasehold");
         make_private_dir(&dir).map_err(|e| {
-            Failure::config(format_args!("cannot make {} for the history: {e}", dir.display()))
+            Failure::config(format_args!("cannot create {} for the history: {e}", dir.display()))
         })?;
         Ok(dir)
     }
@@ -245,7 +270,7 @@ impl Surroundings {
                 Err(e) if e.kind() == std::io::ErrorKind::NotADirectory => continue,
                 Err(e) => return Err(wrong(&e)),
                 // Reading a pipe or a device may block for ever.
-                Ok(meta) if !meta.is_file() => return Err(wrong(&"it is no regular file")),
+                Ok(meta) if !meta.is_file() => return Err(wrong(&"it is not a regular file")),
                 Ok(_) => {}
             }
             let text = toml_file::read(&file).map_err(|e| wrong(&e))?;
@@ -302,7 +327,7 @@ fn store_url(name: &str, store: toml::Value) -> Result<String, String> {
     for (key, value) in store {
         match (key.as_str(), value) {
             ("url", toml::Value::String(text)) => url = Some(text),
-            ("url", _) => return Err(format!("stores.{name}.url must be a text in quotes")),
+            ("url", _) => return Err(format!("stores.{name}.url must be a string")),
             (other, _) => return Err(format!("[stores.{name}]: {}", unknown_key(other, &["url"]))),
         }
     }
@@ -342,6 +367,35 @@ impl Store {
         with_absolute_paths(&self.text)
     }
 
+    /// How to refer to this store without a secret: by its name, or else by its URL.
+    pub(crate) fn for_others(&self) -> Option<String> {
+        self.name.clone().or_else(|| self.for_job())
+    }
+
+    /// The URL with another `min_epoch`; none if it would show a secret, or the store is a migration.
+    pub(crate) fn with_min_epoch(&self, epoch: u64) -> Option<String> {
+        let is_plain = self.url.is_public() && self.url.scheme() != "migrate";
+        let text = with_absolute_paths(&self.text).filter(|_| is_plain)?;
+        let (place, query) = text.split_once('?').unwrap_or((&text, ""));
+        let others = query.split('&').filter(|param| !param.is_empty() && !param.starts_with("min_epoch="));
+        Some(format!(
+            "{place}?{}min_epoch={epoch}",
+            others.flat_map(|param| [param, "&"]).collect::<String>()
+        ))
+    }
+
+    /// Tells the user how to set `min_epoch`.
+    pub(crate) fn min_epoch_advice(&self, epoch: u64) -> String {
+        match (self.with_min_epoch(epoch), &self.name) {
+            _ if self.url.scheme() == "migrate" => {
+                format!("set min_epoch={epoch} in the URLs of both stores")
+            }
+            (_, Some(name)) => format!("set min_epoch={epoch} in the URL of the store {name:?}"),
+            (Some(url), None) => format!("give clients this URL: {url}"),
+            (None, None) => format!("set min_epoch={epoch} in the store's URL"),
+        }
+    }
+
     /// The URL to connect to. One try gets two fifths of `op_timeout`, which leaves time for a retry; never less than by
     /// default, and what the URL itself says stays.
     pub(crate) fn url_within(&self, op_timeout: Duration) -> StoreUrl {
@@ -378,17 +432,32 @@ fn project_file_for_job() -> Option<String> {
     file.is_file().then_some(file)?.into_os_string().into_string().ok()
 }
 
+/// The migration URL `url` with other texts for its stores.
+fn migration_text(url: &StoreUrl, from: &str, to: &str) -> String {
+    let own = url.params().iter().filter(|(name, _)| !matches!(name.as_str(), "id" | "from" | "to"));
+    let own: String =
+        own.map(|(name, value)| format!("&{}={}", encoded(name.as_ref()), encoded(value.as_ref()))).collect();
+    match url.param("id") {
+        Some(id) => MigrationUrl::text(&(encoded(id.as_ref()) + &own), from, to),
+        None => format!("migrate:?from={}&to={}{own}", encoded(from.as_ref()), encoded(to.as_ref())),
+    }
+}
+
 /// The same URL, independent of the working directory.
 fn with_absolute_paths(text: &str) -> Option<String> {
     let text = StoreUrl::canonical(text).ok()?;
     let url: StoreUrl = text.parse().ok()?;
     let mut out = match url.scheme() {
+        "migrate" => {
+            let [from, to] = ["from", "to"].map(|key| with_absolute_paths(url.param(key)?));
+            return Some(migration_text(&url, &from?, &to?));
+        }
         "sqlite" => sqlite_url(&std::path::absolute(url.file_path().ok()?).ok()?),
         _ => text.split('?').next()?.to_owned(),
     };
     for (i, (name, value)) in url.params().iter().enumerate() {
         let value = match name.as_str() {
-            "from" | "to" | "node" => encoded(with_absolute_paths(value)?.as_ref()),
+            "node" => encoded(with_absolute_paths(value)?.as_ref()),
             // Not every value is a file: `sslrootcert=system`.
             name if FILE_PARAMS.contains(&name) && Path::new(value).exists() => {
                 encoded(std::path::absolute(value).ok()?.as_os_str())
@@ -494,6 +563,22 @@ mod tests {
         assert_eq!(store.for_job().as_deref(), Some("a"));
         assert!(here.store(Some("b")).expect_err("unset").message.contains("NOT is not set"));
         assert!(here.store(Some("c")).expect_err("unknown").message.contains("only ${env:NAME}"));
+    }
+
+    #[test]
+    fn names_in_a_migration_url_are_resolved_and_kept_for_jobs() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let text = "[stores.old]\nurl = \"redis://:${env:PW}@h?db=1&namespace=a\"\n[stores.own]\nurl = \"migrate:?from=own&to=old\"";
+        std::fs::write(dir.path().join("leasehold.toml"), text).expect("written");
+        let here = surroundings(dir.path(), |var| (var == "PW").then(|| "p%2541".to_owned()));
+        for text in ["migrate:?from=old&to=etcd://e", "migrate:?id=0123456789abcdef&from=old&to=etcd://e"] {
+            let store = here.store(Some(text)).expect(text);
+            assert_eq!(store.url.param("from"), Some("redis://:p%2541@h?db=1&namespace=a"));
+            assert_eq!(store.for_job().as_deref(), Some(text));
+        }
+        let missing = here.store(Some("migrate:?from=old&to=neww")).expect_err("no such name");
+        assert!(missing.message.starts_with("`to` in the migration URL"), "{}", missing.message);
+        assert!(MigrationUrl::of(&here.store(Some("own")).expect("resolved once").url).is_err());
     }
 
     #[test]

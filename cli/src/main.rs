@@ -79,7 +79,7 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
     match cli.command {
         Command::Run(args) => run::run(store, cli.op_timeout, *args, behind),
         Command::Conformance(args) => conformance::run(store, cli.op_timeout, &args),
-        Command::Migrate(args) => migrate::run(cli.op_timeout, &args),
+        Command::Migrate(args) => migrate::run(store, cli.op_timeout, &args),
         Command::Step(args) => step::run(store, cli.op_timeout, &args),
         Command::Doctor(args) => doctor::run(store, cli.op_timeout, &args),
         Command::Watch(args) => watch::run(store, cli.op_timeout, &args),

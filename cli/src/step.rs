@@ -52,7 +52,7 @@ fn step(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<En
     let client = runtime.block_on(crate::connect::client(&store, &watchdog, op_timeout, Patience::Retry))?;
     let opened = runtime.block_on(async {
         let inspection = client.inspect(&args.name).await.map_err(|e| Failure::new(of_kind(e.kind()), e))?;
-        if !inspection.holders.iter().any(|holder| holder.token == token) {
+        if !crate::admin::is_held_with(&inspection, token) {
             let now = held(&inspection);
             let message = format!(
                 "{:?} is not held with token {token} in {}: {now}. Nothing was run",

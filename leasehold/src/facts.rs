@@ -78,6 +78,7 @@ pub fn diagnoses() -> Vec<&'static Diagnosis> {
     common
         .into_iter()
         .chain(stores().into_iter().flat_map(|store| store.diagnoses.iter().copied()))
+        .chain(leasehold_core::migrate::DIAGNOSES.iter().copied())
         .chain(leasehold_core::quorum::DIAGNOSES.iter().copied())
         .collect()
 }

@@ -39,13 +39,14 @@
 //! | `redis+cluster://h1,h2,h3`, `rediss+cluster:` (TLS) | a Redis or Valkey cluster | `redis` |
 //! | `etcd://h1:2379,h2:2379/prefix`, `etcds://` (TLS) | an etcd cluster | `etcd` (needs `protoc` to build) |
 //! | `zk://h1:2181,h2:2181/root`, `zookeeper://`, `zks://` (TLS) | a ZooKeeper ensemble | `zk` |
-//! | `migrate:?from=URL&to=URL` (both percent-encoded) | a fleet that [moves](migrate) from one store to another | always there |
+//! | `migrate:?id=ID&from=URL&to=URL` | clients that [move](migrate) from one store to another | always there |
 //! | `redis+quorum://a,b,c`, `quorum:?node=URL&node=URL&node=URL` (each percent-encoded) | a [quorum](QuorumBackend) of independent stores | always there |
 //!
 //! Connection strings of other clients (libpq, JDBC, Npgsql, StackExchange.Redis, …) are
 //! [converted](StoreUrl::canonical).
 //!
 //! `?demand=fifo,survives_failover` refuses a store that lacks what the program needs ([`Demand`]).
+//! `?min_epoch=N` keeps tokens rising when a store loses its data after its epoch was raised ([`raise_epoch`]).
 //!
 //! Everything of [`leasehold_core`] is re-exported here. Stores of third parties join through
 //! [`Registry::builder`].
@@ -61,6 +62,7 @@
 
 pub mod blocking;
 mod demand;
+mod epoch;
 mod error;
 mod facts;
 mod fenced_file;
@@ -89,9 +91,11 @@ pub use leasehold_sqlite as sqlite;
 pub use leasehold_zk as zk;
 
 pub use demand::Demand;
+pub use epoch::raise_epoch;
 pub use error::{ConnectError, OpenError, RegistryError};
 pub use facts::{StoreFacts, diagnoses, stores};
 pub use fenced_file::{FencedFile, FencedFileError};
+pub use migrating::MigrationUrl;
 pub use registry::{Connecting, Registry, RegistryBuilder};
 pub use url::{StoreUrl, UrlError};
 

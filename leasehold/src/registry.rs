@@ -5,12 +5,13 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use leasehold_core::migrate::guard_target;
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, Watchdog};
 
 use crate::demand::{self, Demand};
 use crate::error::{ConnectError, RegistryError};
 use crate::{StoreUrl, UrlError, did_you_mean};
-use crate::{migrating, pasted, stores, voting};
+use crate::{epoch, migrating, pasted, stores, voting};
 
 /// What a factory gives.
 pub type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, ConnectError>> + Send>>;
@@ -90,10 +91,11 @@ impl Registry {
         self.factories.keys().map(String::as_str)
     }
 
-    /// Connects to the store that `url` names, for the leases that `watchdog` keeps.
+    /// Connects to the store that `url` names, for the leases that `watchdog` keeps. The target of an unfinished
+    /// migration [refuses to acquire](guard_target).
     ///
     /// # Errors
-    /// [`ConnectError`]: a wrong URL before any I/O, or what the backend answers.
+    /// [`ConnectError`]: a wrong URL before any I/O, or the backend's error.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the connection; no lease exists yet.
@@ -118,11 +120,12 @@ impl Registry {
         url: StoreUrl,
         watchdog: &Watchdog,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
-        self.connect_in(url, watchdog.context()).await
+        let context = watchdog.context();
+        Ok(guard_target(self.connect_in(url, context.clone()).await?, &context).await)
     }
 
     /// As [`Registry::connect_url`], for a context that was handed out before: a combinator's, or the
-    /// conformance suite's.
+    /// conformance suite's. It does not check for an unfinished migration.
     ///
     /// # Errors
     /// As [`Registry::connect`].
@@ -132,6 +135,7 @@ impl Registry {
         context: BackendContext,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
         let (url, demands) = demand::taken(url)?;
+        let (min_epoch, url) = (url.min_epoch()?, url.without_param(epoch::PARAM));
         let backend = match self.factories.get(url.scheme()) {
             _ if url.scheme() == migrating::SCHEME => migrating::connect(self, &url, context).await?,
             _ if voting::is_quorum(url.scheme()) => voting::connect(self, &url, context).await?,
@@ -144,7 +148,7 @@ impl Registry {
             backend.close().await;
             return Err(unmet);
         }
-        Ok(backend)
+        Ok(epoch::at_least(min_epoch, backend).await?)
     }
 
     fn unknown(&self, url: &StoreUrl) -> ConnectError {

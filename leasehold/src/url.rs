@@ -35,6 +35,7 @@ const SHOWN_PARAMETERS: &[&str] = &[
     "max_ttl",
     "quorum_id",
     "max_client_cnxns",
+    "min_epoch",
     "mode",
     "namespace",
     "op_timeout",
@@ -65,7 +66,7 @@ const SHOWN_PARAMETERS: &[&str] = &[
 ];
 
 /// Parameters whose names may be shown, but not their values.
-const NAMED_PARAMETERS: &[&str] = &["from", "node", "password", "password_file", "to", "username"];
+const NAMED_PARAMETERS: &[&str] = &["from", "id", "node", "password", "password_file", "to", "username"];
 
 /// The one parameter that may be there more than once: each names a node of a quorum.
 const REPEATED: &str = "node";
@@ -88,7 +89,9 @@ pub enum UrlError {
         bytes: usize,
     },
     /// The text holds a control character or a blank.
-    #[error("a store URL must not hold blanks or control characters: percent-encode them (a blank is %20)")]
+    #[error(
+        "a store URL must not contain spaces or control characters: percent-encode them (a space is %20)"
+    )]
     ControlCharacter,
     /// The text holds a `#`.
     #[error("a store URL has no fragment: write a '#' that belongs to a name or password as %23")]
@@ -203,7 +206,10 @@ impl StoreUrl {
             }
             None => (None, rest.to_owned()),
         };
-        let params = query.map_or(Ok(Vec::new()), parameters)?;
+        let params = match query {
+            Some(query) if scheme == "migrate" && query.starts_with("id=") => migration_parameters(query)?,
+            query => query.map_or(Ok(Vec::new()), parameters)?,
+        };
         let url = StoreUrl { scheme, authority, path, params };
         url.refuse_misplaced(query.unwrap_or(""))?;
         Ok(url)
@@ -273,6 +279,19 @@ fn parameters(query: &str) -> Result<Vec<(String, String)>, UrlError> {
     Ok(params)
 }
 
+/// `id=ID&from=URL&to=URL`. The two URLs come last and are taken as they are, with their own parameters, so that nothing is
+/// encoded twice.
+fn migration_parameters(query: &str) -> Result<Vec<(String, String)>, UrlError> {
+    let Some((own, stores)) = query.split_once("&from=") else { return parameters(query) };
+    let Some((from, to)) = stores.rsplit_once("&to=") else { return parameters(query) };
+    let mut params = parameters(&format!("{own}&from=&to="))?;
+    for ((_, value), text) in params.iter_mut().rev().zip([to, from]) {
+        // Without a colon it is a name, or a URL that was percent-encoded as a whole.
+        *value = if text.contains(':') { text.to_owned() } else { decode(text, "query")? };
+    }
+    Ok(params)
+}
+
 /// Whether a parameter's name may be repeated to the user.
 pub(crate) fn is_plain(name: &str) -> bool {
     (1..=32).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphabetic() || b == b'_' || b == b'-')
@@ -314,6 +333,11 @@ impl StoreUrl {
     /// The parameters, decoded, in the order given. Their values may be secret.
     pub fn params(&self) -> &[(String, String)] {
         &self.params
+    }
+
+    /// The value of parameter `key`, decoded. It may be secret.
+    pub fn param(&self, key: &str) -> Option<&str> {
+        self.params.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     /// User and password, decoded once. Secret.
@@ -441,6 +465,7 @@ impl StoreUrl {
             || self.params.iter().any(|(name, _)| name == "password_file");
         let is_harmless = |(name, value): &(String, String)| match name.as_str() {
             "password_file" => true,
+            "id" => value.bytes().all(|b| b.is_ascii_hexdigit()),
             "from" | "to" | REPEATED => value.parse::<StoreUrl>().is_ok_and(|inner| inner.is_public()),
             name => is_shown(name) && !is_pem(value),
         };
@@ -517,6 +542,9 @@ impl fmt::Display for StoreUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(scheme) = self.shown_scheme() else { return f.write_str("***") };
         write!(f, "{scheme}:")?;
+        if let Ok(crate::MigrationUrl { from, to, .. }) = crate::MigrationUrl::of(self) {
+            return write!(f, "?from={from}&to={to}");
+        }
         // With an invalid host, what looks like a port may be a password.
         let has_place = self.names_file() || (self.authority.is_some() && self.hosts().is_ok());
         if !has_place || !self.is_unambiguous() {
@@ -660,6 +688,22 @@ mod tests {
                 () = reached => {}
                 answer = crate::connect(&text, &watchdog) => panic!("{text}: {:?}", answer.err()),
             }
+        }
+    }
+
+    #[test]
+    fn a_prepared_migration_takes_its_stores_as_they_are() {
+        let (from, to) =
+            ("redis://:p%2541%26@a/1?namespace=x&db=1", "quorum:?node=redis%3A%2F%2Fb&node=memory://c");
+        let paired = url(&format!("migrate:?id=0123456789abcdef&demand=fenced&from={from}&to={to}"));
+        assert_eq!(["from", "to", "demand"].map(|key| paired.param(key)), [from, to, "fenced"].map(Some));
+        assert_eq!(
+            paired.without_param("demand").to_string(),
+            "migrate:?from=redis://***@a/1?namespace=x&db=1&to=quorum:***"
+        );
+        for encoded in ["migrate:?from=sqlite:a%2520b&to=x&id=1", "migrate:?id=1&from=sqlite%3Aa%2520b&to=x"]
+        {
+            assert_eq!(url(encoded).param("from"), Some("sqlite:a%20b"));
         }
     }
 

@@ -14,6 +14,8 @@ use crate::exit::Failure;
 pub(crate) enum Action {
     /// Check both stores and list the guarantees that would be lost; changes nothing
     Plan,
+    /// Pair the stores, and print the migration URL for clients and for later commands
+    Prepare,
     /// Make clients acquire leases in both stores
     Start,
     /// Show the current stage and the registered clients
@@ -31,12 +33,16 @@ pub(crate) struct MigrateArgs {
     /// Migration action
     #[arg(value_enum)]
     pub(super) action: Action,
-    /// Source store: a URL, or a name from a configuration file
-    #[arg(long, value_name = "URL-OR-NAME")]
-    pub(super) from: String,
+    /// Source store, for `plan` and `prepare`: a URL, or a name from a configuration file. Later actions take the
+    /// migration URL from --store, LEASEHOLD_STORE or the default store
+    #[arg(long, value_name = "URL-OR-NAME", requires = "to")]
+    pub(super) from: Option<String>,
     /// Target store
-    #[arg(long, value_name = "URL-OR-NAME")]
-    pub(super) to: String,
+    #[arg(long, value_name = "URL-OR-NAME", requires = "from")]
+    pub(super) to: Option<String>,
+    /// With `prepare`: accept a source that shows no sign of use, such as an idle etcd, ZooKeeper or quorum
+    #[arg(long)]
+    allow_unused_source: bool,
     /// Accept the loss of these guarantees, comma-separated, as listed by `plan`
     #[arg(long, value_name = "WORD", value_delimiter = ',', value_parser = property)]
     pub(super) accept: Vec<Property>,
@@ -47,8 +53,8 @@ pub(crate) struct MigrateArgs {
     /// and all names have been compared
     #[arg(long, visible_alias = "over-unmigrated")]
     pub(super) over_strangers: bool,
-    /// With `finish`: declare the source permanently lost. Refused if the store at --from still has the migration
-    /// record or held leases; any other store at that address is taken for the emptied source, and sealed
+    /// With `finish`: declare the source permanently lost. Refused if the source still has the migration record
+    /// or is in use; an empty store at its address is sealed
     #[arg(long, requires = "longest_ttl")]
     old_store_is_destroyed: bool,
     /// Longest TTL of any client; leases held only in the lost store have expired after it
@@ -66,6 +72,9 @@ pub(crate) struct MigrateArgs {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Job {
     Plan,
+    Prepare {
+        allow_unused_source: bool,
+    },
     Status,
     /// Steps towards the goal, until the record says one of these; to the end if there is none.
     Step {
@@ -81,6 +90,7 @@ impl MigrateArgs {
         let goal = Goal::Finish { over_strangers: self.over_strangers };
         for (is_given, flag, action) in [
             (self.auto, "--auto", Action::Advance),
+            (self.allow_unused_source, "--allow-unused-source", Action::Prepare),
             (self.old_store_is_destroyed, "--old-store-is-destroyed", Action::Finish),
         ] {
             if is_given && self.action != action {
@@ -93,6 +103,7 @@ impl MigrateArgs {
         }
         Ok(match self.action {
             Action::Plan => Job::Plan,
+            Action::Prepare => Job::Prepare { allow_unused_source: self.allow_unused_source },
             Action::Status => Job::Status,
             Action::Start => Job::Step { goal: Goal::Start, until: &[Stage::Both] },
             Action::Advance if !self.auto => {

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use crate::admin::print_line;
 use crate::args::Output;
+use crate::config::Store;
 use crate::duration::show;
 use crate::exit::{Ending, Failure};
 use crate::show::millis;
@@ -24,15 +25,18 @@ pub(super) fn told<T>(
 pub(super) fn waiting_text(waiting: &Waiting) -> String {
     match waiting {
         Waiting::Clients { count } => format!(
-            "clients that have not followed yet: {count}. Each follows with its next renewal, or is gone when its presence runs out"
+            "clients that have not followed yet: {count}. Each follows with its next renewal, or its registration expires"
         ),
         Waiting::Strangers { count, names } => {
             let names: Vec<&str> = names.iter().map(leasehold::LeaseName::as_str).collect();
             format!(
-                "names held in the old store by clients that do not know of the migration: {count} ({}). Give those clients the migrate: URL, or wait until they end. After --over-strangers nobody gets a new lease meanwhile",
+                "names held in the source by unmigrated clients: {count} ({}). Give those clients the migration URL, or wait until they end. With --over-unmigrated, no lease is granted meanwhile",
                 names.join(", ")
             )
         }
+        Waiting::InterruptedCopy { name } => format!(
+            "an interrupted coordinator was copying fenced values of the holder of {name:?}: its write may still arrive. Wait for that lease to end, or restart its holder"
+        ),
         _ => "something has to end first".to_owned(),
     }
 }
@@ -47,24 +51,25 @@ pub(super) fn count(status: &MigrationStatus, phase: Phase) -> usize {
     status.clients.iter().filter(|client| client.phase == phase).count()
 }
 
-pub(super) fn status_text(status: &MigrationStatus) -> String {
+/// `plain` is the store that clients use alone, if they do.
+pub(super) fn status_text(status: &MigrationStatus, plain: &Store) -> String {
     let what = match (status.stage, status.is_final) {
         _ if status.is_seal_lost => {
-            "the fleet uses the new store, but the old one is NOT SEALED and grants the same names to clients of its plain URL; repeat `finish`"
+            "clients use the target, but the source is NOT SEALED and grants the same names to unmigrated clients. Shut it down, or repeat `finish`; add --old-store-is-destroyed if it is empty"
         }
-        (_, true) => "the fleet is on the new store; give its clients the new URL when it suits you",
-        (Stage::Source, _) => "clients use the old store alone",
+        (_, true) => "clients use the target; give them its plain URL at any time",
+        (Stage::Source, _) => "clients use the source alone",
         (Stage::Both, _) => "clients lock both stores",
-        (Stage::Sealed, _) => "the old store grants nothing more; `finish` or `abort` goes on",
-        (Stage::Opening, _) => "the old store is being opened again; `abort` or `finish` goes on",
+        (Stage::Sealed, _) => "the source grants nothing; continue with `finish` or `abort`",
+        (Stage::Opening, _) => "the source is being reopened; continue with `abort` or `finish`",
         (Stage::Draining, _) => {
-            "clients use the new store alone for each name that has left the old one; `finish` goes on, and it is too late to abort"
+            "clients use the target alone for each name that has left the source; continue with `finish`. It is too late to abort"
         }
-        (Stage::Target, _) => "clients use the new store; `finish` ends the migration",
+        (Stage::Target, _) => "clients use the target; `finish` ends the migration",
     };
     let there = status.target_names.map_or_else(|| "?".to_owned(), |count| count.to_string());
     let mut text = format!(
-        "STAGE    {}: {what}\nNAMES    {} taken in the old store, {there} in the new one\nCLIENTS  {} present",
+        "STAGE    {}: {what}\nNAMES    {} held in the source, {there} in the target\nCLIENTS  {} registered",
         stage_word(status),
         status.source_names,
         status.clients.len(),
@@ -74,10 +79,13 @@ pub(super) fn status_text(status: &MigrationStatus) -> String {
         let remaining = client.remaining.map_or_else(String::new, |d| format!(", for {} at least", show(d)));
         text.push_str(&format!("\n         {label} in {}{remaining}", client.phase.word()));
     }
+    if let Some(epoch) = status.min_epoch {
+        text.push_str(&format!("\nEPOCH    {epoch}: {}", plain.min_epoch_advice(epoch)));
+    }
     text
 }
 
-pub(super) fn status_json(status: &MigrationStatus) -> Value {
+pub(super) fn status_json(status: &MigrationStatus, plain: &Store) -> Value {
     let client = |client: &PresentClient| {
         json!({
             "label": client.label,
@@ -88,6 +96,8 @@ pub(super) fn status_json(status: &MigrationStatus) -> Value {
     json!({
         "stage": stage_word(status),
         "seal_lost": status.is_seal_lost,
+        "min_epoch": status.min_epoch,
+        "plain_url": status.min_epoch.and_then(|epoch| plain.with_min_epoch(epoch)),
         "source_names": status.source_names,
         "target_names": status.target_names,
         "clients_in_source": count(status, Phase::Source),
@@ -99,9 +109,14 @@ pub(super) fn status_json(status: &MigrationStatus) -> Value {
 pub(super) fn plan_text(plan: &DryRun) -> String {
     let waiting = plan.waiting.map_or_else(|| "an unknown number".to_owned(), |count| count.to_string());
     let mut text = format!(
-        "both stores can take part; {} names are taken in the old one, {waiting} wait for one, {} have fenced values",
+        "both stores can take part; {} names are held in the source, {waiting} clients are waiting, {} names have fenced values",
         plan.names, plan.fenced_names
     );
+    if !plan.is_source_used {
+        text.push_str(
+            "\nthe source shows no sign of use: check its URL. If it is only idle: --allow-unused-source",
+        );
+    }
     for lost in &plan.lost {
         text.push_str(&format!("\nlost: {lost}"));
     }
@@ -119,6 +134,7 @@ pub(super) fn plan_json(plan: &DryRun) -> Value {
         "names": plan.names,
         "waiting": plan.waiting,
         "fenced_names": plan.fenced_names,
+        "source_used": plan.is_source_used,
         "lost": plan.lost.iter().map(lost).collect::<Vec<_>>(),
     })
 }

@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use leasehold::migrate::is_unfinished_target;
 use leasehold::{
     AcquireError, HolderInfo, Lease, LeaseClient, Settings, SettingsError, TryAcquire, Wait, Watchdog,
 };
@@ -22,29 +21,6 @@ use crate::exit::{Ending, Exit, Failure, of_kind};
 /// How often a run that waits lets go of a grant whose answer came so late that too little of it is left. A store that
 /// is always that slow is told.
 const LATE_GRANTS_MAX: u32 = 3;
-
-/// Between two reads of a migration's record that fail at once.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
-
-/// Whether the store has said that no migration to it is under way.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cleared {
-    Yes,
-    NotYet,
-}
-
-async fn refuse_unfinished_target(client: &LeaseClient, store: &Store) -> Result<Cleared, Failure> {
-    match is_unfinished_target(&**client.backend()).await {
-        Ok(true) => Err(Failure::config(format_args!(
-            "{} is the new store of an unfinished migration, and does not exclude the old store's clients yet; nothing was started. Use the migration's URL until `leasehold migrate finish` has succeeded. If the migration was aborted, repeat the abort with this store as --to",
-            store.url
-        ))),
-        Err(e) if e.is_retryable() => Ok(Cleared::NotYet),
-        // A login with the rights for leases alone may not read the record, and must still work. Nor may a damaged
-        // record, which no command repairs, stop a fleet that has arrived long ago.
-        Ok(false) | Err(_) => Ok(Cleared::Yes),
-    }
-}
 
 /// The lease's settings, as the command line has them.
 pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings, Failure> {
@@ -71,11 +47,7 @@ pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
 }
 
 impl Wrapper<'_> {
-    pub(super) async fn connect(
-        &self,
-        store: &Store,
-        watchdog: &Watchdog,
-    ) -> Result<(LeaseClient, Cleared), Failure> {
+    pub(super) async fn connect(&self, store: &Store, watchdog: &Watchdog) -> Result<LeaseClient, Failure> {
         let patience = if self.wait().is_zero() { Patience::None } else { Patience::Retry };
         let connecting = async {
             let client = crate::connect::client(store, watchdog, self.op_timeout, patience).await?;
@@ -89,47 +61,12 @@ impl Wrapper<'_> {
                 );
             }
             // A store that is silent now is told by the acquire, which has its own patience.
-            let context = watchdog.context();
-            let greeting = async {
-                let _ = client.handshake().await;
-                refuse_unfinished_target(&client, store).await
-            };
-            let cleared = tokio::select! {
-                cleared = greeting => cleared?,
-                () = context.sleep_until(context.now() + self.op_timeout / 4) => Cleared::NotYet,
-            };
-            Ok((client, cleared))
+            crate::connect::within(watchdog, self.op_timeout / 4, client.handshake()).await;
+            Ok(client)
         };
         let connected = self.unless_interrupted(connecting).await;
         // Nothing was asked of the store yet.
         connected.map_err(|failure| self.with_what_is_held(failure, true))?
-    }
-
-    /// Asks a store that has granted the lease what it did not answer at connect. No answer starts no command.
-    pub(super) async fn clear(
-        &self,
-        client: &LeaseClient,
-        store: &Store,
-        watchdog: &Watchdog,
-    ) -> Result<(), Failure> {
-        let context = watchdog.context();
-        let asking = async {
-            while refuse_unfinished_target(client, store).await? == Cleared::NotYet {
-                context.sleep_until(context.now() + ASK_AGAIN_AFTER).await;
-            }
-            Ok(())
-        };
-        let in_time = async {
-            crate::connect::within(watchdog, self.op_timeout, asking).await.unwrap_or_else(|| Err(Failure::new(
-                Exit::Unavailable,
-                format_args!(
-                    "{} did not say within {} whether a migration to it is under way; nothing was started. Retry when the store answers",
-                    store.url,
-                    show(self.op_timeout)
-                ),
-            )))
-        };
-        self.unless_interrupted(in_time).await?
     }
 
     /// Refuses what this store cannot do, before it is asked for anything.

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use leasehold::{Lease, LeaseClient, OwnerId, Settings, Watchdog};
 use serde_json::json;
 
-use super::acquire::Cleared;
 use super::behind::{FrontHandle, FrontSays};
 use super::caller::Caller;
 use super::figures::Figures;
@@ -109,19 +108,12 @@ impl Wrapper<'_> {
         settings: Settings,
     ) -> Result<Ending, Failure> {
         let mut waited = Duration::ZERO;
-        let (client, cleared) =
-            self.when_admitted(&mut waited, async |_| self.connect(store, watchdog).await).await?;
+        let client = self.when_admitted(&mut waited, async |_| self.connect(store, watchdog).await).await?;
         let acquiring = async {
             self.refuse_what_the_store_cannot_do(&client, store)
                 .map_err(|failure| self.with_server_limit(failure, &client))?;
             self.observers.subscribe(self.args, &client).await?;
             let lease = self.acquired(&client, watchdog, &settings, &mut waited).await?;
-            if cleared == Cleared::NotYet
-                && let Err(failure) = self.clear(&client, store, watchdog).await
-            {
-                self.release(lease, false).await;
-                return Err(failure);
-            }
             if let Err(failure) = self.verify_steps(&client, &lease).await {
                 self.release(lease, false).await;
                 return Err(failure);

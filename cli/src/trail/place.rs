@@ -67,7 +67,8 @@ impl Place {
 
 /// The file for stores of this kind, which have no table.
 pub(super) fn local_file(client: &LeaseClient) -> Result<PathBuf, Failure> {
-    Ok(Surroundings::of_process().history_dir()?.join(format!("history-{}.jsonl", client.profile().name)))
+    let kind = client.backend().facets().serving.map_or(client.profile(), |store| store.profile()).name;
+    Ok(Surroundings::of_process().history_dir()?.join(format!("history-{kind}.jsonl")))
 }
 
 /// Records that a resource refused a write, where there is a history. The token is that of the job around this process,

@@ -21,6 +21,7 @@ mod partitions;
 mod postgres;
 mod redis;
 mod released;
+mod restore;
 mod rounds_etcd;
 mod rounds_etcd_cluster;
 mod rounds_migration;

@@ -18,8 +18,8 @@ fn wrong_migrations_are_refused() {
     assert_eq!(bench.ran(&["--store", &one, "init"]).code, 0);
     let own = bench.ran(&["--store", &one, "fence", "leasehold:migration", "--token", "7"]);
     assert!(own.code == 64 && own.stderr.contains("reserved"), "{own:?}");
-    for action in ["plan", "start"] {
-        let same = bench.ran(&["migrate", action, "--from", &one, "--to", &other]);
+    for action in [&["prepare", "--allow-unused-source"][..], &["start"]] {
+        let same = bench.ran(&[&["migrate", "--from", &one, "--to", &other], action].concat());
         assert_eq!(same.code, 78, "{same:?}");
         assert!(same.stderr.contains("same store"), "{same:?}");
     }
@@ -195,7 +195,7 @@ fn an_abort_with_a_mistyped_store_says_so() {
     assert!(right.code == 0 && right.stderr.contains("no migration was under way"), "{right:?}");
     assert_eq!(migrate("start", &old, &new).code, 0);
     let right = migrate("abort", &old, &new);
-    assert_eq!((right.code, right.stderr.as_str()), (0, ""), "{right:?}");
+    assert_eq!((right.code, right.stderr.lines().count()), (0, 1), "only the missing id is noted: {right:?}");
 }
 
 /// B114: it would run beside a client that knows the old store alone.
@@ -224,12 +224,12 @@ fn the_plain_new_url_is_refused_by_a_slow_store_too() {
     assert_eq!(bench.ran(&["--store", &old, "init"]).code, 0);
     let begun = bench.ran(&["migrate", "start", "--from", &old, "--to", &new, "--accept", "durability"]);
     assert_eq!(begun.code, 0, "{begun:?}");
-    // Longer than a run waits at connect (a quarter of 5 s), and shorter than the store's timeout of 2 s.
+    // Longer than the check at connect waits (1 s), and shorter than the store's timeout of 2 s.
     let slow = Action::Delay(std::time::Duration::from_millis(1_500));
     let delayed = link.once(When::request().containing("HGET\r\n"), slow);
     let early = bench.ran(&["--store", &new, "run", "j", "-c", "echo ran"]);
     assert_eq!((early.code, early.stdout.as_str(), delayed.hits()), (78, "", 1), "{early:?}");
-    assert_eq!(bench.ran(&["--store", &new, "list", "-o", "json"]).stdout.trim(), "[]", "it was released");
+    assert_eq!(bench.ran(&["--store", &new, "list", "j", "-o", "json"]).stdout.trim(), "[]");
 }
 
 #[test]
@@ -300,7 +300,7 @@ fn nobody_is_told_to_delete_a_damaged_record() {
 
 /// Leases need none of these commands, and the copy of fenced values comes long after the start.
 #[test]
-fn a_dry_run_finds_the_rights_that_only_the_copy_needs() {
+fn prepare_finds_the_rights_that_only_the_copy_needs() {
     let bench = Bench::new();
     let server = RedisServer::plain().expect("apt-get install redis-server");
     let file = format!("sqlite://{}", bench.path("a.db"));
@@ -309,8 +309,12 @@ fn a_dry_run_finds_the_rights_that_only_the_copy_needs() {
     for (right, code) in [("-hset", 77), ("-hkeys", 77), ("+hkeys", 0)] {
         server.must(["ACL", "SETUSER", "mover", "on", ">secret", "~*", "&*", "+@all", right]);
         for [from, to] in [[&file, &limited], [&limited, &file]] {
-            let planned = bench.ran(&["migrate", "plan", "--from", from, "--to", to]);
-            assert_eq!(planned.code, code, "{right}: {planned:?}");
+            let prepared =
+                bench.ran(&["migrate", "prepare", "--allow-unused-source", "--from", from, "--to", to]);
+            assert_eq!(prepared.code, code, "{right}: {prepared:?}");
+            if code == 0 {
+                assert_eq!(bench.ran(&["migrate", "abort", "--from", from, "--to", to]).code, 0);
+            }
         }
     }
 }
@@ -347,7 +351,7 @@ fn a_terminal_shows_a_bar_and_where_the_clients_are() {
         "PHASE   CLIENTS",
         "source        1",
         "\u{1b}[J",
-        "final: the fleet",
+        "final: clients use the target",
     ] {
         assert!(ran.stdout.contains(told), "{told:?}: {}", ran.stdout);
     }

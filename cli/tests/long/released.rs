@@ -376,7 +376,7 @@ fn finishes_migration(old: &Client<'_>, new: &Client<'_>, value_token: u64) {
     let target = Client { url: to.clone(), ..new.clone() };
 
     assert_eq!(migrate(old, &["start", "--accept", ACCEPTED])["stage"], "both");
-    // On ZooKeeper, a migrating client refuses the default TTL.
+    // On ZooKeeper, a migrating client of the release refuses the default TTL.
     let holder = old_moving.start(&["--ttl", "6s"], "moved");
     let token = holder.token();
     let status = migrate(new, &["status"]);

@@ -6,5 +6,6 @@ mod common;
 mod any_store;
 mod conformance;
 mod etcd;
+mod migration_mistakes;
 mod migration_page;
 mod quorum;

@@ -37,18 +37,22 @@ fn the_walk_through_moves_a_fleet_that_works() {
         let text = std::fs::read_to_string(bench.path("tokens")).unwrap_or_default();
         text.lines().map(|line| line.parse().expect("a token")).collect()
     };
+    // The source has been in use.
+    assert_eq!(bench.ran(&["--store", &format!("redis://{old}"), "run", "hourly", "true"]).code, 0);
     let mut variables = String::new();
     let mut jobs: Vec<Proc> = Vec::new();
     let commands = commands();
-    assert!(commands.len() > 8, "{commands:?}");
+    assert!(commands.len() > 6, "{commands:?}");
     for line in &commands {
         let mut text = line.replace("leasehold ", &format!("'{}' ", env!("CARGO_BIN_EXE_leasehold")));
         for (written, addr) in [("localhost:6379", &old), ("localhost:2379", &new)] {
-            text =
-                text.replace(written, addr).replace(&written.replace(':', "%3A"), &addr.replace(':', "%3A"));
+            text = text.replace(written, addr);
         }
         if line.starts_with("export ") {
-            variables = text + "; ";
+            let script = format!("{text}; echo \"export LEASEHOLD_STORE='$LEASEHOLD_STORE'; \"");
+            let exported = finish(&mut bench.program_around(&["sh", "-c", &script]));
+            assert!(exported.stdout.contains("migrate:?id="), "{exported:?}");
+            variables = exported.stdout;
             continue;
         }
         let mut shell = bench.program_around(&[

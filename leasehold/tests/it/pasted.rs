@@ -137,6 +137,8 @@ const TEMPLATES: &[&str] = &[
     "Host=h;Database=d Password={}",
     "redis-sentinel://:{}@a,b/0#main",
     "migrate:?from=redis://u:{}@h&to=memory://b",
+    "migrate:?id=0123456789abcdef&from=redis://u:{}@h&to=memory://b",
+    "migrate:?id=0123456789abcdef&from=memory://b&to=redis://h?password={}",
     "quorum:?node=redis://u:{}@h&node=memory://b&node=memory://c",
 ];
 

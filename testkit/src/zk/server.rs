@@ -353,6 +353,38 @@ impl ZkServer {
         self.restart()
     }
 
+    /// Kills it, makes a backup of its data, and starts it again.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[track_caller]
+    pub fn copy(&self) -> Result<(), StartError> {
+        self.kill();
+        self.copy_dir("data", "copy")?;
+        self.restart()
+    }
+
+    /// As [`ZkServer::restart`], with the data of [`ZkServer::copy`].
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    #[track_caller]
+    pub fn restart_from_copy(&self) -> Result<(), StartError> {
+        self.wipe()?;
+        self.copy_dir("copy", "data")?;
+        self.restart()
+    }
+
+    fn copy_dir(&self, from: &str, to: &str) -> Result<(), StartError> {
+        let mut cp = Command::new("cp");
+        cp.args(["-rT", "--sparse=always"]).arg(self.dir.join(from)).arg(self.dir.join(to));
+        let copied = cp.status().and_then(|status| match status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(format!("cp ended with {status}"))),
+        });
+        copied.map_err(Self::program_failed)
+    }
+
     /// Kills it, and deletes its data.
     #[track_caller]
     pub(super) fn wipe(&self) -> Result<(), StartError> {
