@@ -42,7 +42,7 @@ pub(crate) const REFUSED: &str = "refused";
 pub(crate) struct Grant {
     pub(crate) name: String,
     pub(crate) id: usize,
-    token: u64,
+    pub(crate) token: u64,
     pub(crate) begun: Duration,
     pub(crate) last: Duration,
 }

@@ -149,6 +149,22 @@ impl<'a> Campaign<'a> {
         self.granted.load(Ordering::Acquire)
     }
 
+    /// Waits until all rounds that have begun so far are over.
+    pub(crate) fn await_earlier_rounds(&self) {
+        let begun = self.next.load(Ordering::Acquire);
+        let ended = || {
+            self.done
+                .lock()
+                .expect("no contender panics with it")
+                .iter()
+                .filter(|round| round.id < begun)
+                .count()
+        };
+        while ended() < begun && !self.is_over() {
+            std::thread::sleep(TTL / 20);
+        }
+    }
+
     /// Whether it is so short that each danger can be there only once.
     pub(crate) fn is_short(&self) -> bool {
         self.size.is_short()

@@ -24,6 +24,7 @@ mod released;
 mod restore;
 mod rounds_etcd;
 mod rounds_etcd_cluster;
+mod rounds_fleet;
 mod rounds_migration;
 mod rounds_postgres;
 mod rounds_postgres_advisory;

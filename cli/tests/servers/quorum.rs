@@ -174,3 +174,13 @@ fn a_migration_resizes_a_quorum() {
     assert_eq!(step(&bench, &to, "second"), "first");
     assert!(token(&bench, &to) > before);
 }
+
+#[test]
+fn a_store_is_not_migrated_to_a_quorum_that_it_is_a_node_of() {
+    let (bench, servers) = (Bench::new(), servers(3));
+    let from = servers[0].url();
+    let before = token(&bench, &from);
+    let ran = bench.ran(&["migrate", "prepare", "--from", &from, "--to", &url(&servers, "")]);
+    assert!(ran.code == 78 && ran.stderr.contains("same store"), "{ran:?}");
+    assert!(token(&bench, &from) > before);
+}
