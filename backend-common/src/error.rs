@@ -110,6 +110,12 @@ impl ConfigError {
     }
 }
 
+impl From<ConfigError> for leasehold_core::Error {
+    fn from(error: ConfigError) -> Self {
+        BackendError::from(error).into()
+    }
+}
+
 impl From<ConfigError> for BackendError {
     fn from(error: ConfigError) -> BackendError {
         // why: refused before anything was connected to.

@@ -23,6 +23,7 @@ pub struct PostgresBackend {
 impl PostgresBackend {
     /// The profile of every backend with leases in rows, but for one behind a pooler ([`POOLED`](Self::POOLED)).
     pub const PROFILE: Profile = Profile::new(SCHEME)
+        .with_joint_renewal(leasehold_core::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),
             Duration::from_secs(366 * 24 * 3600),
@@ -38,6 +39,7 @@ impl PostgresBackend {
     /// its holder also with its connection.
     pub const ADVISORY: Profile = {
         let mut profile = Self::PROFILE
+            .with_joint_renewal(leasehold_core::Declared::No)
             .with_ttl_range(
                 // A connection may have to be opened first.
                 Duration::from_secs(1),

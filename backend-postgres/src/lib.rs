@@ -14,6 +14,7 @@ mod dialects;
 mod error;
 pub mod examine;
 mod fence;
+mod from_sqlx;
 mod hosts;
 mod hub;
 mod login;

@@ -85,6 +85,7 @@ pub struct RedisBackend {
 impl RedisBackend {
     /// The profile of every Redis backend.
     pub const PROFILE: Profile = Profile::new(SCHEME)
+        .with_joint_renewal(leasehold_core::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),
             Duration::from_secs(366 * 24 * 3600),

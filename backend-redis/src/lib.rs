@@ -12,6 +12,7 @@ mod core;
 mod error;
 pub mod examine;
 mod fence;
+mod from_client;
 #[cfg(test)]
 mod golden;
 mod guides;

@@ -106,6 +106,7 @@ impl Question {
             Command::Epoch(EpochCommand::Raise { above }) => Question::RaiseEpoch { above },
             Command::Gc => Question::Gc,
             Command::Run(_)
+            | Command::Elect(_)
             | Command::Completions { .. }
             | Command::Man { .. }
             | Command::Migrate(_)

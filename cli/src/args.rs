@@ -37,6 +37,9 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// Run a command under a lease, and stop it if the lease is lost
     Run(Box<RunArgs>),
+    /// Run a command while elected leader, and campaign again after a loss
+    #[command(mut_args(|arg| if arg.get_help_heading() == Some("Sharing") { arg.hide(true) } else { arg }))]
+    Elect(Box<RunArgs>),
     /// List held leases
     List(ListArgs),
     /// Show a lease's holder, fencing token and remaining time
@@ -136,9 +139,11 @@ pub(crate) struct RunArgs {
     #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true, help_heading = "Waiting")]
     pub(crate) wait: Option<Duration>,
 
-    /// Accepted for compatibility with flock(1): leases are always exclusive
-    #[arg(short = 'x', long = "exclusive", short_alias = 'e', hide = true)]
-    _exclusive: bool,
+    #[command(flatten)]
+    pub(crate) mode: crate::run::mode::ModeArgs,
+
+    #[arg(skip)]
+    pub(crate) is_election: bool,
 
     /// Exit code if the lease is held or the wait times out
     #[arg(short = 'E', long, value_name = "N", default_value_t = exit::Exit::Busy.code(), help_heading = "Waiting")]

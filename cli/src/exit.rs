@@ -72,7 +72,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Internal,
         code: 70,
         name: "internal",
-        meaning: "leasehold itself failed. Causes: no threads, processes or file descriptors are left, /proc is missing, the guardian was killed or did not start, or the store contains an unreadable record. A running command was killed. The code is also used after a successful command if its step log could not be deleted, or if leftover processes could not be killed; in the latter case the lease is left to expire.",
+        meaning: "leasehold itself failed. Causes: no threads, processes or file descriptors are left, /proc is missing, the guardian was killed or did not start, or the store contains an unreadable record. A running command was killed. The code is also used after a successful command if its step log could not be deleted, if its --once-per period could not be recorded, or if leftover processes could not be killed; in the latter case the lease is left to expire.",
         advice: "Read the message. Resource limits (`ulimit -u`, `ulimit -n`) are the usual cause.",
     },
     Row {

@@ -11,7 +11,7 @@ use crate::run::report::write_line;
 
 /// Headings of the subcommands. clap has headings only for options.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run jobs", &["run", "check", "fence", "step"]),
+    ("Run jobs", &["run", "elect", "check", "fence", "step"]),
     ("Observe leases", &["list", "inspect", "watch", "top", "history", "timeline"]),
     ("Manage holders", &["revoke", "force-release", "supervise"]),
     ("Manage stores", &["init", "doctor", "conformance", "migrate", "epoch", "gc"]),
@@ -23,6 +23,9 @@ const EXAMPLES: &[&str] = &[
     "run nightly -- ./report.sh",
     "run --store redis://cache -n deploy -- ./deploy.sh",
     "run --wait 2m --ttl 10s --max-hold 1h backup -- ./backup.sh",
+    "run --limit 3 encode -- ./encode.sh",
+    "run --once-per 1h report -- ./report.sh",
+    "elect scheduler -- ./scheduler",
     "fence reports --replace report.csv",
     "step import download -- ./download.sh",
     "list jobs/ --json",
@@ -64,7 +67,7 @@ pub(crate) fn laid_out(command: Command) -> Command {
             footer = format!("{footer}\n\n{own}").trim_start().to_owned();
         }
         match subcommand.get_name() {
-            "run" | "migrate" | "conformance" => with_exit_codes(subcommand, footer),
+            "run" | "elect" | "migrate" | "conformance" => with_exit_codes(subcommand, footer),
             _ if footer.is_empty() => subcommand,
             _ => subcommand.after_help(footer),
         }

@@ -78,6 +78,10 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
     let store = cli.store.as_deref();
     match cli.command {
         Command::Run(args) => run::run(store, cli.op_timeout, *args, behind),
+        Command::Elect(args) => {
+            let args = args::RunArgs { is_election: true, metrics_election: true, ..*args };
+            run::run(store, cli.op_timeout, args, behind)
+        }
         Command::Conformance(args) => conformance::run(store, cli.op_timeout, &args),
         Command::Migrate(args) => migrate::run(store, cli.op_timeout, &args),
         Command::Step(args) => step::run(store, cli.op_timeout, &args),

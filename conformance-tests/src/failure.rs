@@ -5,6 +5,7 @@ use std::error::Error;
 use std::fmt;
 use std::panic::Location;
 
+use leasehold_core::Error as LockError;
 use leasehold_core::{
     AcquireError, BackendError, EndReason, ErrorKind, LeaseName, LeaseOver, LeaseState, LostCause,
     RenewError, RevokeError, SettingsError, StepError,
@@ -45,6 +46,14 @@ impl FailureKind {
                 AcquireError::Settings(error) => matches!(error, SettingsError::DeadlinePassed),
                 _ => false,
             }
+        } else if let Some(error) = LockError::cast(error) {
+            match error {
+                LockError::Backend(error) => timeout(error),
+                LockError::Held { waited, .. } => !waited.is_zero(),
+                LockError::Lost(over) => ran_out(&over.state),
+                LockError::Acquire(error) => FailureKind::of_error(error) == FailureKind::Timing,
+                _ => false,
+            }
         } else if let Some(RenewError::Backend(error)) = RenewError::cast(error) {
             timeout(error)
         } else if let Some(RevokeError::Backend(error)) = RevokeError::cast(error) {
@@ -76,6 +85,7 @@ trait Cast: Sized + 'static {
 impl Cast for AcquireError {}
 impl Cast for BackendError {}
 impl Cast for LeaseOver {}
+impl Cast for LockError {}
 impl Cast for RenewError {}
 impl Cast for RevokeError {}
 impl Cast for StepError {}

@@ -5,8 +5,8 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, bounds, cancel, clock, config, expiry, fault, fence, history, link, model, mutex, name, order,
-    release, renew, revoke, wait,
+    admin, bounds, cancel, clock, config, expiry, fault, fence, history, link, lock, model, mutex, name,
+    order, release, renew, revoke, semaphore, shared, wait,
 };
 use crate::{Case, Fault};
 
@@ -337,6 +337,27 @@ pub const CASES: &[Case] = cases! {
     "admin/prepare_and_probe_change_nothing" needs [Admin] proven_by [PrepareEmpties]
         => admin::prepare_and_probe_change_nothing;
 
+    "lock/run_releases_whatever_the_work_returns" needs [] proven_by [RunKeepsTheLock]
+        => lock::run_releases_whatever_the_work_returns;
+    "lock/deposed_leader_stops_early_and_campaigns_again" needs [] proven_by [LeaderDoesNotReturn, LeaderHasNoMargin]
+        => lock::deposed_leader_stops_early_and_campaigns_again;
+    "lock/several_names_are_all_or_nothing" needs [] proven_by [PartialSetKept, NamesUnsorted]
+        => lock::several_names_are_all_or_nothing;
+    "lock/period_is_completed_once" needs [Fenced] proven_by [FailedRunCounts, PeriodNotRechecked]
+        => lock::period_is_completed_once;
+    "lock/skewed_clock_repeats_no_period" needs [Fenced] proven_by [SlowClockRepeatsPeriod]
+        => lock::skewed_clock_repeats_no_period;
+    "semaphore/limit_is_never_exceeded" needs [Fenced] proven_by [PermitBeyondLimit]
+        => semaphore::limit_is_never_exceeded;
+    "semaphore/limit_changes_only_while_idle" needs [Fenced] proven_by [LimitChangesWhileInUse, LimitNotConfirmed]
+        => semaphore::limit_changes_only_while_idle;
+    "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderJoinsShorterTtl]
+        => shared::readers_and_writers_exclude_each_other;
+    "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]
+        => shared::delayed_release_ends_no_new_reader;
+    "shared/waiting_writer_stops_new_readers" needs [Fenced] proven_by [WriterStarves]
+        => shared::waiting_writer_stops_new_readers;
+
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]
         => model::random_calls_agree_with_the_model;
 
@@ -350,8 +371,25 @@ mod tests {
     use std::collections::BTreeSet;
 
     const AREAS: &[&str] = &[
-        "mutex", "fence", "expiry", "renew", "release", "wait", "cancel", "fault", "link", "clock", "name",
-        "config", "bounds", "admin", "model", "history",
+        "mutex",
+        "fence",
+        "expiry",
+        "renew",
+        "release",
+        "wait",
+        "cancel",
+        "fault",
+        "link",
+        "clock",
+        "name",
+        "config",
+        "bounds",
+        "admin",
+        "model",
+        "history",
+        "lock",
+        "semaphore",
+        "shared",
     ];
 
     #[test]

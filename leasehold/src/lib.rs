@@ -5,29 +5,15 @@
 //! **fencing token** by which the resource itself refuses whoever comes late.
 //!
 //! ```
-//! use std::time::Duration;
-//! use leasehold::{Settings, Wait};
-//!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let dir = tempfile::tempdir()?;
-//! # let file = format!("sqlite://{}/leases.db", dir.path().display());
-//! # let url = if cfg!(feature = "sqlite") { file } else { "memory://docs".to_owned() };
-//! // let url = "sqlite:///var/lib/myapp/leases.db";
-//! let client = leasehold::client(&url).await?;
-//! let name = "reports/nightly".parse()?;
-//! let lease = client.acquire(&name, &Settings::new(), Wait::AtMost(Duration::from_secs(60))).await?;
-//!
-//! let token = lease.token(); // hand it to the resource with every write
-//! let done = lease.run(async { /* the work: dropped if the lease is lost */ 42 }).await?;
-//!
-//! lease.release().await?;
-//! # let _ = token;
-//! # assert_eq!(done, 42);
-//! # client.shutdown(Duration::from_secs(1)).await;
-//! # Ok(())
-//! # }
+//! #[tokio::main]
+//! async fn main() -> Result<(), leasehold::Error> {
+//!     let client = leasehold::client("memory://docs").await?; // or "redis://localhost", …
+//!     client.lock("reports/nightly").run(async |lease| println!("token {}", lease.token())).await
+//! }
 //! ```
+//!
+//! [`Lock::run`] waits for the lock, stops the work if the lease is lost, and releases. See also [`Lock::shared`],
+//! [`Lock::limit`], [`Lock::once_per`], [`LockAll`] and [`Election`].
 //!
 //! | URL | store | feature |
 //! |---|---|---|
@@ -71,6 +57,7 @@ pub mod history;
 mod migrating;
 mod pasted;
 mod registry;
+mod serialized;
 mod stores;
 mod url;
 mod voting;
@@ -125,30 +112,34 @@ pub async fn client(url: &str) -> Result<LeaseClient, OpenError> {
 
 /// The examples of the top page are compiled and run as documentation tests.
 #[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
+#[doc = include_str!(concat!("../", env!("CARGO_PKG_README")))]
 struct TopPage;
 
-/// The same for the book.
+/// The same for the manual. Its pages are symlinks, which `cargo package` replaces with copies.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/library.md")]
+#[doc = include_str!("../manual/library")]
 struct Library;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/writing-a-backend.md")]
+#[doc = include_str!("../manual/writing-a-backend")]
 struct WritingABackend;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/testing.md")]
+#[doc = include_str!("../manual/testing")]
 struct Testing;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/fencing.md")]
+#[doc = include_str!("../manual/fencing")]
 struct Fencing;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/steps.md")]
+#[doc = include_str!("../manual/steps")]
 struct LongJobs;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/supervision.md")]
+#[doc = include_str!("../manual/supervision")]
 struct TakingALeaseBack;
+
+#[cfg(doctest)]
+#[doc = include_str!("../manual/primitives")]
+struct Primitives;

@@ -432,6 +432,14 @@ impl LeaseCell {
         self.signals(&mut lock(&self.cold)).cancelled.clone()
     }
 
+    /// Fires the cancellation token, if one was handed out.
+    pub(crate) fn cancel(&self) {
+        let signals = lock(&self.cold).signals.clone();
+        if let Some(signals) = signals {
+            guarded(|| signals.cancelled.cancel());
+        }
+    }
+
     fn signals<'a>(&self, cold: &'a mut Cold) -> &'a Subscribers {
         let Cold { end, at_risk, is_near_limit, signals, .. } = cold;
         signals.get_or_insert_with(|| {

@@ -13,4 +13,4 @@
 //! | I9 | No lost wake-up: a waiter tries again at the latest when the holder it saw would have expired. |
 //! | I10 | Everything is bounded: names, metadata, retries, tasks, remembered tokens, store operations per lease. |
 //! | I11 | A lease past its business deadline or maximum hold ends in the store too: nothing renews it any more, so its record runs out within one ttl. |
-//! | I12 | No secret in a log, an error, a `Debug` print or the process list. Owner ids are capabilities: only an eight-digit fingerprint of them is ever shown. |
+//! | I12 | No secret in a log, an error, a `Debug` print or the process list. Owner ids are capabilities: only an eight-digit fingerprint of them is ever shown. The exception is the ID that the readers of a shared lock have in common. |

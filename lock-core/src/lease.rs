@@ -157,8 +157,8 @@ impl Lease {
         self.cell.states()
     }
 
-    /// A token that is cancelled when the lease is lost or reaches a limit, and not when it is
-    /// released. Cancelling it ends nothing but those who listen to it.
+    /// A token that is cancelled when the lease is lost, reaches a limit, is dropped or is [completed](Lease::complete).
+    /// [`Lease::release`] does not cancel it. Cancelling the token does not end the lease.
     pub fn cancelled(&self) -> CancellationToken {
         self.cell.cancelled()
     }
@@ -350,6 +350,12 @@ impl Lease {
         result
     }
 
+    /// Releases a lease under which no work ran, so `min_hold` does not apply. A failed release continues in the background.
+    pub(crate) async fn release_unused(mut self) {
+        self.min_hold = Duration::ZERO;
+        let _ = self.release().await;
+    }
+
     /// Marks the lease done and stops its renewals, in this order (I8). Returns what is left to tell the store:
     /// nothing where the grant has to run out by itself.
     fn finish(&mut self, now: BootTime, in_order: bool) -> Option<ReleaseTask> {
@@ -463,6 +469,7 @@ impl Drop for Lease {
         if self.key.is_none() {
             return;
         }
+        self.cell.cancel();
         // What a panic has cut off may still be on its way.
         if let Some(task) = self.finish(self.client.now(), !std::thread::panicking()) {
             self.client.submit(IoTask::Release(task));

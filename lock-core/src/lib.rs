@@ -85,6 +85,7 @@ mod handover;
 mod holder;
 pub mod invariants;
 mod lease;
+mod lock;
 mod measured;
 mod memory;
 pub mod metrics;
@@ -103,6 +104,7 @@ mod record;
 mod request;
 mod revoke;
 mod rng;
+mod serialized;
 mod settings;
 mod state;
 mod steps;
@@ -120,6 +122,7 @@ mod watchdog;
 mod work;
 
 pub use async_trait::async_trait;
+pub use tokio_util::sync::CancellationToken;
 
 pub use audit::{AUDIT_RECORDS_MAX, AuditLog};
 pub use backend::{
@@ -137,6 +140,7 @@ pub use examine::{Diagnosis, Examine, Finding, Severity};
 pub use fence::FencePost;
 pub use holder::{HolderInfo, HolderInfoError};
 pub use lease::{Lease, RenewError};
+pub use lock::{Election, Error, InvalidLock, Leases, Lock, LockAll, OncePer};
 pub use memory::MemoryBackend;
 pub use migrate::MigratingBackend;
 pub use name::{LeaseName, NameError};

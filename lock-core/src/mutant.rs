@@ -42,6 +42,40 @@ macro_rules! mutants {
 }
 
 mutants! {
+    // Locks built on leases.
+    /// `Lock::run` does not release.
+    RunKeepsTheLock,
+    /// A leader that lost its lease does not campaign again.
+    LeaderDoesNotReturn,
+    /// A leader works until the last moment of its lease.
+    LeaderHasNoMargin,
+    /// A semaphore has one permit too many.
+    PermitBeyondLimit,
+    /// A semaphore's limit changes while permits are held.
+    LimitChangesWhileInUse,
+    /// A client does not read the limit again after it has taken a permit.
+    LimitNotConfirmed,
+    /// A leaving reader releases the name although other readers remain.
+    ReaderIgnoresOtherReaders,
+    /// A reader renews its slot, but not the name.
+    ReaderRenewsOnlyItsSlot,
+    /// A reader joins a group whose release is under way.
+    ReaderJoinsClosedGroup,
+    /// A reader joins a group whose TTL is shorter than its own.
+    ReaderJoinsShorterTtl,
+    /// A waiting writer does not stop new readers.
+    WriterStarves,
+    /// Several names are acquired in the caller's order.
+    NamesUnsorted,
+    /// A failed acquisition of several names keeps those that it got.
+    PartialSetKept,
+    /// A failed run completes its period.
+    FailedRunCounts,
+    /// A periodic job does not check the record again after waiting for the lock.
+    PeriodNotRechecked,
+    /// A host with a slow clock runs a period although a later one is done.
+    SlowClockRepeatsPeriod,
+
     // The store's side, in the memory backend.
     /// A name that was held before is granted under its old token again.
     StuckToken,

@@ -35,7 +35,7 @@ pub enum AcquireError {
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// The wait is over.
-    #[error("{name:?} is still taken after {waited:?}: nothing was acquired")]
+    #[error("{name:?} is {} after {waited:?}: nothing was acquired", .seen.describe())]
     TimedOut {
         /// The name.
         name: LeaseName,

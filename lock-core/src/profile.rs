@@ -113,6 +113,10 @@ pub struct Profile {
     pub shared: Declared,
     /// Whether [`Mode::Permit`] is possible.
     pub permits: Declared,
+    /// Whether several clients can renew and release one grant, given its owner ID. The grant must not depend on any of
+    /// their connections, and a renewal with the same TTL must never shorten it. [`Lock::shared`](crate::Lock::shared)
+    /// needs this.
+    pub joint_renewal: Declared,
     /// Whether [`Admission::Queue`] is possible.
     pub queue: Declared,
     /// Whether `keep_for` of a release is honoured.
@@ -148,6 +152,7 @@ impl Profile {
             durability: Durability::Process,
             shared: Declared::No,
             permits: Declared::No,
+            joint_renewal: Declared::No,
             queue: Declared::No,
             keep_for: Declared::Yes,
         }
@@ -159,6 +164,13 @@ impl Profile {
         self.ttl_min = min;
         self.ttl_max = max;
         self.ttl_granularity = granularity;
+        self
+    }
+
+    /// The same with or without [`Profile::joint_renewal`].
+    #[must_use]
+    pub const fn with_joint_renewal(mut self, joint_renewal: Declared) -> Self {
+        self.joint_renewal = joint_renewal;
         self
     }
 

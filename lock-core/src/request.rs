@@ -153,12 +153,14 @@ pub struct Contention {
     /// No name is granted: the store is sealed for the last step of a [migration](crate::migrate). `remaining` is then the
     /// pause before the next attempt.
     pub is_sealed: bool,
+    /// The client that timed out holds the name itself. The client sets this, not the backend.
+    pub is_own: bool,
 }
 
 impl Contention {
     /// A refusal by `holder`, whose time is over in `remaining`.
     pub fn new(holder: Option<HolderView>, remaining: Option<Duration>) -> Self {
-        Contention { holder, remaining, ahead: None, place: None, is_sealed: false }
+        Contention { holder, remaining, ahead: None, place: None, is_sealed: false, is_own: false }
     }
 }
 

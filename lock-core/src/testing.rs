@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::watchdog::TokioClock;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Clock, Effect, ErrorKind, Facets, Inspection,
     LeaseBackend, LeaseClient, LeaseName, ManualClock, MemoryBackend, Profile, ReleaseRequest, Released,
@@ -65,6 +66,7 @@ pub struct TestStore(Arc<Inner>);
 
 struct Inner {
     clock: ManualClock,
+    tokio: Option<TokioClock>,
     memory: MemoryBackend,
     client: LeaseClient,
     script: Arc<Script>,
@@ -115,16 +117,38 @@ impl TestStore {
     pub fn new() -> Result<Self, WatchdogError> {
         let clock = ManualClock::new();
         let watchdog = Watchdog::with_clock(Arc::new(clock.clone()))?;
+        Ok(Self::with(clock, None, watchdog))
+    }
+
+    /// An empty store that follows the clock of the current tokio runtime. In a test with `start_paused = true`, leases
+    /// are renewed and expire while the code under test sleeps, and no real time passes. It starts no threads.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub fn on_tokio_clock() -> Self {
+        let clock = ManualClock::new();
+        let tokio = TokioClock::new(clock.clone());
+        let watchdog = tokio.watchdog();
+        Self::with(clock, Some(tokio), watchdog)
+    }
+
+    fn with(clock: ManualClock, tokio: Option<TokioClock>, watchdog: Watchdog) -> Self {
         let (memory, script) = (MemoryBackend::new(watchdog.context()), Arc::<Script>::default());
-        let scripted = Scripted { memory: memory.clone(), clock: clock.clone(), script: Arc::clone(&script) };
+        let scripted = Scripted {
+            memory: memory.clone(),
+            clock: clock.clone(),
+            tokio: tokio.clone(),
+            script: Arc::clone(&script),
+        };
         let client = LeaseClient::new(scripted, &watchdog);
-        Ok(TestStore(Arc::new(Inner {
+        TestStore(Arc::new(Inner {
             clock,
+            tokio,
             memory,
             client,
             script,
             watchdogs: Mutex::new(vec![watchdog]),
-        })))
+        }))
     }
 
     /// The client for the program under test.
@@ -137,13 +161,16 @@ impl TestStore {
     /// # Errors
     /// As [`Watchdog::start`].
     pub fn rival(&self) -> Result<LeaseClient, WatchdogError> {
-        let watchdog = Watchdog::with_clock(Arc::new(self.0.clock.clone()))?;
+        let watchdog = match &self.0.tokio {
+            Some(tokio) => tokio.watchdog(),
+            None => Watchdog::with_clock(Arc::new(self.0.clock.clone()))?,
+        };
         let client = LeaseClient::new(self.0.memory.shared_with(watchdog.context()), &watchdog);
         locked(&self.0.watchdogs).push(watchdog);
         Ok(client)
     }
 
-    /// The clock of the store and of all its clients.
+    /// The clock of the store and of all its clients. [`TestStore::on_tokio_clock`] adds the runtime's time to it.
     pub fn clock(&self) -> &ManualClock {
         &self.0.clock
     }
@@ -156,6 +183,10 @@ impl TestStore {
 
     /// Lets `d` pass, with every renewal that is due meanwhile.
     pub async fn pass(&self, d: Duration) {
+        if self.0.tokio.is_some() {
+            tokio::time::sleep(d).await;
+            return self.settle().await;
+        }
         let end = self.0.clock.now() + d;
         self.settle().await;
         loop {
@@ -174,6 +205,7 @@ impl TestStore {
         // What was due before is no part of the pause.
         self.settle().await;
         self.0.clock.suspend(d);
+        self.0.tokio.iter().for_each(TokioClock::ring);
         self.settle().await;
     }
 
@@ -218,6 +250,7 @@ impl fmt::Debug for TestStore {
 struct Scripted {
     memory: MemoryBackend,
     clock: ManualClock,
+    tokio: Option<TokioClock>,
     script: Arc<Script>,
 }
 
@@ -227,7 +260,10 @@ impl Scripted {
         let trouble = self.script.next(call)?;
         match trouble {
             Trouble::LeaseLost => names.for_each(|name| self.memory.lose_record(name)),
-            Trouble::Paused(d) => self.clock.suspend(d),
+            Trouble::Paused(d) => {
+                self.clock.suspend(d);
+                self.tokio.iter().for_each(TokioClock::ring);
+            }
             Trouble::RequestLost | Trouble::ReplyLost => return Some(trouble),
         }
         None

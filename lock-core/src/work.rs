@@ -234,7 +234,7 @@ impl Lease {
     }
 
     /// Completes when work under the lease is to stop.
-    async fn ending(&self) -> LeaseOver {
+    pub(crate) async fn ending(&self) -> LeaseOver {
         if self.stop_margin.is_zero() {
             return self.lost().await;
         }

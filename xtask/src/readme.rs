@@ -60,7 +60,7 @@ fn refuse_uncompiled(page: &Path, text: &str) -> Result<(), String> {
         return Ok(());
     }
     let facade = std::fs::read_to_string(root().join("leasehold/src/lib.rs")).unwrap_or_default();
-    if facade.contains("README.md\")") {
+    if facade.contains("CARGO_PKG_README") {
         Ok(())
     } else {
         Err("README.md has Rust examples and no documentation test compiles them".to_owned())

@@ -8,6 +8,7 @@ mod closing;
 mod errors;
 mod events;
 mod fence;
+mod from_sqlx;
 mod golden;
 mod reacquire;
 mod secrets;

@@ -8,5 +8,6 @@ mod connections;
 mod deployments;
 mod errors;
 mod events;
+mod from_client;
 mod secrets;
 mod states;

@@ -2,9 +2,7 @@
 
 use std::time::Instant;
 
-use leasehold::{
-    AcquireError, HolderInfo, Lease, LeaseClient, Settings, SettingsError, TryAcquire, Wait, Watchdog,
-};
+use leasehold::{AcquireError, Error, HolderInfo, Lease, LeaseClient, Settings, SettingsError, Watchdog};
 use serde_json::json;
 use std::time::Duration;
 
@@ -26,13 +24,12 @@ const LATE_GRANTS_MAX: u32 = 3;
 pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings, Failure> {
     let owner = args.owner.clone().unwrap_or_else(crate::show::who);
     let info = HolderInfo::new(owner, crate::show::with_place(&args.meta)).map_err(Failure::usage)?;
-    // A program that waits is told of a store that is gone (69); it does not wait for its return.
-    let mut settings = Settings::new()
-        .ttl(args.ttl)
-        .min_hold(args.min_hold)
-        .lock_delay(args.lock_delay)
-        .holder(info)
-        .outage_limit(op_timeout);
+    let mut settings =
+        Settings::new().ttl(args.ttl).min_hold(args.min_hold).lock_delay(args.lock_delay).holder(info);
+    // A run reports a store that is gone (69). A candidate waits for it to return.
+    if !args.is_election {
+        settings = settings.outage_limit(op_timeout);
+    }
     if let Some(every) = super::progress::limit(args) {
         settings = settings.progress_every(every);
     }
@@ -239,22 +236,15 @@ impl Wrapper<'_> {
         waited: Duration,
     ) -> Result<Lease, Failure> {
         let name = &self.args.name;
-        let wait = self.wait();
+        let (lock, wait) = (self.lock(client, settings), self.wait());
         if wait.is_zero() {
-            return match client.try_acquire(name, settings).await {
-                Ok(TryAcquire::Granted(lease)) => Ok(lease),
-                Ok(TryAcquire::Held(seen)) => Err(self.busy(&held_by(&seen))),
-                Err(e) => Err(self.not_acquired(e)),
-            };
+            return lock.try_acquire().await.map_err(|e| self.not_acquired(e));
         }
         let began = Instant::now();
         let mut told = None;
         let mut late = 0;
         loop {
-            let wait = match wait {
-                Duration::MAX => Wait::Forever,
-                wait => Wait::AtMost(wait.saturating_sub(waited + began.elapsed())),
-            };
+            let lock = lock.clone().wait(wait.saturating_sub(waited + began.elapsed()));
             let observe = |seen: &leasehold::Contention| {
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {
@@ -262,12 +252,12 @@ impl Wrapper<'_> {
                     self.reporter.waiting(name, seen);
                 }
             };
-            match client.acquire_observed(name, settings, wait, observe).await {
+            match lock.acquire_observed(observe).await {
                 // A link that was silent for a while: who waits is granted the name anew.
                 Ok(lease) if late < LATE_GRANTS_MAX && lease.ensure(self.plan.least()).is_err() => {
                     drop(lease)
                 }
-                Err(AcquireError::GrantedTooLate { .. }) if late < LATE_GRANTS_MAX => {}
+                Err(Error::Acquire(AcquireError::GrantedTooLate { .. })) if late < LATE_GRANTS_MAX => {}
                 acquired => return acquired.map_err(|e| self.not_acquired(e)),
             }
             late += 1;
@@ -279,14 +269,19 @@ impl Wrapper<'_> {
         Failure::new(Ending::Busy(code), format_args!("{:?} is {why}; nothing was started", self.args.name))
     }
 
-    fn not_acquired(&self, error: AcquireError) -> Failure {
+    pub(super) fn not_acquired(&self, error: Error) -> Failure {
         match error {
-            AcquireError::TimedOut { waited, seen, .. } => {
-                self.busy(&format!("{}; waited for {}", held_by(&seen), show(waited)))
+            Error::Held { waited, seen, .. } => {
+                let why = match self.args.mode.limit {
+                    Some(limit) => format!("at its limit of {limit}"),
+                    None => held_by(&seen),
+                };
+                self.busy(&if waited.is_zero() { why } else { format!("{why}; waited for {}", show(waited)) })
             }
-            AcquireError::Settings(e) => Failure::usage(e),
-            AcquireError::Backend(e) => Failure::new(of_kind(e.kind()), e),
-            AcquireError::GrantedTooLate { name, took, ttl, .. } => Failure::new(
+            e @ (Error::Settings(_) | Error::Invalid(_)) => Failure::usage(e),
+            e @ (Error::LimitMismatch { .. } | Error::ClockSkew { .. }) => Failure::config(e),
+            Error::Backend(e) => Failure::new(of_kind(e.kind()), e),
+            Error::Acquire(AcquireError::GrantedTooLate { name, took, ttl, .. }) => Failure::new(
                 Exit::Unavailable,
                 format_args!(
                     "{name:?} was granted, but the store took {} of its ttl of {} to say so: it is given back. Use a longer ttl or a faster store",

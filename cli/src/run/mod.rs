@@ -28,6 +28,7 @@ mod acquire;
 pub(crate) mod behind;
 mod caller;
 pub(crate) mod deadline;
+mod elect;
 pub(crate) mod figures;
 mod foreground;
 pub(crate) mod front;
@@ -36,6 +37,7 @@ mod handle;
 mod job;
 mod kin;
 mod leftovers;
+pub(crate) mod mode;
 mod observers;
 #[cfg(feature = "otel")]
 mod otel;
@@ -104,6 +106,11 @@ pub(crate) fn run(
 
 fn told(failure: Failure, reporter: Reporter) -> Ending {
     let (code, name) = (failure.ending.code(), failure.ending.name());
+    if failure.ending == Exit::Ok.into() {
+        let fields = json!({ "message": failure.message });
+        reporter.say(Weight::Progress, "skipped", fields, format_args!("{}", failure.message));
+        return failure.ending;
+    }
     // Busy is an answer and an interruption was asked for: -q is not told.
     let weight = match failure.ending {
         Ending::Busy(_) | Ending::Interrupted(_) => Weight::Warning,
@@ -138,6 +145,7 @@ fn run_or_fail(
     // Who could not find the command's processes could not end them.
     proc::Proc::open().map_err(|e| Failure::new(Exit::Internal, e))?;
     let plan = StopPlan::new(args.ttl, args.max_hold, args.kill_after, args.signal, args.on_lost)?;
+    elect::check(&args)?;
     let settings = acquire::settings(&args, op_timeout)?;
     // With the weight of an error, since cron jobs run with -q.
     let store = crate::config::Surroundings::of_process().store_or_warn(store, |warning| {
@@ -169,8 +177,9 @@ fn run_or_fail(
         let progress = Progress::new(&args)
             .map_err(|e| internal("--progress-fd: no pipe could be made (ulimit -n)", e))?;
         let observers = Observers::new(&args)?;
+        let period = std::sync::OnceLock::new();
         let wrapper =
-            Wrapper { args: &args, reporter, senses, caller, plan, progress, observers, op_timeout };
+            Wrapper { args: &args, reporter, senses, caller, plan, progress, observers, op_timeout, period };
         let ending = wrapper.run(&store, settings).await;
         // The shell waits for the front, and takes a job for stopped whose front is.
         if let Some(front) = &front {

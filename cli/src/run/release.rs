@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{Effect, Expiry, Lease, LeaseClient, LeaseState, LostCause, Released, Token};
+use leasehold::{Effect, Expiry, Lease, LeaseClient, LeaseName, LeaseState, LostCause, Released, Token};
 use serde_json::json;
 
 use super::Wrapper;
@@ -31,12 +31,18 @@ impl Wrapper<'_> {
 
     /// Keeps the session open while it still carries the released grant, for the rest of `--min-hold` at most. ZooKeeper needs a
     /// second connection to keep a name; while the server refuses it, the name stays taken only as long as this process lives.
-    pub(super) async fn see_kept(&self, client: &LeaseClient, token: Token, rest: Duration) {
+    pub(super) async fn see_kept(
+        &self,
+        client: &LeaseClient,
+        name: &LeaseName,
+        token: Token,
+        rest: Duration,
+    ) {
         if rest.is_zero() || client.profile().expiry == Expiry::Ttl {
             return;
         }
         let carried = async {
-            while let Ok(seen) = client.inspect(&self.args.name).await
+            while let Ok(seen) = client.inspect(name).await
                 && seen.holder().is_some_and(|holder| holder.token == token)
             {
                 tokio::time::sleep(KEPT_POLL).await;

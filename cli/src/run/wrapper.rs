@@ -61,6 +61,8 @@ pub(super) struct Wrapper<'a> {
     pub(super) progress: Progress,
     pub(super) observers: Observers,
     pub(super) op_timeout: Duration,
+    /// The period of `--once-per`.
+    pub(super) period: std::sync::OnceLock<leasehold::OncePer>,
 }
 
 impl Wrapper<'_> {
@@ -113,8 +115,13 @@ impl Wrapper<'_> {
             self.refuse_what_the_store_cannot_do(&client, store)
                 .map_err(|failure| self.with_server_limit(failure, &client))?;
             self.observers.subscribe(self.args, &client).await?;
+            self.skip_if_done(&client).await?;
             let lease = self.acquired(&client, watchdog, &settings, &mut waited).await?;
-            if let Err(failure) = self.verify_steps(&client, &lease).await {
+            let ready = async {
+                self.skip_if_done(&client).await?;
+                self.verify_steps(&client, &lease).await
+            };
+            if let Err(failure) = ready.await {
                 self.release(lease, false).await;
                 return Err(failure);
             }
@@ -126,7 +133,7 @@ impl Wrapper<'_> {
         };
         // The grant is on record before the command starts, in case this process is killed.
         self.observers.flush().await;
-        let result = self.hold(&client, lease, watchdog, store).await;
+        let result = self.terms(&client, lease, watchdog, store, &settings).await;
         self.observers.flush().await;
         match result {
             Ok(outcome) if outcome.runs_on() => {
@@ -180,7 +187,7 @@ impl Wrapper<'_> {
     }
 
     /// Runs the command, and gives the lease back unless processes of the command run on under it.
-    async fn hold(
+    pub(super) async fn hold(
         &self,
         client: &LeaseClient,
         lease: Lease,
@@ -203,12 +210,17 @@ impl Wrapper<'_> {
                 {
                     finished = self.finish_steps(client, &lease, job, &outcome).await;
                 }
+                if outcome.ending() == Ending::Command(0) && finished.is_ok() {
+                    finished = self.mark_done(&lease).await;
+                }
+                let name = lease.name().clone();
                 if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
                     self.observers.stopped(&lease, end);
                 }
                 let found = self.release(lease, outcome.loss.is_some()).await;
                 if outcome.loss.is_none() {
-                    self.see_kept(client, token, self.args.min_hold.saturating_sub(granted.elapsed())).await;
+                    self.see_kept(client, &name, token, self.args.min_hold.saturating_sub(granted.elapsed()))
+                        .await;
                 }
                 // The release is the last look: what it finds lost was lost while the command ran.
                 outcome.loss = outcome.loss.or(found);

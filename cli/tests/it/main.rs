@@ -11,6 +11,7 @@ mod first_signal;
 mod history;
 mod input;
 mod limits;
+mod modes;
 mod orphans;
 mod otel;
 mod progress;

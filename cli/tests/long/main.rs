@@ -19,6 +19,7 @@ mod migrate;
 mod not_released;
 mod partitions;
 mod postgres;
+mod primitives;
 mod redis;
 mod released;
 mod restore;

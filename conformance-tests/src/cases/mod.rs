@@ -10,6 +10,7 @@ pub(crate) mod fault;
 pub(crate) mod fence;
 pub(crate) mod history;
 pub(crate) mod link;
+pub(crate) mod lock;
 pub(crate) mod model;
 pub(crate) mod mutex;
 pub(crate) mod name;
@@ -17,6 +18,8 @@ pub(crate) mod order;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod revoke;
+pub(crate) mod semaphore;
+pub(crate) mod shared;
 pub(crate) mod wait;
 
 use std::time::Duration;

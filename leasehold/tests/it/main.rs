@@ -3,5 +3,6 @@
 mod facade;
 mod figures;
 mod leader;
+mod locks;
 mod pasted;
 mod quorum;

@@ -38,6 +38,9 @@ const LEAVE_LIMIT: Duration = Duration::from_millis(250);
 impl LeaseClient {
     /// One try, without waiting: at most the operation timeout.
     ///
+    /// A name that is held is `Ok` too, so match on the result. [`Lock::try_acquire`](crate::Lock::try_acquire) returns
+    /// an error instead.
+    ///
     /// # Errors
     /// [`AcquireError`]. Whatever the store may have granted all the same is taken back within the
     /// operation timeout.
@@ -106,7 +109,7 @@ impl LeaseClient {
         settings: &Settings,
         wait: Wait,
     ) -> Result<Lease, AcquireError> {
-        self.acquire_observed(name, settings, wait, |_| {}).await
+        self.acquire_exclusive(name, settings, wait, |_| {}).await
     }
 
     /// As [`LeaseClient::acquire`], telling `observe` about every refusal, so that a person can be

@@ -89,6 +89,15 @@ impl LeaseClient {
         }))
     }
 
+    /// A client of a wrapper around this client's backend. This client's shutdown waits for its clean-ups too.
+    pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>) -> Self {
+        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, self.0.operation_timeout);
+        if let Some(inner) = Arc::get_mut(&mut client.0) {
+            inner.pending = Arc::clone(&self.0.pending);
+        }
+        client
+    }
+
     /// What the store promises.
     pub fn profile(&self) -> &Profile {
         self.0.backend.profile()

@@ -67,7 +67,7 @@ impl LeaseClient {
         Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, profile.name, "acquire", message))
     }
 
-    pub(super) fn refuse(&self, settings: &Settings) -> Result<(), AcquireError> {
+    pub(crate) fn refuse(&self, settings: &Settings) -> Result<(), AcquireError> {
         if self.is_closed() && !mutant!(ShutdownForgotten) {
             return Err(AcquireError::Closed);
         }

@@ -60,6 +60,7 @@ struct Store {
 impl MemoryBackend {
     /// The profile of every memory backend.
     pub const PROFILE: Profile = Profile::new("memory")
+        .with_joint_renewal(crate::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(20),
             Duration::from_secs(366 * 24 * 3600),

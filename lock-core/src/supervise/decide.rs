@@ -383,8 +383,13 @@ mod tests {
         // A ttl that was shortened looks like time that was lost, and is none.
         let mut world = World::new(Rule::new("").renewed_within(TTL / 2));
         world.look(EVERY);
-        let short =
-            Sight { token: Token::FIRST, remaining: Some(S * 10), is_waited_for: false, progress: None };
+        let short = Sight {
+            token: Token::FIRST,
+            remaining: Some(S * 10),
+            age: Duration::ZERO,
+            is_waited_for: false,
+            progress: None,
+        };
         for _ in 0..100 {
             world.now = world.now + EVERY;
             assert_eq!(world.chart.see(&short, &world.rule, EVERY, world.now).complaint, None);

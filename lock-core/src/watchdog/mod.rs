@@ -20,6 +20,7 @@ mod driven;
 mod io;
 #[cfg(all(test, shuttle))]
 mod model;
+mod on_tokio;
 mod pause;
 pub(crate) mod step;
 
@@ -40,6 +41,7 @@ use crate::{Alarm, BackendContext, BootTime, Clock, LeaseBackend, LeaseState, Ow
 
 pub use driven::Driven;
 pub(crate) use io::{Abandoned, CLEANUPS_MAX, IoTask, Lanes, Pending, ReleaseTask};
+pub(crate) use on_tokio::TokioClock;
 use pause::{Pauses, suspended};
 use step::{Action, Event, Group, Key, State};
 
@@ -276,6 +278,11 @@ impl WatchdogShared {
         let mut core = self.lock();
         core.leases.renew_soon(owner, now);
         self.publish(core);
+    }
+
+    /// Whether a client holds `name`. Scans all leases, so it is for error paths.
+    pub(crate) fn holds(&self, group: u32, name: &crate::LeaseName) -> bool {
+        self.lock().leases.holds(group, name)
     }
 
     pub(crate) fn remove(&self, key: Key) -> bool {

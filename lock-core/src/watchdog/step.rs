@@ -177,6 +177,11 @@ impl State {
         all
     }
 
+    pub(crate) fn holds(&self, group: u32, name: &crate::LeaseName) -> bool {
+        let mut own = self.entries.iter().flatten().filter(|entry| entry.group == group);
+        own.any(|entry| entry.cell.name == *name && entry.cell.deadline().is_some())
+    }
+
     pub(crate) fn add_group(&mut self, group: Group) -> u32 {
         let index = self.free_groups.pop().unwrap_or_else(|| {
             self.groups.push(None);

@@ -11,6 +11,7 @@ mod events;
 mod handshake;
 mod holding;
 mod lock_delay;
+mod locks;
 mod recorder;
 mod supervision;
 mod test_store;

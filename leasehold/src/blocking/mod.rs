@@ -1,18 +1,9 @@
 //! Leases for programs without an async runtime.
 //!
 //! ```
-//! use std::time::Duration;
-//! use leasehold::{Settings, Wait, blocking};
-//!
-//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = blocking::client("memory://blocking")?; // sqlite:///var/lib/myapp/leases.db
-//! let name = "reports/nightly".parse()?;
-//! let lease = client.acquire(&name, &Settings::new(), Wait::AtMost(Duration::from_secs(60)))?;
-//! for part in ["a", "b"] {
-//!     let permit = lease.permit(Duration::from_secs(2))?; // fails when the lease is over: stop then
-//!     println!("writing {part} under token {}", permit.token());
-//! }
-//! lease.release()?;
+//! # fn main() -> Result<(), leasehold::Error> {
+//! let client = leasehold::blocking::client("memory://blocking")?;
+//! client.lock("reports/nightly").run(|lease| println!("token {}", lease.token()))?;
 //! # Ok(())
 //! # }
 //! ```
@@ -39,6 +30,10 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
 
 use crate::OpenError;
+
+mod lock;
+
+pub use lock::Lock;
 
 /// A client of the store that `url` names, on the process-wide watchdog.
 ///

@@ -1,0 +1,72 @@
+//! `leasehold elect`: a run that campaigns again when it loses its lease.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use leasehold::{Lease, LeaseClient, Settings, Watchdog};
+use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
+
+use super::Wrapper;
+use super::outcome::Outcome;
+use super::report::Weight;
+use crate::args::{OnLost, RunArgs};
+use crate::config::Store;
+use crate::exit::{Exit, Failure};
+
+static IS_SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
+
+/// Notes a signal for the command. A leader that loses its lease while it shuts down must not start again. SIGHUP does
+/// not count, because daemons reload on it.
+pub(super) fn note(signal: i32) {
+    if matches!(signal, SIGINT | SIGQUIT | SIGTERM) {
+        IS_SHUTTING_DOWN.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Rejects the options of `run` that would allow two leaders, or none.
+pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
+    let options = [
+        ("--shared", args.mode.shared),
+        ("--limit", args.mode.limit.is_some()),
+        ("--once-per", args.mode.once_per.is_some()),
+        ("--on-lost warn", args.on_lost == OnLost::Warn),
+    ];
+    match options.iter().find(|(_, is_given)| args.is_election && *is_given) {
+        Some((option, _)) => {
+            Err(Failure::usage(format_args!("elect does not take {option}: use `leasehold run`")))
+        }
+        None => Ok(()),
+    }
+}
+
+impl Wrapper<'_> {
+    /// Runs the command once, or in an election once per term.
+    pub(super) async fn terms(
+        &self,
+        client: &LeaseClient,
+        mut lease: Lease,
+        watchdog: &Watchdog,
+        store: &Store,
+        settings: &Settings,
+    ) -> Result<Outcome, Failure> {
+        loop {
+            let result = self.hold(client, lease, watchdog, store).await;
+            let was_deposed = match &result {
+                // Processes that could not be killed must not run beside those of a new term.
+                Ok(outcome) => outcome.ending() == Exit::Lost.into() && !outcome.runs_on(),
+                // The lease ran short before the command started.
+                Err(failure) => failure.ending == Exit::Unavailable.into(),
+            };
+            if !self.args.is_election || !was_deposed || IS_SHUTTING_DOWN.load(Ordering::Relaxed) {
+                return result;
+            }
+            let name = &self.args.name;
+            let line = format_args!("no longer the leader of {name:?}; campaigning again");
+            self.reporter.say(Weight::Progress, "campaign", json!({ "lease": name.as_str() }), line);
+            let mut waited = Duration::ZERO;
+            lease = self.acquired(client, watchdog, settings, &mut waited).await?;
+            self.observers.flush().await;
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! `run --limit`, `--shared` and `--once-per`, and `elect`.
+
+#![cfg(feature = "sqlite")]
+
+use std::process::Stdio;
+
+use leasehold_testkit::Proc;
+use rustix::process::Signal;
+
+use crate::common::{Bench, finish_started};
+
+/// A job that reports its token in the file `$0`, and runs until the file `stop` exists.
+const HOLD: &str = "echo $LEASEHOLD_TOKEN >$0; until [ -e stop ]; do sleep 0.05; done";
+
+fn stop(bench: &Bench, holders: impl IntoIterator<Item = Proc>) {
+    std::fs::write(bench.path("stop"), "").expect("written");
+    for ran in holders.into_iter().map(finish_started) {
+        assert_eq!(ran.code, 0, "{ran:?}");
+    }
+}
+
+#[test]
+fn a_limit_admits_that_many_runs_and_rejects_another_limit() {
+    let bench = Bench::new();
+    let holders = ["a", "b"].map(|file| bench.start(&["-n", "--limit", "2", "j", "sh", "-c", HOLD, file]));
+    let _ = (bench.written("a"), bench.written("b"));
+    let third = bench.ran(&["run", "-n", "--limit", "2", "j", "true"]);
+    assert!(third.code == 75 && third.stderr.contains("at its limit of 2"), "{third:?}");
+    let other = bench.ran(&["run", "--limit", "3", "j", "true"]);
+    assert!(other.code == 78 && other.stderr.contains("a limit of 2, not 3"), "{other:?}");
+    stop(&bench, holders);
+    assert_eq!(bench.ran(&["run", "--limit", "3", "j", "true"]).code, 0);
+}
+
+#[test]
+fn shared_runs_overlap_and_exclude_an_exclusive_one() {
+    let bench = Bench::new();
+    let holders = ["a", "b"].map(|file| bench.start(&["-n", "--shared", "j", "sh", "-c", HOLD, file]));
+    let token = bench.written("a");
+    assert_eq!(bench.written("b"), token);
+    assert_eq!(bench.ran(&["check", "j", "--token", &token]).code, 0);
+    let writer = bench.ran(&["run", "-n", "-x", "j", "true"]);
+    assert!(writer.code == 75 && writer.stderr.contains("held by readers"), "{writer:?}");
+    stop(&bench, holders);
+    bench.assert_free("j");
+}
+
+#[test]
+fn a_period_is_retried_until_it_succeeds_and_then_skipped() {
+    let bench = Bench::new();
+    let run = |job| bench.ran(&["run", "--once-per", "36500d", "j", "-c", job]);
+    assert_eq!(run("exit 3").code, 3);
+    assert_eq!(run("echo ran").stdout, "ran\n");
+    let again = run("echo ran");
+    assert!(again.code == 0 && again.stdout.is_empty() && again.stderr.contains("skipped"), "{again:?}");
+}
+
+#[test]
+fn a_deposed_leader_starts_again_and_a_signal_ends_it() {
+    let bench = Bench::new();
+    let job = "f=first; [ -e first ] && f=second; echo $LEASEHOLD_TOKEN >$f; exec sleep 60";
+    let mut command = bench.program();
+    command.args(["elect", "--ttl", "3s", "j", "-c", job]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let leader = Proc::spawn(&mut command).expect("it starts");
+    let term = |file| bench.written(file).parse::<u64>().expect("a token");
+    let first = term("first");
+    bench.force_release("j");
+    assert!(term("second") > first);
+    leader.signal(Signal::TERM);
+    let ran = finish_started(leader);
+    assert!(ran.code == 143 && ran.stderr.contains("campaigning again"), "{ran:?}");
+    bench.assert_free("j");
+    assert_eq!(bench.ran(&["elect", "j", "-c", "exit 4"]).code, 4);
+}
+
+#[test]
+fn contradictory_modes_are_usage_errors() {
+    let bench = Bench::new();
+    let lines = [
+        "run --limit 0",
+        "run --once-per 0",
+        "run --shared -x",
+        "run --shared --limit 2",
+        "run --once-per 1h --limit 2",
+        "elect --shared",
+        "elect --on-lost warn",
+    ];
+    for line in lines {
+        let words: Vec<&str> = line.split(' ').chain(["j", "true"]).collect();
+        assert_eq!(bench.ran(&words).code, 64, "{line}");
+    }
+}

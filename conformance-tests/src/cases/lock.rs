@@ -1,0 +1,151 @@
+//! One-call locks, leader election, sets of names and periodic jobs.
+
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use leasehold_core::{Error, Lease, LeaseName, Lock, Token};
+use tokio::task::JoinHandle;
+
+use super::SOON;
+use crate::case::{check, in_time, take};
+use crate::{Bench, Failed, Fate, Node, Op};
+
+/// No case crosses the boundary of such a period.
+const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
+/// A lock whose lease outlives the case.
+pub(super) fn lock(node: &Node, name: &LeaseName) -> Lock {
+    node.client.lock(name).ttl(node.long_ttl())
+}
+
+/// The output of a task that must end soon.
+pub(super) async fn joined<T>(bench: &Bench, what: &str, task: JoinHandle<T>) -> Result<T, Failed> {
+    bench.until_true(what, SOON * 2, || task.is_finished()).await?;
+    Ok(task.await?)
+}
+
+/// `run` costs one acquire and one release, also when the work fails. A lock that is taken is an error for a try.
+pub(crate) async fn run_releases_whatever_the_work_returns(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let (own, rival) = (lock(&a, &name).label("first"), lock(&b, &name));
+    let work = async move |lease: &Lease| Err::<(), _>((rival.try_acquire().await, lease.cancelled()));
+    let output = tokio::spawn(async move { own.run(work).await }).await??;
+    let (refused, cancelled) = take!(output, Err(inside) => inside, "the work's error was lost");
+    let seen = take!(refused, Err(Error::Held { seen, .. }) => seen, "a try beside the holder");
+    check!(
+        seen.holder.is_some_and(|holder| holder.info.label() == "first"),
+        "the holder's label is not shown"
+    );
+    check!(cancelled.is_cancelled(), "tasks of the work were not cancelled");
+    check!(b.is_free(&name).await?.is_some(), "the name is still taken after the run");
+    let calls = (a.store.count(Op::Acquire), a.store.count(Op::Release));
+    check!(calls == (1, 1), "{calls:?} acquires and releases");
+    Ok(())
+}
+
+/// Records whether the lease was still valid when the work was dropped.
+struct Stopped<'a>(&'a Lease, Arc<Mutex<Option<bool>>>);
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        if let Ok(mut was_valid) = self.1.lock() {
+            *was_valid = Some(self.0.check().is_ok());
+        }
+    }
+}
+
+/// A leader that cannot renew stops before its lease ends, and leads again with a larger token. An observer sees it.
+pub(crate) async fn deposed_leader_stops_early_and_campaigns_again(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let observer = b.client.election(&name);
+    let mut leaders = observer.observe();
+    let first = leaders.next().await.transpose()?;
+    check!(matches!(first, Some(None)), "a leader before any campaign: {first:?}");
+    let observed = tokio::spawn(async move { leaders.next().await });
+
+    let (election, stopped) =
+        (a.client.election(&name).ttl(a.ttl()).label("a"), Arc::new(Mutex::new(None::<bool>)));
+    let was_valid = Arc::clone(&stopped);
+    let lead = async move |lease: &Lease| -> Token {
+        if stopped.lock().is_ok_and(|stopped| stopped.is_none()) {
+            let _stopped = Stopped(lease, stopped);
+            pending::<()>().await;
+        }
+        lease.token()
+    };
+    let leading = tokio::spawn(async move { election.run(lead).await });
+    let seen = joined(&bench, "the leader is observed", observed).await?;
+    let leader = take!(seen, Some(Ok(Some(leader))) => leader, "observed");
+    check!(leader.info.label() == "a", "observed {leader:?}");
+
+    a.store.set(Op::Renew, Fate::Refuse);
+    bench.until_true("the second term", a.ttl() + SOON * 2, || leading.is_finished()).await?;
+    let second = take!(leading.await?, Ok(token) => token, "the leader did not campaign again");
+    check!(second > leader.token, "the second term has token {second}");
+    in_time!(*was_valid.lock()? == Some(true), "the work was stopped only after the lease had ended");
+    check!(observer.leader().await?.is_none(), "the leader did not resign");
+    Ok(())
+}
+
+/// A refused set leaves no name taken, and names are taken in sorted order whatever the caller's is.
+pub(crate) async fn several_names_are_all_or_nothing(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let (first, second) = (bench.name(), bench.name());
+    let held = lock(&b, &second).acquire().await?;
+    let refused = a.client.lock_all([&first, &second]).ttl(a.long_ttl()).try_acquire().await;
+    check!(matches!(&refused, Err(Error::Held { name, .. }) if *name == second), "{refused:?}");
+    check!(b.is_free(&first).await?.is_some(), "a refused set kept a name");
+    held.release().await?;
+
+    let held = lock(&b, &first).acquire().await?;
+    let (both, asked) = (a.client.lock_all([&second, &first]).ttl(a.long_ttl()), a.store.log().len());
+    let waiting = tokio::spawn(async move { both.run(async |leases| leases.iter().count()).await });
+    let waits = || a.store.log()[asked..].iter().any(|call| call.name == first);
+    bench.until_true("the wait for the first name", SOON, waits).await?;
+    check!(b.is_free(&second).await?.is_some(), "the names are taken in an order that can deadlock");
+    held.release().await?;
+    let count = joined(&bench, "both names", waiting).await??;
+    check!(count == 2, "{count} leases");
+    for name in [&first, &second] {
+        check!(b.is_free(name).await?.is_some(), "{name} is still taken after the run");
+    }
+    Ok(())
+}
+
+/// A failed run is retried. A host that waited for the lock during a successful run skips the job.
+pub(crate) async fn period_is_completed_once(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let job = lock(&a, &name).once_per(CENTURY);
+    let failed = job.run(async |_| Err::<(), _>(Failed::new("on purpose"))).await;
+    check!(failed.is_err(), "the work's error was lost");
+
+    let late = lock(&b, &name).once_per(CENTURY);
+    let retry = async |_: &Lease| {
+        let late = tokio::spawn(async move { late.run(async |_| Ok::<_, Error>(())).await });
+        bench.until_true("the other host waits", SOON, || b.store.count(Op::Acquire) > 0).await?;
+        Ok::<_, Failed>(late)
+    };
+    let late = take!(job.run(retry).await?, Some(late) => late, "a failed run completed the period");
+    check!(joined(&bench, "the other host", late).await??.is_none(), "the job ran twice in one period");
+    Ok(())
+}
+
+/// A host that is still in an earlier period skips the job, and the next period runs it again.
+pub(crate) async fn skewed_clock_repeats_no_period(bench: Bench) -> Result<(), Failed> {
+    const PERIOD: Duration = Duration::from_millis(20);
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let work = async |_: &Lease| Ok::<_, Error>(());
+    let slow = lock(&b, &name).once_per(PERIOD);
+    for _ in 0..2 {
+        bench.pass(PERIOD).await;
+        check!(lock(&a, &name).once_per(PERIOD).run(work).await?.is_some(), "a new period was skipped");
+        check!(slow.run(work).await?.is_none(), "an earlier period ran after a later one");
+    }
+    Ok(())
+}

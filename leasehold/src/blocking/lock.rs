@@ -1,0 +1,80 @@
+//! The blocking form of [`crate::Lock`].
+
+use std::time::Duration;
+
+use leasehold_core::{Error, Settings};
+
+use super::{Lease, LeaseClient};
+
+/// A lock that is not acquired yet. It has the options of [`leasehold::Lock`](crate::Lock).
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked until `run` or `acquire` is called"]
+pub struct Lock {
+    lock: crate::Lock,
+    client: LeaseClient,
+}
+
+impl LeaseClient {
+    /// An exclusive lock on `name`.
+    pub fn lock(&self, name: impl AsRef<str>) -> Lock {
+        Lock { lock: self.client.lock(name), client: self.clone() }
+    }
+}
+
+macro_rules! options {
+    ($($name:ident($($argument:ident: $type:ty)?);)+) => {$(
+        #[doc = concat!("See [`leasehold::Lock::", stringify!($name), "`](crate::Lock::", stringify!($name), ").")]
+        pub fn $name(self $(, $argument: $type)?) -> Self {
+            Lock { lock: self.lock.$name($($argument)?), ..self }
+        }
+    )+};
+}
+
+impl Lock {
+    options! {
+        ttl(ttl: Duration);
+        max_hold(max_hold: Duration);
+        wait(wait: Duration);
+        label(label: impl Into<String>);
+        settings(settings: Settings);
+        shared();
+        limit(limit: u32);
+    }
+
+    /// Waits for the lock, runs `work`, and releases the lock.
+    ///
+    /// A thread cannot be stopped from outside, so long work should call [`check`](crate::Lease::check) between its steps.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`], and [`Error::Lost`] if the lease ended before the work did.
+    pub fn run<T>(&self, work: impl FnOnce(&Lease) -> T) -> Result<T, Error> {
+        let lease = self.acquire()?;
+        let output = work(&lease);
+        lease.io.block_on(lease.lease.complete())?;
+        Ok(output)
+    }
+
+    /// As [`Lock::run`], without waiting.
+    ///
+    /// # Errors
+    /// As [`Lock::run`]; [`Error::Held`] if the lock is taken.
+    pub fn try_run<T>(&self, work: impl FnOnce(&Lease) -> T) -> Result<T, Error> {
+        self.clone().wait(Duration::ZERO).run(work)
+    }
+
+    /// Waits for the lock and returns its guard.
+    ///
+    /// # Errors
+    /// As [`leasehold::Lock::acquire`](crate::Lock::acquire).
+    pub fn acquire(&self) -> Result<Lease, Error> {
+        self.client.io.block_on(self.lock.acquire()).map(|lease| self.client.guard(lease))
+    }
+
+    /// As [`Lock::acquire`], without waiting.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`]; [`Error::Held`] if the lock is taken.
+    pub fn try_acquire(&self) -> Result<Lease, Error> {
+        self.clone().wait(Duration::ZERO).acquire()
+    }
+}

@@ -1,0 +1,179 @@
+//! The error type of locks and elections. The crate's other errors convert into it.
+
+use std::time::Duration;
+
+use super::Lock;
+use crate::{
+    AcquireError, BackendError, Contention, HolderInfoError, LeaseName, LeaseOver, NameError, RenewError,
+    RevokeError, RunError, SettingsError, Stale, StepError, TokenError, WatchdogError,
+};
+
+/// Any error of leasehold. `?` converts the more specific errors into it.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The lock is taken, and the wait is over.
+    #[error("{name:?} is {}{}: nothing was acquired", .seen.describe(), after(.waited))]
+    #[non_exhaustive]
+    Held {
+        /// The name.
+        name: LeaseName,
+        /// How long the call waited; zero if it did not.
+        waited: Duration,
+        /// The holder that was seen last.
+        seen: Box<Contention>,
+    },
+    /// The lease ended before the work did.
+    #[error(transparent)]
+    Lost(#[from] LeaseOver),
+    /// The store did not answer, or refused the request.
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    /// The name is invalid.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// The label or metadata is invalid.
+    #[error(transparent)]
+    Holder(#[from] HolderInfoError),
+    /// The settings contradict each other.
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    /// The lock's options are invalid.
+    #[error(transparent)]
+    Invalid(#[from] InvalidLock),
+    /// Permits of the semaphore are taken under another limit.
+    #[error(
+        "the semaphore {name:?} is in use with a limit of {in_use}, not {requested}: nothing was acquired. Use the same limit everywhere; it can change once all permits are released"
+    )]
+    #[non_exhaustive]
+    LimitMismatch {
+        /// The semaphore's name.
+        name: LeaseName,
+        /// The limit that this client asked for.
+        requested: u32,
+        /// The limit of the current holders.
+        in_use: u32,
+    },
+    /// The last run of a periodic job is recorded far in the future.
+    #[error(
+        "the last run of {name:?} is recorded {} s ahead of this host's clock: nothing was started. Correct this host's clock; if the recording host's clock was wrong, use a new name",
+        .ahead.as_secs()
+    )]
+    #[non_exhaustive]
+    ClockSkew {
+        /// The job's name.
+        name: LeaseName,
+        /// How far the record is ahead.
+        ahead: Duration,
+    },
+    /// The acquisition failed for another reason.
+    #[error(transparent)]
+    Acquire(AcquireError),
+    /// An error of another call, such as connecting. It can be downcast to its own type.
+    #[error(transparent)]
+    Other(Box<dyn std::error::Error + Send + Sync>),
+}
+
+crate::debug_as_display!(Error);
+
+/// Invalid options of a lock. Nothing was sent to the store.
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidLock {
+    /// The limit is zero, or above [`Lock::LIMIT_MAX`].
+    #[error("a semaphore needs a limit from 1 to {}, not {limit}", Lock::LIMIT_MAX)]
+    Limit {
+        /// The limit that was given.
+        limit: u32,
+    },
+    /// Both `shared` and `limit` were given.
+    #[error("a lock cannot be shared and have a limit: choose one")]
+    SharedWithLimit,
+    /// The set of names is empty.
+    #[error("no names were given: lock at least one")]
+    NoNames,
+    /// The set of names has a duplicate.
+    #[error("{name:?} is given twice: list each name once")]
+    DuplicateName {
+        /// The repeated name.
+        name: LeaseName,
+    },
+    /// The name leaves no room for the records that are derived from it.
+    #[error("this kind of lock needs a name of at most {max} bytes, and this one has {bytes}: shorten it")]
+    NameTooLong {
+        /// The name's length.
+        bytes: usize,
+        /// The longest name.
+        max: usize,
+    },
+    /// The period is shorter than a millisecond.
+    #[error("a period must be at least 1 ms")]
+    ZeroPeriod,
+    /// A periodic job was combined with `shared` or `limit`.
+    #[error("a job that runs once per period needs an exclusive lock: remove `shared` or `limit`")]
+    PeriodNotExclusive,
+}
+
+crate::debug_as_display!(InvalidLock);
+
+fn after(waited: &Duration) -> String {
+    if waited.is_zero() { String::new() } else { format!(" after waiting for {waited:.1?}") }
+}
+
+impl Error {
+    /// Whether the lock was taken, as opposed to a failure.
+    pub fn is_held(&self) -> bool {
+        matches!(self, Error::Held { .. })
+    }
+}
+
+impl Contention {
+    /// Completes the sentence "the name is …".
+    pub(crate) fn describe(&self) -> String {
+        match self.holder.as_ref().map(|holder| holder.info.label()) {
+            _ if self.is_own => "held by this client itself (locks are not reentrant)".to_owned(),
+            None | Some("") => "still taken".to_owned(),
+            Some(label) => format!("held by {label}"),
+        }
+    }
+}
+
+impl From<AcquireError> for Error {
+    fn from(error: AcquireError) -> Self {
+        match error {
+            AcquireError::Settings(error) => Error::Settings(error),
+            AcquireError::Backend(error) => Error::Backend(error),
+            AcquireError::TimedOut { name, waited, seen } => Error::Held { name, waited, seen },
+            error => Error::Acquire(error),
+        }
+    }
+}
+
+/// Drops the output of work that ended late.
+impl<T> From<RunError<T>> for Error {
+    fn from(error: RunError<T>) -> Self {
+        Error::Lost(error.over().clone())
+    }
+}
+
+impl From<RenewError> for Error {
+    fn from(error: RenewError) -> Self {
+        match error {
+            RenewError::Over(over) => Error::Lost(over),
+            RenewError::Backend(error) => Error::Backend(error),
+            RenewError::Settings(error) => Error::Settings(error),
+        }
+    }
+}
+
+macro_rules! other_errors {
+    ($($error:ty),+) => {$(
+        impl From<$error> for Error {
+            fn from(error: $error) -> Self {
+                Error::Other(Box::new(error))
+            }
+        }
+    )+};
+}
+
+other_errors!(RevokeError, Stale, StepError, TokenError, WatchdogError);

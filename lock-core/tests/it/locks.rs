@@ -1,0 +1,272 @@
+//! Locks built on leases: bad input, store calls, lost replies and skewed clocks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use leasehold_core::testing::{Call, TestStore, Trouble};
+use leasehold_core::{
+    Clock, Error, ForceRelease, InvalidLock, Lease, LeaseClient, LeaseName, Settings, Token, Wait,
+};
+
+use crate::support::name;
+
+const S: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3600);
+
+async fn taken(client: &LeaseClient) -> Vec<String> {
+    client.taken("").await.expect("a list").iter().map(|seen| seen.name.to_string()).collect()
+}
+
+async fn succeed(_: &Lease) -> Result<(), Error> {
+    Ok(())
+}
+
+#[tokio::test]
+async fn bad_input_is_rejected_before_any_acquire() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let (client, lock) = (store.client(), store.client().lock("n"));
+    store.on(Call::Acquire, 1, Trouble::RequestLost);
+    let invalid = |error: Option<Error>| match error {
+        Some(Error::Invalid(invalid)) => invalid,
+        other => panic!("{other:?}"),
+    };
+    for limit in [0, 1_001] {
+        assert_eq!(invalid(lock.clone().limit(limit).acquire().await.err()), InvalidLock::Limit { limit });
+    }
+    assert_eq!(invalid(lock.clone().limit(2).shared().acquire().await.err()), InvalidLock::SharedWithLimit);
+    assert_eq!(invalid(client.lock_all([""; 0]).acquire().await.err()), InvalidLock::NoNames);
+    let twice = client.lock_all(["a", "b", "a"]).acquire().await;
+    assert_eq!(invalid(twice.err()), InvalidLock::DuplicateName { name: name("a") });
+    assert_eq!(
+        invalid(lock.clone().once_per(Duration::ZERO).run(succeed).await.err()),
+        InvalidLock::ZeroPeriod
+    );
+    let shared = lock.clone().shared().once_per(HOUR).run(succeed).await;
+    assert_eq!(invalid(shared.err()), InvalidLock::PeriodNotExclusive);
+    let long = client.lock("n".repeat(481)).shared().acquire().await;
+    assert_eq!(invalid(long.err()), InvalidLock::NameTooLong { bytes: 481, max: 480 });
+    assert!(matches!(client.lock("").acquire().await, Err(Error::Name(_))));
+    assert!(matches!(lock.clone().label("a\nb").acquire().await, Err(Error::Holder(_))));
+    assert!(matches!(lock.clone().limit(2).ttl(Duration::ZERO).acquire().await, Err(Error::Settings(_))));
+    assert!(
+        matches!(lock.try_acquire().await, Err(Error::Backend(_))),
+        "an earlier call met the planned fault"
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_nested_lock_says_that_this_client_holds_it() -> Result<(), Error> {
+    let store = TestStore::on_tokio_clock();
+    let lock = store.client().lock("n");
+    let _held = lock.acquire().await?;
+    let waited = store.client().acquire(&name("n"), &Settings::new(), Wait::AtMost(S / 100)).await;
+    for error in [lock.try_acquire().await.unwrap_err().to_string(), waited.unwrap_err().to_string()] {
+        assert!(error.contains("held by this client itself"), "{error}");
+    }
+    let rival = store.rival()?.lock("n").try_acquire().await.unwrap_err().to_string();
+    assert!(rival.contains("held by it-") && rival.contains('@'), "the default label: {rival}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn dropping_the_guard_cancels_its_token() -> Result<(), Error> {
+    let lease = TestStore::new()?.client().lock("n").acquire().await?;
+    let cancelled = lease.cancelled();
+    drop(lease);
+    assert!(cancelled.is_cancelled());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_run_reports_a_lease_that_the_store_lost() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    store.on(Call::Release, 1, Trouble::LeaseLost);
+    assert!(matches!(store.client().lock("n").run(async |_| ()).await, Err(Error::Lost(_))));
+    store.on(Call::Renew, 1, Trouble::LeaseLost);
+    let set = store.client().lock_all(["a", "b"]);
+    let (ran, ()) = tokio::join!(set.run(async |_| std::future::pending::<()>().await), store.pass(S * 20));
+    assert!(matches!(ran, Err(Error::Lost(_))), "{ran:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn readers_survive_a_lost_request_or_reply_at_every_call() -> Result<(), Error> {
+    for (call, nth) in
+        [Call::Acquire, Call::Release].into_iter().flat_map(|call| (1..=4).map(move |n| (call, n)))
+    {
+        for trouble in [Trouble::RequestLost, Trouble::ReplyLost] {
+            let store = TestStore::new()?;
+            let (reader, writer) = (store.client().lock("n").shared(), store.rival()?.lock("n"));
+            store.on(call, nth, trouble);
+            let both = async { Ok::<_, Error>([reader.acquire().await?, reader.acquire().await?]) };
+            let (readers, ()) = tokio::join!(both, store.pass(S * 40));
+            for reader in readers? {
+                reader.check()?;
+                assert!(writer.try_acquire().await.is_err_and(|e| e.is_held()), "{call:?} {nth} {trouble:?}");
+                let _ = reader.release().await;
+                store.pass(S * 5).await;
+            }
+            assert_eq!(taken(&store.client()).await, [""; 0], "{call:?} {nth} {trouble:?}");
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_forced_release_reaches_every_reader_and_spares_the_next_group() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let (client, reader) = (store.client(), store.client().lock("n").shared());
+    let old = [reader.acquire().await?, reader.acquire().await?];
+    let forced = ForceRelease::new(name("n"), old[0].token(), "operator", "test", store.clock().now());
+    client.backend().facets().admin.expect("admin").force_release(&forced).await?;
+    let new = reader.acquire().await?;
+    assert!(new.token() > old[0].token());
+    store.pass(S * 15).await;
+    for reader in old {
+        assert!(reader.complete().await.is_err());
+    }
+    store.pass(S * 60).await;
+    new.complete().await?;
+    assert_eq!(taken(&client).await, [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_shutdown_waits_for_a_dropped_reader() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.rival()?;
+    drop(client.lock("n").shared().acquire().await?);
+    assert_eq!(client.shutdown(S).await, 0);
+    assert_eq!(taken(&store.client()).await, [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn clock_skew_at_a_boundary_repeats_no_period() -> Result<(), Error> {
+    const NOON: u64 = 1_790_000_000 / 3600 * 3600;
+    let store = TestStore::new()?;
+    let run_at = async |unix_s: u64| {
+        store.clock().set_unix_micros(unix_s * 1_000_000);
+        store.client().lock("n").once_per(HOUR).run(succeed).await.map(|ran| ran.is_some())
+    };
+    assert!(run_at(NOON).await?, "the fastest host");
+    assert!(!run_at(NOON - 5).await?, "a slow host before its own boundary");
+    assert!(!run_at(NOON).await?, "the slow host at its boundary");
+    assert!(!run_at(NOON + 3599).await?);
+    assert!(run_at(NOON + 3600).await?);
+    assert!(matches!(run_at(NOON - 5).await, Err(Error::ClockSkew { .. })));
+    Ok(())
+}
+
+#[test]
+fn tokens_names_and_settings_are_serialized() {
+    use serde_json::{from_str, to_string};
+    assert_eq!(to_string(&Token::LAST).unwrap(), r#""9223372036854775807""#);
+    assert_eq!(from_str::<Token>(r#""7""#).unwrap(), from_str::<Token>("7").unwrap());
+    assert!(from_str::<Token>("0").is_err() && from_str::<Token>("-1").is_err());
+    assert_eq!(from_str::<LeaseName>(&to_string(&name("a/b")).unwrap()).unwrap(), name("a/b"));
+    assert!(from_str::<LeaseName>(r#""""#).is_err());
+    let settings = to_string(&Settings::new().ttl(S * 10).max_hold(HOUR)).unwrap();
+    for text in [&settings, r#"{"ttl_ms": 10000, "max_hold_ms": 3600000}"#] {
+        assert_eq!(to_string(&from_str::<Settings>(text).unwrap()).unwrap(), settings);
+    }
+    assert!(from_str::<Settings>(r#"{"ttl": 10}"#).unwrap_err().to_string().contains("ttl_ms"));
+    assert!(from_str::<Settings>(r#"{"ttl_ms": 0}"#).is_err());
+}
+
+mod counted {
+    use leasehold_core::{
+        AcquireRequest, Attempt, BackendError, Facets, Fenced, FencedStore, FencedValue, Inspection,
+        LeaseBackend, MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
+        Watchdog, async_trait,
+    };
+
+    use super::*;
+
+    /// Counts every call, including those for fenced values.
+    #[derive(Debug)]
+    struct Counted(MemoryBackend, AtomicUsize);
+
+    impl Counted {
+        fn call(&self) -> &MemoryBackend {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            &self.0
+        }
+    }
+
+    #[async_trait]
+    impl LeaseBackend for Counted {
+        fn profile(&self) -> &Profile {
+            self.0.profile()
+        }
+        async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+            self.call().acquire(request).await
+        }
+        async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+            self.call().renew(renewals).await
+        }
+        async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+            self.call().release(request).await
+        }
+        async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+            self.call().inspect(name).await
+        }
+        async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+            self.call().waiter(request).await
+        }
+        fn facets(&self) -> Facets<'_> {
+            let mut facets = Facets::default();
+            facets.fenced = Some(self);
+            facets
+        }
+        async fn close(&self) {}
+    }
+
+    #[async_trait]
+    impl FencedStore for Counted {
+        async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+            self.call().advance(name, token).await
+        }
+        async fn put(
+            &self,
+            name: &LeaseName,
+            key: &str,
+            value: &[u8],
+            token: Token,
+        ) -> Result<Fenced, BackendError> {
+            self.call().put(name, key, value, token).await
+        }
+        async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+            self.call().get(name, key).await
+        }
+        async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+            self.call().list(name, prefix).await
+        }
+        async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+            self.call().purge(name, token).await
+        }
+    }
+
+    #[tokio::test]
+    async fn uncontended_locks_cost_a_fixed_number_of_store_calls() -> Result<(), Error> {
+        let watchdog = Watchdog::start()?;
+        let store = Arc::new(Counted(MemoryBackend::new(watchdog.context()), AtomicUsize::new(0)));
+        let client = LeaseClient::with_backend(Arc::<Counted>::clone(&store), &watchdog);
+        let costs = [
+            (client.lock("plain"), 2),
+            (client.lock("few").limit(2), 4),
+            (client.lock("many").limit(1_000), 4),
+            (client.lock("read").shared(), 8),
+        ];
+        for (lock, calls) in costs {
+            // A semaphore's first use records its limit.
+            lock.run(async |_| ()).await?;
+            store.1.store(0, Ordering::Relaxed);
+            lock.run(async |_| ()).await?;
+            assert_eq!(store.1.load(Ordering::Relaxed), calls, "{lock:?}");
+        }
+        Ok(())
+    }
+}
