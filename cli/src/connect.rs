@@ -150,9 +150,7 @@ fn made(
 ) -> Result<LeaseClient, Failure> {
     match connected {
         Ok(backend) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout)),
-        Err(ConnectError::Backend(e)) => {
-            Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url)))
-        }
+        Err(ConnectError::Backend(e)) => Err(Failure::of_store(&e, format_args!("{}: {e}", store.url))),
         Err(e) => Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url))),
     }
 }

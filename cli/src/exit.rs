@@ -180,11 +180,17 @@ impl From<Exit> for Ending {
 pub(crate) struct Failure {
     pub(crate) ending: Ending,
     pub(crate) message: String,
+    /// The server is up and has no free connection, so waiting helps.
+    pub(crate) is_connection_limit: bool,
 }
 
 impl Failure {
     pub(crate) fn new(ending: impl Into<Ending>, message: impl fmt::Display) -> Self {
-        Failure { ending: ending.into(), message: message.to_string() }
+        Failure { ending: ending.into(), message: message.to_string(), is_connection_limit: false }
+    }
+
+    pub(crate) fn of_store(error: &leasehold::BackendError, message: impl fmt::Display) -> Self {
+        Failure { is_connection_limit: error.is_connection_limit(), ..Self::new(of_kind(error.kind()), message) }
     }
 
     pub(crate) fn usage(message: impl fmt::Display) -> Self {

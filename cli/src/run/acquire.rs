@@ -14,7 +14,7 @@ use crate::args::RunArgs;
 use crate::config::Store;
 use crate::connect::Patience;
 use crate::duration::show;
-use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure};
 
 /// How often a run that waits lets go of a grant whose answer came so late that too little of it is left. A store that
 /// is always that slow is told.
@@ -280,7 +280,7 @@ impl Wrapper<'_> {
             }
             e @ (Error::Settings(_) | Error::Invalid(_)) => Failure::usage(e),
             e @ (Error::LimitMismatch { .. } | Error::ClockSkew { .. }) => Failure::config(e),
-            Error::Backend(e) => Failure::new(of_kind(e.kind()), e),
+            Error::Backend(e) => Failure::of_store(&e, &e),
             Error::Acquire(AcquireError::GrantedTooLate { name, took, ttl, .. }) => Failure::new(
                 Exit::Unavailable,
                 format_args!(

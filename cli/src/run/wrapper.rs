@@ -25,9 +25,7 @@ use crate::exit::{Ending, Exit, Failure};
 
 /// How long the end waits for clean-ups under way.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
-/// How a store's error says that it refuses this host another connection.
-const CONNECTION_LIMIT: &str = "the server's connection limit for this host is reached";
-/// The pauses between two tries while it does.
+/// The backoff while the server refuses this host another connection.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
@@ -161,7 +159,7 @@ impl Wrapper<'_> {
             let result = step(*waited).await;
             let left = self.wait().saturating_sub(before + began.elapsed());
             let failure = match result {
-                Err(failure) if failure.message.contains(CONNECTION_LIMIT) && !left.is_zero() => failure,
+                Err(failure) if failure.is_connection_limit && !left.is_zero() => failure,
                 result => return result,
             };
             if backoff == BACKOFF_MIN {
