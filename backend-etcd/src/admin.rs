@@ -10,14 +10,14 @@ use leasehold_core::{
 };
 
 use crate::backend::EtcdBackend;
-use crate::chunk::{KEYS_MAX, grant};
 use crate::core::{ASIDE_TTL_S, Found, Store, TRIES_MAX, found};
 use crate::error::{Does, busy};
 use crate::keys::end_of;
-use crate::look::shown;
-use crate::record::{Meta, Note};
-use crate::release::{Ended, not_ours};
-use crate::tokens::{Ahead, raised};
+use crate::lease::chunk::{KEYS_MAX, grant};
+use crate::lease::look::shown;
+use crate::lease::record::{Meta, Note};
+use crate::lease::release::{Ended, not_ours};
+use crate::lease::tokens::{Ahead, raised};
 
 /// Keys in one read of a list.
 const KEYS_AT_ONCE: i64 = 500;

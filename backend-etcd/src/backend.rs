@@ -9,9 +9,9 @@ use leasehold_core::{
     WaitMode, Waiter, async_trait,
 };
 
-use crate::chunk::revoke;
 use crate::core::Store;
-use crate::waiter::EtcdWaiter;
+use crate::lease::chunk::revoke;
+use crate::wait::waiter::EtcdWaiter;
 use crate::{EtcdConfig, SCHEME};
 
 /// Leases on an etcd cluster. Clones share its connection.

@@ -1,12 +1,15 @@
 //! What a connection needs to know: where, as whom, and how careful to be.
 
+mod env;
+mod foreign;
+
 use std::fmt;
 use std::time::Duration;
 
 use leasehold_backend_common::net::Schemes;
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
 
-use crate::{SCHEME, env, foreign};
+use crate::SCHEME;
 
 /// How to reach the servers. Made by [`EtcdConfig::new`] or [`EtcdConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]

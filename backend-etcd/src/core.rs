@@ -20,14 +20,14 @@ use leasehold_core::{
 };
 
 use crate::EtcdConfig;
-use crate::chunk::{Pool, grant};
+use crate::conn::link::Link;
 use crate::error::{Does, exhausted, is_alarm};
 use crate::keys::Keys;
-use crate::link::Link;
-use crate::places::Places;
-use crate::record::{KeyRecord, Note, corrupt};
-use crate::table::{Table, sweep};
-use crate::tokens::{Tokens, guard};
+use crate::lease::chunk::{Pool, grant};
+use crate::lease::record::{KeyRecord, Note, corrupt};
+use crate::lease::table::{Table, sweep};
+use crate::lease::tokens::{Tokens, guard};
+use crate::wait::places::Places;
 
 /// How long notes and tombstones live: longer than anything is under way.
 pub(crate) const ASIDE_TTL_S: u64 = 120;

@@ -8,8 +8,8 @@ use etcd_client::{AlarmAction, AlarmMember, AlarmResponse, AlarmType, MemberList
 use leasehold_core::{BackendError, Diagnosis, ErrorKind, Examine, Finding, Severity, async_trait};
 
 use crate::backend::EtcdBackend;
+use crate::conn::link::Headed;
 use crate::error::{Does, Failure};
-use crate::link::Headed;
 
 const OP: &str = "examine";
 
@@ -68,7 +68,7 @@ impl Examine for EtcdBackend {
             async move { client.member_list().await }
         });
         // A gRPC proxy lists itself instead of the members.
-        if let Some(answer) = told(members.await)?.filter(|answer| !crate::proxy::is_author(answer)) {
+        if let Some(answer) = told(members.await)?.filter(|answer| !crate::conn::proxy::is_author(answer)) {
             found
                 .extend(members_found(answer.members().iter().filter(|member| !member.is_learner()).count()));
         }

@@ -36,7 +36,7 @@ use crate::backend::EtcdBackend;
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, busy};
 use crate::keys::{Keys, end_of};
-use crate::record::{corrupt, digits, undigits};
+use crate::lease::record::{corrupt, digits, undigits};
 
 /// Keys in one read of a list. The longest has 2,312 bytes, and the gRPC client accepts messages of 4 MiB.
 const KEYS_AT_ONCE: i64 = 1_000;

@@ -2,7 +2,7 @@
 
 use leasehold_core::{HolderInfo, OwnerId, Token};
 
-use crate::record::{KeyRecord, Meta, Note, digits, undigits};
+use crate::lease::record::{KeyRecord, Meta, Note, digits, undigits};
 
 const OWNER: [u8; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 const HELD: &str = "leasehold-etcd lease 1\n000102030405060708090a0b0c0d0e0f\n3\n1790000000654321\n30\n1790000000654\n{\"label\":\"web-1\",\"meta\":{\"job\":\"nightly\"}}\n";

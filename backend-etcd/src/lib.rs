@@ -2,41 +2,21 @@
 //!
 #![doc = include_str!("../docs.md")]
 
-mod acquire;
 mod admin;
-mod adopt;
 mod backend;
-mod batch;
-mod chunk;
-mod combine;
 mod config;
+mod conn;
 mod core;
-mod date;
-mod env;
 mod error;
 pub mod examine;
 mod fence;
-mod foreign;
 #[cfg(test)]
 mod golden;
-mod janitor;
 mod keys;
-mod line;
-mod link;
-mod look;
-mod members;
+mod lease;
 mod movable;
-mod places;
-mod proxy;
-mod record;
-mod release;
-mod renew;
 mod rights;
-mod runtimes;
-mod table;
-mod tokens;
-mod version;
-mod waiter;
+mod wait;
 
 pub use backend::EtcdBackend;
 pub use config::{Endpoint, EtcdConfig};

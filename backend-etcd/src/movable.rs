@@ -11,8 +11,8 @@ use leasehold_core::{BackendError, Page, async_trait};
 
 use crate::backend::EtcdBackend;
 use crate::keys::end_of;
-use crate::record::corrupt;
-use crate::tokens::Ahead;
+use crate::lease::record::corrupt;
+use crate::lease::tokens::Ahead;
 
 #[async_trait]
 impl Movable for EtcdBackend {

@@ -15,10 +15,10 @@ use leasehold_core::{
 };
 
 use crate::backend::PostgresBackend;
-use crate::calls::{keep_micros, raised};
+use crate::conn::session::{Purpose, Session};
 use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
-use crate::record::{Look, get};
-use crate::session::{Purpose, Session};
+use crate::lease::calls::{keep_micros, raised};
+use crate::lease::record::{Look, get};
 use crate::statements::{Literal, in_schema};
 
 /// Longest text that is kept of who forced a release, and of why.
@@ -128,7 +128,7 @@ impl LeaseAdmin for PostgresBackend {
     }
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        crate::upkeep::collect_all(&self.store).await
+        crate::lease::upkeep::collect_all(&self.store).await
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {

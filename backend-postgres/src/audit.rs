@@ -3,10 +3,10 @@
 use leasehold_core::{AUDIT_RECORDS_MAX, AuditLog, BackendError, ErrorKind, LeaseName, async_trait};
 
 use crate::backend::PostgresBackend;
+use crate::conn::session::Purpose;
 use crate::error::{Does, ERRORS};
-use crate::record::get;
+use crate::lease::record::get;
 use crate::schema;
-use crate::session::Purpose;
 
 impl PostgresBackend {
     /// Whether this role may write the table; none if it is missing.

@@ -11,7 +11,7 @@ use leasehold_core::{
 
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::waiter::{PostgresWaiter, Queues};
+use crate::wait::waiter::{PostgresWaiter, Queues};
 use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 
 /// Leases in a PostgreSQL database, as rows. Cloning shares the connections.
@@ -104,7 +104,7 @@ impl PostgresBackend {
     /// Collects rows that are free and were granted longer ago than `kept_for`, for tests.
     #[doc(hidden)]
     pub async fn collect(&self, kept_for: Duration) -> Result<(), BackendError> {
-        while crate::upkeep::pass(&self.store, kept_for).await? {}
+        while crate::lease::upkeep::pass(&self.store, kept_for).await? {}
         Ok(())
     }
 }

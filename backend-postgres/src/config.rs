@@ -1,13 +1,15 @@
 //! What a connection needs to know: where, as whom, in which way, and how careful to be.
 
+mod dialects;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, did_you_mean, timeout};
 
+use self::dialects::Dialect;
 use crate::SCHEME;
-use crate::dialects::{self, Dialect};
 
 /// How to reach the server. Made by [`PostgresConfig::new`] or [`PostgresConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]

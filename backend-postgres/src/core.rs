@@ -4,17 +4,17 @@
 //!   before them, neither a pool that is exhausted nor a runtime that is blocked.
 //! * **Calls** have a few connections for each runtime that asks, driven by their callers. When a runtime has gone, so
 //!   have its connections, and another runtime makes its own.
-//! * **Waiters** share one connection that listens ([`crate::hub`]). A client that only waits has no other
-//!   ([`crate::room`]).
-//! * **Leases that are session-level locks** have a connection of their own each ([`crate::advisory`]).
+//! * **Waiters** share one connection that listens ([`crate::wait::hub`]). A client that only waits has no other
+//!   ([`crate::wait::room`]).
+//! * **Leases that are session-level locks** have a connection of their own each ([`crate::lease::advisory`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
-//! moment, by the server's clock, at which it may be granted ([`crate::server::ServerClock`]); one that arrives later
+//! moment, by the server's clock, at which it may be granted ([`crate::conn::server::ServerClock`]); one that arrives later
 //! is refused there. A release that finds nothing looks again with a lock, behind an acquire that is about to commit.
 //! The core repeats a release after that moment (I7).
 //!
 //! What can go wrong, and where it is handled:
-//! * A statement is not answered in time, or its caller goes away: its connection is closed ([`crate::pool`]).
+//! * A statement is not answered in time, or its caller goes away: its connection is closed ([`crate::conn::pool`]).
 //! * The server became a standby: the connection is closed, so that the next one looks for the primary.
 //! * Somebody else was faster (a serialisation failure): the statement is sent again, a few times; behind a pooler in a
 //!   transaction of its own.
@@ -30,18 +30,18 @@ use leasehold_core::{BackendContext, BackendError, BootTime, QueueEntries};
 use sqlx::postgres::PgRow;
 use tokio::runtime::{Handle, Id};
 
-use crate::abandoned::Abandoned;
+use crate::conn::abandoned::Abandoned;
+use crate::conn::login::begin;
+use crate::conn::pool::{Asking, Pool};
+use crate::conn::server::{ServerClock, behind_pooler};
+use crate::conn::session::{Purpose, Session};
 use crate::error::{Does, ERRORS, Spoiled};
-use crate::hub::Hub;
-use crate::login::begin;
-use crate::pool::{Asking, Pool};
-use crate::released::ReleasedNames;
-use crate::room::Budget;
-use crate::server::{ServerClock, behind_pooler};
-use crate::session::{Purpose, Session};
-use crate::sessions::Sessions;
+use crate::lease::released::ReleasedNames;
+use crate::lease::sessions::Sessions;
+use crate::lease::upkeep::Upkeep;
 use crate::statements::{Dialect, Literal, PgQuery, Statement};
-use crate::upkeep::Upkeep;
+use crate::wait::hub::Hub;
+use crate::wait::room::Budget;
 use crate::{Mode, Pooler, PostgresConfig, Secret};
 
 /// Runtimes whose connections are kept. More at once take turns.
@@ -147,7 +147,7 @@ impl Store {
             config,
             context,
         });
-        let give_up = store.now() + crate::hosts::limit(&store.config) + store.config.op_timeout;
+        let give_up = store.now() + crate::conn::hosts::limit(&store.config) + store.config.op_timeout;
         // On the connection that the first attempt will take.
         let purpose = if store.config.mode == Mode::Advisory { Purpose::Lock } else { Purpose::Calls };
         {
@@ -302,7 +302,7 @@ impl Store {
         does: Does,
         purpose: Purpose,
         give_up: BootTime,
-        act: impl AsyncFnOnce(&mut Session) -> Result<T, crate::session::Failure>,
+        act: impl AsyncFnOnce(&mut Session) -> Result<T, crate::conn::session::Failure>,
     ) -> Result<T, BackendError> {
         self.refuse_closed(op)?;
         let pool = match purpose {

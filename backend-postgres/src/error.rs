@@ -13,7 +13,7 @@ use sqlx::postgres::{PgDatabaseError, PgSeverity};
 pub(crate) use leasehold_backend_common::Does;
 
 use crate::SCHEME;
-use crate::server::behind_pooler;
+use crate::conn::server::behind_pooler;
 
 /// The errors that mean the same on every store.
 pub(crate) const ERRORS: Errors = Errors::new(SCHEME);

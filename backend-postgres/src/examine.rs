@@ -9,9 +9,9 @@ use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_
 
 use crate::Pooler;
 use crate::backend::PostgresBackend;
+use crate::conn::session::Purpose;
 use crate::error::{Does, strange};
-use crate::record::get;
-use crate::session::Purpose;
+use crate::lease::record::get;
 
 const OP: &str = "examine";
 const SETTINGS: &str = include_str!("sql/examine.sql");

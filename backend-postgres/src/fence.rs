@@ -17,9 +17,9 @@ use sqlx::postgres::PgRow;
 use sqlx::{Executor as _, Postgres, Row as _, Transaction};
 
 use crate::backend::PostgresBackend;
+use crate::conn::session::{Purpose, Session};
 use crate::error::{Does, ERRORS, corrupt, strange};
-use crate::record::get;
-use crate::session::{Purpose, Session};
+use crate::lease::record::get;
 use crate::statements::{Literal, PgQuery, Statement, in_schema};
 use crate::{Namespace, SCHEME};
 

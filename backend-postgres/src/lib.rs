@@ -2,37 +2,22 @@
 //!
 #![doc = include_str!("../docs.md")]
 
-mod abandoned;
 mod admin;
-mod advisory;
 mod audit;
 mod backend;
-mod calls;
 mod config;
+mod conn;
 mod core;
-mod dialects;
 mod error;
 pub mod examine;
 mod fence;
 mod from_sqlx;
-mod hosts;
-mod hub;
-mod login;
-mod lookout;
+mod lease;
 mod member;
 mod movable;
-mod pool;
-mod record;
-mod released;
-mod room;
 mod schema;
-mod server;
-mod session;
-mod sessions;
 mod statements;
-mod tls;
-mod upkeep;
-mod waiter;
+mod wait;
 pub mod xact;
 
 pub use crate::core::Counters;

@@ -4,9 +4,9 @@ use leasehold_core::quorum::Member;
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 
 use crate::backend::PostgresBackend;
+use crate::conn::session::Purpose;
 use crate::error::Does;
-use crate::record::get;
-use crate::session::Purpose;
+use crate::lease::record::get;
 use crate::statements::Literal;
 
 #[async_trait]

@@ -5,9 +5,9 @@ use leasehold_core::quorum::Member as _;
 use leasehold_core::{BackendError, Page, Token, async_trait};
 
 use crate::backend::PostgresBackend;
+use crate::conn::session::Purpose;
 use crate::error::Does;
-use crate::record::get;
-use crate::session::Purpose;
+use crate::lease::record::get;
 
 #[async_trait]
 impl Movable for PostgresBackend {

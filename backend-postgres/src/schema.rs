@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 
+use crate::conn::session::{Purpose, Session};
 use crate::core::Store;
 use crate::error::{Does, ERRORS, FOREIGN, bad_floor, strange};
-use crate::record::get;
-use crate::session::{Purpose, Session};
+use crate::lease::record::get;
 use crate::statements::{ADD_QUEUE, in_schema};
 use crate::{Namespace, Pooler, SchemaMode};
 

@@ -21,13 +21,13 @@ use redis::Value;
 
 use crate::SCHEME;
 use crate::backend::RedisBackend;
-use crate::calls::{FLOOR_TTL, bad_floor, floor_millis, keep_millis, millis, released};
 use crate::cluster::All;
 use crate::core::Request;
 use crate::error::{Does, refused, strange};
 use crate::keys::What;
-use crate::record::{self, KEPT, NO_FLOOR, Note};
-use crate::scripts;
+use crate::lease::calls::{FLOOR_TTL, bad_floor, floor_millis, keep_millis, millis, released};
+use crate::lease::record::{self, KEPT, NO_FLOOR, Note};
+use crate::lease::scripts;
 
 /// Longest text that is kept of who forced a release, and of why.
 const NOTE_BYTES_MAX: usize = 1024;

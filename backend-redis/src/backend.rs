@@ -15,12 +15,12 @@ use leasehold_core::{
 use redis::{Cmd, Value};
 
 use crate::cluster::{All, Cluster, Pending};
+use crate::conn::link::Purpose;
 use crate::core::{Counters, Request, Store};
 use crate::error::{Does, strange, timed_out};
-use crate::link::Purpose;
-use crate::record::Snapshot;
-use crate::resharding::is_migrating;
-use crate::waiter::{Queues, RedisWaiter};
+use crate::lease::record::Snapshot;
+use crate::lease::resharding::is_migrating;
+use crate::wait::waiter::{Queues, RedisWaiter};
 use crate::{RedisConfig, SCHEME};
 
 /// How often a call follows a name of a cluster that moves. One move is usual, and another one a coincidence.
@@ -47,7 +47,7 @@ macro_rules! at {
             }
             match answer {
                 Err(error)
-                    if $crate::resharding::is_migrating(&error)
+                    if $crate::lease::resharding::is_migrating(&error)
                         && tries < $crate::backend::MIGRATION_TRIES =>
                 {
                     let store = &$backend.store;

@@ -9,7 +9,7 @@
 //! 5. Whoever visits all names makes sure that the primaries have all slots between them, before and after ([`All`]).
 //!
 //! What can go wrong, and where it is handled:
-//! * A slot is being migrated to another node: [`crate::resharding`].
+//! * A slot is being migrated to another node: [`crate::lease::resharding`].
 //! * Nobody answers: what was known last is tried again.
 //! * Many callers fail at once: one asks for all, and not more often than every [`LOOK_EVERY`].
 
@@ -25,12 +25,12 @@ use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 use redis::Value;
 
+use crate::conn::guides::{Told, newest};
+use crate::conn::wire::Wire;
 use crate::core::{Store, code};
 use crate::error::{Does, closed, refused, strange};
-use crate::guides::{Told, newest};
 use crate::keys::SLOTS;
-use crate::resharding::{asked_node, is_migrating};
-use crate::wire::Wire;
+use crate::lease::resharding::{asked_node, is_migrating};
 use crate::{Address, RedisConfig};
 
 /// The least time between two questions for the places.

@@ -1,5 +1,7 @@
 //! What a connection needs to know: where, as whom, and how careful to be.
 
+mod aliases;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,8 +10,8 @@ use leasehold_backend_common::net::{Schemes, Transport};
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
 use leasehold_core::LeaseName;
 
+use self::aliases::Aliases;
 use crate::SCHEME;
-use crate::aliases::{self, Aliases};
 
 /// How to reach the server. Made by [`RedisConfig::new`] or [`RedisConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]

@@ -5,17 +5,17 @@
 //! * **Calls** have one connection for each runtime that asks, driven by that runtime: an answer wakes nobody but
 //!   its caller. When a runtime has gone, so has its connection, and another runtime makes its own. Beyond
 //!   [`RUNTIMES_MAX`] runtimes they share one connection, driven by the I/O thread.
-//! * **Waiters** subscribe on the connection of renewals ([`crate::hub`]). A backend that only waits sends its attempts
+//! * **Waiters** subscribe on the connection of renewals ([`crate::wait::hub`]). A backend that only waits sends its attempts
 //!   there too, and keeps no other connection: so it is never granted a lease without a connection to renew it on.
 //!
 //! A store is one server. A cluster is as many of them as it has primaries ([`crate::cluster`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
-//! moment, by the server's clock, at which it may be granted ([`crate::server::ServerClock`]). One that arrives
+//! moment, by the server's clock, at which it may be granted ([`crate::conn::server::ServerClock`]). One that arrives
 //! later is refused there. The core repeats a release after that moment (I7).
 //!
 //! What can go wrong, and where it is handled:
-//! * The connection breaks, or is silent: [`crate::wire`]; it is made anew with pauses: [`crate::link`].
+//! * The connection breaks, or is silent: [`crate::conn::wire`]; it is made anew with pauses: [`crate::conn::link`].
 //! * The server does not know a script: it is sent again by its text, in [`Store::run`].
 //! * The server became a replica: its connection is closed, and the script is sent again on a new one.
 //! * A failover would forget what was just answered: [`Store::replicated`] waits for replicas where that is asked for,
@@ -33,18 +33,18 @@ use redis::{Cmd, Value};
 use tokio::runtime::{Handle, Id};
 
 use crate::RedisConfig;
-use crate::calls::millis;
+use crate::conn::link::{Link, Purpose};
+use crate::conn::sentinel::{Reports, Sentinels, Watched};
+use crate::conn::server::{Look, ServerClock};
+use crate::conn::wire::{Unanswered, Wire};
 use crate::error::{
     Does, closed, code_and_detail, cut_off, few_replicas, in_failover, native, stopped, strange, timed_out,
 };
 use crate::examine::setting;
-use crate::hub::Hub;
 use crate::keys::Keys;
-use crate::link::{Link, Purpose};
-use crate::scripts::Script;
-use crate::sentinel::{Reports, Sentinels, Watched};
-use crate::server::{Look, ServerClock};
-use crate::wire::{Unanswered, Wire};
+use crate::lease::calls::millis;
+use crate::lease::scripts::Script;
+use crate::wait::hub::Hub;
 
 /// Runtimes with a connection of their own. The others share one that the I/O thread drives: connections that took
 /// turns would be made anew for nearly every call.
@@ -382,7 +382,7 @@ impl Store {
         // Whichever replica is promoted has it.
         let is_everywhere = waited_for > 0 && waited_for >= wire.server.replicas.max(wire.watched.replicas);
         match &self.sentinels {
-            Some(sentinels) if !is_everywhere && !crate::calls::is_refusal(answer) => {
+            Some(sentinels) if !is_everywhere && !crate::lease::calls::is_refusal(answer) => {
                 Box::pin(self.confirmed(op, sentinels, wire, answer, give_up)).await
             }
             _ => Ok(()),
@@ -547,7 +547,7 @@ impl Request {
     /// A run of `script` whose first `keys` arguments are keys; `arguments` and `bytes` of them are expected.
     pub(crate) fn new(script: &'static Script, keys: usize, arguments: usize, bytes: usize) -> Self {
         #[cfg(leasehold_mutants)]
-        let script = crate::planted::instead_of(script);
+        let script = crate::lease::planted::instead_of(script);
         let mut command = Cmd::with_capacity(arguments + 3, bytes + 64);
         command.arg("EVALSHA").arg(&script.hash).arg(keys);
         Request { script, command, keys, is_forgettable: false }
@@ -579,7 +579,7 @@ impl Request {
         command
     }
 
-    /// The same for a node that imports the slot ([`crate::resharding`]).
+    /// The same for a node that imports the slot ([`crate::lease::resharding`]).
     fn for_importing(&self) -> Self {
         let mut request = Request::new(self.script.for_importing(), 1, 0, 0);
         request.arg(self.keys().next().unwrap_or_default()).arg(self.keys.to_string());

@@ -13,13 +13,13 @@ use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_
 use redis::{Cmd, Value};
 
 use crate::backend::RedisBackend;
+use crate::conn::link::Purpose;
+use crate::conn::server::Look;
+use crate::conn::wire::{Unanswered, Wire, micros};
 use crate::core::Store;
 use crate::error::{Does, native, stopped, timed_out};
-use crate::link::Purpose;
+use crate::lease::scripts;
 use crate::rights::failed_calls;
-use crate::scripts;
-use crate::server::Look;
-use crate::wire::{Unanswered, Wire, micros};
 
 const OP: &str = "examine";
 

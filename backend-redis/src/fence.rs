@@ -29,16 +29,16 @@ use redis::Value;
 
 use crate::SCHEME;
 use crate::backend::RedisBackend;
-use crate::calls::bad_floor;
 use crate::core::Request;
 use crate::error::{Does, strange};
 use crate::keys::{Keys, What};
-use crate::record::{digits, token};
-use crate::scripts;
+use crate::lease::calls::bad_floor;
+use crate::lease::record::{digits, token};
+use crate::lease::scripts;
 
 /// What a script begins with that is to refuse a late writer: `KEYS[1]` is the mark ([`mark_key`]) and `ARGV[1]` the
 /// token ([`fence_token`]). A stale token ends the script with the error `LEASEHOLDSTALE`, before anything is written.
-pub const FENCE_PRELUDE: &str = include_str!("lua/fence_prelude.lua");
+pub const FENCE_PRELUDE: &str = include_str!("lease/lua/fence_prelude.lua");
 
 /// [`FENCE_PRELUDE`], then `body`.
 pub fn fence_script(body: &str) -> String {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::{HolderInfo, OwnerId, Token};
 
-use crate::record::{TextRecord, digits, held, token};
+use crate::lease::record::{TextRecord, digits, held, token};
 
 const OWNER: [u8; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 const HELD: &str = "1H000102030405060708090a0b0c0d0e0f---------------------1790000000654{\"label\":\"web-1\",\"meta\":{\"job\":\"nightly\"}}";

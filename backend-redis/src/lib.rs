@@ -3,11 +3,10 @@
 #![doc = include_str!("../docs.md")]
 
 mod admin;
-mod aliases;
 mod backend;
-mod calls;
 mod cluster;
 mod config;
+mod conn;
 mod core;
 mod error;
 pub mod examine;
@@ -15,20 +14,10 @@ mod fence;
 mod from_client;
 #[cfg(test)]
 mod golden;
-mod guides;
-mod hub;
 mod keys;
-mod link;
-#[cfg(leasehold_mutants)]
-mod planted;
-mod record;
-mod resharding;
+mod lease;
 mod rights;
-mod scripts;
-mod sentinel;
-mod server;
-mod waiter;
-mod wire;
+mod wait;
 
 pub use crate::core::Counters;
 pub use backend::RedisBackend;

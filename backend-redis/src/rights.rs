@@ -17,11 +17,11 @@ use leasehold_core::{BackendError, BootTime, ErrorKind};
 use redis::{Cmd, Value};
 
 use crate::Protocol;
+use crate::conn::server::Look;
+use crate::conn::wire::{Unanswered, Wire};
 use crate::core::Store;
 use crate::error::{Does, native, refused, stopped, timed_out};
-use crate::scripts;
-use crate::server::Look;
-use crate::wire::{Unanswered, Wire};
+use crate::lease::scripts;
 
 const OP: &str = "connect";
 

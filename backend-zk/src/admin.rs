@@ -9,12 +9,12 @@ use leasehold_core::{
 };
 
 use crate::backend::ZkBackend;
-use crate::calls::{not_ours, shown};
 use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
-use crate::kept::refuse_long_note;
-use crate::record::Meta;
-use crate::tokens::{HEADROOM, raised};
+use crate::lease::calls::{not_ours, shown};
+use crate::lease::kept::refuse_long_note;
+use crate::lease::record::Meta;
+use crate::lease::tokens::{HEADROOM, raised};
 
 #[async_trait]
 impl LeaseAdmin for ZkBackend {

@@ -10,7 +10,7 @@ use leasehold_core::{
 };
 
 use crate::core::Store;
-use crate::waiter::ZkWaiter;
+use crate::wait::waiter::ZkWaiter;
 use crate::{SCHEME, ZkConfig};
 
 /// Leases on a ZooKeeper ensemble. Clones share its sessions.

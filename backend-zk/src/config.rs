@@ -1,12 +1,14 @@
 //! What a connection needs to know: where, as whom, and how careful to be.
 
+mod foreign;
+
 use std::fmt;
 use std::time::Duration;
 
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
 
+use self::foreign::Foreign;
 use crate::SCHEME;
-use crate::foreign::Foreign;
 
 /// How to reach the servers. Made by [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no secret.
 #[derive(Clone)]

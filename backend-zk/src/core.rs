@@ -3,7 +3,7 @@
 //! An attempt that was given up may still be on its way to the servers, or wait in the client for a new connection.
 //! Nothing on the servers could refuse it then. So attempts of unknown outcome are remembered by their owner: whoever
 //! asks or releases for that owner looks for its nodes first, and for a while the session's own list of nodes is
-//! searched for what nobody knows ([`crate::sweep`]), which is deleted (I7).
+//! searched for what nobody knows ([`crate::lease::sweep`]), which is deleted (I7).
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
@@ -18,17 +18,17 @@ use leasehold_core::{
 use zookeeper_client::Client;
 
 use crate::ZkConfig;
-use crate::bounds::recheck;
-use crate::decide::Line;
+use crate::conn::link::{CONNECT, Link, Wanted};
+use crate::conn::pool::Pool;
+use crate::conn::session::{Session, Slack};
 use crate::error::{Does, Failure, exhausted, refused};
 use crate::keys::{KEPT, Keys, NOTE, Place, Tag};
-use crate::link::{CONNECT, Link, Wanted};
-use crate::pool::Pool;
-use crate::record::{Kept, NodeRecord, Note, corrupt};
-use crate::session::{Session, Slack};
-use crate::sweep::{mend, sweep};
-use crate::table::Table;
-use crate::tokens::Tokens;
+use crate::lease::bounds::recheck;
+use crate::lease::decide::Line;
+use crate::lease::record::{Kept, NodeRecord, Note, corrupt};
+use crate::lease::sweep::{mend, sweep};
+use crate::lease::table::Table;
+use crate::lease::tokens::Tokens;
 
 /// How often a call looks and writes while others change the same nodes in between.
 pub(crate) const TRIES_MAX: usize = 5;
@@ -127,7 +127,7 @@ impl Store {
             false => Slack::NONE,
         };
         refuse_old(&link, &first, link.now() + link.config.connect_timeout).await?;
-        crate::acl::inherit(&link, &first, link.now() + link.config.connect_timeout).await?;
+        crate::conn::acl::inherit(&link, &first, link.now() + link.config.connect_timeout).await?;
         let profile = bounded(profile, shortest, longest, slack)?;
         let store = Arc::new(Store {
             keys: Keys::new(&link.config.root),

@@ -25,7 +25,7 @@ use crate::SCHEME;
 use crate::backend::ZkBackend;
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
-use crate::record::{corrupt, digits, undigits};
+use crate::lease::record::{corrupt, digits, undigits};
 
 /// Values deleted in one transaction: few enough for the servers' limit of a request.
 const PURGED_AT_ONCE: usize = 256;

@@ -2,7 +2,7 @@
 
 use leasehold_core::{HolderInfo, Token};
 
-use crate::record::{Kept, Meta, NodeRecord, Note, digits, undigits};
+use crate::lease::record::{Kept, Meta, NodeRecord, Note, digits, undigits};
 
 const HELD: &str = "leasehold-zk lease 1\n3\n1790000000654321\n30000\n1790000000654\n0\n{\"label\":\"web-1\",\"meta\":{\"job\":\"nightly\"}}\n";
 const MOVED: &str = "leasehold-zk lease 1\n3\n1790000000654321\n30000\n1790000000654\n4294967299\n\n";

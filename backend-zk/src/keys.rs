@@ -40,7 +40,7 @@ pub(crate) struct Place {
     pub(crate) tag: Tag,
     /// The session that made it.
     pub(crate) session: i64,
-    /// Its position in the queue. The counter ends at 2³¹ - 1 ([`crate::wear`]). Never a token.
+    /// Its position in the queue. The counter ends at 2³¹ - 1 ([`crate::lease::wear`]). Never a token.
     pub(crate) sequence: i32,
 }
 

@@ -2,38 +2,20 @@
 //!
 #![doc = include_str!("../docs.md")]
 
-mod acl;
-mod acquire;
 mod admin;
 mod backend;
-mod bounds;
-mod calls;
 mod config;
+mod conn;
 mod core;
-mod decide;
 mod error;
 pub mod examine;
 mod fence;
-mod foreign;
 #[cfg(test)]
 mod golden;
-mod kept;
 mod keys;
-mod link;
+mod lease;
 mod movable;
-mod moving;
-mod pool;
-mod record;
-mod relay;
-mod renew;
-mod servers;
-mod session;
-mod sweep;
-mod table;
-mod tokens;
-mod turn;
-mod waiter;
-mod wear;
+mod wait;
 
 pub use backend::ZkBackend;
 pub use config::{Endpoint, ZkConfig};

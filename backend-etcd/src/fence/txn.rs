@@ -6,7 +6,7 @@ use leasehold_core::{LeaseName, Stale, Token};
 use super::at_most;
 use crate::SCHEME;
 use crate::keys::Keys;
-use crate::record::{digits, undigits};
+use crate::lease::record::{digits, undigits};
 
 /// Why a transaction of [`fence_txn`] wrote nothing.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]

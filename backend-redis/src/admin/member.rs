@@ -12,12 +12,13 @@ use redis::Value;
 
 use super::Reach;
 use crate::backend::RedisBackend;
-use crate::calls::bad_floor;
 use crate::core::Request;
 use crate::error::{Does, strange};
 use crate::examine::setting;
 use crate::keys::What;
-use crate::{record, scripts};
+use crate::lease::calls::bad_floor;
+use crate::lease::record;
+use crate::lease::scripts;
 
 const OP: &str = "restart";
 /// Follows the `run_id` of a process that syncs every write.

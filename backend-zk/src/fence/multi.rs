@@ -5,10 +5,10 @@ use zookeeper_client::{Client, CreateMode, Error, MultiWriteError, MultiWriter};
 
 use super::{Mark, is_id};
 use crate::SCHEME;
-use crate::acl::{inherited, is_masked};
+use crate::conn::acl::{inherited, is_masked};
 use crate::core::TRIES_MAX;
 use crate::keys::Keys;
-use crate::record::{digits, undigits};
+use crate::lease::record::{digits, undigits};
 
 /// Why a transaction under the fence was not committed.
 #[derive(thiserror::Error)]

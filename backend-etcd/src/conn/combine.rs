@@ -1,0 +1,173 @@
+//! Sends concurrent acquires and releases as one transaction, which costs the server one replicated write.
+//!
+//! A call is sent directly while few are in flight, so a lone call never waits. Further calls are queued, and tasks on the
+//! I/O thread send the queue as nested transactions. Each keeps its own comparisons and its own result.
+//!
+//! etcd refuses a transaction as a whole, for example for one expired lease. Its calls are then sent one by one.
+
+use std::collections::{HashSet, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
+use futures_util::future::{Either, select};
+use leasehold_core::{BackendError, BootTime, Effect};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::conn::link::{Answered, Link};
+use crate::error::{Does, Failure, stopped, timed_out};
+
+/// Calls in flight before further ones are combined.
+const DIRECT_MAX: usize = 2;
+/// Combined transactions in flight.
+const SENDERS_MAX: usize = 2;
+/// Calls in one transaction. They and their own operations share the server's `--max-txn-ops` of 128.
+const CALLS_MAX: usize = 48;
+
+/// The result of one call.
+pub(crate) struct Applied {
+    pub(crate) response: TxnResponse,
+    /// A nested response has no header.
+    pub(crate) revision: i64,
+    /// Another copy of the request has no answer, and may still arrive.
+    pub(crate) may_come_again: bool,
+}
+
+impl From<Answered<TxnResponse>> for Applied {
+    fn from(Answered { value, may_come_again }: Answered<TxnResponse>) -> Self {
+        Applied {
+            revision: value.header().map_or(0, |header| header.revision()),
+            response: value,
+            may_come_again,
+        }
+    }
+}
+
+struct Call {
+    op: &'static str,
+    key: String,
+    txn: Txn,
+    give_up: BootTime,
+    reply: oneshot::Sender<Reply>,
+}
+
+enum Reply {
+    Applied(Box<Applied>),
+    /// The outcome is unknown.
+    Failed(BackendError),
+    /// Nothing was applied.
+    SendAlone(Box<Txn>),
+}
+
+#[derive(Default)]
+struct Backlog {
+    calls: VecDeque<Call>,
+    senders: usize,
+}
+
+pub(crate) struct Combiner {
+    direct: Semaphore,
+    backlog: Mutex<Backlog>,
+}
+
+impl Default for Combiner {
+    fn default() -> Self {
+        Combiner { direct: Semaphore::new(DIRECT_MAX), backlog: Mutex::default() }
+    }
+}
+
+impl Combiner {
+    fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues a call. True if a sender has to be started.
+    fn push(&self, call: Call) -> bool {
+        let mut backlog = self.backlog();
+        backlog.calls.push_back(call);
+        let starts = backlog.senders < SENDERS_MAX;
+        backlog.senders += usize::from(starts);
+        starts
+    }
+
+    /// The next calls whose callers still wait, with no key twice. None ends the sender.
+    fn pop(&self) -> Option<Vec<Call>> {
+        let mut backlog = self.backlog();
+        let (mut keys, mut calls) = (HashSet::new(), Vec::new());
+        backlog.calls.retain(|call| !call.reply.is_closed());
+        while calls.len() < CALLS_MAX
+            && let Some(call) = backlog.calls.pop_front_if(|call| keys.insert(call.key.clone()))
+        {
+            calls.push(call);
+        }
+        backlog.senders -= usize::from(calls.is_empty());
+        (!calls.is_empty()).then_some(calls)
+    }
+}
+
+impl Link {
+    /// Sends a guarded transaction that concerns one name, whose lease key is `key`.
+    pub(crate) async fn write(
+        self: &Arc<Self>,
+        op: &'static str,
+        key: &str,
+        txn: Txn,
+        give_up: BootTime,
+    ) -> Result<Applied, Failure> {
+        if let Ok(_permit) = self.combiner.direct.try_acquire() {
+            return self.txn(op, Does::Guarded, give_up, txn).await.map(Applied::from);
+        }
+        let (started, (reply, replied)) = (self.now(), oneshot::channel());
+        if self.combiner.push(Call { op, key: key.to_owned(), txn, give_up, reply }) {
+            let link = Arc::clone(self);
+            self.context.io().spawn(async move {
+                while let Some(calls) = link.combiner.pop() {
+                    link.send_combined(calls).await;
+                }
+            });
+        }
+        match select(replied, self.context.sleep_until(give_up)).await {
+            Either::Left((Ok(Reply::Applied(applied)), _)) => Ok(*applied),
+            Either::Left((Ok(Reply::Failed(error)), _)) => Err(error.into()),
+            Either::Left((Ok(Reply::SendAlone(txn)), _)) => {
+                self.txn(op, Does::Guarded, give_up, *txn).await.map(Applied::from)
+            }
+            _ if self.now() < give_up => Err(stopped(op, Does::Guarded).into()),
+            _ => Err(timed_out(op, Does::Guarded, self.now().since(started)).into()),
+        }
+    }
+
+    async fn send_combined(&self, calls: Vec<Call>) {
+        let Some(last) = calls.iter().max_by_key(|call| call.give_up) else { return };
+        let nested: Vec<TxnOp> = calls.iter().map(|call| TxnOp::txn(call.txn.clone())).collect();
+        // A caller that has gone treats the outcome as unknown, so replies may be dropped.
+        match self.txn(last.op, Does::Guarded, last.give_up, Txn::new().and_then(nested)).await {
+            Ok(answered) => {
+                let Applied { response, revision, may_come_again } = answered.into();
+                for (call, response) in calls.into_iter().zip(response.op_responses()) {
+                    if let TxnOpResponse::Txn(response) = response {
+                        let _ = call.reply.send(Reply::Applied(Box::new(Applied {
+                            response,
+                            revision,
+                            may_come_again,
+                        })));
+                    }
+                }
+            }
+            Err(Failure::Error(error)) if error.effect() == Effect::Unknown => {
+                for call in calls {
+                    let own = BackendError::new(
+                        error.kind(),
+                        Effect::Unknown,
+                        crate::SCHEME,
+                        call.op,
+                        error.message(),
+                    );
+                    let _ = call.reply.send(Reply::Failed(own));
+                }
+            }
+            Err(_) => {
+                calls.into_iter().for_each(|call| _ = call.reply.send(Reply::SendAlone(Box::new(call.txn))))
+            }
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Acquire: one transaction where nothing stands against it.
+//!
+//! Where others were met lately a look comes first, so that a refused try writes nothing; and for whoever stands in line,
+//! unless the key before it has just ended. What a refused transaction reads is the same look.
+
+use std::sync::Arc;
+
+use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
+use leasehold_core::{
+    AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Token,
+};
+
+use crate::core::{Store, TRIES_MAX};
+use crate::error::{Failure, busy, exhausted, refused};
+use crate::lease::adopt::Adopted;
+use crate::lease::chunk::{Fresh, Seat, seconds};
+use crate::lease::record::KeyRecord;
+use crate::lease::table::Entry;
+use crate::lease::tokens::Known;
+use crate::wait::line::{Between, Sight};
+use crate::wait::places::{Place, Position};
+
+const OP: &str = "acquire";
+
+/// What an attempt's transaction came to.
+enum Tried {
+    Granted(Entry, Token),
+    /// What is there instead.
+    Refused(Sight),
+    LeaseGone,
+}
+
+impl Store {
+    /// One attempt.
+    pub(crate) async fn acquire(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        self.link.refuse_closed(OP)?;
+        let give_up = self.link.give_up(request.store_ttl);
+        let asking = self.asking(request.owner);
+        let mut may_come_again = false;
+        let answer = self.attempt(request, give_up, &mut may_come_again).await;
+        let is_unknown = match &answer {
+            Err(error) if error.effect() == Effect::Unknown => {
+                self.tokens.doubt();
+                true
+            }
+            Err(error) => {
+                if error.kind() == ErrorKind::Unavailable {
+                    self.tokens.doubt();
+                }
+                may_come_again
+            }
+            Ok(_) => may_come_again,
+        };
+        if !is_unknown {
+            asking.settled();
+        }
+        match answer? {
+            Attempt::Held(mut contention) if request.admission == Admission::Queue => {
+                self.stand(OP, request, give_up).await?;
+                let place = self.places.of(&request.owner, &request.name, self.link.now());
+                contention.place = place.map(|place| place.chunk.granted);
+                Ok(Attempt::Held(contention))
+            }
+            answer => {
+                // Nobody waits for what he has.
+                if matches!(answer, Attempt::Granted(_)) && self.places.leave(&request.owner) {
+                    self.table.ring();
+                }
+                Ok(answer)
+            }
+        }
+    }
+
+    async fn attempt(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        give_up: BootTime,
+        may_come_again: &mut bool,
+    ) -> Result<Attempt, BackendError> {
+        let ttl_s = seconds(request.store_ttl);
+        for _ in 0..TRIES_MAX {
+            let (owner, name, now) = (&request.owner, &request.name, self.link.now());
+            let place = self.places.of(owner, name, now);
+            let place = place.as_ref();
+            if place
+                .map_or_else(|| self.contended.is_met(name, now), |place| place.position != Position::Front)
+            {
+                let sight = self.sight(OP, name, place, give_up).await?;
+                if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
+                    return Ok(answer);
+                }
+            }
+            let known = self.tokens.known(&self.link, OP, request.token_floor, give_up).await?;
+            if known.meta.is_sealed() {
+                return Err(exhausted(OP));
+            }
+            let (before, probe) = (self.tokens.seen(), self.tokens.key());
+            let seat = self.pool.join(&self.link, OP, ttl_s, Fresh::Enough, probe, give_up).await?;
+            self.look_after(&seat.chunk);
+            let (mut anchor, ttl) = (seat.anchor, seat.chunk.granted);
+            if leasehold_core::mutant!(EtcdAnchorOfTheAcquire) {
+                anchor = request.sent_at;
+            }
+            match self.try_once(request, place, known, seat, give_up, may_come_again).await? {
+                Tried::Granted(entry, token) => {
+                    let revision = entry.created;
+                    self.table.put(request.owner, entry);
+                    // It was deleted by the same transaction.
+                    self.places.remove(owner);
+                    let before = before.max(known.revision.saturating_add(1));
+                    if self.tokens.saw(revision, before).is_err() {
+                        // The store has gone back behind what was read of it: this token may have been granted before.
+                        self.table.end_now(&request.owner, self.link.now());
+                        let message = "the store was restored from a copy meanwhile; the grant is taken back. Ask again";
+                        return Err(refused(OP, ErrorKind::Unavailable, message).with_unknown_effect());
+                    }
+                    let mut grant = Grant::of(request, token);
+                    (grant.anchor, grant.ttl) = (anchor, ttl);
+                    return Ok(Attempt::Granted(grant));
+                }
+                Tried::Refused(sight) => {
+                    if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
+                        return Ok(answer);
+                    }
+                    if sight.meta.as_deref() == Some(known.meta.to_text().as_bytes()) {
+                        let message =
+                            "this owner was released before its attempt arrived; nothing was granted";
+                        return Err(refused(OP, ErrorKind::Other, message));
+                    }
+                    // Epoch or base were changed.
+                    self.tokens.doubt();
+                }
+                // It ran out, or is not in a copy that was restored meanwhile.
+                Tried::LeaseGone => self.tokens.doubt(),
+            }
+        }
+        Err(busy(OP))
+    }
+
+    /// The answer to an attempt that something stands against; none when nothing does.
+    async fn refuse(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        place: Option<&Place>,
+        sight: &Sight,
+        give_up: BootTime,
+    ) -> Result<Option<Attempt>, BackendError> {
+        let (owner, name) = (&request.owner, &request.name);
+        match sight.between(owner, place, &self.keys.lease(name)) {
+            Between::Nobody => Ok(None),
+            Between::Own(token) => self.again(request, token, give_up).await.map(Some),
+            Between::Others(contention, before) => {
+                self.contended.met(name, self.link.now());
+                self.places.set_position(owner, Position::After(before));
+                Ok(Some(Attempt::Held(contention)))
+            }
+            Between::PlaceLost => {
+                self.places.remove(owner);
+                let message = "the place in the line for this name was lost, since nobody kept it alive in time; nothing was granted. Ask again, behind those who wait now";
+                Err(refused(OP, ErrorKind::Unavailable, message))
+            }
+        }
+    }
+
+    /// The transaction: the key is free, nobody came before, nobody lifted the tokens' base, and the owner is still wanted.
+    async fn try_once(
+        &self,
+        request: &AcquireRequest,
+        place: Option<&Place>,
+        known: Known,
+        seat: Seat,
+        give_up: BootTime,
+        may_come_again: &mut bool,
+    ) -> Result<Tried, BackendError> {
+        let link = &self.link;
+        let key = self.keys.lease(&request.name);
+        let record = KeyRecord {
+            owner: Some(request.owner),
+            epoch: known.meta.epoch,
+            base: known.meta.base,
+            ttl_s: seat.chunk.ttl_s,
+            acquired_ms: link.context.clock().unix_micros() / 1_000,
+            info: request.holder_info.clone(),
+        };
+        let text = record.to_text();
+        let on_lease = PutOptions::new().with_lease(seat.chunk.id);
+        let mut compares = vec![
+            Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
+            Compare::create_revision(self.keys.gone(&request.owner), CompareOp::Equal, 0),
+        ];
+        compares.extend(self.tokens.is_same(known));
+        compares.extend(self.is_next(&request.name, place));
+        let mut writes = vec![TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))];
+        writes.extend(place.map(|place| TxnOp::delete(place.key.as_str(), None)));
+        let txn = Txn::new().when(compares).and_then(writes).or_else(self.sights(&request.name, place));
+        let answered = match link.write(OP, &key, txn, give_up).await {
+            Ok(answered) => answered,
+            Err(Failure::LeaseGone) => {
+                seat.chunk.lost();
+                return Ok(Tried::LeaseGone);
+            }
+            Err(Failure::Error(error)) => return Err(error),
+        };
+        *may_come_again |= answered.may_come_again;
+        let (answer, revision) = (answered.response, answered.revision);
+        if answer.succeeded() {
+            let expires = seat.anchor + seat.chunk.granted;
+            let entry =
+                Entry::new(request.name.clone(), key, text.as_bytes(), (revision, revision), seat, expires);
+            return match record.token(revision) {
+                Ok(token) => Ok(Tried::Granted(entry, token)),
+                Err(_) => {
+                    // Taken back by the sweeper, at once.
+                    self.table.put(request.owner, entry);
+                    self.table.end_now(&request.owner, link.now());
+                    Err(exhausted(OP).with_unknown_effect())
+                }
+            };
+        }
+        Sight::of(OP, &answer, revision).map(Tried::Refused)
+    }
+
+    /// The same owner asks again: the same token, and a fresh end.
+    async fn again(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        token: Token,
+        give_up: BootTime,
+    ) -> Result<Attempt, BackendError> {
+        if request.token_floor.is_some_and(|floor| floor >= token) {
+            let message = "this owner's grant has a token below the floor that it asks for, and a held grant keeps its token here: release it, and acquire it anew";
+            return Err(refused(OP, ErrorKind::TokenRegression, message));
+        }
+        let claim = request.claim();
+        match self.adopt(OP, &claim, seconds(request.store_ttl), give_up).await? {
+            Adopted::Kept { token, anchor, ttl } => {
+                let mut grant = Grant::of(request, token);
+                (grant.anchor, grant.ttl) = (anchor, ttl);
+                Ok(Attempt::Granted(grant))
+            }
+            // It ended in between; whoever asks again is granted anew.
+            Adopted::Lost(_) => Err(busy(OP)),
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! The lease protocol: records, grants, renewals and releases.
+
+pub(crate) mod acquire;
+pub(crate) mod adopt;
+pub(crate) mod chunk;
+pub(crate) mod janitor;
+pub(crate) mod look;
+pub(crate) mod record;
+pub(crate) mod release;
+pub(crate) mod renew;
+pub(crate) mod table;
+pub(crate) mod tokens;

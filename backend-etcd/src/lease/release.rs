@@ -1,0 +1,228 @@
+//! Release: the end of a grant, or of a claim that may be one.
+//!
+//! 1. The key is deleted, comparing the record with the owner in it; or the record is put anew without an owner, where
+//!    the name is to stay taken (`keep_for`).
+//! 2. An attempt of the owner whose outcome is unknown may arrive later. So the owner gets a tombstone then, and what came
+//!    in between is deleted too: the tombstone comes second, so that a full database, which takes no tombstone, still
+//!    lets the key go.
+//! 3. A release whose outcome is unknown, or that is dropped, is carried out by the sweeper, `keep_for` and all.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::{PutOptions, Txn, TxnOp, TxnOpResponse};
+use leasehold_core::{
+    BackendError, BootTime, Claim, Effect, HolderInfo, LeaseName, OwnerId, ReleaseRequest, Released,
+};
+
+use crate::core::{Found, Store, TRIES_MAX, found, is_same};
+use crate::error::{busy, is_full};
+use crate::lease::chunk::{grant, revoke, seconds};
+
+/// Longest `keep_for`: what is longer is for ever.
+pub(crate) const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
+const OP: &str = "release";
+
+/// What a conditional write came to.
+pub(crate) enum Ended {
+    Done,
+    /// What stands there instead.
+    Instead(Option<Found>),
+}
+
+impl Store {
+    /// Ends the grant of one owner.
+    pub(crate) async fn release(
+        self: &Arc<Self>,
+        request: &ReleaseRequest,
+    ) -> Result<Released, BackendError> {
+        self.link.refuse_closed(OP)?;
+        let claim = &request.claim;
+        if self.places.leave(&claim.owner) {
+            self.table.ring();
+        }
+        let give_up = self.link.give_up(Duration::MAX);
+        let ending = Ending::begin(self, claim, request.keep_for);
+        let answer = self.end_for_good(request, give_up).await;
+        match &answer {
+            Ok(_) => ending.gone(),
+            Err(error) if error.effect() == Effect::None => ending.taken_back(),
+            // What may be left is ended by the sweeper.
+            Err(_) => drop(ending),
+        }
+        answer
+    }
+
+    /// Ends it, and whatever of its owner comes later.
+    async fn end_for_good(
+        self: &Arc<Self>,
+        request: &ReleaseRequest,
+        give_up: BootTime,
+    ) -> Result<Released, BackendError> {
+        let claim = &request.claim;
+        let answer = self.end(request, give_up).await?;
+        if !self.is_unclear(&claim.owner) {
+            return Ok(answer);
+        }
+        match self.bury(OP, &claim.owner, give_up).await {
+            Ok(()) => {}
+            // Nothing can be written: neither can what is late. What comes when that is over is found by the janitor.
+            Err(error) if is_full(&error) => return Ok(answer),
+            Err(error) => return Err(error.with_unknown_effect()),
+        }
+        let again = self.end(request, give_up).await.map_err(BackendError::with_unknown_effect)?;
+        self.settled(&claim.owner);
+        Ok(if matches!(again, Released::Released) { again } else { answer })
+    }
+
+    async fn end(
+        self: &Arc<Self>,
+        request: &ReleaseRequest,
+        give_up: BootTime,
+    ) -> Result<Released, BackendError> {
+        let claim = &request.claim;
+        let key = self.keys.lease(&claim.name);
+        // What we wrote last needs no look.
+        let held = self.table.held(&claim.owner, &claim.name);
+        let mut compares = held.map(|held| is_same(&key, held.modified, &held.value));
+        for _ in 0..TRIES_MAX {
+            let ended = match compares.take() {
+                Some(compares) if request.keep_for.is_zero() => {
+                    self.delete(OP, &claim.name, compares, give_up).await?
+                }
+                _ => match self.read(OP, &claim.name, give_up).await? {
+                    Some(found) if found.record.owner != Some(claim.owner) => {
+                        return Ok(not_ours(Some(found)));
+                    }
+                    None => return Ok(not_ours(None)),
+                    Some(found) if request.keep_for.is_zero() => {
+                        self.delete(OP, &claim.name, found.is_same(&key), give_up).await?
+                    }
+                    Some(found) => self.keep(OP, &claim.name, found, request.keep_for, give_up).await?,
+                },
+            };
+            match ended {
+                Ended::Done => return Ok(Released::Released),
+                Ended::Instead(Some(found)) if found.record.owner == Some(claim.owner) => {
+                    compares = Some(found.is_same(&key));
+                }
+                Ended::Instead(other) => return Ok(not_ours(other)),
+            }
+        }
+        Err(busy(OP))
+    }
+
+    /// Deletes a key that is as `compares` say.
+    pub(crate) async fn delete(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        mut compares: Vec<etcd_client::Compare>,
+        give_up: BootTime,
+    ) -> Result<Ended, BackendError> {
+        let key = self.keys.lease(name);
+        if leasehold_core::mutant!(EtcdReleaseIgnoresOwner) {
+            compares.clear();
+        }
+        Ok(self.replace(op, &key, compares, TxnOp::delete(key.as_str(), None), give_up).await?.0)
+    }
+
+    /// Leaves the name taken without an owner, on a lease of its own.
+    pub(crate) async fn keep(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        mut found: Found,
+        keep_for: Duration,
+        give_up: BootTime,
+    ) -> Result<Ended, BackendError> {
+        let key = self.keys.lease(name);
+        let compares = found.is_same(&key);
+        // A defect for the tests: the name is freed.
+        if leasehold_core::mutant!(EtcdKeptIsFreed) {
+            return self.delete(op, name, compares, give_up).await;
+        }
+        let ttl_s = seconds(keep_for.min(KEEP_MAX));
+        let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+        (found.record.owner, found.record.info, found.record.ttl_s) = (None, HolderInfo::default(), ttl_s);
+        let put = TxnOp::put(key.as_str(), found.record.to_text(), Some(PutOptions::new().with_lease(lease)));
+        match self.replace(op, &key, compares, put, give_up).await? {
+            // An earlier copy of the same request.
+            (Ended::Instead(Some(found)), _) if found.lease == lease => Ok(Ended::Done),
+            (ended, may_come_again) => {
+                if matches!(ended, Ended::Instead(_)) && !may_come_again {
+                    revoke(&self.link, op, lease, give_up).await;
+                }
+                Ok(ended)
+            }
+        }
+    }
+
+    /// Does one thing to a key, or reads what stands there instead. True when another copy of it may arrive yet.
+    async fn replace(
+        &self,
+        op: &'static str,
+        key: &str,
+        compares: Vec<etcd_client::Compare>,
+        then: TxnOp,
+        give_up: BootTime,
+    ) -> Result<(Ended, bool), BackendError> {
+        let txn = Txn::new().when(compares).and_then([then]).or_else([TxnOp::get(key, None)]);
+        let answered = self.link.write(op, key, txn, give_up).await;
+        let answered = answered.map_err(|failure| failure.into_error(op))?;
+        let (answer, may_come_again) = (answered.response, answered.may_come_again);
+        let ended = if answer.succeeded() {
+            Ended::Done
+        } else {
+            match answer.op_responses().into_iter().next() {
+                Some(TxnOpResponse::Get(get)) => {
+                    Ended::Instead(get.kvs().first().map(|kv| found(op, kv)).transpose()?)
+                }
+                _ => Ended::Instead(None),
+            }
+        };
+        Ok((ended, may_come_again))
+    }
+}
+
+/// The answer to a release whose grant is not there.
+pub(crate) fn not_ours(found: Option<Found>) -> Released {
+    match found.and_then(|found| found.view()) {
+        Some(by) => Released::NotHeld { by: Some(by) },
+        None => Released::AlreadyReleased,
+    }
+}
+
+/// A release under way: dropped in the middle, its grant is over all the same.
+struct Ending<'a> {
+    store: &'a Store,
+    owner: OwnerId,
+    is_known: bool,
+}
+
+impl<'a> Ending<'a> {
+    fn begin(store: &'a Store, claim: &Claim, keep_for: Duration) -> Self {
+        store.table.begin_end(&claim.owner, &claim.name, keep_for);
+        Ending { store, owner: claim.owner, is_known: false }
+    }
+
+    /// The grant is known to be gone.
+    fn gone(mut self) {
+        self.is_known = true;
+        self.store.table.remove(&self.owner);
+    }
+
+    /// The grant is as it was.
+    fn taken_back(mut self) {
+        self.is_known = true;
+        self.store.table.take_back_end(&self.owner);
+    }
+}
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        if !self.is_known {
+            self.store.table.end_now(&self.owner, self.store.link.now());
+        }
+    }
+}

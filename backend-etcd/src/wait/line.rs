@@ -1,0 +1,351 @@
+//! The line of those who wait for a name, first come, first served.
+//!
+//! 1. Whoever is to wait puts a key under `PREFIX/wait/NAME/`, on a shared etcd lease: a *place*. The revision that made
+//!    it tells who came first.
+//! 2. A name is granted to the oldest place, and to those without a place only while there is none: the transaction of
+//!    every acquire compares that, beside the holder's key. A grant deletes its place in the same step.
+//! 3. Each waits for the end of the place before it; the first one waits for the end of the holder's key. So an end wakes
+//!    one, which is granted, and the next moves up.
+//! 4. A place lives while its waiter keeps its lease alive ([`Store::keep_place`]). From a lease that is left to run out it
+//!    moves to another one: its revision stays, and so does its turn. Who has lost it is told so by an error, never granted
+//!    by it, and stands at the end of the line again.
+//!
+//! What can go wrong, and where it is handled:
+//! * A process dies in line: its place stays for [`PLACE_TTL`] at most, and holds up those behind it so long.
+//! * A waiter is dropped, or runs out of time: the sweeper deletes its place; a backend that is closed does it first.
+//! * A request for a place has no answer: it counts as one that may stand, and is deleted in the end. Where it arrives
+//!   later still, the janitor finds it.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use etcd_client::{
+    Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
+};
+use futures_util::future::join_all;
+use leasehold_core::{
+    AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, LeaseName, OwnerId, Token,
+};
+
+use crate::conn::combine::Applied;
+use crate::core::{Found, Store, TRIES_MAX, found};
+use crate::error::{Does, Failure, busy, refused};
+use crate::lease::chunk::{Fresh, seconds};
+use crate::wait::places::{Before, Place, Position};
+
+/// How long a place lives at most unless it is kept alive: as long as a lease that outlives the loss of a leader.
+const PLACE_TTL: Duration = Duration::from_secs(6);
+/// What stands in a place: its key and its revision tell everything.
+const PLACE: &str = "leasehold-etcd place 1\n";
+
+/// What the store has of a name: read by itself, or by a transaction that was refused.
+pub(crate) struct Sight {
+    pub(crate) holder: Option<Found>,
+    /// The value that tokens are made of.
+    pub(crate) meta: Option<Vec<u8>>,
+    /// Keys and revisions of some places: any one, or the asker's own and the one before it.
+    places: Vec<(String, i64)>,
+    pub(crate) waiting: u64,
+    revision: i64,
+}
+
+/// What stands between an owner and a name.
+pub(crate) enum Between {
+    Nobody,
+    /// The owner's own grant.
+    Own(Token),
+    /// Somebody holds it, or came first.
+    Others(Contention, Before),
+    /// The owner's place is not there any more.
+    PlaceLost,
+}
+
+impl Sight {
+    pub(crate) fn of(op: &'static str, answer: &TxnResponse, revision: i64) -> Result<Self, BackendError> {
+        let mut gets = answer.op_responses().into_iter().filter_map(|response| match response {
+            TxnOpResponse::Get(get) => Some(get),
+            _ => None,
+        });
+        let (holder, meta, line) = (gets.next(), gets.next(), gets.next());
+        let holder = holder.as_ref().and_then(|get| get.kvs().first()).map(|kv| found(op, kv)).transpose()?;
+        let meta = meta.as_ref().and_then(|get| get.kvs().first()).map(|kv| kv.value().to_vec());
+        let places = line.iter().flat_map(|get| get.kvs());
+        let places = places.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.create_revision()));
+        let waiting = line.as_ref().map_or(0, |get| u64::try_from(get.count()).unwrap_or(0));
+        Ok(Sight { holder, meta, places: places.collect(), waiting, revision })
+    }
+
+    /// What this means for an owner and its place, if it has one. `holders_key` is that of the name.
+    pub(crate) fn between(&self, owner: &OwnerId, place: Option<&Place>, holders_key: &str) -> Between {
+        if let Some(own) = self.holder.as_ref().filter(|holder| holder.record.owner == Some(*owner)) {
+            return Between::Own(own.token);
+        }
+        let before = match place {
+            Some(place) => {
+                if !self.places.iter().any(|(key, created)| (key, created) == (&place.key, &place.created)) {
+                    return Between::PlaceLost;
+                }
+                self.places.iter().find(|(_, created)| *created < place.created)
+            }
+            None => self.places.first(),
+        };
+        if self.holder.is_none() && before.is_none() {
+            return Between::Nobody;
+        }
+        let mut contention = match &self.holder {
+            Some(holder) => holder.contention(),
+            None => Contention::new(None, Some(PLACE_TTL)),
+        };
+        contention.place = place.map(|place| place.chunk.granted);
+        contention.ahead = match (place, before) {
+            (None, _) => Some(self.waiting),
+            (Some(_), None) => Some(0),
+            // Nobody has counted them.
+            (Some(_), Some(_)) => None,
+        };
+        let key = before.map_or(holders_key, |(key, _)| key).to_owned();
+        let before = Before { key, revision: self.revision, is_holder: before.is_none() };
+        Between::Others(contention, before)
+    }
+}
+
+impl Store {
+    /// The reads behind a [`Sight`].
+    pub(crate) fn sights(&self, name: &LeaseName, place: Option<&Place>) -> Vec<TxnOp> {
+        let line = GetOptions::new().with_prefix().with_keys_only();
+        let line = match place {
+            Some(place) => line
+                .with_max_create_revision(place.created)
+                .with_sort(SortTarget::Create, SortOrder::Descend)
+                .with_limit(2),
+            None => line.with_limit(1),
+        };
+        vec![
+            TxnOp::get(self.keys.lease(name), None),
+            TxnOp::get(self.tokens.key(), None),
+            TxnOp::get(self.keys.places(name), Some(line)),
+        ]
+    }
+
+    /// Looks at a name, which writes nothing.
+    pub(crate) async fn sight(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        place: Option<&Place>,
+        give_up: BootTime,
+    ) -> Result<Sight, BackendError> {
+        let look = Txn::new().and_then(self.sights(name, place));
+        let answer = self.link.txn(op, Does::Read, give_up, look).await;
+        let answer = Applied::from(answer.map_err(|failure| failure.into_error(op))?);
+        Sight::of(op, &answer.response, answer.revision)
+    }
+
+    /// What an acquire compares so that nobody is passed over.
+    pub(crate) fn is_next(&self, name: &LeaseName, place: Option<&Place>) -> Vec<Compare> {
+        let places = self.keys.places(name);
+        // A defect for the tests.
+        if leasehold_core::mutant!(EtcdLineIgnored) {
+            return Vec::new();
+        }
+        match place {
+            None => vec![Compare::create_revision(places, CompareOp::Equal, 0).with_prefix()],
+            Some(place) => vec![
+                Compare::create_revision(place.key.as_str(), CompareOp::Equal, place.created),
+                Compare::create_revision(places, CompareOp::Greater, place.created - 1).with_prefix(),
+            ],
+        }
+    }
+
+    /// Stands in line, unless the owner does already.
+    ///
+    /// # Errors
+    /// Why it does not; a place that stands all the same is deleted in the end.
+    pub(crate) async fn stand(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        if self.places.of(&request.owner, &request.name, self.link.now()).is_some() {
+            return Ok(());
+        }
+        let asking = self.asking(request.owner);
+        let mut may_come_again = false;
+        let answer = self.stand_anew(op, request, give_up, &mut may_come_again).await;
+        let is_unknown = answer.as_ref().is_err_and(|error| error.effect() == Effect::Unknown);
+        if !is_unknown && !may_come_again {
+            asking.settled();
+        }
+        answer
+    }
+
+    async fn stand_anew(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        give_up: BootTime,
+        may_come_again: &mut bool,
+    ) -> Result<(), BackendError> {
+        let AcquireRequest { name, owner, .. } = request;
+        let ttl_s = seconds(request.store_ttl.min(PLACE_TTL));
+        let key = self.keys.place(name, owner);
+        for _ in 0..TRIES_MAX {
+            let seat =
+                self.pool.join(&self.link, op, ttl_s, Fresh::Enough, self.tokens.key(), give_up).await?;
+            self.look_after(&seat.chunk);
+            let chunk = Arc::clone(&seat.chunk);
+            self.places.begin(*owner, name, &key, seat, self.link.now());
+            let txn = Txn::new()
+                .when([
+                    Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
+                    Compare::create_revision(self.keys.gone(owner), CompareOp::Equal, 0),
+                ])
+                .and_then([TxnOp::put(key.as_str(), PLACE, Some(PutOptions::new().with_lease(chunk.id)))])
+                .or_else([TxnOp::get(key.as_str(), None)]);
+            let answer = match self.link.txn(op, Does::Guarded, give_up, txn).await {
+                Ok(answered) => {
+                    *may_come_again |= answered.may_come_again;
+                    answered.value
+                }
+                Err(Failure::LeaseGone) => {
+                    chunk.lost();
+                    self.places.remove(owner);
+                    continue;
+                }
+                Err(Failure::Error(error)) => {
+                    if error.effect() == Effect::None {
+                        self.places.remove(owner);
+                    }
+                    return Err(error);
+                }
+            };
+            if answer.succeeded() {
+                self.places.stands(owner, answer.header().map_or(0, |header| header.revision()));
+                return Ok(());
+            }
+            let there = match answer.op_responses().into_iter().next() {
+                Some(TxnOpResponse::Get(get)) => {
+                    get.kvs().first().map(|kv| (kv.lease(), kv.create_revision()))
+                }
+                _ => None,
+            };
+            match there {
+                // An earlier copy of this very request.
+                Some((lease, created)) if lease == chunk.id => {
+                    self.places.stands(owner, created);
+                    return Ok(());
+                }
+                // One that the owner has left, and that is still being deleted.
+                Some((_, created)) => {
+                    self.places.remove(owner);
+                    self.unstand(
+                        op,
+                        &Place { key: key.clone(), chunk, created, position: Position::Unknown },
+                        give_up,
+                    )
+                    .await?;
+                }
+                None => {
+                    self.places.remove(owner);
+                    let message = "this owner was released before its place in the line was made";
+                    return Err(refused(op, ErrorKind::Other, message));
+                }
+            }
+        }
+        Err(busy(op))
+    }
+
+    /// Deletes a place.
+    async fn unstand(&self, op: &'static str, place: &Place, give_up: BootTime) -> Result<(), BackendError> {
+        let is_same = match place.created {
+            0 => Compare::lease(place.key.as_str(), CompareOp::Equal, place.chunk.id),
+            created => Compare::create_revision(place.key.as_str(), CompareOp::Equal, created),
+        };
+        let txn = Txn::new().when([is_same]).and_then([TxnOp::delete(place.key.as_str(), None)]);
+        let answer = self.link.txn(op, Does::Guarded, give_up, txn).await;
+        answer.map(drop).map_err(|failure| failure.into_error(op))
+    }
+
+    /// Keeps a place alive, whoever else is on its lease; returns when it is lost.
+    pub(crate) async fn keep_place(self: &Arc<Self>, op: &'static str, request: &AcquireRequest) {
+        while let Some(place) = self.places.of(&request.owner, &request.name, self.link.now()) {
+            let chunk = &place.chunk;
+            if chunk.is_kept() {
+                self.look_after(chunk);
+                if chunk.is_aging(self.link.now()) {
+                    if chunk.must_be_left(&self.link) {
+                        continue;
+                    }
+                    let give_up = self.link.give_up(chunk.granted / 4);
+                    if let Err(Failure::LeaseGone) = chunk.keep_alive(&self.link, op, give_up).await {
+                        return;
+                    }
+                    if chunk.is_retired() {
+                        // The leader has changed, and the old one may revoke this lease: the place moves at once.
+                        continue;
+                    }
+                }
+            } else if let Ok(false) = self.move_place(op, &request.owner, &place).await {
+                return;
+            }
+            let next = self.link.now() + chunk.granted / 4;
+            self.link.context.sleep_until(next).await;
+            if self.link.now() < next {
+                // The watchdog has stopped; whoever waits is told by the other sleeps.
+                return;
+            }
+        }
+    }
+
+    /// Puts a place on another etcd lease, since its own is left to run out. False when it is not there any more.
+    ///
+    /// # Errors
+    /// Why nobody knows. A place that has moved all the same is moved once more by the next try.
+    async fn move_place(
+        &self,
+        op: &'static str,
+        owner: &OwnerId,
+        place: &Place,
+    ) -> Result<bool, BackendError> {
+        let give_up = self.link.give_up(place.chunk.granted / 4);
+        let (ttl_s, probe) = (place.chunk.ttl_s, self.tokens.key());
+        let seat = self.pool.join(&self.link, op, ttl_s, Fresh::Enough, probe, give_up).await?;
+        let on_lease = PutOptions::new().with_lease(seat.chunk.id);
+        let txn = Txn::new()
+            .when([Compare::create_revision(place.key.as_str(), CompareOp::Equal, place.created)])
+            .and_then([TxnOp::put(place.key.as_str(), PLACE, Some(on_lease))]);
+        match self.link.txn(op, Does::Guarded, give_up, txn).await {
+            Ok(answered) if answered.value.succeeded() => {
+                self.places.moved(owner, place.created, seat);
+                Ok(true)
+            }
+            Ok(_) => Ok(false),
+            Err(failure) => {
+                if let Failure::LeaseGone = failure {
+                    seat.chunk.lost();
+                }
+                Err(failure.into_error(op))
+            }
+        }
+    }
+
+    /// Deletes all places, as far as time allows: when the backend is closed.
+    pub(crate) async fn leave_all(&self, op: &'static str, give_up: BootTime) {
+        let places = self.places.close();
+        // What stays runs out by itself.
+        join_all(places.iter().map(|place| self.unstand(op, place, give_up))).await;
+    }
+}
+
+/// Deletes places that nobody waits at any more. What fails is tried again by the next sweep.
+pub(crate) async fn leave(store: Weak<Store>, places: Vec<(OwnerId, Place)>) {
+    let Some(store) = store.upgrade() else { return };
+    let leaving = places.iter().map(async |(owner, place)| {
+        let give_up = store.link.give_up(place.chunk.granted);
+        if store.unstand("leave", place, give_up).await.is_ok() {
+            store.places.remove_left(owner);
+        }
+    });
+    join_all(leaving).await;
+}

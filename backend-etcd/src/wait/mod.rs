@@ -1,0 +1,5 @@
+//! Waiting for a name that is held.
+
+pub(crate) mod line;
+pub(crate) mod places;
+pub(crate) mod waiter;

@@ -1,0 +1,199 @@
+//! This process's places in the lines of names: see `line.rs`.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use leasehold_core::{BootTime, LeaseName, OwnerId};
+
+use crate::lease::chunk::{Chunk, Seat};
+
+/// Between two tries to delete a place.
+const AGAIN_AFTER: Duration = Duration::from_millis(500);
+
+/// All places of this process, by owner.
+#[derive(Debug, Default)]
+pub(crate) struct Places {
+    inner: Mutex<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    entries: HashMap<OwnerId, Entry>,
+    /// The owner of each place, by its key.
+    owners: HashMap<String, OwnerId>,
+}
+
+impl Inner {
+    fn insert(&mut self, owner: OwnerId, entry: Entry) -> Option<Entry> {
+        let old = self.remove(&owner);
+        self.owners.insert(entry.place.key.clone(), owner);
+        self.entries.insert(owner, entry);
+        old
+    }
+
+    fn remove(&mut self, owner: &OwnerId) -> Option<Entry> {
+        let entry = self.entries.remove(owner)?;
+        self.owners.remove(&entry.place.key);
+        Some(entry)
+    }
+}
+
+#[derive(Debug)]
+struct Entry {
+    name: LeaseName,
+    place: Place,
+    /// Keeps its etcd lease in use.
+    seat: Seat,
+    /// Deleted then, unless its owner asks again.
+    until: BootTime,
+    is_leaving: bool,
+}
+
+/// A place, as the store has it.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(crate) key: String,
+    pub(crate) chunk: Arc<Chunk>,
+    /// The revision that made it; 0 while nobody knows.
+    pub(crate) created: i64,
+    pub(crate) position: Position,
+}
+
+/// What a place waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Position {
+    /// Nobody has looked yet.
+    Unknown,
+    /// The end of a key, behind a revision at which it was there.
+    After(Before),
+    /// It is the first one, and the name was free.
+    Front,
+}
+
+/// The key that a place waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Before {
+    pub(crate) key: String,
+    pub(crate) revision: i64,
+    /// The holder's key; otherwise that of the place before it.
+    pub(crate) is_holder: bool,
+}
+
+impl Places {
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A place is asked for: from here on it is deleted in the end, whatever the answer is.
+    pub(crate) fn begin(&self, owner: OwnerId, name: &LeaseName, key: &str, seat: Seat, now: BootTime) {
+        let chunk = Arc::clone(&seat.chunk);
+        let until = now + chunk.granted;
+        let place = Place { key: key.to_owned(), chunk, created: 0, position: Position::Unknown };
+        let entry = Entry { name: name.clone(), place, seat, until, is_leaving: false };
+        let old = self.lock().insert(owner, entry);
+        drop(old);
+    }
+
+    /// The place stands since this revision.
+    pub(crate) fn stands(&self, owner: &OwnerId, created: i64) {
+        if let Some(entry) = self.lock().entries.get_mut(owner) {
+            entry.place.created = created;
+        }
+    }
+
+    /// The place that was made at this revision is on another etcd lease from here on.
+    pub(crate) fn moved(&self, owner: &OwnerId, created: i64, mut seat: Seat) {
+        let mut inner = self.lock();
+        if let Some(entry) = inner.entries.get_mut(owner).filter(|entry| entry.place.created == created) {
+            entry.place.chunk = Arc::clone(&seat.chunk);
+            std::mem::swap(&mut entry.seat, &mut seat);
+        }
+        drop(inner);
+        drop(seat);
+    }
+
+    /// The owner's place in the line of `name`, which asking keeps for another while.
+    pub(crate) fn of(&self, owner: &OwnerId, name: &LeaseName, now: BootTime) -> Option<Place> {
+        let mut inner = self.lock();
+        let entry = inner.entries.get_mut(owner).filter(|entry| entry.name == *name && entry.stands())?;
+        entry.until = now + entry.place.chunk.granted;
+        Some(entry.place.clone())
+    }
+
+    pub(crate) fn set_position(&self, owner: &OwnerId, position: Position) {
+        if let Some(entry) = self.lock().entries.get_mut(owner) {
+            entry.place.position = position;
+        }
+    }
+
+    /// The owner waits no more: the sweeper deletes the place. False when it has none.
+    pub(crate) fn leave(&self, owner: &OwnerId) -> bool {
+        let mut inner = self.lock();
+        let Some(entry) = inner.entries.get_mut(owner) else { return false };
+        (entry.until, entry.is_leaving) = (BootTime::default(), true);
+        true
+    }
+
+    /// Forgets a place that is known to be gone.
+    pub(crate) fn remove(&self, owner: &OwnerId) {
+        let gone = self.lock().remove(owner);
+        drop(gone);
+    }
+
+    /// As [`Places::remove`], unless the owner stands in line anew.
+    pub(crate) fn remove_left(&self, owner: &OwnerId) {
+        let mut inner = self.lock();
+        let gone = if inner.entries.get(owner).is_some_and(|entry| entry.is_leaving) {
+            inner.remove(owner)
+        } else {
+            None
+        };
+        drop(inner);
+        drop(gone);
+    }
+
+    /// Whether somebody here stands there, or has just asked to.
+    pub(crate) fn knows(&self, key: &str) -> bool {
+        let inner = self.lock();
+        inner
+            .owners
+            .get(key)
+            .and_then(|owner| inner.entries.get(owner))
+            .is_some_and(|entry| !entry.is_leaving)
+    }
+
+    /// Places to be deleted now, and the moment of the next one.
+    pub(crate) fn due(&self, now: BootTime) -> (Vec<(OwnerId, Place)>, Option<BootTime>) {
+        let mut inner = self.lock();
+        // Gone with its lease.
+        let over: Vec<OwnerId> = inner
+            .entries
+            .iter()
+            .filter(|(_, entry)| entry.is_leaving && entry.place.chunk.is_over(now))
+            .map(|(owner, _)| *owner)
+            .collect();
+        let gone: Vec<Option<Entry>> = over.iter().map(|owner| inner.remove(owner)).collect();
+        let mut due = Vec::new();
+        for (owner, entry) in inner.entries.iter_mut().filter(|(_, entry)| entry.until <= now) {
+            (entry.is_leaving, entry.until) = (true, now + AGAIN_AFTER);
+            due.push((*owner, entry.place.clone()));
+        }
+        let next = inner.entries.values().map(|entry| entry.until).min();
+        drop(inner);
+        drop(gone);
+        (due, next)
+    }
+
+    /// Takes everything out, when the backend is closed.
+    pub(crate) fn close(&self) -> Vec<Place> {
+        let all = std::mem::take(&mut *self.lock());
+        all.entries.into_values().map(|entry| entry.place).collect()
+    }
+}
+
+impl Entry {
+    fn stands(&self) -> bool {
+        self.place.created > 0 && !self.is_leaving
+    }
+}

@@ -1,0 +1,270 @@
+//! Waiting for a name: a place in its line, and a watch on the key before it.
+//!
+//! 1. A waiter is made when its place stands in the line (`line.rs`). Its owner's attempts ask for that place.
+//! 2. Every refused attempt tells which key is in the way, and at which revision it was there: that of the holder for the
+//!    first in line, the place before its own for all others. The watch starts at the current revision, because etcd serves
+//!    a watch of a past one only every 100 ms. If anything was written in between, the waiter reads once more.
+//! 3. When the place before it ends, it watches the holder's key. When that ends, it returns.
+//! 4. The stream breaks, or the member that it came from is left: the waiter returns at once, and the next wait watches
+//!    again.
+//! 5. Whatever happens, its caller looks every few seconds, as where waiting means polling. Meanwhile the waiter keeps its
+//!    place alive.
+//!
+//! What can go wrong, and where it is handled:
+//! * The stream hangs (a frozen server): nobody waits longer than what the holder that it saw had left (I9), nor than
+//!   [`LOOK_EVERY`].
+//! * The login ran out meanwhile: a look has it made anew, and the watch is asked for once more.
+//! * The place is lost: the same stream watches it, so the waiter returns at once. The attempt fails, and the next wait
+//!   stands in line again.
+//! * The servers are away: after a pause the caller asks, and is told.
+
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponse, WatchStream};
+use futures_util::future::{Either, select};
+use leasehold_core::{
+    AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
+};
+use tokio::task::JoinHandle;
+
+use crate::conn::link::{Headed, Link};
+use crate::conn::members::{Abort, Members};
+use crate::core::{Store, TRIES_MAX};
+use crate::error::{Does, Failure, refused};
+use crate::wait::line::Between;
+use crate::wait::places::{Before, Place, Position};
+
+const OP: &str = "waiter";
+/// etcd looks for leases that are over every half second: as late may the end of one be.
+const EXPIRY_STEP: Duration = Duration::from_millis(500);
+/// How long a waiter sleeps at most, up to a half less.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// Waits for its turn.
+pub(crate) struct EtcdWaiter {
+    store: Arc<Store>,
+    request: AcquireRequest,
+    watch: Option<Watch>,
+    poll: PollWaiter,
+    was_notified: bool,
+}
+
+/// A watch on the key before ours, and on our own place.
+struct Watch {
+    /// The key before ours.
+    key: String,
+    /// The revision that made our place.
+    created: i64,
+    /// Owns the stream, so that closing the backend drops it even if nobody polls the waiter.
+    reader: JoinHandle<Event>,
+    _abort: Abort,
+}
+
+/// What ended a watch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Event {
+    HolderEnded,
+    PredecessorEnded,
+    PlaceLost,
+    Broken,
+}
+
+impl EtcdWaiter {
+    /// Stands in line.
+    pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
+        store.link.refuse_closed(OP)?;
+        store.stand(OP, request, store.link.give_up(Duration::MAX)).await?;
+        let poll = PollWaiter::new(store.link.context.clone());
+        Ok(EtcdWaiter {
+            store: Arc::clone(store),
+            request: request.clone(),
+            watch: None,
+            poll,
+            was_notified: false,
+        })
+    }
+
+    /// Stands in line, and watches the key before its place. False when asking makes sense at once.
+    async fn watches(&mut self) -> Result<bool, BackendError> {
+        let store = Arc::clone(&self.store);
+        let (owner, name) = (self.request.owner, self.request.name.clone());
+        for _ in 0..TRIES_MAX {
+            let give_up = store.link.give_up(Duration::MAX);
+            store.stand(OP, &self.request, give_up).await?;
+            let Some(place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
+            let before = match &place.position {
+                Position::After(before) => before.clone(),
+                Position::Front => return Ok(false),
+                Position::Unknown => {
+                    let sight = store.sight(OP, &name, Some(&place), give_up).await?;
+                    match sight.between(&owner, Some(&place), &store.keys.lease(&name)) {
+                        Between::Others(_, before) => before,
+                        Between::Nobody => {
+                            store.places.set_position(&owner, Position::Front);
+                            return Ok(false);
+                        }
+                        Between::Own(_) | Between::PlaceLost => return Ok(false),
+                    }
+                }
+            };
+            store.places.set_position(&owner, Position::After(before.clone()));
+            if self
+                .watch
+                .as_ref()
+                .is_some_and(|watch| watch.key == before.key && watch.created == place.created)
+            {
+                return Ok(true);
+            }
+            let opened = self.open(&before, &place, give_up).await?;
+            let has_no_gap = opened.as_ref().is_some_and(|(_, revision)| *revision <= before.revision);
+            self.watch = opened.map(|(watch, _)| watch);
+            if has_no_gap || (self.watch.is_some() && leasehold_core::mutant!(EtcdWatchFromNow)) {
+                return Ok(true);
+            }
+            // The key may have ended before the watch began; or a login ran out, which the read renews.
+            store.places.set_position(&owner, Position::Unknown);
+        }
+        Err(refused(OP, ErrorKind::Unavailable, "the servers do not watch the key before the place in line"))
+    }
+
+    /// Opens the watch, and returns it with the revision at which it began. None when the servers refuse.
+    async fn open(
+        &self,
+        before: &Before,
+        place: &Place,
+        give_up: BootTime,
+    ) -> Result<Option<(Watch, i64)>, BackendError> {
+        let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
+        let link = &self.store.link;
+        let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
+        let (mut stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
+        let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
+        // A proxy acknowledges without a revision.
+        let revision = first.header().map(ResponseHeader::revision).filter(|revision| *revision > 0);
+        // This fails only on a broken stream, which the reader reports.
+        let _ = stream.watch(place.key.as_str(), Some(options)).await;
+        let reader =
+            link.context.io().spawn(read_watch(stream, before.clone(), Arc::clone(&link.members), conn));
+        let watch = Watch {
+            key: before.key.clone(),
+            created: place.created,
+            _abort: Abort(reader.abort_handle()),
+            reader,
+        };
+        Ok(Some((watch, revision.filter(|revision| *revision >= before.revision).unwrap_or(i64::MAX))))
+    }
+}
+
+/// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends.
+async fn read_watch(mut stream: WatchStream, before: Before, members: Arc<Members>, conn: u64) -> Event {
+    let mut is_left = pin!(members.left(conn));
+    loop {
+        let response = match select(pin!(stream.message()), &mut is_left).await {
+            Either::Left((Ok(Some(response)), _)) if !response.canceled() => response,
+            _ => return Event::Broken,
+        };
+        if let Some(event) = response.events().iter().find(|event| event.event_type() == EventType::Delete) {
+            return match event.kv().is_some_and(|kv| kv.key() == before.key.as_bytes()) {
+                true if before.is_holder => Event::HolderEnded,
+                true => Event::PredecessorEnded,
+                false => Event::PlaceLost,
+            };
+        }
+    }
+}
+
+#[async_trait]
+impl Waiter for EtcdWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        let store = Arc::clone(&self.store);
+        let link = &store.link;
+        self.was_notified = false;
+        let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
+        // A few seconds, different for each.
+        let end = link.now() + left.min(LOOK_EVERY.mul_f64(0.5 + fastrand::f64() / 2.0));
+        loop {
+            match self.watches().await {
+                Ok(true) => self.was_notified = false,
+                Ok(false) => return,
+                // As those do who have no watch: a pause, and a look.
+                Err(_) => return self.poll.wait(seen).await,
+            }
+            let Some(watch) = &mut self.watch else { return };
+            let is_lost = pin!(store.keep_place(OP, &self.request));
+            let over = select(link.context.sleep_until(end), is_lost);
+            let Either::Left((event, _)) = select(&mut watch.reader, over).await else { return };
+            let event = event.unwrap_or(Event::Broken);
+            (self.watch, self.was_notified) = (None, event != Event::Broken);
+            let position = match event {
+                Event::HolderEnded => Position::Front,
+                // Most likely it was granted. No revision is known, so a read follows the watch.
+                Event::PredecessorEnded => Position::After(Before {
+                    key: store.keys.lease(&self.request.name),
+                    revision: 0,
+                    is_holder: true,
+                }),
+                Event::PlaceLost => Position::Unknown,
+                Event::Broken => return,
+            };
+            store.places.set_position(&self.request.owner, position);
+            if event != Event::PredecessorEnded {
+                return;
+            }
+        }
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
+    }
+}
+
+impl Drop for EtcdWaiter {
+    fn drop(&mut self) {
+        if self.store.places.leave(&self.request.owner) {
+            self.store.table.ring();
+        }
+    }
+}
+
+impl fmt::Debug for EtcdWaiter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EtcdWaiter").field("name", &self.request.name).finish_non_exhaustive()
+    }
+}
+
+/// A watch that was asked for, and what came first.
+struct Opened {
+    stream: WatchStream,
+    first: Option<WatchResponse>,
+    conn: u64,
+}
+
+impl Headed for Opened {
+    fn header(&self) -> Option<&ResponseHeader> {
+        self.first.as_ref()?.header()
+    }
+}
+
+/// Opens a watch; returns it with its first message and the connection that it is on.
+pub(crate) async fn open_watch(
+    link: &Arc<Link>,
+    op: &'static str,
+    key: &str,
+    options: WatchOptions,
+    give_up: BootTime,
+) -> Result<(WatchStream, Option<WatchResponse>, u64), Failure> {
+    let opening = link.ask(op, Does::Read, give_up, |conn| {
+        let (mut watches, conn) = (conn.client.watch_client(), conn.id);
+        let (key, options) = (key.to_owned(), options.clone());
+        async move {
+            let mut stream = watches.watch(key, Some(options)).await?;
+            let first = stream.message().await?;
+            Ok(Opened { stream, first, conn })
+        }
+    });
+    let Opened { stream, first, conn } = opening.await?.value;
+    Ok((stream, first, conn))
+}

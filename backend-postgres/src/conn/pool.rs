@@ -1,0 +1,410 @@
+//! A place for a few connections: made when they are needed, kept while they are whole.
+//!
+//! 1. Whoever asks something takes a connection out, and puts it back when it was answered. A caller who goes away in
+//!    the middle drops it, and it is closed: the server looks for its client twice a second and ends what it was doing.
+//! 2. One caller makes a connection, the others wait for the outcome and share it where it is an error. Between two
+//!    tries lies a pause that grows to a second ([`Pauses`]), so that a server that is away, or refuses us, is asked at most
+//!    once a pause, however many callers there are.
+//!    Connections for leases, which are as many as the leases that begin together, are made side by side while none
+//!    fails.
+//! 3. A login may take longer than its caller has time for. It goes on when he has gone ([`PendingLogin`]), and the next
+//!    caller takes what is there first: that connection, or the one that he opens himself, since the other may hang.
+//! 4. When one connection breaks, or is silent, those that lie idle are given up, in every place: they lead to the same
+//!    server.
+//!
+//! Renewals have no time for a connection that may be dead, nor for a long pause: a lease of 2 s that is renewed after
+//! a third has 1.3 s left, and a command that runs under it is stopped before its end. So a renewal that had no answer
+//! takes the idle ones along ([`Asking`]), and no pause is longer than the core's.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures_util::future::{Either, select};
+use leasehold_backend_common::Pauses;
+use leasehold_core::{BackendError, BootTime, events};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::AbortHandle;
+
+use crate::SCHEME;
+use crate::conn::session::{Purpose, Session};
+use crate::core::Store;
+use crate::error::{ERRORS, unconnected};
+
+/// Idle connections that [`Pool::trim`] leaves: the next leases need not open theirs.
+const IDLE_KEPT: usize = 8;
+/// Logins that go on without their callers at most. Of the time after a ttl's third, each try of a renewal takes a
+/// quarter.
+const LEFT_MAX: usize = 4;
+
+/// A place for a few connections.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    purpose: Purpose,
+    room: Arc<Semaphore>,
+    idle_max: usize,
+    idle: Mutex<Idle>,
+    /// Told of each connection whose caller had gone before it was there.
+    arrived: Notify,
+    making: tokio::sync::Mutex<Making>,
+    tries: AtomicU64,
+    /// Connections broke or went silent: the next login is reported as a reconnect.
+    was_lost: AtomicBool,
+    /// Between two tries, as those who use it have time.
+    pub(crate) pauses: Pauses,
+}
+
+#[derive(Debug, Default)]
+struct Idle {
+    sessions: Vec<Session>,
+    /// So many at the start of `sessions` were not used since the last trim.
+    unused: usize,
+    /// Counts what was given up, so that a connection from before is not put back.
+    generation: u64,
+    /// Logins that go on without their callers, the oldest first.
+    left: VecDeque<AbortHandle>,
+    is_closed: bool,
+}
+
+/// What was tried.
+#[derive(Debug, Default)]
+struct Making {
+    failures: u32,
+    not_before: BootTime,
+    last: Option<BackendError>,
+}
+
+/// A connection that somebody uses. Dropped, it is closed.
+#[derive(Debug)]
+pub(crate) struct Taken {
+    pool: Arc<Pool>,
+    session: Session,
+    generation: u64,
+    _room: OwnedSemaphorePermit,
+}
+
+impl Pool {
+    pub(crate) fn new(purpose: Purpose, most: usize) -> Arc<Self> {
+        Arc::new(Pool {
+            purpose,
+            room: Arc::new(Semaphore::new(most)),
+            idle_max: most,
+            idle: Mutex::default(),
+            arrived: Notify::new(),
+            making: tokio::sync::Mutex::default(),
+            tries: AtomicU64::new(0),
+            was_lost: AtomicBool::new(false),
+            pauses: Pauses::default(),
+        })
+    }
+
+    fn idle(&self) -> std::sync::MutexGuard<'_, Idle> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How often a connection was tried.
+    pub(crate) fn tries(&self) -> u64 {
+        self.tries.load(Ordering::Relaxed)
+    }
+
+    /// Whether nobody uses it, and nothing lies in it.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.room.available_permits() == self.idle_max && !self.has_idle()
+    }
+
+    pub(crate) fn has_idle(&self) -> bool {
+        !self.idle().sessions.is_empty()
+    }
+
+    /// Takes out the idle connections, to be closed in order.
+    pub(crate) fn drain(&self) -> Vec<Session> {
+        std::mem::take(&mut self.idle().sessions)
+    }
+
+    /// Gives up what lies idle, and what is in use when it comes back.
+    pub(crate) fn give_up_idle(&self) {
+        self.was_lost.store(self.tries() > 0, Ordering::Relaxed);
+        let given_up = {
+            let mut idle = self.idle();
+            idle.generation += 1;
+            std::mem::take(&mut idle.sessions)
+        };
+        drop(given_up);
+    }
+
+    /// Ends everything; returns the connections, to be closed in order.
+    pub(crate) fn close(&self) -> Vec<Session> {
+        self.room.close();
+        let (sessions, left) = {
+            let mut idle = self.idle();
+            idle.is_closed = true;
+            (std::mem::take(&mut idle.sessions), std::mem::take(&mut idle.left))
+        };
+        left.iter().for_each(AbortHandle::abort);
+        sessions
+    }
+
+    /// A connection, made where none lies idle, until `give_up`.
+    ///
+    /// # Errors
+    /// Why there is none. Nothing was sent.
+    pub(crate) async fn take(
+        self: &Arc<Self>,
+        op: &'static str,
+        store: &Arc<Store>,
+        give_up: BootTime,
+    ) -> Result<Taken, BackendError> {
+        if let Some(taken) = self.take_free(op, store, give_up).await? {
+            return Ok(taken);
+        }
+        let waiting = async {
+            let room = Arc::clone(&self.room).acquire_owned().await.map_err(|_| ERRORS.closed(op))?;
+            let (session, generation) = self.take_idle();
+            match session {
+                Some(session) => Ok(Taken { pool: Arc::clone(self), session, generation, _room: room }),
+                None => self.make(op, store, room).await,
+            }
+        };
+        self.within(op, store, give_up, waiting).await
+    }
+
+    /// The same without waiting for others: none when all are in use.
+    pub(crate) async fn take_free(
+        self: &Arc<Self>,
+        op: &'static str,
+        store: &Arc<Store>,
+        give_up: BootTime,
+    ) -> Result<Option<Taken>, BackendError> {
+        let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return Ok(None) };
+        // The ordinary way arms no timer.
+        let (session, generation) = self.take_idle();
+        if let Some(session) = session {
+            return Ok(Some(Taken { pool: Arc::clone(self), session, generation, _room: room }));
+        }
+        self.within(op, store, give_up, self.make(op, store, room)).await.map(Some)
+    }
+
+    fn take_idle(&self) -> (Option<Session>, u64) {
+        let mut idle = self.idle();
+        let session = idle.sessions.pop();
+        idle.unused = idle.unused.min(idle.sessions.len());
+        (session, idle.generation)
+    }
+
+    /// Closes surplus connections that were not used since the last call. Returns whether a surplus is left.
+    ///
+    /// Closing them as they come back would cost each burst of leases its logins again.
+    pub(crate) fn trim(&self) -> bool {
+        let mut idle = self.idle();
+        let surplus = idle.sessions.len().saturating_sub(IDLE_KEPT);
+        let unused = idle.unused.min(surplus);
+        let closed: Vec<Session> = idle.sessions.drain(..unused).collect();
+        idle.unused = idle.sessions.len();
+        drop(idle);
+        closed.len() < surplus
+    }
+
+    /// Lays a whole connection to those that are idle, unless they were given up since it was made.
+    fn put(&self, session: Session, generation: u64) {
+        let mut idle = self.idle();
+        if idle.generation == generation && !idle.is_closed && idle.sessions.len() < self.idle_max {
+            idle.sessions.push(session);
+        }
+    }
+
+    async fn within(
+        &self,
+        op: &'static str,
+        store: &Store,
+        give_up: BootTime,
+        taken: impl Future<Output = Result<Taken, BackendError>>,
+    ) -> Result<Taken, BackendError> {
+        match select(std::pin::pin!(taken), store.context.sleep_until(give_up)).await {
+            Either::Left((taken, _)) => taken,
+            Either::Right(_) if store.now() < give_up => Err(ERRORS.closed(op)),
+            Either::Right(_) => Err(unconnected(op)),
+        }
+    }
+
+    async fn make(
+        self: &Arc<Self>,
+        op: &'static str,
+        store: &Arc<Store>,
+        room: OwnedSemaphorePermit,
+    ) -> Result<Taken, BackendError> {
+        let before = self.tries();
+        let mut making = self.making.lock().await;
+        store.refuse_closed(op)?;
+        // Somebody put one back, or tried, while this one stood in line.
+        let (session, generation) = self.take_idle();
+        if let Some(session) = session {
+            return Ok(Taken { pool: Arc::clone(self), session, generation, _room: room });
+        }
+        if let Some(error) = making.last.as_ref().filter(|_| self.tries() > before) {
+            return Err(error.clone());
+        }
+        store.context.sleep_until(making.not_before).await;
+        // Sleeps end at once when the watchdog has stopped.
+        if store.now() < making.not_before {
+            return Err(ERRORS.closed(op));
+        }
+        self.tries.fetch_add(1, Ordering::Relaxed);
+        let opened = if self.purpose == Purpose::Lock && making.failures == 0 {
+            drop(making);
+            let opened = self.open(op, store, generation).await;
+            making = self.making.lock().await;
+            opened
+        } else {
+            self.open(op, store, generation).await
+        };
+        match opened {
+            Ok((session, generation)) => {
+                *making = Making::default();
+                store.refuse_closed(op)?;
+                Ok(Taken { pool: Arc::clone(self), session, generation, _room: room })
+            }
+            Err(error) => {
+                making.not_before = store.now() + store.jittered(self.pauses.after(making.failures));
+                making.failures += 1;
+                making.last = Some(error.clone());
+                Err(error)
+            }
+        }
+    }
+
+    /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals and
+    /// for callers without a runtime. Each host has its time limit ([`crate::conn::hosts`]). Returns it with its generation,
+    /// or that of an earlier caller.
+    async fn open(
+        self: &Arc<Self>,
+        op: &'static str,
+        store: &Arc<Store>,
+        generation: u64,
+    ) -> Result<(Session, u64), BackendError> {
+        let io = store.context.io();
+        let opened = match (self.purpose, Handle::try_current()) {
+            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
+            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
+                match self.open_on(&own, op, store, generation).await {
+                    // A runtime that was built without I/O: the watchdog's has it.
+                    Err(Unopened::Panicked) => self.open_on(io, op, store, generation).await,
+                    opened => opened,
+                }
+            }
+            _ => self.open_on(io, op, store, generation).await,
+        };
+        opened.map_err(|unopened| match unopened {
+            Unopened::Failed(error) => error,
+            Unopened::Panicked => ERRORS.closed(op),
+        })
+    }
+
+    async fn open_on(
+        self: &Arc<Self>,
+        handle: &Handle,
+        op: &'static str,
+        store: &Arc<Store>,
+        generation: u64,
+    ) -> Result<(Session, u64), Unopened> {
+        let (pool, opener) = (Arc::clone(self), Arc::clone(store));
+        let (tell, mut told) = oneshot::channel();
+        let task = handle.spawn(async move {
+            let opened = Session::open(op, &opener, pool.purpose).await;
+            let is_reconnect = opened.is_ok() && pool.was_lost.swap(false, Ordering::Relaxed);
+            // Its caller has gone.
+            if let Err(Ok(session)) = tell.send(opened) {
+                pool.put(session, generation);
+                pool.arrived.notify_one();
+            }
+            if is_reconnect {
+                events::reconnected(SCHEME, "a connection");
+            }
+        });
+        let _login = PendingLogin { pool: self, task: task.abort_handle() };
+        // A runtime that nobody drives opens nothing, and keeps no time.
+        let limit = store.now() + crate::conn::hosts::limit(&store.config);
+        let mut over = store.context.sleep_until(limit);
+        loop {
+            let arrived = std::pin::pin!(self.arrived.notified());
+            match select(&mut told, select(arrived, &mut over)).await {
+                Either::Left((Ok(opened), _)) => {
+                    return opened.map(|session| (session, generation)).map_err(Unopened::Failed);
+                }
+                // It ended without a word.
+                Either::Left((Err(_), _)) => break,
+                Either::Right((Either::Left(_), _)) => {
+                    if let (Some(session), generation) = self.take_idle() {
+                        return Ok((session, generation));
+                    }
+                }
+                // Sleeps end at once when the watchdog has stopped.
+                Either::Right((Either::Right(_), _)) if store.now() < limit => {
+                    return Err(Unopened::Failed(ERRORS.closed(op)));
+                }
+                Either::Right((Either::Right(_), _)) => return Err(Unopened::Failed(unconnected(op))),
+            }
+        }
+        match task.await {
+            Err(e) if e.is_panic() => Err(Unopened::Panicked),
+            // The runtime has gone.
+            _ => Err(Unopened::Failed(ERRORS.closed(op))),
+        }
+    }
+}
+
+impl Taken {
+    pub(crate) fn session(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    /// Puts a whole connection back.
+    pub(crate) fn put_back(self) {
+        self.pool.put(self.session, self.generation);
+    }
+}
+
+/// Why there is no connection.
+enum Unopened {
+    Failed(BackendError),
+    /// The task that opened it panicked.
+    Panicked,
+}
+
+/// A connection that is being opened. Dropped, it is left to whoever comes next.
+struct PendingLogin<'a> {
+    pool: &'a Pool,
+    task: AbortHandle,
+}
+
+impl Drop for PendingLogin<'_> {
+    fn drop(&mut self) {
+        let oldest = {
+            let mut idle = self.pool.idle();
+            idle.left.retain(|task| !task.is_finished());
+            idle.left.push_back(self.task.clone());
+            if idle.is_closed || idle.left.len() > LEFT_MAX { idle.left.pop_front() } else { None }
+        };
+        if let Some(oldest) = oldest {
+            oldest.abort();
+        }
+    }
+}
+
+/// A statement that waits for its answer. Given up before, which the core does with renewals long before their leases
+/// are over, it takes along what lies idle: that may be as silent.
+pub(crate) struct Asking<'a> {
+    pub(crate) pool: &'a Pool,
+    pub(crate) is_answered: bool,
+}
+
+impl Drop for Asking<'_> {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            self.pool.was_lost.store(true, Ordering::Relaxed);
+            // Those in use prove themselves by their answers.
+            let silent = std::mem::take(&mut self.pool.idle().sessions);
+            drop(silent);
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! What the server is: looked at when a connection is made, before anything is asked on it.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use leasehold_core::{BackendError, BootTime, ErrorKind};
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+
+use crate::Pooler;
+use crate::conn::abandoned::Process;
+use crate::error::{Does, ERRORS, native};
+
+/// Oldest server: idle sessions can be given an end since then.
+const VERSION_MIN: i32 = 140_000;
+
+/// What `session.sql` tells.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Server {
+    version: i32,
+    in_recovery: bool,
+    read_only: bool,
+    encoding: String,
+    /// What this session was given when it began; something else where a pooler hands out sessions of its own.
+    session: String,
+    /// The server's process for it.
+    pub(crate) process: Process,
+    pub(crate) server_us: u64,
+}
+
+impl Server {
+    pub(crate) fn read(op: &'static str, row: &PgRow) -> Result<Self, BackendError> {
+        let read = || {
+            Ok(Server {
+                version: row.try_get("version")?,
+                in_recovery: row.try_get("in_recovery")?,
+                read_only: row.try_get("read_only")?,
+                encoding: row.try_get("encoding")?,
+                session: row.try_get("session")?,
+                process: Process {
+                    pid: row.try_get("pid")?,
+                    login_us: row.try_get("server_us")?,
+                    server_started_us: row.try_get("started_us")?,
+                },
+                server_us: u64::try_from(row.try_get::<i64, _>("server_us")?).unwrap_or(0),
+            })
+        };
+        read().map_err(|e| native(op, Does::Read, e))
+    }
+
+    /// Refuses a server that cannot keep leases. `session` is what this session was given.
+    pub(crate) fn judge(&self, op: &'static str, pooler: Pooler, session: &str) -> Result<(), BackendError> {
+        let wrong = |message: String| Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
+        if self.version < VERSION_MIN {
+            let (major, oldest) = (self.version / 10_000, VERSION_MIN / 10_000);
+            return wrong(format!(
+                "the server is PostgreSQL {major}, and {oldest} is the oldest that leasehold works with: update it"
+            ));
+        }
+        if self.encoding != "UTF8" {
+            let encoding = &self.encoding;
+            return wrong(format!(
+                "the database keeps text as {encoding}, which cannot hold every lease name: make a database with ENCODING 'UTF8' for the leases"
+            ));
+        }
+        if pooler == Pooler::None && self.session != session {
+            return wrong(behind_pooler());
+        }
+        if self.in_recovery {
+            let message = "this server is a standby, or still recovering, and may not be written to: connect to the primary (name all hosts in the store URL, and it is found)";
+            return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
+        }
+        if self.read_only {
+            return wrong(
+                "transactions of this role are read-only (default_transaction_read_only): ALTER ROLE … SET default_transaction_read_only = off"
+                    .to_owned(),
+            );
+        }
+        Ok(())
+    }
+}
+
+/// What to do about a pooler that was not declared.
+pub(crate) fn behind_pooler() -> String {
+    "a pooler stands between this program and the server, and gives out sessions that are not this program's own: give pooler=session if it is in session mode, else pooler=transaction (leases in rows only), and remove the parameter options and PGOPTIONS; or connect to the server itself"
+        .to_owned()
+}
+
+/// The server's wall clock, as its answers tell it.
+///
+/// Each answer with a time gives `server time − boot clock when it came`: never more than the truth while the
+/// server's clock runs on. It only serves to date the last moment at which an attempt may still be granted; no
+/// deadline of a holder is made of it (I3).
+#[derive(Debug, Default)]
+pub(crate) struct ServerClock {
+    offset_us: AtomicI64,
+    is_known: AtomicBool,
+}
+
+impl ServerClock {
+    /// Learns from a time that came just now.
+    pub(crate) fn learn(&self, server_us: u64, now: BootTime) {
+        let server = i64::try_from(server_us).unwrap_or(i64::MAX);
+        let boot = i64::try_from(now.as_micros()).unwrap_or(0);
+        self.offset_us.store(server.saturating_sub(boot), Ordering::Relaxed);
+        self.is_known.store(true, Ordering::Release);
+    }
+
+    /// The server's time at `at`, in µs since 1970: its latest sign of life, before the first the far future.
+    pub(crate) fn at(&self, at: BootTime) -> i64 {
+        if !self.is_known.load(Ordering::Acquire) {
+            return i64::MAX;
+        }
+        let boot = i64::try_from(at.as_micros()).unwrap_or(i64::MAX);
+        self.offset_us.load(Ordering::Relaxed).saturating_add(boot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn good() -> Server {
+        Server { version: 150_018, encoding: "UTF8".to_owned(), session: "s".to_owned(), ..Server::default() }
+    }
+
+    #[test]
+    fn servers_that_cannot_keep_leases_are_refused() {
+        use ErrorKind::{ConfigInvalid, Unavailable};
+        assert!(good().judge("connect", Pooler::None, "s").is_ok());
+        for (server, kind, word) in [
+            (Server { version: 130_012, ..good() }, ConfigInvalid, "14"),
+            (Server { encoding: "LATIN1".to_owned(), ..good() }, ConfigInvalid, "LATIN1"),
+            (Server { session: "other".to_owned(), ..good() }, ConfigInvalid, "pooler=transaction"),
+            (Server { in_recovery: true, ..good() }, Unavailable, "primary"),
+            (Server { read_only: true, ..good() }, ConfigInvalid, "read-only"),
+        ] {
+            let error = server.judge("connect", Pooler::None, "s").expect_err(word);
+            assert!(error.kind() == kind && error.message().contains(word), "{error}");
+        }
+        let pooled = Server { session: String::new(), ..good() };
+        assert!(pooled.judge("connect", Pooler::Transaction, "s").is_ok());
+    }
+
+    #[test]
+    fn the_last_moment_is_never_later_than_the_truth() {
+        let clock = ServerClock::default();
+        let at = |ms: u64| BootTime::from_nanos(ms * 1_000_000);
+        assert_eq!(clock.at(at(5)), i64::MAX);
+        // Sent at 1,000 s by the server's clock, and 30 ms under way.
+        clock.learn(1_000_000_000, at(130));
+        assert_eq!(clock.at(at(300)), 1_000_170_000);
+    }
+}

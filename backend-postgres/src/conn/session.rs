@@ -1,0 +1,246 @@
+//! One connection: how it is opened, what its session is told, and one statement on it.
+//!
+//! A session is told its time limits when it begins, so that a statement whose caller has gone does not wait for ever
+//! on the server. With them it is given a mark of its own (`leasehold.session`), which is read back: a pooler that
+//! hands out sessions of its own knows nothing of it, and is found by that.
+
+use std::sync::Arc;
+
+use leasehold_core::BackendError;
+use sqlx::postgres::{PgConnection, PgListener, PgRow};
+use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
+
+use crate::conn::abandoned::{Abandoned, InFlight, Process};
+use crate::conn::hosts::first_primary;
+use crate::conn::login::{log_in, set_up};
+use crate::conn::server::Server;
+use crate::core::Store;
+use crate::error::{Does, Spoiled, connecting, is_locked, is_retried, native, spoils, strange};
+use crate::statements::PgQuery;
+use crate::{Host, Pooler, SslMode};
+
+/// What a connection is for, as an operator sees it in `pg_stat_activity`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Whatever a caller asks.
+    Calls,
+    /// Renewals, and nothing else.
+    Renewals,
+    /// Notifications.
+    Waiting,
+    /// One lease.
+    Lock,
+}
+
+impl Purpose {
+    pub(crate) fn application(self) -> &'static str {
+        match self {
+            Purpose::Calls => "leasehold calls",
+            Purpose::Renewals => "leasehold renewals",
+            Purpose::Waiting => "leasehold waiting",
+            Purpose::Lock => "leasehold lock",
+        }
+    }
+}
+
+/// A connection whose session is ours.
+pub(crate) struct Session {
+    connection: PgConnection,
+    /// The server's process for it; behind a pooler one of those.
+    pub(crate) process: Process,
+    /// The answer of `sql/found.sql`, which a backend's first connection asks for along with its settings.
+    pub(crate) found: Option<PgRow>,
+    abandoned: Abandoned,
+    pooler: Pooler,
+    /// What each transaction is told first, where a pooler stands between.
+    begin: Arc<str>,
+}
+
+/// Why a statement has no answer.
+pub(crate) struct Failure {
+    pub(crate) error: BackendError,
+    /// What it says of the connection.
+    pub(crate) spoiled: Spoiled,
+    /// Nothing was done, and doing it again at once makes sense.
+    pub(crate) retried: bool,
+}
+
+impl Failure {
+    /// Of a statement outside an explicit transaction.
+    pub(crate) fn of(op: &'static str, does: Does, error: sqlx::Error) -> Self {
+        Failure { spoiled: spoils(&error), retried: is_retried(&error), error: native(op, does, error) }
+    }
+}
+
+impl Session {
+    /// Opens one to the first host that is a primary.
+    pub(crate) async fn open(
+        op: &'static str,
+        store: &Store,
+        purpose: Purpose,
+    ) -> Result<Self, BackendError> {
+        first_primary(op, store, |host| Self::open_at(op, store, host, purpose)).await
+    }
+
+    async fn open_at(
+        op: &'static str,
+        store: &Store,
+        host: &Host,
+        purpose: Purpose,
+    ) -> Result<Self, BackendError> {
+        let mark = format!("{:016x}", fastrand::u64(..));
+        let config = &store.config;
+        let is_encrypted = config.ssl_mode_of(host) != SslMode::Disable;
+        let connected =
+            log_in(config, host, purpose, &mark, |options| async move { options.connect().await });
+        let mut connection = connected.await.map_err(|e| connecting(op, is_encrypted, e))?;
+        let mut text = greeting(store);
+        if store.is_new() && purpose != Purpose::Renewals {
+            text = format!("{text}; {}", crate::schema::look_sql(store));
+        }
+        let rows = connection.fetch_all(AssertSqlSafe(text)).await.map_err(|e| native(op, Does::Read, e))?;
+        let mut session = Session {
+            connection,
+            process: judge(op, store, &rows, &mark)?.process,
+            found: rows.into_iter().nth(1),
+            abandoned: store.abandoned.clone(),
+            pooler: config.pooler,
+            begin: Arc::clone(&store.begin),
+        };
+        if let Some(reap) = store.abandoned.take(&store.statements.reap) {
+            match session.run(op, Does::Read, reap).await {
+                Err(failure) if failure.spoiled != Spoiled::No => return Err(failure.error),
+                // A role that may not end them can still keep leases.
+                _ => {}
+            }
+        }
+        Ok(session)
+    }
+
+    /// Sets up the session of a listener, and looks at its server.
+    pub(crate) async fn prove_primary(
+        op: &'static str,
+        store: &Store,
+        listener: &mut PgListener,
+        mark: &str,
+    ) -> Result<Process, BackendError> {
+        let rows = listener.fetch_all(AssertSqlSafe(greeting(store))).await;
+        Ok(judge(op, store, &rows.map_err(|e| native(op, Does::Read, e))?, mark)?.process)
+    }
+
+    /// Runs one statement: one round trip, or four behind a pooler.
+    pub(crate) async fn run(
+        &mut self,
+        op: &'static str,
+        does: Does,
+        query: PgQuery,
+    ) -> Result<Vec<PgRow>, Failure> {
+        // Behind a pooler in transaction mode the process is not ours.
+        let is_ours = matches!(does, Does::Write) && self.pooler != Pooler::Transaction;
+        let in_flight = InFlight(is_ours.then_some((&self.abandoned, self.process)));
+        let run = async {
+            match self.pooler {
+                Pooler::None | Pooler::Session => self.connection.fetch_all(query).await,
+                Pooler::Transaction => {
+                    self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
+                    let rows = self.connection.fetch_all(query.persistent(false)).await?;
+                    self.connection.execute("COMMIT").await?;
+                    Ok(rows)
+                }
+            }
+        };
+        let answer = run.await;
+        in_flight.answered();
+        let error = match answer {
+            Ok(rows) => return Ok(rows),
+            Err(error) => error,
+        };
+        let may_retry = is_retried(&error);
+        if self.pooler == Pooler::Transaction {
+            return Err(self.failed_within(op, does, error, may_retry).await);
+        }
+        Err(Failure::of(op, does, error))
+    }
+
+    /// Runs a text of several statements, which is one transaction.
+    pub(crate) async fn run_text(
+        &mut self,
+        op: &'static str,
+        does: Does,
+        text: String,
+    ) -> Result<Vec<PgRow>, Failure> {
+        let ran = self.connection.fetch_all(AssertSqlSafe(text)).await;
+        ran.map_err(|error| Failure {
+            spoiled: spoils(&error).max(Spoiled::ThisOne),
+            retried: is_retried(&error),
+            error: native(op, does, error),
+        })
+    }
+
+    /// Runs statements without arguments in one transaction, and returns their rows. They travel in one message with
+    /// the commit, so the server never waits for this client while it holds their locks. Where somebody's lock stood in
+    /// the way, or somebody was faster, all of it may be run again on this session.
+    pub(crate) async fn run_to_commit(
+        &mut self,
+        op: &'static str,
+        text: &str,
+    ) -> Result<Vec<PgRow>, Failure> {
+        let is_ours = self.pooler != Pooler::Transaction;
+        let in_flight = InFlight(is_ours.then_some((&self.abandoned, self.process)));
+        let run = async {
+            self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
+            self.connection.fetch_all(AssertSqlSafe(format!("{text}; COMMIT"))).await
+        };
+        let answer = run.await;
+        in_flight.answered();
+        let error = match answer {
+            Ok(rows) => return Ok(rows),
+            Err(error) => error,
+        };
+        let may_retry = is_retried(&error) || is_locked(&error);
+        Err(self.failed_within(op, Does::Write, error, may_retry).await)
+    }
+
+    /// A transaction in which something failed, and which is open. It is ended here where it may be run again on this
+    /// session, else by the server, with the connection.
+    async fn failed_within(
+        &mut self,
+        op: &'static str,
+        does: Does,
+        error: sqlx::Error,
+        may_retry: bool,
+    ) -> Failure {
+        let is_ended = may_retry && self.connection.execute("ROLLBACK").await.is_ok();
+        let spoiled = spoils(&error);
+        Failure {
+            spoiled: if is_ended { spoiled } else { spoiled.max(Spoiled::ThisOne) },
+            retried: is_ended,
+            error: native(op, does, error),
+        }
+    }
+
+    /// Ends it in order.
+    pub(crate) async fn close(self) {
+        // The server notices by itself where this fails.
+        let _ = self.connection.close().await;
+    }
+}
+
+/// The first message of a connection. It answers the row of `sql/session.sql`.
+fn greeting(store: &Store) -> String {
+    format!("{} {}", set_up(&store.config), store.statements.session.with(&[]))
+}
+
+/// Refuses a server that cannot keep leases, by what it answered on this session.
+fn judge(op: &'static str, store: &Store, rows: &[PgRow], mark: &str) -> Result<Server, BackendError> {
+    let server = Server::read(op, rows.first().ok_or_else(|| strange(op, Does::Read))?)?;
+    server.judge(op, store.config.pooler, mark)?;
+    store.clock.learn(server.server_us, store.now());
+    Ok(server)
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session").field("pooler", &self.pooler).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,354 @@
+//! Leases that are session-level advisory locks: each has a connection of its own, and ends with it.
+//!
+//! 1. **Acquire** takes a session that holds nothing, or opens one, and sends one statement: the lock, and then owner and
+//!    token in the name's row, whose number is the lock's. A refused attempt puts the session back.
+//! 2. **Renew** is one statement on the lease's own session: it moves the end in the row, and is the sign of life by which the
+//!    server goes on keeping the session. Where it ends, so does the lease; it is never locked again behind its holder. The
+//!    holder is told soon, not at the next renewal ([`crate::lease::lookout`]).
+//! 3. **The server cuts off** a session that was silent for a ttl (`idle_session_timeout`): a frozen holder has no lock then.
+//! 4. **Release** ends the grant in the row and gives up the lock in one statement, and puts the session back.
+//!
+//! The lock and the row both have to be free. After an unclean end (a killed process, a session that an operator ended, a
+//! failover, which no session lock survives) the row still tells until when the old holder may believe in its lease, and
+//! nobody is granted the name before. While a session lives, its lock holds whatever the server's clock does.
+//!
+//! What can go wrong, and where it is handled:
+//! * A caller goes away in the middle: what it asked for runs to its end in a task of its own on the I/O runtime, and the
+//!   release by owner finds the same session, behind it ([`Seat::turn`]).
+//! * A statement fails: its session is closed, since a lock that it took is not rolled back. A cancelled renewal took none.
+//! * A session is silent: an acquire or a release closes it when its time is over, and goes another way. A renewal goes on
+//!   waiting until the lease is over, since the lease ends with the session.
+//! * The server does not notice that a session was closed, and keeps its lock: it is told to end it ([`Store::evict`]), as it
+//!   is when somebody else ended the grant. The row names the session, so that no other one is hit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{Either, join_all, select};
+use leasehold_core::{
+    AcquireRequest, BackendError, BootTime, Effect, ErrorKind, LeaseName, LostCause, OwnerId, ReleaseRequest,
+    Released, RenewAnswer, Renewal, Token,
+};
+use sqlx::postgres::PgRow;
+
+use crate::conn::session::Purpose;
+use crate::core::Store;
+use crate::error::{Does, ERRORS, strange};
+use crate::lease::calls::{Renewed, Tried, acquire_query, micros, or_zero, release_query, renew_query};
+use crate::lease::record::{Look, get};
+use crate::lease::sessions::Seat;
+use crate::statements::{Literal, Statements};
+
+/// How long a session may be silent, in whole ms, rounded up: as long as its row says that the name is taken.
+fn cut_off_ms(store_ttl: Duration) -> u64 {
+    u64::try_from(store_ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).clamp(1, i32::MAX as u64)
+}
+
+impl Store {
+    /// One attempt at a lock.
+    pub(crate) async fn attempt_lock(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        not_after: i64,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        let is_repeated = self.sessions.held(request.owner).is_some();
+        let seat = self.seat(op, request.owner, give_up).await?;
+        let locking = Arc::clone(self).lock(op, Arc::clone(&seat), request.clone(), not_after, give_up);
+        let locked = if is_repeated {
+            self.in_background(op, give_up, locking).await
+        } else {
+            self.to_its_end(op, give_up, locking).await
+        };
+        let rows = match locked {
+            Ok(Some(rows)) => rows,
+            Ok(None) => {
+                // It may have ended with a grant that nobody knows of, and the server not have noticed.
+                self.evict(op, &request.name, Some(request.owner)).await;
+                self.sessions.forget(request.owner, &seat);
+                return Ok(Tried::Raced);
+            }
+            Err(error) => {
+                // Where it is unknown, the next attempt of this owner finds the session that ended, and has it evicted.
+                if error.effect() == Effect::None {
+                    self.sessions.forget(request.owner, &seat);
+                }
+                return Err(error);
+            }
+        };
+        let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
+        let tried = self.tried(op, request, not_after, &rows);
+        if matches!(tried, Ok(Tried::Granted(_))) {
+            return tried;
+        }
+        if !get::<bool>(op, row, "present")? {
+            let query = || self.statements.lock_name.query().bind(request.name.as_str().to_owned());
+            let (statement, name) = (&self.statements.lock_name, [Literal::Name(&request.name)]);
+            // The prepared statement also repeats itself where a number was taken.
+            if !matches!(self.run_unprepared(op, Does::Write, give_up, statement, &name).await, Some(Ok(_))) {
+                self.run(op, Does::Write, self.idle_purpose(), give_up, query).await?;
+            }
+            return tried;
+        }
+        let is_own = Look::read(op, row)?.row.is_some_and(|row| row.live && row.owner == Some(request.owner));
+        if is_own { self.ask_again(op, request, give_up).await } else { tried }
+    }
+
+    /// Asks for a lock on a session, and puts that back if it is refused.
+    async fn lock(
+        self: Arc<Self>,
+        op: &'static str,
+        seat: Arc<Seat>,
+        request: AcquireRequest,
+        not_after: i64,
+        give_up: BootTime,
+    ) -> Result<Option<Vec<PgRow>>, BackendError> {
+        let mut session = seat.turn(&self, give_up).await;
+        let cut_off_ms = cut_off_ms(request.store_ttl);
+        let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
+        let Statements { lock_acquire, lock_reacquire, .. } = &*self.statements;
+        let is_guessed = session.as_ref().is_some_and(|held| !held.has_lease)
+            && self.released.take(&request.name, self.now());
+        let first = if is_guessed { lock_reacquire } else { lock_acquire };
+        let mut asked = self.ask(op, &seat, &mut session, give_up, query(first)).await;
+        if is_guessed && matches!(&asked, Ok(Some(rows)) if rows.is_empty()) {
+            asked = self.ask(op, &seat, &mut session, give_up, query(lock_acquire)).await;
+        }
+        let read = |rows: &[PgRow]| {
+            let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
+            Ok::<_, BackendError>((
+                get::<Option<i64>>(op, row, "granted")?.is_some(),
+                get::<bool>(op, row, "locked")?,
+            ))
+        };
+        let answer = match asked.and_then(|rows| rows.map(|rows| Ok((read(&rows)?, rows))).transpose()) {
+            Ok(answer) => answer,
+            Err(error) => {
+                // The lock may be this session's all the same: it is given up with it. A lease that was there stays.
+                if !session.as_ref().is_some_and(|held| held.has_lease) {
+                    *session = None;
+                }
+                return Err(error);
+            }
+        };
+        let (Some(((is_granted, has_lock), rows)), Some(held)) = (answer, session.as_mut()) else {
+            return Ok(None);
+        };
+        self.look_after_sessions();
+        if is_granted {
+            (held.has_lease, held.cut_off_ms) = (true, cut_off_ms);
+        } else if !held.has_lease {
+            // A wrong guess may have left the lock too.
+            let is_free = !(has_lock || is_guessed) || {
+                let query = self.statements.lock_give_back.query();
+                matches!(self.ask(op, &seat, &mut session, give_up, query).await, Ok(Some(_)))
+            };
+            self.sessions.forget(request.owner, &seat);
+            let held = session.take();
+            if let Some(held) = held.filter(|_| is_free) {
+                held.taken.put_back();
+            }
+        }
+        Ok(Some(rows))
+    }
+
+    /// The owner's own grant, whose lock another session has, or this one already.
+    async fn ask_again(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        let query = || {
+            let query = self.statements.lock_again.query().bind(request.name.as_str().to_owned());
+            let query = query.bind(request.owner.as_bytes().to_vec()).bind(micros(request.store_ttl));
+            query.bind(or_zero(request.token_floor))
+        };
+        let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+        let Some(row) = rows.first() else { return Ok(Tried::Raced) };
+        let token = Token::try_from(get::<i64>(op, row, "token")?).map_err(|_| strange(op, Does::Write))?;
+        Ok(Tried::Granted(token))
+    }
+
+    /// Renews leases, each on its own session.
+    pub(crate) async fn renew_locks(
+        self: &Arc<Self>,
+        op: &'static str,
+        renewals: &[Renewal],
+    ) -> Vec<Result<RenewAnswer, BackendError>> {
+        if let Err(error) = self.refuse_closed(op) {
+            return renewals.iter().map(|r| Err(error.clone().with_name(&r.claim.name))).collect();
+        }
+        let answers = renewals.iter().map(|renewal| async move {
+            let answer = self.renew_lock(op, renewal).await;
+            answer.map_err(|e| e.with_name(&renewal.claim.name))
+        });
+        join_all(answers).await
+    }
+
+    async fn renew_lock(
+        self: &Arc<Self>,
+        op: &'static str,
+        renewal: &Renewal,
+    ) -> Result<RenewAnswer, BackendError> {
+        let give_up = self.now() + self.config.op_timeout.min(renewal.store_ttl);
+        let Some(seat) = self.sessions.held(renewal.claim.owner) else {
+            return self.renew_elsewhere(op, renewal, None, give_up).await;
+        };
+        let renewing = Arc::clone(self).renew_on(op, Arc::clone(&seat), renewal.clone(), give_up);
+        match self.in_background(op, give_up, renewing).await? {
+            Some(answer) => Ok(answer),
+            // It has ended, and its owner may have been granted the name again through another client.
+            None => self.renew_elsewhere(op, renewal, Some(seat.pid), give_up).await,
+        }
+    }
+
+    /// Renews a lease on its own session; none when that has ended, and the lock with it.
+    async fn renew_on(
+        self: Arc<Self>,
+        op: &'static str,
+        seat: Arc<Seat>,
+        renewal: Renewal,
+        give_up: BootTime,
+    ) -> Result<Option<RenewAnswer>, BackendError> {
+        let turn = std::pin::pin!(seat.session.lock());
+        let Either::Left((mut session, _)) = select(turn, self.context.sleep_until(give_up)).await else {
+            let message = "the renewal before this one is not answered yet: it goes on";
+            return Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Timeout, message));
+        };
+        let Some(held) = session.as_ref() else { return Ok(None) };
+        // A session that is silent for so long is cut off by the server, if that still lives.
+        let end = give_up.max(self.now() + Duration::from_millis(held.cut_off_ms));
+        let cut_off_ms = cut_off_ms(renewal.store_ttl);
+        if cut_off_ms != held.cut_off_ms {
+            let query = self.statements.lock_time.query().bind(cut_off_ms.to_string());
+            let told = self.ask(op, &seat, &mut session, end, query).await;
+            if let (Ok(Some(_)), Some(held)) = (told, session.as_mut()) {
+                held.cut_off_ms = cut_off_ms;
+            }
+        }
+        let query = renew_query(&self.statements.renew, &[&renewal]);
+        match self.ask(op, &seat, &mut session, end, query).await {
+            Ok(Some(rows)) => {
+                let answer = renewed(op, &renewal, &rows)?;
+                if matches!(answer, RenewAnswer::Lost(_)) {
+                    // What is lost is not held any more: the lock goes with its session.
+                    *session = None;
+                }
+                Ok(Some(answer))
+            }
+            // Unknown what became of the statement; the lock is gone with the session, which is known.
+            Err(error) if session.is_some() => Err(error),
+            Ok(None) | Err(_) => Ok(None),
+        }
+    }
+
+    /// A lease on a session of another client of the same owner's: it is renewed as long as that has the lock. `ended` is
+    /// the server's process for a session that counts no more, whether the server has noticed or not.
+    async fn renew_elsewhere(
+        self: &Arc<Self>,
+        op: &'static str,
+        renewal: &Renewal,
+        ended: Option<i32>,
+        give_up: BootTime,
+    ) -> Result<RenewAnswer, BackendError> {
+        let query =
+            || self.statements.lock_stands.query().bind(renewal.claim.name.as_str().to_owned()).bind(ended);
+        let rows = match self.run(op, Does::Read, Purpose::Renewals, give_up, query).await {
+            Ok(rows) => rows,
+            // Most likely it was this client's: whoever waits for a server that is away hears of it too late.
+            Err(_) if ended.is_some() => return self.ended(op, renewal).await,
+            Err(error) => return Err(error),
+        };
+        if !get::<bool>(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "stands")? {
+            return self.ended(op, renewal).await;
+        }
+        let query = || renew_query(&self.statements.renew, &[renewal]);
+        renewed(op, renewal, &self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?)
+    }
+
+    /// The session of a lease has ended, and its lock with it: by whose doing, where the row tells.
+    async fn ended(
+        self: &Arc<Self>,
+        op: &'static str,
+        renewal: &Renewal,
+    ) -> Result<RenewAnswer, BackendError> {
+        let looked = self.look(op, &[&renewal.claim.name]).await;
+        let cause = looked.ok().and_then(|mut looks| looks.pop()?.ok()?.lost(renewal.claim.owner));
+        Ok(RenewAnswer::Lost(match cause {
+            Some(
+                cause @ (LostCause::Revoked { .. } | LostCause::Taken { .. } | LostCause::StoreForgot { .. }),
+            ) => cause,
+            // It had run out before, or there never was one.
+            Some(cause @ LostCause::ExpiredInStore) if self.sessions.held(renewal.claim.owner).is_none() => {
+                cause
+            }
+            _ => LostCause::SessionEnded,
+        }))
+    }
+
+    /// Ends a grant on its own session; none when there is no such session, or it does not answer, so that the row alone is to
+    /// be released.
+    pub(crate) async fn release_lock(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &ReleaseRequest,
+        give_up: BootTime,
+    ) -> Option<Released> {
+        let seat = self.sessions.held(request.claim.owner)?;
+        // What is left is for the other way.
+        let half = self.now() + give_up.since(self.now()) / 2;
+        let releasing = Arc::clone(self).release_on(op, Arc::clone(&seat), request.clone(), half);
+        let released = self.to_its_end(op, half, releasing).await;
+        self.sessions.forget(request.claim.owner, &seat);
+        // Whether the row was released, where there is no answer, asking it again tells.
+        released.ok().flatten().inspect(|_| self.after_release(request))
+    }
+
+    async fn release_on(
+        self: Arc<Self>,
+        op: &'static str,
+        seat: Arc<Seat>,
+        request: ReleaseRequest,
+        give_up: BootTime,
+    ) -> Result<Option<Released>, BackendError> {
+        let mut session = seat.turn(&self, give_up).await;
+        let query = release_query(&self.statements.lock_release, &request, &self.channel);
+        let rows = self.ask(op, &seat, &mut session, give_up, query).await;
+        // Its lock is given up with it, but where all went well.
+        let held = session.take();
+        if rows?.is_none_or(|rows| rows.is_empty()) {
+            // Whoever ended the grant may be about to end this session too.
+            return Ok(None);
+        }
+        if let Some(held) = held {
+            held.taken.put_back();
+        }
+        Ok(Some(Released::Released))
+    }
+
+    /// Ends the session that was granted a name, if it still has the lock and the row says that it is `owner`'s, or nobody's.
+    /// Returns when it has ended.
+    pub(crate) async fn evict(self: &Arc<Self>, op: &'static str, name: &LeaseName, owner: Option<OwnerId>) {
+        if self.config.mode == crate::Mode::Rows {
+            return;
+        }
+        let owner = owner.map(|owner| owner.as_bytes().to_vec());
+        let query = || self.statements.lock_evict.query().bind(name.as_str().to_owned()).bind(owner.clone());
+        // Where this fails, the session is closed by its holder's next renewal, or cut off by the server.
+        let _ = self.run(op, Does::Write, Purpose::Calls, self.give_up(), query).await;
+    }
+}
+
+/// The answer to one renewal.
+fn renewed(op: &'static str, renewal: &Renewal, rows: &[PgRow]) -> Result<RenewAnswer, BackendError> {
+    match Renewed::read(op, renewal, rows.first().ok_or_else(|| strange(op, Does::Write))?) {
+        Renewed::Answer(answer) => answer,
+        Renewed::Locked => {
+            let message =
+                "the name's row is locked by somebody else's transaction: the renewal is tried again";
+            Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message))
+        }
+    }
+}

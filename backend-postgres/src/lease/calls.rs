@@ -1,0 +1,351 @@
+//! The statements' arguments and answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, QueueEntry,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token,
+};
+use sqlx::postgres::PgRow;
+
+use crate::Mode;
+use crate::conn::session::Purpose;
+use crate::core::Store;
+use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, strange};
+use crate::lease::record::{Look, get};
+use crate::statements::{Literal, PgQuery, Statement};
+
+/// Longest `keep_for`: what is longer is for ever.
+const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
+/// How often an attempt is made when the server's clock was not known well enough to date it.
+const DATINGS_MAX: u32 = 2;
+/// How often an attempt is made that neither got the name nor saw who did: others are quicker each time.
+const RACES_MAX: u32 = 16;
+/// The same where a lock may be held beside the row, for as long as a transaction of a user's lasts.
+const LOCK_RACES_MAX: u32 = 4;
+/// How often rows are asked for again that somebody had locked for a moment: a waiter that joins the queue, another
+/// owner's late release.
+const LOCKED_TRIES_MAX: u32 = 4;
+/// The pause before that, and before a lock is tried again that has no holder yet.
+const LOCKED_PAUSE: Duration = Duration::from_millis(10);
+
+/// Whole microseconds, rounded up.
+pub(crate) fn micros(d: Duration) -> i64 {
+    i64::try_from(d.as_nanos().div_ceil(1_000)).unwrap_or(i64::MAX)
+}
+
+/// How long a name stays taken after its release, in microseconds: zero for not at all.
+pub(crate) fn keep_micros(keep_for: Duration) -> i64 {
+    micros(keep_for.min(KEEP_MAX))
+}
+
+/// A token, or zero for none.
+pub(crate) fn or_zero(token: Option<Token>) -> i64 {
+    token.map_or(0, Token::as_i64)
+}
+
+/// An attempt's statement, with what all of them need.
+pub(crate) fn acquire_query(statement: &Statement, request: &AcquireRequest, not_after: i64) -> PgQuery {
+    statement
+        .query()
+        .bind(request.name.as_str().to_owned())
+        .bind(request.owner.as_bytes().to_vec())
+        .bind(micros(request.store_ttl))
+        .bind(or_zero(request.token_floor))
+        .bind(request.holder_info.to_json())
+        .bind(not_after)
+}
+
+/// A batch's statement.
+pub(crate) fn renew_query(statement: &Statement, renewals: &[&Renewal]) -> PgQuery {
+    let names: Vec<String> = renewals.iter().map(|r| r.claim.name.as_str().to_owned()).collect();
+    let owners: Vec<Vec<u8>> = renewals.iter().map(|r| r.claim.owner.as_bytes().to_vec()).collect();
+    let ttls: Vec<i64> = renewals.iter().map(|r| micros(r.store_ttl)).collect();
+    let floors: Vec<i64> = renewals.iter().map(|r| or_zero(r.token_floor)).collect();
+    statement.query().bind(names).bind(owners).bind(ttls).bind(floors)
+}
+
+/// A release's statement.
+pub(crate) fn release_query(statement: &Statement, request: &ReleaseRequest, channel: &str) -> PgQuery {
+    statement
+        .query()
+        .bind(request.claim.name.as_str().to_owned())
+        .bind(request.claim.owner.as_bytes().to_vec())
+        .bind(keep_micros(request.keep_for))
+        .bind(channel.to_owned())
+}
+
+/// What the statement answered to one attempt.
+pub(crate) enum Tried {
+    Granted(Token),
+    Held(Contention),
+    /// It came after its last moment.
+    Late,
+    /// The name was free, or became so, and somebody else was quicker.
+    Raced,
+}
+
+impl Store {
+    /// One attempt.
+    pub(crate) async fn attempt(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        const OP: &str = "acquire";
+        let limit = self.config.op_timeout.min(request.store_ttl);
+        let give_up = self.now() + limit;
+        let (mut late, mut raced) = (0, 0);
+        loop {
+            match self.attempt_once(OP, request, give_up).await? {
+                Tried::Granted(token) => {
+                    self.entries.take(&request.owner);
+                    self.holds_for(request.store_ttl);
+                    self.warm_up();
+                    self.upkeep.after_grant(self);
+                    return Ok(Attempt::Granted(Grant::of(request, token)));
+                }
+                Tried::Held(seen) => {
+                    self.released.refused(&request.name, self.now());
+                    return Ok(Attempt::Held(seen));
+                }
+                Tried::Late => {
+                    late += 1;
+                    if late >= DATINGS_MAX {
+                        // why: the statement looked at the clock before it wrote anything.
+                        let message = format!(
+                            "the request took longer than {limit:?} to reach the server, which refused it as late"
+                        );
+                        return Err(ERRORS.refused(OP, ErrorKind::Timeout, message));
+                    }
+                }
+                Tried::Raced => {
+                    raced += 1;
+                    let is_lock = self.config.mode == Mode::Advisory;
+                    if raced >= if is_lock { LOCK_RACES_MAX } else { RACES_MAX } {
+                        return Ok(Attempt::Held(Contention::default()));
+                    }
+                    // The first time the name has its row now. Then whoever has the lock is about to commit, if he does.
+                    if is_lock && raced > 1 {
+                        self.context.sleep_until(self.now() + LOCKED_PAUSE).await;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn attempt_once(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        let not_after = self.clock.at(give_up);
+        match self.config.mode {
+            Mode::Rows => {
+                if self.released.take(&request.name, self.now()) {
+                    let query = || acquire_query(&self.statements.reacquire, request, not_after);
+                    let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+                    if !rows.is_empty() {
+                        return self.tried(op, request, not_after, &rows);
+                    }
+                }
+                let query = || acquire_query(&self.statements.acquire, request, not_after);
+                let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+                self.tried(op, request, not_after, &rows)
+            }
+            Mode::Advisory => self.attempt_lock(op, request, not_after, give_up).await,
+        }
+    }
+
+    /// What an attempt came to.
+    pub(crate) fn tried(
+        &self,
+        op: &'static str,
+        request: &AcquireRequest,
+        not_after: i64,
+        rows: &[PgRow],
+    ) -> Result<Tried, BackendError> {
+        let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
+        let server_us = u64::try_from(get::<i64>(op, row, "server_us")?).unwrap_or(0);
+        self.clock.learn(server_us, self.now());
+        leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
+        if let Some(token) = get::<Option<i64>>(op, row, "granted")? {
+            let token = Token::try_from(token).map_err(|_| {
+                let message = format!("the store granted a token that is none ({token})");
+                ERRORS.unanswered(op, Does::Write, ErrorKind::TokenRegression, message)
+            })?;
+            return Ok(Tried::Granted(token));
+        }
+        let look = Look::read(op, row)?;
+        if let Some(seen) = look.contention()
+            && look.row.as_ref().is_none_or(|row| row.owner != Some(request.owner))
+        {
+            return Ok(Tried::Held(seen));
+        }
+        if get::<bool>(op, row, "queued")? && look.row.is_some_and(|row| row.owner != Some(request.owner)) {
+            return Ok(Tried::Held(Contention::new(None, Some(QueueEntry::TTL_MAX))));
+        }
+        let is_late = i64::try_from(server_us).unwrap_or(i64::MAX) > not_after;
+        Ok(if is_late { Tried::Late } else { Tried::Raced })
+    }
+
+    /// Renews a batch.
+    pub(crate) async fn renew_all(
+        self: &Arc<Self>,
+        renewals: &[Renewal],
+    ) -> Vec<Result<RenewAnswer, BackendError>> {
+        const OP: &str = "renew";
+        let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
+        self.renewals.pauses.hurry(shortest);
+        self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
+        if self.config.mode == Mode::Advisory {
+            return self.renew_locks(OP, renewals).await;
+        }
+        let give_up = self.now() + self.config.op_timeout.min(shortest);
+        let all: Vec<&Renewal> = renewals.iter().collect();
+        let mut answers = self.renew_some(&all, give_up).await;
+        for _ in 1..LOCKED_TRIES_MAX {
+            let locked: Vec<usize> =
+                (0..answers.len()).filter(|&i| matches!(answers[i], Renewed::Locked)).collect();
+            if locked.is_empty() || self.now() + LOCKED_PAUSE >= give_up {
+                break;
+            }
+            self.context.sleep_until(self.now() + LOCKED_PAUSE).await;
+            let again: Vec<&Renewal> = locked.iter().map(|&i| &renewals[i]).collect();
+            for (i, answer) in locked.into_iter().zip(self.renew_some(&again, give_up).await) {
+                answers[i] = answer;
+            }
+        }
+        let answer = |(renewal, renewed): (&Renewal, Renewed)| {
+            let answer = match renewed {
+                Renewed::Answer(answer) => answer,
+                Renewed::Locked => {
+                    let message = "the name's row is locked by somebody else's transaction, and was skipped: the renewal is tried again. Look for a long transaction on the tables of leasehold";
+                    Err(ERRORS.unanswered(OP, Does::Write, ErrorKind::Unavailable, message))
+                }
+            };
+            answer.map_err(|e| e.with_name(&renewal.claim.name))
+        };
+        renewals.iter().zip(answers).map(answer).collect()
+    }
+
+    async fn renew_some(self: &Arc<Self>, renewals: &[&Renewal], give_up: BootTime) -> Vec<Renewed> {
+        const OP: &str = "renew";
+        let query = || renew_query(&self.statements.renew, renewals);
+        let rows = self.run(OP, Does::Write, Purpose::Renewals, give_up, query).await;
+        match rows {
+            Ok(rows) if rows.len() == renewals.len() => {
+                renewals.iter().zip(&rows).map(|(renewal, row)| Renewed::read(OP, renewal, row)).collect()
+            }
+            Ok(_) => renewals.iter().map(|_| Renewed::Answer(Err(strange(OP, Does::Write)))).collect(),
+            // One exhausted token fails the whole statement, and so does one row without room.
+            Err(e)
+                if (is_exhausted(&e) || is_disk_full(&e)) && renewals.len() > 1 && self.now() < give_up =>
+            {
+                Box::pin(self.renew_halves(renewals, give_up)).await
+            }
+            // One statement carried them all: nobody knows of any.
+            Err(e) => renewals.iter().map(|_| Renewed::Answer(Err(e.clone()))).collect(),
+        }
+    }
+
+    /// Renews a batch that failed as a whole in two halves, each of which may be split again.
+    ///
+    /// A page has room for new versions of some of its rows, and the server reclaims the old versions after each commit.
+    /// So smaller batches fit into a table that cannot grow. Neighbours in a batch tend to share a page, which is why each
+    /// half takes every second renewal.
+    async fn renew_halves(self: &Arc<Self>, renewals: &[&Renewal], give_up: BootTime) -> Vec<Renewed> {
+        let half = |first| renewals.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
+        let even = self.renew_some(&half(0), give_up).await;
+        let mut odd = self.renew_some(&half(1), give_up).await.into_iter();
+        even.into_iter().flat_map(|answer| std::iter::once(answer).chain(odd.next())).collect()
+    }
+
+    /// Ends the grant of one owner.
+    pub(crate) async fn release(
+        self: &Arc<Self>,
+        request: &ReleaseRequest,
+    ) -> Result<Released, BackendError> {
+        const OP: &str = "release";
+        let give_up = self.give_up();
+        if self.config.mode == Mode::Advisory
+            && let Some(released) = self.release_lock(OP, request, give_up).await
+        {
+            return Ok(released);
+        }
+        let query = |text: &Statement| release_query(text, request, &self.channel);
+        let rows =
+            self.run(OP, Does::Write, Purpose::Calls, give_up, || query(&self.statements.release)).await?;
+        if !rows.is_empty() {
+            self.after_release(request);
+            self.evict(OP, &request.claim.name, None).await;
+            return Ok(Released::Released);
+        }
+        let rows =
+            self.run(OP, Does::Write, Purpose::Calls, give_up, || query(&self.statements.settle)).await?;
+        let row = rows.first().ok_or_else(|| strange(OP, Does::Write))?;
+        if get::<i64>(OP, row, "ended")? > 0 {
+            self.evict(OP, &request.claim.name, None).await;
+            return Ok(Released::Released);
+        }
+        let seen = Look::read(OP, row)?.contention().and_then(|seen| seen.holder);
+        Ok(match seen {
+            Some(by) => Released::NotHeld { by: Some(by) },
+            None => Released::AlreadyReleased,
+        })
+    }
+
+    /// Remembers a name that is free now.
+    pub(crate) fn after_release(&self, request: &ReleaseRequest) {
+        if request.keep_for.is_zero() {
+            self.released.add(&request.claim.name);
+        }
+    }
+
+    /// Names as they are.
+    pub(crate) async fn look(
+        self: &Arc<Self>,
+        op: &'static str,
+        names: &[&LeaseName],
+    ) -> Result<Vec<Result<Look, BackendError>>, BackendError> {
+        let (statement, give_up) = (&self.statements.look, self.give_up());
+        let unprepared = match names {
+            [name] => self.run_unprepared(op, Does::Read, give_up, statement, &[Literal::Names(name)]).await,
+            _ => None,
+        };
+        let names: Vec<String> = names.iter().map(|name| name.as_str().to_owned()).collect();
+        let query = || statement.query().bind(names.clone());
+        let rows = match unprepared {
+            Some(rows) => rows?,
+            None => self.run(op, Does::Read, Purpose::Calls, give_up, query).await?,
+        };
+        Ok(rows.iter().map(|row| Look::read(op, row)).collect())
+    }
+}
+
+/// What became of one renewal.
+pub(crate) enum Renewed {
+    Answer(Result<RenewAnswer, BackendError>),
+    /// Skipped: somebody has locked the row.
+    Locked,
+}
+
+impl Renewed {
+    pub(crate) fn read(op: &'static str, renewal: &Renewal, row: &PgRow) -> Self {
+        match get::<bool>(op, row, "renewed") {
+            Ok(true) => return Renewed::Answer(Ok(RenewAnswer::renewed(renewal))),
+            Ok(false) => {}
+            Err(e) => return Renewed::Answer(Err(e)),
+        }
+        match Look::read(op, row) {
+            Ok(look) => match look.lost(renewal.claim.owner) {
+                Some(cause) => Renewed::Answer(Ok(RenewAnswer::Lost(cause))),
+                None => Renewed::Locked,
+            },
+            Err(e) => Renewed::Answer(Err(e)),
+        }
+    }
+}
+
+/// A floor that was to be raised, and is not there.
+pub(crate) fn raised(op: &'static str, rows: &[PgRow]) -> Result<(), BackendError> {
+    if rows.is_empty() { Err(bad_floor(op)) } else { Ok(()) }
+}

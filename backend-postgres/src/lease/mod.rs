@@ -1,0 +1,9 @@
+//! The lease protocol: records, grants, renewals and releases.
+
+pub(crate) mod advisory;
+pub(crate) mod calls;
+pub(crate) mod lookout;
+pub(crate) mod record;
+pub(crate) mod released;
+pub(crate) mod sessions;
+pub(crate) mod upkeep;

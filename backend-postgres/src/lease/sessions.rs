@@ -1,0 +1,255 @@
+//! The sessions of leases that are session-level locks: whose each is, and one statement after another on it.
+//!
+//! 1. An owner's session is in the map from before his acquire is sent until his release is answered. Whoever asks something on
+//!    it waits for his [turn](Seat::turn), in a call that goes on when its caller goes away.
+//! 2. One that holds nothing any more goes back to those that lie idle ([`crate::conn::pool`]); one that has ended stays in the map, so
+//!    that its lease is not taken for one on somebody else's session.
+//!
+//! What can go wrong, and where it is handled:
+//! * A session is silent: whoever else needs it has it closed ([`Seat::turn`]).
+//! * Two attempts of one owner open a session each: the second one is given up ([`Store::seat`]).
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use futures_util::future::{BoxFuture, Either, select};
+use leasehold_backend_common::{Flag, WithoutSecret as _};
+use leasehold_core::{BackendError, BootTime, Effect, ErrorKind, OwnerId};
+use sqlx::postgres::PgRow;
+use tokio::runtime::Handle;
+use tokio::sync::{MutexGuard, Notify};
+
+use crate::conn::pool::{Pool, Taken};
+use crate::conn::session::Purpose;
+use crate::core::Store;
+use crate::error::{Does, ERRORS, Spoiled};
+use crate::statements::PgQuery;
+
+/// Leases whose session has ended are remembered until they are released; beyond so many, none is.
+const ENDED_MAX: usize = 4_096;
+
+/// The sessions of a backend.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    /// Those that hold nothing, and the room for all.
+    pub(crate) free: Arc<Pool>,
+    most: usize,
+    state: Mutex<State>,
+    /// Whether a task looks after them ([`crate::lease::lookout`]).
+    pub(crate) is_looked_after: Flag,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// By whom each is used: from before its acquire is sent until its release is answered. One that has ended stays
+    /// there, so that its lease is not taken for one on somebody else's session.
+    held: HashMap<OwnerId, Arc<Seat>>,
+    is_closed: bool,
+}
+
+/// The session of one owner.
+#[derive(Debug)]
+pub(crate) struct Seat {
+    /// None when it has ended, or holds nothing any more and was put back.
+    pub(crate) session: tokio::sync::Mutex<Option<Held>>,
+    /// Told to whoever waits for an answer on it: others need it, and it is to be closed.
+    wanted: Notify,
+    /// The server's process for it.
+    pub(crate) pid: i32,
+}
+
+/// A session that is one owner's.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) taken: Taken,
+    /// Whether its lock is a lease, as far as is known.
+    pub(crate) has_lease: bool,
+    /// After how long without a statement the server ends it, in ms.
+    pub(crate) cut_off_ms: u64,
+}
+
+impl Sessions {
+    pub(crate) fn new(most: usize) -> Self {
+        let free = Pool::new(Purpose::Lock, most);
+        Sessions { free, most, state: Mutex::default(), is_looked_after: Flag::default() }
+    }
+
+    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn held(&self, owner: OwnerId) -> Option<Arc<Seat>> {
+        self.state().held.get(&owner).cloned()
+    }
+
+    /// The owners of leases on whose sessions nothing is under way, and the server's processes for them.
+    pub(crate) fn leases(&self) -> Vec<(OwnerId, i32)> {
+        let lease = |(owner, seat): (&OwnerId, &Arc<Seat>)| {
+            let mut session = seat.session.try_lock().ok()?;
+            let held = session.as_mut().filter(|held| held.has_lease)?;
+            Some((*owner, held.taken.session().process.pid))
+        };
+        self.state().held.iter().filter_map(lease).collect()
+    }
+
+    /// Whether any has not ended, whatever it is used for.
+    pub(crate) fn are_used(&self) -> bool {
+        let is_used = |seat: &Arc<Seat>| seat.session.try_lock().map_or(true, |session| session.is_some());
+        self.state().held.values().any(is_used)
+    }
+
+    /// Forgets a session, which ends with the last call that uses it.
+    pub(crate) fn forget(&self, owner: OwnerId, seat: &Arc<Seat>) {
+        let mut state = self.state();
+        // Not one that took its place.
+        let is_same = state.held.get(&owner).is_some_and(|held| Arc::ptr_eq(held, seat));
+        let gone = if is_same { state.held.remove(&owner) } else { None };
+        drop(state);
+        drop(gone);
+    }
+
+    /// Ends them all. Grants stay in their rows until their time is over.
+    pub(crate) fn close(&self) {
+        let ended = {
+            let mut state = self.state();
+            state.is_closed = true;
+            std::mem::take(&mut state.held)
+        };
+        drop(ended);
+    }
+}
+
+impl Seat {
+    /// The session, when others have done with it. One whose user waits in vain until `until` is closed.
+    pub(crate) async fn turn(&self, store: &Store, until: BootTime) -> MutexGuard<'_, Option<Held>> {
+        match select(std::pin::pin!(self.session.lock()), store.context.sleep_until(until)).await {
+            Either::Left((session, _)) => session,
+            Either::Right(_) => {
+                self.wanted.notify_one();
+                let mut session = self.session.lock().await;
+                *session = None;
+                session
+            }
+        }
+    }
+}
+
+/// A call that its caller drives, which saves waking another thread. Dropped early, it runs to its end on the I/O runtime.
+struct Detaching<'a, T: Send + 'static> {
+    call: Option<BoxFuture<'static, T>>,
+    io: &'a Handle,
+}
+
+impl<T: Send + 'static> Drop for Detaching<'_, T> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call.take() {
+            drop(self.io.spawn(call));
+        }
+    }
+}
+
+impl Store {
+    /// Waits for a call until `give_up`. It runs to its end even after that, or after its caller has gone.
+    pub(crate) async fn to_its_end<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        give_up: BootTime,
+        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let started = self.now();
+        let mut detaching = Detaching { call: None, io: self.context.io() };
+        match select(detaching.call.insert(Box::pin(call)), self.context.sleep_until(give_up)).await {
+            Either::Left((done, _)) => {
+                detaching.call = None;
+                done
+            }
+            Either::Right(_) if self.now() < give_up => Err(ERRORS.stopped(op, Does::Write)),
+            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Write, give_up.since(started))),
+        }
+    }
+
+    /// The same in a task of its own, for a session that has a lease: a caller that is blocked must not keep it from renewals.
+    pub(crate) async fn in_background<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        give_up: BootTime,
+        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let task = self.context.io().spawn(call);
+        let joined = async move { task.await.unwrap_or_else(|_| Err(ERRORS.stopped(op, Does::Write))) };
+        self.to_its_end(op, give_up, joined).await
+    }
+
+    /// Runs a statement on a session, which is closed when it fails or has no answer at `end`. None when it had ended
+    /// before, and nothing was done.
+    pub(crate) async fn ask(
+        &self,
+        op: &'static str,
+        seat: &Seat,
+        session: &mut Option<Held>,
+        end: BootTime,
+        query: PgQuery,
+    ) -> Result<Option<Vec<PgRow>>, BackendError> {
+        let Some(held) = session else { return Ok(None) };
+        self.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let started = self.now();
+        let failure = {
+            let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
+            let wanted = std::pin::pin!(seat.wanted.notified());
+            match select(running, select(self.context.sleep_until(end), wanted)).await {
+                Either::Left((Ok(rows), _)) => return Ok(Some(rows)),
+                Either::Left((Err(failure), _)) => Some(failure),
+                Either::Right(_) => None,
+            }
+        };
+        let Some(failure) = failure else {
+            *session = None;
+            return Err(ERRORS.timed_out(op, Does::Write, self.now().since(started)));
+        };
+        if failure.spoiled > Spoiled::Cancelled {
+            *session = None;
+        }
+        if failure.spoiled == Spoiled::All {
+            self.give_up_idle();
+            // why: the server ends a session for its idleness when it works on no statement.
+            if failure.error.effect() == Effect::None {
+                return Ok(None);
+            }
+        }
+        Err(failure.error.without_secret(self.config.password.as_ref()))
+    }
+
+    /// The session of this owner, one that lies idle, or a new one.
+    pub(crate) async fn seat(
+        self: &Arc<Self>,
+        op: &'static str,
+        owner: OwnerId,
+        give_up: BootTime,
+    ) -> Result<Arc<Seat>, BackendError> {
+        self.refuse_closed(op)?;
+        if let Some(seat) = self.sessions.held(owner) {
+            return Ok(seat);
+        }
+        let Some(taken) = self.sessions.free.take_free(op, self, give_up).await? else {
+            self.refuse_closed(op)?;
+            let most = self.sessions.most;
+            let message = format!(
+                "this backend has {most} leases and attempts under way, and each takes a connection: nothing was granted. Raise the parameter connections (and the server's max_connections), or take mode=rows"
+            );
+            return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
+        };
+        let mut held = Held { taken, has_lease: false, cut_off_ms: 0 };
+        let pid = held.taken.session().process.pid;
+        let seat =
+            Arc::new(Seat { session: tokio::sync::Mutex::new(Some(held)), wanted: Notify::new(), pid });
+        let mut state = self.sessions.state();
+        if state.is_closed {
+            return Err(ERRORS.closed(op));
+        }
+        if state.held.len() >= ENDED_MAX {
+            state.held.retain(|_, seat| seat.session.try_lock().map_or(true, |session| session.is_some()));
+        }
+        // Where another attempt of the same owner was quicker, its session is this one's too.
+        Ok(Arc::clone(state.held.entry(owner).or_insert_with(|| Arc::clone(&seat))))
+    }
+}

@@ -1,0 +1,128 @@
+//! The connection budget: whether a waiter may keep a connection, and when a client opens and closes the others.
+//!
+//! A client that holds no lease closes its idle connections when it starts to wait, and sends its attempts over the
+//! listener ([`crate::wait::hub`]). After a grant it opens the connections for calls and renewals again, in the background.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use leasehold_backend_common::Flag;
+use leasehold_core::{BackendError, ErrorKind};
+use sqlx::postgres::PgRow;
+use tokio::runtime::Handle;
+
+use crate::core::Store;
+use crate::error::Does;
+use crate::lease::record::get;
+use crate::{Mode, Pooler};
+
+/// Connections that waiters leave free at least: a holder has two, and its job may run `leasehold fence`.
+const FREE_MIN: i64 = 3;
+/// Listeners stay until the server is this much fuller than when they were admitted, in percent.
+const HYSTERESIS: i64 = 15;
+/// How long idle connections may take to close.
+const CLOSE_LIMIT: Duration = Duration::from_millis(100);
+
+/// What decides which connections a client needs.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    /// Boot time in ns until which a lease of this client may last.
+    holds_until: AtomicU64,
+    /// The idle connections were closed, and calls go over the listener.
+    is_lean: AtomicBool,
+    warming: Flag,
+}
+
+impl Store {
+    /// Notes a grant or a renewal.
+    pub(crate) fn holds_for(&self, ttl: Duration) {
+        self.budget.holds_until.fetch_max((self.now() + ttl).as_nanos(), Ordering::Relaxed);
+    }
+
+    fn may_hold(&self) -> bool {
+        self.now().as_nanos() < self.budget.holds_until.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_lean(&self) -> bool {
+        self.budget.is_lean.load(Ordering::Relaxed)
+    }
+
+    /// Closes all idle connections, unless a lease may need them.
+    pub(crate) async fn shed(&self) {
+        if self.may_hold() {
+            return;
+        }
+        self.budget.is_lean.store(true, Ordering::Relaxed);
+        let idle = self.all_pools().iter().flat_map(|pool| pool.drain()).collect();
+        self.close_all(idle, CLOSE_LIMIT).await;
+    }
+
+    /// Opens the connections that a holder needs, before it needs them.
+    pub(crate) fn warm_up(self: &Arc<Self>) {
+        const OP: &str = "connect";
+        if !self.is_lean() && !self.renewals.is_empty() {
+            return;
+        }
+        let Some(raised) = self.budget.warming.raise() else { return };
+        let store = Arc::downgrade(self);
+        let caller = Handle::try_current().unwrap_or_else(|_| self.context.io().clone());
+        self.context.io().spawn(async move {
+            let Some(store) = store.upgrade() else { return };
+            // A failure is left to the first renewal or call, which tries again and reports it.
+            let give_up = store.now() + crate::conn::hosts::limit(&store.config);
+            if let Ok(taken) = store.renewals.take(OP, &store, give_up).await {
+                taken.put_back();
+            }
+            drop(raised);
+            if store.is_lean() && store.config.mode == Mode::Rows {
+                // Weak: the caller's runtime may never run this.
+                let store = Arc::downgrade(&store);
+                caller.spawn(async move {
+                    let Some(store) = store.upgrade() else { return };
+                    if let Ok(taken) = store.pool().take(OP, &store, store.give_up()).await {
+                        taken.put_back();
+                    }
+                    store.budget.is_lean.store(false, Ordering::Relaxed);
+                });
+            } else {
+                store.budget.is_lean.store(false, Ordering::Relaxed);
+            }
+        });
+    }
+
+    /// Whether a waiter may keep a connection.
+    pub(crate) async fn has_room(self: &Arc<Self>) -> Result<bool, BackendError> {
+        // A pooler's own limit cannot be read, and a client in session mode blocks one of its few server connections.
+        if self.config.pooler != Pooler::None {
+            return Ok(false);
+        }
+        if self.hub.is_up() {
+            return Ok(!self.hub.is_crowded());
+        }
+        let query = || self.statements.room.query();
+        match self.run("waiter", Does::Read, self.idle_purpose(), self.give_up(), query).await {
+            Ok(rows) => Ok(!self.is_crowded(&rows, false)),
+            // The statistics are hidden from this role.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Judges the answer of `sql/room.sql`.
+    pub(crate) fn is_crowded(&self, rows: &[PgRow], is_listening: bool) -> bool {
+        // A waiter for an advisory lock opens a second connection for each attempt, and all of them wake at once.
+        let doubles = self.config.mode == Mode::Advisory && !self.may_hold();
+        let percent = match (doubles, is_listening) {
+            (true, false) => 40,
+            (false, false) => 70,
+            (_, true) => 70 + HYSTERESIS,
+        };
+        rows.iter().any(|row| match (get::<i64>("waiter", row, "used"), get::<i32>("waiter", row, "most")) {
+            (Ok(used), Ok(most)) => {
+                used * 100 > i64::from(most) * percent || i64::from(most) - used < FREE_MIN
+            }
+            _ => false,
+        })
+    }
+}

@@ -1,0 +1,7 @@
+//! Connections to the servers. Nothing here depends on the store, on leases or on waiting.
+
+pub(crate) mod guides;
+pub(crate) mod link;
+pub(crate) mod sentinel;
+pub(crate) mod server;
+pub(crate) mod wire;

@@ -1,0 +1,446 @@
+//! One connection: opened, looked at, used by many calls at once, closed when it is silent.
+//!
+//! Calls are sent in order and answered in order. A call that is given up leaves its request on the way; its answer
+//! is thrown away when it comes. A connection on which nothing at all has come for [`SILENCE`] although something is
+//! waited for is closed: it may be half-open, and a new one tells. What calls with a shorter time limit have waited in
+//! vain adds up. Renewals have no time for that ([`Wire::is_doubted`]).
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use leasehold_backend_common::Secret;
+use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
+use leasehold_core::{BackendContext, BackendError, BootTime};
+use redis::aio::{MultiplexedConnection, SendError};
+use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+
+use crate::config::SCHEMES;
+use crate::conn::sentinel::Watched;
+use crate::conn::server::{Look, Server, ServerClock};
+use crate::error::{self, Does, login_refused, naming_maxclients, native};
+use crate::examine::setting;
+use crate::wait::hub::{self, Hub};
+use crate::{Protocol, RedisConfig};
+
+/// How long a connection may be silent, while answers are waited for, before a call that is given up closes it.
+const SILENCE: Duration = Duration::from_secs(1);
+/// Requests that wait to be written. More callers than this wait their turn.
+const QUEUE: usize = 1024;
+
+/// An open connection to a server that was looked at.
+#[derive(Debug)]
+pub(crate) struct Wire {
+    connection: MultiplexedConnection,
+    driver: AbortHandle,
+    /// Set before the driver has noticed.
+    closed: AtomicBool,
+    /// Its sender ends with the driver.
+    ended: watch::Receiver<()>,
+    /// Whether it speaks RESP3 and passes messages on to the hub, so that it can subscribe beside its calls.
+    pub(crate) can_subscribe: bool,
+    pub(crate) server: Server,
+    /// What Sentinels said when they named this server.
+    pub(crate) watched: Watched,
+    waiting: Arc<AtomicUsize>,
+    /// Since when nothing has come, on the boot clock in µs, while something is waited for.
+    quiet_since: AtomicU64,
+    /// How long calls that were given up have waited since the last answer, in µs.
+    in_vain: AtomicU64,
+    /// What the last answer took, in µs, if that was one to a handshake or a ping. Else zero.
+    probe_took: AtomicU64,
+}
+
+/// Why a call gave no answer.
+#[derive(Debug)]
+pub(crate) enum Unanswered {
+    /// The connection broke.
+    Broken(RedisError),
+    /// The time limit came first, so long after the request was sent.
+    TimedOut { after: Duration },
+    /// The watchdog has stopped, and its clock with it.
+    Stopped,
+}
+
+impl Wire {
+    /// Connects and looks at the server, on the runtime that polls this. Bounded by the caller. With a `hub` it can
+    /// subscribe, if the server has RESP3.
+    pub(crate) async fn open(
+        op: &'static str,
+        transport: &Transport,
+        config: &RedisConfig,
+        look: Look,
+        clock: &ServerClock,
+        context: &BackendContext,
+        hub: Option<Weak<Hub>>,
+    ) -> Result<Self, BackendError> {
+        let broken = |e| handshake_error(op, transport, e);
+        let mut subscribing = None;
+        if let Some(hub) = hub {
+            let stream = transport.connect(op).await.map_err(naming_maxclients)?;
+            // Its error may repeat the password. The ordinary login below reports what is wrong.
+            subscribing = Wire::over(stream, &hub::login(config, Protocol::Resp3), Some(hub)).await.ok();
+        }
+        let mut wire = match subscribing {
+            Some(wire) => wire,
+            None => {
+                let wire = Wire::connect(op, transport).await?;
+                if let Some(command) = login(config, config.protocol) {
+                    let answer = wire.plain(command).await.map_err(broken)?;
+                    answer.extract_error().map_err(|e| login_refused(op, &e))?;
+                }
+                wire
+            }
+        };
+        wire.server = wire.describe(op, transport).await?;
+        // Before anything that a Sentinel or a node of a cluster would refuse in other words.
+        wire.server.judge(op, look, config.in_cluster())?;
+        if config.db != 0 {
+            let select = redis::cmd("SELECT").arg(config.db).take();
+            accepted(op, wire.plain(select).await.map_err(broken)?)?;
+        }
+        if let Some(us) = micros(&accepted(op, wire.probe("TIME", context).await.map_err(broken)?)?) {
+            clock.learn(us, context.now());
+        }
+        Ok(wire)
+    }
+
+    /// The answers of somebody who only tells where servers are, on a connection for these questions alone. The login
+    /// is for whoever wants one.
+    pub(crate) async fn ask(
+        &self,
+        op: &'static str,
+        transport: &Transport,
+        config: &RedisConfig,
+        questions: &[Cmd],
+    ) -> Result<Vec<Value>, BackendError> {
+        let broken = |e| handshake_error(op, transport, e);
+        let mut login = login(config, Protocol::Resp2);
+        let mut answers = Vec::with_capacity(questions.len());
+        for question in questions {
+            let mut answer = self.plain(question.clone()).await.map_err(broken)?.extract_error();
+            if answer.as_ref().is_err_and(|e| matches!(e.code(), Some("NOAUTH" | "NOPERM")))
+                && let Some(login) = login.take()
+            {
+                let told = self.plain(login).await.map_err(broken)?;
+                told.extract_error().map_err(|e| login_refused(op, &e))?;
+                answer = self.plain(question.clone()).await.map_err(broken)?.extract_error();
+            }
+            answers.push(answer.map_err(|e| native(op, Does::Read, "", e))?);
+        }
+        Ok(answers)
+    }
+
+    /// Connects, and asks nothing.
+    pub(crate) async fn connect(op: &'static str, transport: &Transport) -> Result<Self, BackendError> {
+        let stream = transport.connect(op).await.map_err(naming_maxclients)?;
+        // Without a login: an answer to that is worth more than the two words that the library makes of it.
+        let plain = RedisConnectionInfo::default().set_skip_set_lib_name();
+        Wire::over(stream, &plain, None).await.map_err(|e| handshake_error(op, transport, e))
+    }
+
+    async fn over(
+        stream: Stream,
+        login: &RedisConnectionInfo,
+        hub: Option<Weak<Hub>>,
+    ) -> Result<Self, RedisError> {
+        // Without an answer timeout: calls are bounded on the watchdog's clock.
+        let mut settings = AsyncConnectionConfig::new()
+            .set_response_timeout(None)
+            .set_connection_timeout(None)
+            .set_pipeline_buffer_size(QUEUE);
+        let can_subscribe = hub.is_some();
+        if let Some(hub) = hub {
+            settings = settings.set_push_sender(move |push: PushInfo| {
+                if let (Some(message), Some(hub)) = (Msg::from_push_info(push), hub.upgrade()) {
+                    hub.ring(&message);
+                }
+                Ok::<(), SendError>(())
+            });
+        }
+        let (connection, driver) = MultiplexedConnection::new_with_config(login, stream, settings).await?;
+        let waiting = Arc::new(AtomicUsize::new(0));
+        let ((alive, ended), driver) = (watch::channel(()), gathering(driver, Arc::clone(&waiting)));
+        let driver = tokio::spawn(async move {
+            let _alive = alive;
+            driver.await;
+        });
+        Ok(Wire {
+            connection,
+            driver: driver.abort_handle(),
+            closed: AtomicBool::new(false),
+            ended,
+            can_subscribe,
+            server: Server::default(),
+            watched: Watched::default(),
+            waiting,
+            quiet_since: AtomicU64::new(0),
+            in_vain: AtomicU64::new(0),
+            probe_took: AtomicU64::new(0),
+        })
+    }
+
+    /// What the server is.
+    async fn describe(&self, op: &'static str, transport: &Transport) -> Result<Server, BackendError> {
+        let broken = |e| handshake_error(op, transport, e);
+        match self.plain(redis::cmd("INFO")).await.map_err(broken)?.extract_error() {
+            Ok(info) => {
+                let info: String =
+                    redis::from_redis_value(info).map_err(|_| error::strange(op, Does::Read))?;
+                Ok(Server::read(&info))
+            }
+            Err(e) if is_unknown_command(&e) => {
+                let hello = self.plain(redis::cmd("HELLO")).await.map_err(broken)?;
+                let policy = redis::cmd("CONFIG").arg("GET").arg("maxmemory-policy").take();
+                Ok(Server::without_info(hello, setting(&self.plain(policy).await.map_err(broken)?)))
+            }
+            Err(e) => Err(native(op, Does::Read, "", e)),
+        }
+    }
+
+    /// Returns when the connection has ended.
+    pub(crate) async fn ended(&self) {
+        // Nothing is ever sent: the error is the signal.
+        let _ = self.ended.clone().changed().await;
+    }
+
+    async fn plain(&self, command: Cmd) -> Result<Value, RedisError> {
+        self.connection.clone().send_packed_command(&command).await
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        !self.closed.load(Ordering::Acquire) && !self.driver.is_finished()
+    }
+
+    /// Whether a call was given up, and nothing has come since it was sent. A call that a probe left less than one round trip
+    /// does not count: on a slow link each retry would spend its time on another probe.
+    pub(crate) fn is_doubted(&self) -> bool {
+        self.in_vain.load(Ordering::Relaxed) > self.probe_took.load(Ordering::Relaxed)
+    }
+
+    /// Whether it answers after all, however long that takes. The question does no harm when it arrives late.
+    pub(crate) async fn answers(&self, context: &BackendContext) -> bool {
+        self.probe("PING", context).await.is_ok()
+    }
+
+    /// Sends a command without arguments, and measures its round trip.
+    async fn probe(&self, command: &str, context: &BackendContext) -> Result<Value, RedisError> {
+        let sent_at = context.now();
+        let answer = self.plain(redis::cmd(command)).await?;
+        let now = context.now();
+        self.heard(now);
+        self.probe_took.store(now.as_micros().saturating_sub(sent_at.as_micros()), Ordering::Relaxed);
+        Ok(answer)
+    }
+
+    /// Something has come.
+    fn heard(&self, now: BootTime) {
+        self.quiet_since.store(now.as_micros(), Ordering::Relaxed);
+        self.in_vain.store(0, Ordering::Relaxed);
+        self.probe_took.store(0, Ordering::Relaxed);
+    }
+
+    /// Ends the connection; what is under way on it is unknown.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.driver.abort();
+    }
+
+    /// One request and its answer, until `give_up`. An answer may be an error of the server.
+    ///
+    /// Dropped, it leaves a request that may still be carried out.
+    pub(crate) async fn call(
+        &self,
+        command: &Cmd,
+        give_up: BootTime,
+        context: &BackendContext,
+    ) -> Result<Value, Unanswered> {
+        let mut connection = self.connection.clone();
+        self.bounded(connection.send_packed_command(command), give_up, context).await
+    }
+
+    /// As [`Wire::call`], right behind `ASKING`, which holds for the next request of the connection.
+    pub(crate) async fn call_asking(
+        &self,
+        command: &Cmd,
+        give_up: BootTime,
+        context: &BackendContext,
+    ) -> Result<Value, Unanswered> {
+        let (mut connection, mut both) = (self.connection.clone(), redis::pipe());
+        both.cmd("ASKING").add_command(command.clone());
+        let call = async {
+            let mut answers = connection.send_packed_commands(&both, 0, 2).await?.into_iter();
+            Ok(match (answers.next(), answers.next()) {
+                // The node has redirected the request then; the missing right is the cause.
+                (Some(refusal @ Value::ServerError(_)), Some(Value::ServerError(_))) => refusal,
+                (_, answer) => answer.unwrap_or(Value::Nil),
+            })
+        };
+        self.bounded(call, give_up, context).await
+    }
+
+    async fn bounded(
+        &self,
+        call: impl Future<Output = Result<Value, RedisError>>,
+        give_up: BootTime,
+        context: &BackendContext,
+    ) -> Result<Value, Unanswered> {
+        let sent_at = context.now();
+        let mut counted = Counted::new(self, context, sent_at);
+        let mut call = pin!(call);
+        // The sleep is made only when the first poll brought no answer.
+        let mut sleep = None;
+        let answer = poll_fn(|cx| {
+            if let Poll::Ready(answer) = call.as_mut().poll(cx) {
+                return Poll::Ready(Some(answer));
+            }
+            let sleep = sleep.get_or_insert_with(|| context.sleep_until(give_up));
+            Pin::new(sleep).poll(cx).map(|()| None)
+        })
+        .await;
+        let now = context.now();
+        match answer {
+            Some(Ok(value)) => {
+                counted.is_answered = true;
+                self.heard(now);
+                Ok(value)
+            }
+            Some(Err(e)) => {
+                // Whatever it was, answers may be out of step now.
+                self.close();
+                Err(Unanswered::Broken(e))
+            }
+            // Sleeps end at once when the watchdog has stopped.
+            None if now < give_up => Err(Unanswered::Stopped),
+            None => Err(Unanswered::TimedOut { after: give_up.since(sent_at) }),
+        }
+    }
+}
+
+/// Polls the driver of a connection, behind those who are ready to send, where several wait: one packet carries many
+/// requests then. The runtime would poll it right behind the first of them.
+async fn gathering(driver: impl Future<Output = ()>, waiting: Arc<AtomicUsize>) {
+    let mut driver = pin!(driver);
+    let mut has_yielded = false;
+    poll_fn(|cx| {
+        has_yielded = !has_yielded && waiting.load(Ordering::Relaxed) > 1;
+        if has_yielded {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        driver.as_mut().poll(cx)
+    })
+    .await;
+}
+
+impl Drop for Wire {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+/// One call that waits for its answer. Dropped without one it was given up, by its time limit or by its caller: the
+/// core has time limits of its own, and those of renewals are shorter.
+struct Counted<'a> {
+    wire: &'a Wire,
+    context: &'a BackendContext,
+    sent_at: BootTime,
+    is_answered: bool,
+}
+
+impl<'a> Counted<'a> {
+    fn new(wire: &'a Wire, context: &'a BackendContext, sent_at: BootTime) -> Self {
+        if wire.waiting.fetch_add(1, Ordering::Relaxed) == 0 {
+            let in_vain = wire.in_vain.load(Ordering::Relaxed);
+            wire.quiet_since.store(sent_at.as_micros().saturating_sub(in_vain), Ordering::Relaxed);
+        }
+        Counted { wire, context, sent_at, is_answered: false }
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        if !self.is_answered {
+            let quiet_since = self.wire.quiet_since.load(Ordering::Relaxed);
+            let quiet = self.context.now().as_micros().saturating_sub(quiet_since);
+            if quiet_since <= self.sent_at.as_micros() {
+                self.wire.in_vain.store(quiet.max(1), Ordering::Relaxed);
+            }
+            if Duration::from_micros(quiet) >= SILENCE {
+                self.wire.close();
+            }
+        }
+        self.wire.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// What a login takes, if anything.
+fn login(config: &RedisConfig, protocol: Protocol) -> Option<Cmd> {
+    let password = config.password.as_ref().map(Secret::current);
+    match (protocol, password.as_ref().map(Secret::expose)) {
+        (Protocol::Resp2, None) => None,
+        (Protocol::Resp2, Some(password)) => {
+            let mut command = redis::cmd("AUTH");
+            if let Some(user) = &config.user {
+                command.arg(user);
+            }
+            Some(command.arg(password).take())
+        }
+        (Protocol::Resp3, password) => {
+            let mut command = redis::cmd("HELLO");
+            command.arg(3);
+            if let Some(password) = password {
+                command.arg("AUTH").arg(config.user.as_deref().unwrap_or("default")).arg(password);
+            }
+            Some(command)
+        }
+    }
+}
+
+/// In the words of Redis, and of proxies.
+fn is_unknown_command(error: &RedisError) -> bool {
+    let words = error.to_string();
+    words.contains("unknown command") || words.contains("unsupported command")
+}
+
+/// The value, unless the server refused.
+fn accepted(op: &'static str, value: Value) -> Result<Value, BackendError> {
+    value.extract_error().map_err(|e| native(op, Does::Read, "", e))
+}
+
+fn handshake_error(op: &'static str, transport: &Transport, error: RedisError) -> BackendError {
+    match io_error(&error) {
+        Some(io) if tls_trouble(io, SCHEMES).is_some() || error.is_io_error() => {
+            match tls_trouble(io, SCHEMES) {
+                Some((kind, message)) => error::refused(op, kind, message).with_source(error),
+                None => naming_maxclients(transport.trouble(op, io.kind().into())),
+            }
+        }
+        _ => native(op, Does::Read, "", error),
+    }
+}
+
+/// The operating system's or TLS's error inside: the library keeps it in a shared box.
+fn io_error(error: &RedisError) -> Option<&std::io::Error> {
+    use std::error::Error;
+    let source = error.source()?;
+    match source.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
+        Some(shared) => shared.downcast_ref(),
+        None => source.downcast_ref(),
+    }
+}
+
+/// The answer to TIME in µs since 1970.
+pub(crate) fn micros(time: &Value) -> Option<u64> {
+    let Value::Array(parts) = time else { return None };
+    let part = |i: usize| match parts.get(i)? {
+        Value::BulkString(digits) => std::str::from_utf8(digits).ok()?.parse::<u64>().ok(),
+        _ => None,
+    };
+    part(0)?.checked_mul(1_000_000)?.checked_add(part(1)?)
+}

@@ -1,0 +1,8 @@
+//! The lease protocol: records, grants, renewals and releases.
+
+pub(crate) mod calls;
+#[cfg(leasehold_mutants)]
+pub(crate) mod planted;
+pub(crate) mod record;
+pub(crate) mod resharding;
+pub(crate) mod scripts;

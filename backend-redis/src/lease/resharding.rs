@@ -1,0 +1,88 @@
+//! Calls for a slot that is being migrated between two nodes of a cluster.
+//!
+//! The source serves a request only if it has all its keys, and never creates one. Otherwise it answers `ASK` or
+//! `TRYAGAIN`. The target serves a request that follows `ASKING`, and takes a key that it lacks for one that does not
+//! exist. So a script that is sent there while its lease key is still on the source would grant the name again.
+//!
+//! The rule: a script goes to the target only after the source has answered `ASK` for each of its keys. Such a key
+//! never returns to the source, so the target then knows all there is. With some keys on the source and others not, the
+//! call is refused, and tried again for a moment. Renewals must not wait for that: they use a script of one key.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use leasehold_core::{BackendError, BootTime, ErrorKind, RenewAnswer, Renewal};
+use redis::Value;
+
+use crate::conn::link::Purpose;
+use crate::conn::wire::Wire;
+use crate::core::{Request, Store, code};
+use crate::error::{Does, code_and_detail, native, refused, strange};
+use crate::keys::What;
+use crate::lease::calls::millis;
+use crate::lease::record;
+use crate::lease::scripts;
+
+/// Stands before a script on the target, which refuses a request that declares several keys unless all exist. One key
+/// is declared; `ARGV` has the number of keys, the keys, and the arguments. No line break, so that errors keep their lines.
+pub(crate) const KEYS_FROM_ARGV: &str =
+    "local KEYS, ARGV = {unpack(ARGV, 2, ARGV[1] + 1)}, {unpack(ARGV, ARGV[1] + 2)} ";
+
+/// Whether the node refused because the slot is being migrated. Nothing was done.
+pub(crate) fn is_migrating(error: &BackendError) -> bool {
+    matches!(code(error), Some("ASK" | "TRYAGAIN"))
+}
+
+/// The node that an `ASK` names. An empty host is that of the node that answered.
+pub(crate) fn asked_node(error: &BackendError) -> Option<(&str, u16)> {
+    let native = std::error::Error::source(error)?.downcast_ref()?;
+    let (_, detail) = code_and_detail(native).filter(|(code, _)| *code == "ASK")?;
+    let (host, port) = detail.split_once(' ')?.1.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}
+
+impl Store {
+    /// Keeps the `ASK` of a script if none of its keys is on this node, and makes it a `TRYAGAIN` otherwise: Redis 6.2
+    /// answers `ASK` as soon as one key is missing.
+    pub(crate) async fn checked_redirect(
+        &self,
+        op: &'static str,
+        wire: &Wire,
+        request: &Request,
+        ask: BackendError,
+        give_up: BootTime,
+    ) -> BackendError {
+        if request.keys().count() == 1 {
+            return ask;
+        }
+        let probes = request.keys().map(|key| async move {
+            self.ask(op, Does::Read, wire, redis::cmd("PTTL").arg(key), give_up, "").await
+        });
+        let answers = join_all(probes).await;
+        if answers.iter().all(|answer| answer.as_ref().is_err_and(|e| asked_node(e) == asked_node(&ask))) {
+            return ask;
+        }
+        let detail = Some("not all keys have moved".to_owned());
+        native(op, Does::Write, "", redis::make_extension_error("TRYAGAIN".to_owned(), detail))
+    }
+
+    /// Renews one lease by its lease key alone.
+    pub(crate) async fn renew_one(self: &Arc<Self>, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
+        const OP: &str = "renew";
+        if renewal.token_floor.is_some() {
+            let message = "the token of this name cannot be raised while its slot is being migrated";
+            return Err(refused(OP, ErrorKind::Unavailable, message));
+        }
+        let give_up = self.now() + self.config.op_timeout.min(renewal.store_ttl);
+        self.holds_for(renewal.store_ttl);
+        let mut run = Request::new(&scripts::RENEW_ONE, 1, 3, 256);
+        run.arg(self.keys.of(&renewal.claim.name).key(What::Lease))
+            .arg(record::held_by(&renewal.claim.owner))
+            .arg(millis(renewal.store_ttl));
+        match self.run(OP, Does::Write, Purpose::Renewals, &run, give_up).await? {
+            Value::Int(1) => Ok(RenewAnswer::renewed(renewal)),
+            Value::Int(0) => Ok(RenewAnswer::Lost(leasehold_core::LostCause::ExpiredInStore)),
+            _ => Err(strange(OP, Does::Write)),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The scripts: each operation is one of them, sent by its hash, and by its text when the server does not know it
+//! (a restart, SCRIPT FLUSH, a failover).
+
+use std::sync::{LazyLock, OnceLock};
+
+use leasehold_core::{AcquireRequest, QueueEntry};
+
+use crate::lease::calls::FLOOR_TTL;
+use crate::lease::resharding::KEYS_FROM_ARGV;
+
+/// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
+/// functions cost the server time where they are made.
+const COMMON: &str = include_str!("lua/common.lua");
+const QUEUE: &str = include_str!("lua/queue.lua");
+
+/// A script and its hash.
+#[derive(Debug)]
+pub(crate) struct Script {
+    pub(crate) text: String,
+    pub(crate) hash: String,
+    importing: OnceLock<Box<Script>>,
+}
+
+impl Script {
+    pub(crate) fn new(text: impl Into<String>) -> Self {
+        let text =
+            text.into().replace("--include common.lua\n", COMMON).replace("--include queue.lua\n", QUEUE);
+        let text = text.replace("${ENTRY_TTL_MS}", &QueueEntry::TTL_MAX.as_millis().to_string());
+        let text = text.replace("${FLOOR_TTL_MS}", &FLOOR_TTL.as_millis().to_string());
+        let ahead = AcquireRequest::TOKEN_TIME_AHEAD_US.to_string();
+        let text = text.replace("${TOKEN_TIME_AHEAD_US}", &ahead);
+        let hash = redis::Script::new(&text).get_hash().to_owned();
+        Script { text, hash, importing: OnceLock::new() }
+    }
+
+    /// The same for a node that imports the slot.
+    pub(crate) fn for_importing(&self) -> &Script {
+        self.importing.get_or_init(|| Box::new(Script::new(format!("{KEYS_FROM_ARGV}{}", self.text))))
+    }
+}
+
+macro_rules! scripts {
+    ($($(#[$doc:meta])* $name:ident = $file:literal;)+) => {
+        $($(#[$doc])* pub(crate) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(include_str!(concat!("lua/", $file))));)+
+
+        /// All of them, to load them at once.
+        pub(crate) fn all() -> impl Iterator<Item = &'static Script> {
+            [$(&$name),+].into_iter().map(|script| &**script)
+        }
+    };
+}
+
+scripts! {
+    ACQUIRE = "acquire.lua";
+    RENEW = "renew.lua";
+    RENEW_ONE = "renew_one.lua";
+    RELEASE = "release.lua";
+    RELEASE_KEEPING = "release_keeping.lua";
+    JOIN = "join.lua";
+    LEAVE = "leave.lua";
+    LOOK = "look.lua";
+    FORCE_RELEASE = "force_release.lua";
+    RAISE = "raise.lua";
+    RAISE_NAMESPACE = "raise_namespace.lua";
+    FENCE = "fence.lua";
+    RIGHTS = "rights.lua";
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What a Lua number prints by itself loses digits from 10^14 on; and a call on anything but KEYS is refused
+    /// by some providers (B80).
+    #[test]
+    fn scripts_print_no_numbers_and_name_their_keys() {
+        for script in all() {
+            assert!(!script.text.contains("tostring"), "{}", script.text);
+            for line in script.text.lines().filter(|line| line.contains("redis.call('SET'")) {
+                let key = line.split(['(', ',']).nth(2).unwrap_or_default();
+                assert!(key.contains("KEYS[") || !key.contains('\''), "{line}");
+            }
+            assert_eq!(script.hash.len(), 40);
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! The way to the servers.
+//!
+//! Each session is a client of its own, made and driven on the watchdog's I/O thread: a user's runtime that is blocked
+//! or gone cuts nobody off. Every call has a time limit of its own, kept by the watchdog's clock.
+//!
+//! What can go wrong, and where it is handled:
+//! * A server that is frozen, or a connection that swallows everything: the client gives the connection up after two
+//!   fifths of its session, or after `op_timeout` where that is sooner, and tries the next server. On an ensemble that is
+//!   bounded for sessions that keep names ([`crate::conn::session::Slack`]).
+//! * The client keeps a request while it is not connected, and sends it later: its caller has given up by then, and
+//!   treats the outcome as unknown.
+//! * A silent server takes the client's whole time to connect: a second client tries the servers that answer.
+//! * A server at `maxClientCnxns` closes the connection: it is asked again with backoff, and the error names the limit.
+//! * A server that is there is called not there, because the client gives a short session a short time to connect: whoever
+//!   was there once is asked again.
+//! * A server with Netty (as with TLS) may answer a login before the session that it comes with, which the client does not
+//!   understand. So a session is made first and logged in then; only servers that take nothing before a login
+//!   (`enforce.auth.enabled`) get both at once, and are tried again a few times.
+//! * An answer that is too short makes the client panic in whoever waits for it: that is an error like any other.
+//! * A frame that is no answer ends the connection, or is never over, and the client never gets that session back. So
+//!   whoever gets no answer has all sessions looked at ([`crate::lease::sweep::mend`]).
+//! * The watchdog has stopped: its sleeps end at once, and calls say so.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{Either, select};
+use leasehold_backend_common::WithoutSecret;
+use leasehold_core::{BackendContext, BackendError, BootTime, events};
+use tokio::sync::Notify;
+use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
+
+use crate::conn::relay::Relay;
+use crate::conn::servers::{Health, full, jittered, refusal};
+use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
+use crate::{SCHEME, ZkConfig};
+
+/// What errors call the making of a store.
+pub(crate) const CONNECT: &str = "connect";
+/// Between two tries of a connect.
+const PAUSE: Duration = Duration::from_millis(50);
+/// The longest pause while the server is at its connection limit.
+const FULL_PAUSE_MAX: Duration = Duration::from_millis(800);
+/// How long a server may take before it counts as silent.
+const SILENT_AFTER: Duration = Duration::from_millis(250);
+
+/// How often a login is tried before nobody is said to be there: half of the tries may be misunderstood.
+const LOGIN_TRIES_MAX: u32 = 12;
+
+/// What all sessions of a backend share.
+pub(crate) struct Link {
+    pub(crate) config: ZkConfig,
+    pub(crate) context: BackendContext,
+    /// What the client connects to, as `host:port`.
+    pub(crate) endpoints: Vec<String>,
+    /// The ACL of new nodes, where the root has one to inherit.
+    pub(crate) acl: OnceLock<Vec<Acl>>,
+    /// Notified when a session has a new connection.
+    pub(crate) reconnected: Arc<Notify>,
+    /// What speaks TLS for the client.
+    relay: Option<Relay>,
+    /// Whether sessions come with their login, because the servers take nothing else before it.
+    logs_in_at_once: AtomicBool,
+    /// Rings when a call had no answer in time, or a session has lost its connection.
+    pub(crate) unanswered: Arc<Notify>,
+    closed: AtomicBool,
+    calls: AtomicU64,
+    sessions: AtomicU64,
+}
+
+/// What kind of session.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    pub(crate) timeout: Duration,
+    /// How long its client may be silent, if that matters.
+    pub(crate) silence: Option<Duration>,
+    /// Nobody closes it: it ends when its time is over after the last call.
+    pub(crate) is_detached: bool,
+}
+
+impl Link {
+    pub(crate) async fn new(config: ZkConfig, context: BackendContext) -> Result<Self, BackendError> {
+        config.validate()?;
+        let relay = if config.encrypted { Some(Relay::start(&config, &context).await?) } else { None };
+        let endpoints: Vec<String> = match &relay {
+            Some(relay) => relay.addrs().iter().map(ToString::to_string).collect(),
+            None => config.endpoints.iter().map(crate::Endpoint::authority).collect(),
+        };
+        Ok(Link {
+            config,
+            context,
+            endpoints,
+            acl: OnceLock::new(),
+            reconnected: Arc::default(),
+            relay,
+            logs_in_at_once: AtomicBool::new(false),
+            unanswered: Arc::default(),
+            closed: AtomicBool::new(false),
+            calls: AtomicU64::new(0),
+            sessions: AtomicU64::new(0),
+        })
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.context.now()
+    }
+
+    /// The end of a call that begins now and may take no longer than `limit`.
+    pub(crate) fn give_up(&self, limit: Duration) -> BootTime {
+        self.now() + self.config.op_timeout.min(limit)
+    }
+
+    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
+        if self.is_closed() { Err(closed(op)) } else { Ok(()) }
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.reconnected.notify_one();
+    }
+
+    /// Calls that were made so far, and sessions.
+    pub(crate) fn counters(&self) -> (u64, u64) {
+        (self.calls.load(Ordering::Relaxed), self.sessions.load(Ordering::Relaxed))
+    }
+
+    /// Whose the nodes are that are made.
+    pub(crate) fn acls(&self) -> Acls<'_> {
+        match self.acl.get() {
+            Some(acl) => Acls::new(acl),
+            None if self.config.user.is_some() => Acls::creator_all(),
+            None => Acls::anyone_all(),
+        }
+    }
+
+    /// One call, until it answers or its time is over. Dropping it leaves at most this request under way.
+    pub(crate) async fn call<T>(
+        &self,
+        op: &'static str,
+        does: Does,
+        give_up: BootTime,
+        call: impl Future<Output = Result<T, zookeeper_client::Error>>,
+    ) -> Result<T, Failure> {
+        let answer = self.within(op, does, give_up, call).await?;
+        answer.map_err(|error| self.told(op, does, error))
+    }
+
+    /// What an error of the client means. Its words may be the server's, which may repeat the login (I12).
+    pub(crate) fn told(&self, op: &'static str, does: Does, error: zookeeper_client::Error) -> Failure {
+        if matches!(error, zookeeper_client::Error::AuthFailed) && self.config.user.is_some() {
+            return login_refused(op).into();
+        }
+        match native(op, does, error) {
+            Failure::Error(error) => error.without_secret(self.config.password.as_ref()).into(),
+            failure => failure,
+        }
+    }
+
+    /// As [`Link::call`], with the client's own error.
+    pub(crate) async fn within<T>(
+        &self,
+        op: &'static str,
+        does: Does,
+        give_up: BootTime,
+        call: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        self.refuse_closed(op)?;
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let started = self.now();
+        // The client reads some answers without a look at their length.
+        let call = AssertUnwindSafe(call).catch_unwind();
+        match select(pin!(call), self.context.sleep_until(give_up)).await {
+            Either::Left((Ok(answer), _)) => Ok(answer),
+            Either::Left((Err(_panic), _)) => Err(unreadable(op, does).into()),
+            Either::Right(_) => {
+                self.unanswered.notify_one();
+                let now = self.now();
+                // Sleeps end early only when the watchdog has stopped.
+                let error = if now < give_up {
+                    stopped(op, does)
+                } else if op == CONNECT {
+                    // Its steps have one limit, which the user set. No lease depends on what they write.
+                    timed_out(op, Does::Read, self.config.connect_timeout)
+                } else {
+                    timed_out(op, does, now.since(started))
+                };
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Lets a moment pass before the next try.
+    pub(crate) async fn pause(&self, give_up: BootTime) {
+        self.context.sleep_until((self.now() + PAUSE).min(give_up)).await;
+    }
+
+    /// Makes a session, on the I/O thread, which drives its connection.
+    ///
+    /// # Errors
+    /// Why there is none. A session that was made and not returned ends by itself: as to its caller, nothing was done.
+    pub(crate) async fn connect(
+        &self,
+        op: &'static str,
+        wanted: Wanted,
+        give_up: BootTime,
+    ) -> Result<Client, BackendError> {
+        self.refuse_closed(op)?;
+        let trouble = || self.relay.as_ref().and_then(Relay::trouble);
+        let (mut last, mut tries, mut health) = (None, 0, None);
+        let mut full_pause = None;
+        loop {
+            if self.now() >= give_up {
+                let late = || timed_out(op, Does::Read, self.config.connect_timeout);
+                return Err(full_pause.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
+            }
+            let began = self.now();
+            let error = match select(pin!(self.open(wanted)), self.context.sleep_until(give_up)).await {
+                Either::Left((Some(Ok(client)), _)) => match self.log_in(op, client, give_up).await {
+                    Ok(client) => {
+                        self.sessions.fetch_add(1, Ordering::Relaxed);
+                        let following = follow(
+                            client.state_watcher(),
+                            Arc::clone(&self.unanswered),
+                            Arc::clone(&self.reconnected),
+                        );
+                        drop(self.context.io().spawn(following));
+                        return Ok(client);
+                    }
+                    Err(Failure::Error(error)) => return Err(error),
+                    Err(failure) => {
+                        last = Some(failure.into_error(op));
+                        continue;
+                    }
+                },
+                Either::Left((Some(Err(error)), _)) => error,
+                // The I/O runtime is gone.
+                Either::Left((None, _)) => return Err(stopped(op, Does::Read)),
+                Either::Right(_) => {
+                    if self.now() < give_up {
+                        return Err(stopped(op, Does::Read));
+                    }
+                    continue;
+                }
+            };
+            if matches!(error, zookeeper_client::Error::AuthFailed)
+                && self.config.user.is_some()
+                && !self.logs_in_at_once.swap(true, Ordering::AcqRel)
+            {
+                continue;
+            }
+            // The client reports a server that it gave up waiting for like one that refuses it.
+            let has_failed = matches!(error, zookeeper_client::Error::NoHosts);
+            let patience = wanted.silence.unwrap_or(self.config.op_timeout).min(wanted.timeout / 5 * 2);
+            let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
+            let is_refused = has_failed && !is_slow;
+            if is_refused && (full_pause.is_some() || self.is_near_limit().await) {
+                let pause = full_pause.map_or(PAUSE, |pause: Duration| (pause * 2).min(FULL_PAUSE_MAX));
+                full_pause = Some(pause);
+                self.context.sleep_until((self.now() + jittered(pause)).min(give_up)).await;
+                self.refuse_closed(op)?;
+                continue;
+            }
+            // Through the relay, every failure looks the same, and the relay knows the cause.
+            if is_refused && health.is_none() && self.relay.is_none() {
+                health = Some(self.health((self.now() + SILENT_AFTER).min(give_up)).await);
+            }
+            tries += 1;
+            let at_once = self.logs_in_at_once.load(Ordering::Acquire);
+            let is_unsure =
+                self.counters().1 > 0 || full_pause.is_some() || at_once && tries < LOGIN_TRIES_MAX;
+            let refusal = health.as_deref().filter(|_| is_refused).and_then(|health| refusal(op, health));
+            let is_frozen =
+                is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);
+            let is_silent = is_slow || is_frozen || matches!(error, zookeeper_client::Error::Timeout);
+            let goes_on = is_silent || is_refused && is_unsure;
+            let error = refusal.unwrap_or_else(|| self.told(op, Does::Read, error).into_error(op));
+            if !goes_on {
+                return Err(trouble().unwrap_or(error));
+            }
+            // Where nobody answers to the end, it is the time limit that is told.
+            last = (!is_silent).then_some(error);
+            self.pause(give_up).await;
+        }
+    }
+
+    /// One try to connect. The client picks a server at random and stays with a silent one for its whole timeout, so a second
+    /// client is started without the silent servers. None when the I/O runtime is gone.
+    async fn open(&self, wanted: Wanted) -> Opened {
+        let second = async {
+            let mut patience = SILENT_AFTER;
+            while self.endpoints.len() > 1 && patience <= ZkConfig::TIMEOUT_MAX {
+                self.context.sleep_until(self.now() + SILENT_AFTER).await;
+                let health = self.health(self.now() + patience).await;
+                let heard =
+                    self.endpoints.iter().zip(&health).filter(|(_, health)| **health != Health::Silent);
+                let heard: Vec<&str> = heard.map(|(endpoint, _)| endpoint.as_str()).collect();
+                // The session keeps this list for its reconnects: half of the servers include a member of every quorum.
+                if (health.len().div_ceil(2)..health.len()).contains(&heard.len())
+                    && let opened @ Some(Ok(_)) = self.open_at(heard.join(","), wanted).await
+                {
+                    return opened;
+                }
+                patience *= 2;
+            }
+            std::future::pending().await
+        };
+        let first = self.open_at(self.endpoints.join(","), wanted);
+        select(pin!(first), pin!(second)).await.factor_first().0
+    }
+
+    async fn open_at(&self, endpoints: String, wanted: Wanted) -> Opened {
+        let connector = self.connector(wanted);
+        let opening = self.context.io().spawn(async move { connector.connect(&endpoints).await });
+        let _abort = AbortOnDrop(opening.abort_handle());
+        opening.await.ok()
+    }
+
+    /// A short-lived session on one server, in one try.
+    pub(crate) async fn connect_to(
+        &self,
+        endpoint: &str,
+        wanted: Wanted,
+        give_up: BootTime,
+    ) -> Option<Client> {
+        self.refuse_closed(CONNECT).ok()?;
+        match select(pin!(self.open_at(endpoint.to_owned(), wanted)), self.context.sleep_until(give_up)).await
+        {
+            Either::Left((opened, _)) => self.log_in(CONNECT, opened?.ok()?, give_up).await.ok(),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// Closes a session, and waits until its connection is gone or until `give_up`.
+    pub(crate) async fn hang_up(&self, client: Client, give_up: BootTime) {
+        let mut states = client.state_watcher();
+        let mut is_over = client.state().is_terminated();
+        // With the last clone, the client tells the servers.
+        drop(client);
+        while !is_over && self.now() < give_up {
+            match select(pin!(states.changed()), self.context.sleep_until(give_up)).await {
+                Either::Left((state, _)) => is_over = state.is_terminated(),
+                Either::Right(_) => return,
+            }
+        }
+    }
+
+    /// Logs a session in that did not come with its login.
+    async fn log_in(&self, op: &'static str, client: Client, give_up: BootTime) -> Result<Client, Failure> {
+        let Some(login) = self.login().filter(|_| !self.logs_in_at_once.load(Ordering::Acquire)) else {
+            return Ok(client);
+        };
+        let asking = async { client.auth("digest", login.as_bytes()).await };
+        self.call(op, Does::Read, give_up, asking).await?;
+        Ok(client)
+    }
+
+    fn login(&self) -> Option<String> {
+        let (user, password) = (self.config.user.as_ref()?, self.config.password.as_ref()?);
+        Some(format!("{user}:{}", password.expose()))
+    }
+
+    fn connector(&self, wanted: Wanted) -> zookeeper_client::Connector {
+        // The client looks every eighth of this time whether it is over, so that it may be silent for nine of them.
+        let silent = wanted.silence.map_or(self.config.op_timeout, |silence| silence / 9 * 8);
+        let mut connector = Client::connector()
+            .with_session_timeout(wanted.timeout)
+            // The client takes two fifths of the session where this is longer.
+            .with_connection_timeout(silent)
+            .with_fail_eagerly();
+        if wanted.is_detached {
+            connector = connector.with_detached();
+        }
+        if let Some(login) = self.login().filter(|_| self.logs_in_at_once.load(Ordering::Acquire)) {
+            connector = connector.with_auth("digest", login.as_bytes());
+        }
+        connector
+    }
+}
+
+type Opened = Option<Result<Client, zookeeper_client::Error>>;
+
+struct AbortOnDrop(tokio::task::AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Follows the connections that the client makes for one session, until it is over.
+async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: Arc<Notify>) {
+    loop {
+        match states.changed().await {
+            SessionState::Disconnected => unanswered.notify_one(),
+            SessionState::SyncConnected => {
+                reconnected.notify_one();
+                events::reconnected(SCHEME, "the connection of a session");
+            }
+            _ => return,
+        }
+    }
+}
+
+impl fmt::Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Link").field("config", &self.config).finish_non_exhaustive()
+    }
+}

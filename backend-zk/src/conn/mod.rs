@@ -1,0 +1,8 @@
+//! Connections to the servers. Nothing here depends on the store, on leases or on waiting.
+
+pub(crate) mod acl;
+pub(crate) mod link;
+pub(crate) mod pool;
+pub(crate) mod relay;
+pub(crate) mod servers;
+pub(crate) mod session;

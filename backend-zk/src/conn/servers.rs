@@ -1,0 +1,206 @@
+//! Why a server gives no session, and how close this host is to the server's connection limit.
+//!
+//! The ZooKeeper client reports every failed connect alike. `srvr` is the one four-letter command that stock servers answer.
+//! No server reports its connections per client address, so those are counted in the kernel's socket table.
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{Either, join_all, select};
+use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::conn::link::Link;
+use crate::error::refused;
+
+/// A reply to `srvr` is a few hundred bytes.
+const REPLY_MAX: u64 = 4096;
+
+/// How a server answers `srvr`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Health {
+    Down,
+    Silent,
+    /// It accepts the connection and closes it, as it does above `maxClientCnxns`.
+    HangsUp,
+    /// It is not part of a quorum, or is still starting.
+    NoQuorum,
+    Answers,
+}
+
+async fn health(addr: String) -> Health {
+    let mut stream = match TcpStream::connect(addr).await {
+        Ok(stream) => stream,
+        // The server's reset can arrive before the connect is seen to succeed.
+        Err(error)
+            if matches!(
+                error.kind(),
+                std::io::ErrorKind::ConnectionReset | std::io::ErrorKind::BrokenPipe
+            ) =>
+        {
+            return Health::HangsUp;
+        }
+        Err(_) => return Health::Down,
+    };
+    let mut reply = Vec::new();
+    if stream.write_all(b"srvr").await.is_ok() {
+        // A reset counts as the end of the reply.
+        let _ = stream.take(REPLY_MAX).read_to_end(&mut reply).await;
+    }
+    let reply = String::from_utf8_lossy(&reply);
+    if reply.is_empty() {
+        Health::HangsUp
+    } else if reply.contains("not currently serving") || reply.contains("Mode: read-only") {
+        Health::NoQuorum
+    } else {
+        Health::Answers
+    }
+}
+
+impl Link {
+    /// The health of each endpoint, in their order.
+    pub(crate) async fn health(&self, give_up: BootTime) -> Vec<Health> {
+        let asking = self.endpoints.iter().map(|addr| {
+            let (addr, context) = (addr.clone(), self.context.clone());
+            let task = self.context.io().spawn(async move {
+                match select(pin!(health(addr)), context.sleep_until(give_up)).await {
+                    Either::Left((health, _)) => health,
+                    Either::Right(_) => Health::Silent,
+                }
+            });
+            async { task.await.unwrap_or(Health::Down) }
+        });
+        join_all(asking).await
+    }
+
+    /// Whether other processes of this host use two thirds of `maxClientCnxns` on some server.
+    pub(crate) async fn is_crowded(&self) -> bool {
+        self.uses_two_thirds(Whose::Others).await
+    }
+
+    /// Whether this host has so many connections that the limit explains a refusal.
+    pub(crate) async fn is_near_limit(&self) -> bool {
+        self.uses_two_thirds(Whose::All).await
+    }
+
+    async fn uses_two_thirds(&self, whose: Whose) -> bool {
+        let limit = self.config.max_client_cnxns as usize;
+        if limit == 0 {
+            return false;
+        }
+        let (endpoints, mark) = (self.config.endpoints.clone(), (limit * 2).div_ceil(3));
+        let counting = self.context.io().spawn_blocking(move || {
+            let ports: HashSet<u16> = endpoints.iter().map(|endpoint| endpoint.port).collect();
+            let mut sockets = established(&ports);
+            if sockets.len() < mark {
+                return false;
+            }
+            if whose == Whose::Others {
+                let own = own_inodes();
+                sockets.retain(|(_, inode)| !own.contains(inode));
+            }
+            let mut counts: HashMap<SocketAddr, usize> = HashMap::new();
+            for (server, _) in sockets {
+                *counts.entry(server).or_default() += 1;
+            }
+            let resolved =
+                endpoints.iter().filter_map(|at| (at.host.as_str(), at.port).to_socket_addrs().ok());
+            resolved.flatten().any(|server| counts.get(&server).is_some_and(|count| *count >= mark))
+        });
+        counting.await.unwrap_or(false)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Whose {
+    All,
+    Others,
+}
+
+/// Peer and inode of the established TCP connections to these ports. Empty without `/proc`.
+fn established(ports: &HashSet<u16>) -> Vec<(SocketAddr, u64)> {
+    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(std::fs::read_to_string);
+    let lines = tables.iter().flatten().flat_map(|table| table.lines());
+    lines.filter_map(socket).filter(|(peer, _)| ports.contains(&peer.port())).collect()
+}
+
+/// Parses `sl local_address rem_address st … inode …`. Addresses are 32-bit words in native byte order.
+fn socket(line: &str) -> Option<(SocketAddr, u64)> {
+    let mut fields = line.split_ascii_whitespace();
+    let (address, port) = fields.nth(2)?.split_once(':')?;
+    fields.next().filter(|state| *state == "01")?;
+    let inode = fields.nth(5)?.parse().ok()?;
+    let mut bytes = Vec::with_capacity(16);
+    for at in (0..address.len()).step_by(8) {
+        bytes.extend(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
+    }
+    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
+    };
+    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
+}
+
+fn own_inodes() -> HashSet<u64> {
+    let inode = |fd: std::fs::DirEntry| {
+        let target = std::fs::read_link(fd.path()).ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten().filter_map(inode).collect()
+}
+
+/// A random time between half of `pause` and all of it, so that refused clients do not return together.
+pub(crate) fn jittered(pause: Duration) -> Duration {
+    pause / 2 + pause / 512 * u32::from(OwnerId::random().as_bytes()[0])
+}
+
+/// The error for a host at its connection limit.
+pub(crate) fn full(op: &'static str) -> BackendError {
+    let message = "the server's connection limit for this host is reached (maxClientCnxns, 60 by default): run fewer clients here, or raise the limit and give its value as max_client_cnxns in the URL";
+    refused(op, ErrorKind::Unavailable, message).with_connection_limit()
+}
+
+/// The error for servers that are reachable and give no session; none if no server is reachable.
+pub(crate) fn refusal(op: &'static str, health: &[Health]) -> Option<BackendError> {
+    let message = if health.contains(&Health::HangsUp) {
+        "the server closes new connections at once: this client address may have reached maxClientCnxns (60 by default), the port may expect TLS (zks://), or a proxy has no server behind it"
+    } else if health.contains(&Health::NoQuorum) {
+        "the server is running without a quorum (read-only, electing a leader, or still starting) and gives no session: check the other servers of the ensemble"
+    } else if health.contains(&Health::Answers) {
+        "the server accepts connections and gave no session: it may be at maxClientCnxns for this client address, or not be ZooKeeper"
+    } else {
+        return None;
+    };
+    Some(refused(op, ErrorKind::Unavailable, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn connections_to_a_server_are_found_in_the_socket_table() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let addr = listener.local_addr().expect("bound");
+        let _open = [(); 3].map(|()| TcpStream::connect(addr).expect("connected"));
+        let found: HashSet<_> = established(&HashSet::from([addr.port()])).into_iter().collect();
+        assert_eq!(found.len(), 3, "{found:?}");
+        let own = own_inodes();
+        assert!(found.iter().all(|(peer, inode)| *peer == addr && own.contains(inode)), "{found:?}");
+    }
+
+    /// Java clients connect through IPv6 sockets.
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn a_mapped_address_counts_as_ipv4() {
+        let line =
+            |state| format!("0: 00:01 0000000000000000FFFF00000100007F:0885 {state} 0:0 0:0 0 0 0 77 1");
+        assert_eq!(socket(&line("01")), Some((SocketAddr::from(([127, 0, 0, 1], 2181)), 77)));
+        assert_eq!(socket(&line("06")), None);
+    }
+}

@@ -1,0 +1,54 @@
+//! Checks the servers' session limits again after a reconnect.
+//!
+//! A server applies its own `maxSessionTimeout` to a session that reconnects, and the client reports neither the new timeout nor
+//! which server it reached. So every server is asked for a new session of the same length. A session that any of them would
+//! shorten is retired: its nodes move to a session of verified length, or their leases are lost at the next renewal.
+
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::{Either, join_all, select};
+
+use crate::conn::link::{Link, Wanted};
+use crate::conn::servers::jittered;
+use crate::core::Store;
+use crate::lease::sweep::retire;
+
+/// Tries for a server that gives no session, for example because it is at its connection limit.
+const TRIES: u32 = 8;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs until the backend is gone.
+pub(crate) async fn recheck(store: Weak<Store>, link: Arc<Link>) {
+    link.reconnected.notified().await;
+    while store.strong_count() > 0 && !link.is_closed() {
+        let checks = join_all(link.endpoints.iter().map(|endpoint| check(&store, &link, endpoint)));
+        // Another reconnect starts the checks over.
+        if let Either::Left((_, next)) = select(pin!(checks), pin!(link.reconnected.notified())).await {
+            next.await;
+        }
+    }
+}
+
+async fn check(store: &Weak<Store>, link: &Link, endpoint: &str) {
+    for tried in 0..TRIES {
+        let Some(timeout) = store.upgrade().and_then(|store| store.pool.longest_timeout()) else { return };
+        let wanted = Wanted { timeout, silence: None, is_detached: false };
+        let give_up = link.now() + link.config.connect_timeout;
+        let Some(given) =
+            link.connect_to(endpoint, wanted, give_up).await.map(|client| client.session_timeout())
+        else {
+            link.context.sleep_until(link.now() + jittered(PAUSE * (1 << tried))).await;
+            continue;
+        };
+        let Some(store) = store.upgrade() else { return };
+        for session in store.pool.sessions() {
+            if session.keeps_names() && session.timeout > given && session.shorten(given) {
+                let store = Arc::clone(&store);
+                drop(link.context.io().spawn(async move { retire(&store, &session).await }));
+            }
+        }
+        return;
+    }
+}

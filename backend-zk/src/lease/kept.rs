@@ -1,0 +1,180 @@
+//! Nodes that outlive their process for a while: kept names, and notes of forced releases.
+//!
+//! Each is ephemeral, in a session of its own that is made for it and left alone: the servers end it, and delete the
+//! node with it, when its time is over. So it needs nobody's clock and nobody who cleans up; its price is a session, and
+//! its longest time that of a session (`maxSessionTimeout`).
+
+use std::time::Duration;
+
+use leasehold_core::{BackendError, BootTime, ErrorKind, ForceRelease, LeaseName, Released, Token};
+use zookeeper_client::{Client, CreateMode};
+
+use crate::conn::link::Wanted;
+use crate::conn::pool::millis;
+use crate::conn::session::Session;
+use crate::core::Store;
+use crate::error::{Does, Failure, refused};
+use crate::keys::{KEPT, NOTE, Place};
+use crate::lease::record::{Kept, Note};
+
+/// How long a note is there, where the servers give sessions of that length.
+const NOTE_FOR: Duration = Duration::from_secs(120);
+/// Most bytes of author and reason. Escaped, they stay below the servers' `jute.maxbuffer`.
+const NOTE_BYTES_MAX: usize = 128 * 1024;
+
+/// A server closes the connection on a request that is too large, without saying why.
+pub(crate) fn refuse_long_note(op: &'static str, request: &ForceRelease) -> Result<(), BackendError> {
+    let bytes = request.by.len() + request.reason.len();
+    if bytes <= NOTE_BYTES_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "author and reason have {bytes} bytes, and the limit is {NOTE_BYTES_MAX} (jute.maxbuffer): shorten the reason; nothing was released"
+    );
+    Err(refused(op, ErrorKind::ConfigInvalid, message))
+}
+
+impl Store {
+    /// Ends the holder's place and leaves the name taken without an owner, in one transaction: the name is never free
+    /// in between, and whoever is not the holder keeps nothing.
+    ///
+    /// # Errors
+    /// [`Failure::NoNode`] when the place is gone; nothing was done.
+    pub(crate) async fn keep(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        (place, token): (Place, Token),
+        keep_for: Duration,
+        give_up: BootTime,
+    ) -> Result<(), Failure> {
+        let client = self.alone(op, keep_for, give_up).await?;
+        self.keep_on(op, &client, name, (place, token), keep_for, give_up).await
+    }
+
+    /// As [`Store::keep`], on a session that was made for it.
+    pub(crate) async fn keep_on(
+        &self,
+        op: &'static str,
+        client: &Client,
+        name: &LeaseName,
+        (place, token): (Place, Token),
+        keep_for: Duration,
+        give_up: BootTime,
+    ) -> Result<(), Failure> {
+        let kept = Kept { token, for_ms: millis(keep_for) }.to_text();
+        let (held, path) = (self.path(name, place), format!("{}/{KEPT}", self.keys.dir(name)));
+        let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
+        let writing = async {
+            let mut writer = client.new_multi_writer();
+            writer.add_delete(&held, None)?;
+            if !leasehold_core::mutant!(ZkKeptIsFreed) {
+                writer.add_create(&path, kept.as_bytes(), &ephemeral)?;
+            }
+            writer.commit().await.map_err(zookeeper_client::Error::from)
+        };
+        self.link.call(op, Does::Write, give_up, writing).await.map(drop)
+    }
+
+    /// Frees a name that is kept after the grant with the request's token, or keeps it for the request's `keep_for` instead.
+    pub(crate) async fn force_kept(
+        &self,
+        op: &'static str,
+        session: &Session,
+        request: &ForceRelease,
+        give_up: BootTime,
+    ) -> Result<Released, Failure> {
+        let client = match request.keep_for.is_zero() {
+            true => session.client()?,
+            false => self.alone(op, request.keep_for, give_up).await?,
+        };
+        let path = format!("{}/{KEPT}", self.keys.dir(&request.name));
+        let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
+        let forcing = async {
+            let (text, read) = client.get_data(&path).await?;
+            if Kept::from_text(&text).is_none_or(|kept| kept.token != request.token) {
+                return Ok(Released::AlreadyReleased);
+            }
+            // The `kept` of a later grant has version 0 too. This write marks the node, and its reply tells which one it is.
+            let marked = client.set_data(&path, &text, Some(read.version)).await?;
+            if marked.czxid != read.czxid {
+                return Ok(Released::AlreadyReleased);
+            }
+            let mut writer = client.new_multi_writer();
+            writer.add_delete(&path, Some(marked.version))?;
+            if !request.keep_for.is_zero() {
+                let kept = Kept { token: request.token, for_ms: millis(request.keep_for) };
+                writer.add_create(&path, kept.to_text().as_bytes(), &ephemeral)?;
+            }
+            writer.commit().await?;
+            Ok(Released::Released)
+        };
+        self.link.call(op, Does::Write, give_up, forcing).await
+    }
+
+    /// Nothing was done: the servers keep nothing for so long.
+    pub(crate) fn keeps_not_so_long(&self, op: &'static str, keep_for: Duration) -> BackendError {
+        let message = format!(
+            "a name cannot be kept taken for {keep_for:?} here: the servers' longest session is {:?} (maxSessionTimeout); the lease is as it was",
+            self.profile.ttl_max
+        );
+        refused(op, ErrorKind::Unsupported, message)
+    }
+
+    /// Writes down who ends the grant and why, before it is ended: a holder that finds it gone finds the note.
+    pub(crate) async fn note(
+        &self,
+        op: &'static str,
+        client: &Client,
+        request: &ForceRelease,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        let (by, reason) = (request.by.clone(), request.reason.clone());
+        let note = Note { token: request.token, by, reason }.to_text();
+        let path = format!("{}/{NOTE}", self.keys.dir(&request.name));
+        let first = self.put_alone(op, client, &path, &note, give_up).await;
+        let put = match first {
+            Err(Failure::NodeExists) => {
+                // That of an earlier one: its holder has had its time to read it.
+                let deleting = async { client.delete(&path, None).await };
+                match self.link.call(op, Does::Write, give_up, deleting).await {
+                    Ok(()) | Err(Failure::NoNode) => self.put_alone(op, client, &path, &note, give_up).await,
+                    Err(failure) => Err(failure),
+                }
+            }
+            other => other,
+        };
+        // A note ends nothing.
+        put.map_err(|failure| failure.into_error(op))
+    }
+
+    /// How long a note is there.
+    pub(crate) fn note_for(&self) -> Duration {
+        NOTE_FOR.min(self.profile.ttl_max)
+    }
+
+    /// A session for one node, which nobody keeps alive.
+    pub(crate) async fn alone(
+        &self,
+        op: &'static str,
+        lives: Duration,
+        give_up: BootTime,
+    ) -> Result<Client, BackendError> {
+        // Its node is written right after it was made, which the leader knows of.
+        let timeout = lives.max(self.profile.ttl_min) + self.pool.slack().tick;
+        self.link.connect(op, Wanted { timeout, silence: None, is_detached: true }, give_up).await
+    }
+
+    async fn put_alone(
+        &self,
+        op: &'static str,
+        client: &Client,
+        path: &str,
+        text: &str,
+        give_up: BootTime,
+    ) -> Result<(), Failure> {
+        let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
+        let creating = async { client.create(path, text.as_bytes(), &ephemeral).await };
+        self.link.call(op, Does::Write, give_up, creating).await.map(drop)
+    }
+}

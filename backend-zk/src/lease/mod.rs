@@ -1,0 +1,15 @@
+//! The lease protocol: records, grants, renewals and releases.
+
+pub(crate) mod acquire;
+pub(crate) mod bounds;
+pub(crate) mod calls;
+pub(crate) mod decide;
+pub(crate) mod kept;
+pub(crate) mod moving;
+pub(crate) mod record;
+pub(crate) mod renew;
+pub(crate) mod sweep;
+pub(crate) mod table;
+pub(crate) mod tokens;
+pub(crate) mod turn;
+pub(crate) mod wear;

@@ -1,0 +1,112 @@
+//! A node moves to another session, with its token and its place in the line.
+//!
+//! 1. A session that keeps what it must not is retired, and closed as soon as nobody counts on it ([`crate::lease::sweep`]).
+//!    Its other nodes outlive it: they move to the session that the pool now has for this ttl.
+//! 2. One transaction deletes the node and makes it anew, under the same sequence. So the name is never free, nobody
+//!    overtakes, and whoever watches the old node looks again.
+//! 3. The token stays: the record says which transaction granted the name.
+//!
+//! What can go wrong, and where it is handled:
+//! * The answer is lost: the next try finds the old node gone, and the new one among those of its session.
+//! * The name was released, or ran out, while it moved: the new node is deleted.
+//! * The process is gone in the middle: both sessions end by themselves.
+
+use leasehold_core::BootTime;
+use zookeeper_client::CreateMode;
+
+use crate::core::{Found, Store};
+use crate::error::{Does, Failure};
+use crate::keys::Place;
+use crate::lease::record::NodeRecord;
+use crate::lease::table::Entry;
+
+/// A member that lags may not know the old node yet. The second look comes after a heartbeat, which it has to catch up with.
+const LOOKS: usize = 2;
+
+/// A node on its new session.
+pub(crate) struct Moved {
+    pub(crate) entry: Entry,
+    /// Before the answer was asked for that proves it.
+    pub(crate) sent: BootTime,
+}
+
+impl Store {
+    /// Moves a node off its retired session, whether its owner holds the name or waits; none when it is gone.
+    ///
+    /// # Errors
+    /// It may have moved all the same: ask again.
+    ///
+    /// # Cancel safety
+    /// As after an error. A node that nobody asks for again is deleted.
+    pub(crate) async fn relocate(
+        &self,
+        op: &'static str,
+        old: &Entry,
+        give_up: BootTime,
+    ) -> Result<Option<Moved>, Failure> {
+        let session = self.pool.join(&self.link, op, old.session.key, give_up).await?;
+        let place = Place { session: session.id, ..old.place };
+        let path = self.path(&old.name, place);
+        let entry = Entry { path, place, session, ..old.clone() };
+        let Some(sent) = self.carry_over(op, old, &entry, give_up).await? else { return Ok(None) };
+        if self.table.moved(old.place, &entry) {
+            return Ok(Some(Moved { entry, sent }));
+        }
+        self.put_to_end(entry);
+        Ok(None)
+    }
+
+    /// Makes the new node instead of the old one. Returns when it was asked for what proves it; none when neither is there.
+    async fn carry_over(
+        &self,
+        op: &'static str,
+        old: &Entry,
+        new: &Entry,
+        give_up: BootTime,
+    ) -> Result<Option<BootTime>, Failure> {
+        let session = &new.session;
+        for _ in 0..LOOKS {
+            if let Some(found) = self.read(session, op, &old.name, old.place, give_up).await? {
+                let sent = self.link.now();
+                if self.replace(op, &old.path, new, found, give_up).await? {
+                    session.answered(sent);
+                    return Ok(Some(sent));
+                }
+            }
+            // An earlier try moved it, perhaps.
+            let beat = session.beat(&self.link, &self.keys, op, give_up).await?;
+            if beat.paths.contains(&new.path) {
+                return Ok(Some(beat.sent));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Deletes the old node and makes the new one, in one transaction; false when the old one is gone.
+    async fn replace(
+        &self,
+        op: &'static str,
+        old: &str,
+        new: &Entry,
+        found: Found,
+        give_up: BootTime,
+    ) -> Result<bool, Failure> {
+        let text = NodeRecord { granted: Some(found.zxid), ..found.record }.to_text();
+        let client = new.session.client()?;
+        // Its owner may be gone before it learns of the new node.
+        let late = (self.link.config.op_timeout + new.session.granted) * 2;
+        new.session.expect_strays(self.link.now() + late);
+        let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
+        let writing = async {
+            let mut writer = client.new_multi_writer();
+            writer.add_delete(old, None)?;
+            writer.add_create(&new.path, text.as_bytes(), &ephemeral)?;
+            writer.commit().await.map_err(zookeeper_client::Error::from)
+        };
+        match self.link.call(op, Does::Write, give_up, writing).await {
+            Ok(_) => Ok(true),
+            Err(Failure::NoNode) => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Renewals: one heartbeat for all names of a session.
+//!
+//! 1. The renewals of a batch are sorted by the session that their names are on. Each session goes its own way: a slow
+//!    one delays nobody. Those of thousands of leases come in many calls, one after the other: the later ones count on the
+//!    heartbeat of the first.
+//! 2. The heartbeat proves that the session lives, and lists its nodes: a renewal is answered only for a node that is
+//!    still there (I3). Somebody may have deleted it.
+//! 3. A grant of another process is never renewed: a session keeps what it made itself, and adopts nothing.
+//!
+//! What can go wrong, and where it is handled:
+//! * No answer to the heartbeat: unknown for all names on that session, and for no others.
+//! * The session is over: all its names are lost.
+//! * The session is retired: each name moves to another one ([`crate::lease::moving`]).
+//! * The grant ran out by its own time while others kept the session alive: lost, whether the node is there or not.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_core::{BackendError, BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
+
+use crate::conn::pool::millis;
+use crate::conn::session::{Beat, Session};
+use crate::core::Store;
+use crate::error::{Failure, refused};
+use crate::keys::Tag;
+use crate::lease::table::{Entry, Kind};
+
+const OP: &str = "renew";
+/// So many names of a session are renewed in several calls, and their list is too long to read for each.
+const MANY: usize = 256;
+/// These count on a heartbeat that is younger than this part of the ttl. That is more than half the time between two
+/// renewals, so of any two calls one takes the anchor of the other, and from then on they are due together.
+const YOUNG: u32 = 5;
+
+type Answer = Result<RenewAnswer, BackendError>;
+
+impl Store {
+    /// Renews a batch.
+    pub(crate) async fn renew_all(self: &Arc<Self>, renewals: &[Renewal]) -> Vec<Answer> {
+        if let Err(error) = self.link.refuse_closed(OP) {
+            return renewals.iter().map(|r| Err(error.clone().with_name(&r.claim.name))).collect();
+        }
+        let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
+        let give_up = self.link.give_up(shortest);
+        let mut shared: BTreeMap<i64, Vec<(usize, Entry)>> = BTreeMap::new();
+        let mut single = Vec::new();
+        for (at, renewal) in renewals.iter().enumerate() {
+            match self.table.entry(Tag::of(&renewal.claim.owner), &renewal.claim.name) {
+                Some(entry) if entry.kind == Kind::Held => {
+                    shared.entry(entry.session.id).or_default().push((at, entry));
+                }
+                _ => single.push(at),
+            }
+        }
+        let sessions = shared.into_values().map(|held| self.renew_session(renewals, held, give_up));
+        let singles =
+            single.into_iter().map(|at| async move { (at, self.not_held(&renewals[at], give_up).await) });
+        let (sessions, singles) = futures_util::future::join(join_all(sessions), join_all(singles)).await;
+        let mut answers: BTreeMap<usize, Answer> = sessions.into_iter().flatten().chain(singles).collect();
+        renewals
+            .iter()
+            .enumerate()
+            .map(|(at, renewal)| {
+                let missing = || Err(refused(OP, ErrorKind::Other, "no answer").with_unknown_effect());
+                answers.remove(&at).unwrap_or_else(missing).map_err(|e| e.with_name(&renewal.claim.name))
+            })
+            .collect()
+    }
+
+    /// All renewals whose names are on one session.
+    async fn renew_session(
+        &self,
+        renewals: &[Renewal],
+        held: Vec<(usize, Entry)>,
+        give_up: BootTime,
+    ) -> Vec<(usize, Answer)> {
+        let Some((_, first)) = held.first() else { return Vec::new() };
+        let session = Arc::clone(&first.session);
+        if session.is_retired() {
+            let moving = held.into_iter().map(|(at, entry)| async move {
+                (at, self.renew_elsewhere(&renewals[at], &entry, give_up).await)
+            });
+            return join_all(moving).await;
+        }
+        let asked = self.link.now();
+        let beat = match self.beat_for(&session, &held, give_up).await {
+            Ok(beat) => beat,
+            Err(Failure::SessionOver) => {
+                let told = held.into_iter().map(|(at, entry)| async move {
+                    // The session was retired while it was asked, and ended when its names were on another one.
+                    if self.has_moved(&entry) {
+                        let error = refused(
+                            OP,
+                            ErrorKind::Unavailable,
+                            "the lease moved to another session meanwhile",
+                        );
+                        return (at, Err(error.with_unknown_effect()));
+                    }
+                    self.table.remove(entry.place);
+                    (at, Ok(self.lost(&entry, LostCause::SessionEnded, give_up).await))
+                });
+                return join_all(told).await;
+            }
+            Err(failure) => {
+                // A heartbeat without an answer may have moved the end all the same.
+                let error = failure.into_error(OP).with_unknown_effect();
+                return held.into_iter().map(|(at, _)| (at, Err(error.clone()))).collect();
+            }
+        };
+        // An earlier list has nodes that were released since.
+        if beat.sent >= asked {
+            self.find_strays(&session, &beat);
+        }
+        let one = |(at, entry): (usize, Entry)| {
+            let (beat, asked) = (&beat, &renewals[at]);
+            async move {
+                // A defect for the tests: whoever has the session, has the node.
+                let is_there =
+                    beat.paths.contains(&entry.path) || leasehold_core::mutant!(ZkBeatProvesTheNode);
+                if !is_there {
+                    self.table.remove(entry.place);
+                    return (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, give_up).await));
+                }
+                if let Some(answer) = self.extend(asked, &entry, beat.sent) {
+                    return (at, answer);
+                }
+                if entry.session.is_retired() {
+                    return (at, self.renew_elsewhere(asked, &entry, give_up).await);
+                }
+                (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, give_up).await))
+            }
+        };
+        join_all(held.into_iter().map(one)).await
+    }
+
+    /// The heartbeat that renews these names of one session.
+    async fn beat_for(
+        &self,
+        session: &Arc<Session>,
+        held: &[(usize, Entry)],
+        give_up: BootTime,
+    ) -> Result<Beat, Failure> {
+        let asked = self.link.now();
+        if held.len().max(session.nodes()) >= MANY {
+            let since = asked.before(session.granted / YOUNG);
+            let beat = session.beat_since(since, &self.link, &self.keys, OP, give_up).await?;
+            let until = beat.sent + session.granted;
+            // An earlier one has to prove each node, and to move each end.
+            let renews = |entry: &Entry| entry.expires < until && beat.paths.contains(&entry.path);
+            if beat.sent >= asked || held.iter().all(|(_, entry)| renews(entry)) {
+                return Ok(beat);
+            }
+        }
+        session.beat(&self.link, &self.keys, OP, give_up).await
+    }
+
+    /// The answer for a name whose node was there after `sent`; none when its own time is over, or its session is retired.
+    fn extend(&self, asked: &Renewal, entry: &Entry, sent: BootTime) -> Option<Answer> {
+        let ttl = entry.session.granted;
+        if millis(asked.store_ttl) > millis(ttl) {
+            let message = format!(
+                "a session fixes the ttl of what it keeps: {ttl:?}, and not {:?}; the lease is as it was",
+                asked.store_ttl
+            );
+            return Some(Err(refused(OP, ErrorKind::Unsupported, message)));
+        }
+        let is_renewed = self.table.renewed(entry.place, sent + ttl);
+        is_renewed.then_some(Ok(RenewAnswer::Renewed { anchor: sent, ttl, revoke: None }))
+    }
+
+    /// Renews a name whose session is to end, on another one.
+    async fn renew_elsewhere(&self, asked: &Renewal, entry: &Entry, give_up: BootTime) -> Answer {
+        match self.relocate(OP, entry, give_up).await {
+            Ok(Some(moved)) => match self.extend(asked, &moved.entry, moved.sent) {
+                Some(answer) => answer,
+                None => Ok(self.lost(entry, LostCause::ExpiredInStore, give_up).await),
+            },
+            // The sweeper has moved it at the same time.
+            Ok(None) if self.has_moved(entry) => {
+                let error =
+                    refused(OP, ErrorKind::Unavailable, "the lease moved to another session meanwhile");
+                Err(error.with_unknown_effect())
+            }
+            Ok(None) => {
+                self.table.remove(entry.place);
+                Ok(self.lost(entry, LostCause::SessionEnded, give_up).await)
+            }
+            Err(failure) => match entry.session.shortened().filter(|_| !self.has_moved(entry)) {
+                // The node stays until its release or its deadline, while the holder stops.
+                Some(timeout) => Ok(RenewAnswer::Lost(LostCause::StoreForgot {
+                    detail: format!(
+                        "after a reconnect, a server limits sessions to {timeout:?} (maxSessionTimeout), too short for this ttl"
+                    ),
+                })),
+                None => Err(failure.into_error(OP).with_unknown_effect()),
+            },
+        }
+    }
+
+    /// Whether a grant is on another session by now: whoever asks again finds it there.
+    fn has_moved(&self, entry: &Entry) -> bool {
+        let found = self.table.entry(entry.place.tag, &entry.name);
+        found.is_some_and(|found| found.kind == Kind::Held && found.session.id != entry.session.id)
+    }
+
+    async fn lost(&self, entry: &Entry, otherwise: LostCause, give_up: BootTime) -> RenewAnswer {
+        // It is known already; the words may not take long.
+        let soon = give_up.min(self.link.now() + WORDS_WITHIN);
+        let whose = (entry.place.tag, Some(entry.token));
+        RenewAnswer::Lost(self.cause(OP, &entry.name, whose, otherwise, soon).await)
+    }
+
+    /// A renewal of what is not held here.
+    async fn not_held(&self, renewal: &Renewal, give_up: BootTime) -> Answer {
+        let (name, tag) = (&renewal.claim.name, Tag::of(&renewal.claim.owner));
+        let session = self.pool.control(&self.link, OP, give_up).await?;
+        let line = self.line(&session, OP, name, true, give_up).await;
+        let line = line.map_err(|failure| failure.into_error(OP))?;
+        let is_ours = |session: i64| self.pool.sessions().iter().any(|ours| ours.id == session);
+        if line.holder().is_some_and(|holder| holder.tag == tag && !is_ours(holder.session)) {
+            let message = "this owner holds the name on a session of another client, which alone renews it";
+            return Err(refused(OP, ErrorKind::Unsupported, message));
+        }
+        let otherwise = LostCause::ExpiredInStore;
+        Ok(RenewAnswer::Lost(self.cause(OP, name, (tag, renewal.claim.token), otherwise, give_up).await))
+    }
+}
+
+/// How long the look for the words of a loss may take.
+const WORDS_WITHIN: Duration = Duration::from_millis(500);

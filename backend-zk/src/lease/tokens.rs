@@ -1,0 +1,242 @@
+//! Where tokens come from: epoch, base, and the transaction that makes a holder's node.
+//!
+//! 1. `ROOT/meta` holds epoch and base; a place's record repeats them. A token is `epoch << 52 | base + czxid`: a zxid is
+//!    larger than all before it, in the whole ensemble, whatever becomes of directories and their sequences.
+//! 2. Every grant looks at the stat of `meta` after its node was made: if it was changed since what the record says, the
+//!    place is taken back and made anew. So nobody holds under an epoch or base that is not the present one.
+//! 3. The first base is the servers' wall clock in microseconds: tokens go on rising when the data of a single server were
+//!    lost. It is not the client's: one that is far ahead would make a base that nobody else could read.
+//! 4. A floor is imposed by lifting the base, for all names at once. The base and the epoch never sink.
+//!
+//! What can go wrong, and where it is handled:
+//! * Somebody lifts it in between: the version is compared, and it is read again ([`Tokens::lift`]).
+//! * The node holds something else: *corrupt*, and nothing is granted.
+//! * The endpoints lead to two ensembles, where every name would have two holders: a session that does not see the node
+//!   which the others see is refused a grant ([`Store::outdated`]).
+//! * An ensemble lost its data: each election had added 2³² to the zxids, so the tokens were ahead of the clock. Run
+//!   `leasehold epoch raise`.
+//! * The data were restored from a copy: zxids begin again and the base is that of the copy. Run
+//!   `leasehold epoch raise`.
+
+use std::sync::{Mutex, PoisonError};
+
+use futures_util::future::{join, join_all};
+use leasehold_core::{BackendError, BootTime, ErrorKind, Token};
+use zookeeper_client::{CreateMode, Stat};
+
+use crate::conn::link::Wanted;
+use crate::core::{Store, lacking};
+use crate::error::{Does, Failure, busy, exhausted, refused};
+use crate::lease::record::{Meta, corrupt};
+
+/// How often a lift is tried while others lift it too.
+const TRIES_MAX: usize = 8;
+/// What is left of the numbers above any base that a clock makes: ten years of microseconds.
+pub(crate) const HEADROOM: u64 = 10 * 366 * 24 * 3600 * 1_000_000;
+
+/// Epoch and base as they were last seen.
+#[derive(Debug, Default)]
+pub(crate) struct Tokens {
+    known: Mutex<Option<Known>>,
+}
+
+/// What a grant has to compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Known {
+    pub(crate) meta: Meta,
+    /// The transaction that wrote it.
+    pub(crate) mzxid: i64,
+    /// When that was, by the servers' clock: the transactions of two ensembles may have one number.
+    mtime: i64,
+    ctime: i64,
+    version: i32,
+}
+
+impl Known {
+    /// Whether what a session sees is this.
+    pub(crate) fn is_seen(&self, stat: Option<&Stat>) -> bool {
+        stat.is_some_and(|stat| (stat.mzxid, stat.mtime) == (self.mzxid, self.mtime))
+    }
+}
+
+impl Tokens {
+    /// It was changed, or is gone: look again.
+    pub(crate) fn doubt(&self) {
+        self.keep(None);
+    }
+
+    fn keep(&self, known: Option<Known>) {
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
+    }
+
+    fn kept(&self) -> Option<Known> {
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Store {
+    /// Epoch and base.
+    pub(crate) async fn known(&self, op: &'static str, give_up: BootTime) -> Result<Known, BackendError> {
+        // That a store is sealed is not remembered: it may have been opened.
+        match self.tokens.kept().filter(|known| !known.meta.is_sealed()) {
+            Some(known) => Ok(known),
+            None => self.read_meta(op, give_up).await,
+        }
+    }
+
+    async fn read_meta(&self, op: &'static str, give_up: BootTime) -> Result<Known, BackendError> {
+        for _ in 0..TRIES_MAX {
+            let session = self.pool.control(&self.link, op, give_up).await?;
+            let client = session.client().map_err(|failure| failure.into_error(op))?;
+            let path = self.keys.meta();
+            let reading = async {
+                // A server may lag behind what another one has answered.
+                let (synced, read) = join(client.sync(&path), client.get_data(&path)).await;
+                synced.and(read)
+            };
+            match self.link.call(op, Does::Read, give_up, reading).await {
+                Ok((text, stat)) => {
+                    let meta = Meta::from_text(&text).ok_or_else(|| corrupt(op, "node of the tokens"))?;
+                    let known = Known {
+                        meta,
+                        mzxid: stat.mzxid,
+                        mtime: stat.mtime,
+                        ctime: stat.ctime,
+                        version: stat.version,
+                    };
+                    self.tokens.keep(Some(known));
+                    return Ok(known);
+                }
+                Err(Failure::NoNode) => self.prepare(op, give_up).await?,
+                Err(failure) => {
+                    return Err(lacking(failure.into_error(op), op, &format!("read {path} (r)")));
+                }
+            }
+        }
+        Err(busy(op))
+    }
+
+    /// A place was made under `used`, and its session sees something else. Whoever has made a node sees all that was
+    /// written before: so it was changed since, or that session is in another ensemble.
+    ///
+    /// # Errors
+    /// In another ensemble: [`ErrorKind::ConfigInvalid`].
+    pub(crate) async fn outdated(
+        &self,
+        op: &'static str,
+        used: Known,
+        seen: Option<&Stat>,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        let is_another_node = seen.is_some_and(|seen| seen.ctime != used.ctime);
+        if !is_another_node || !self.servers_disagree(op, give_up).await {
+            self.tokens.doubt();
+            return self.read_meta(op, give_up).await.map(drop);
+        }
+        let message = "the store's endpoints belong to two ensembles of ZooKeeper, so that a name could have two holders; nothing was granted. Name the servers of one alone";
+        Err(refused(op, ErrorKind::ConfigInvalid, message))
+    }
+
+    /// Whether the endpoints have different `meta` nodes. Otherwise the node was deleted and created again.
+    async fn servers_disagree(&self, op: &'static str, give_up: BootTime) -> bool {
+        let (link, path) = (&self.link, self.keys.meta());
+        if link.endpoints.len() < 2 {
+            return false;
+        }
+        // A silent server must leave time for the rest of the call.
+        let now = link.now();
+        let give_up = now + give_up.since(now) / 2;
+        let wanted = Wanted { timeout: link.config.op_timeout, silence: None, is_detached: false };
+        let path = &path;
+        let created = link.endpoints.iter().map(|endpoint| async move {
+            let client = link.connect_to(endpoint, wanted, give_up).await?;
+            let reading = async {
+                let (synced, stat) = join(client.sync(path), client.check_stat(path)).await;
+                synced.and(stat)
+            };
+            Some(link.call(op, Does::Read, give_up, reading).await.ok()??.ctime)
+        });
+        let created: Vec<i64> = join_all(created).await.into_iter().flatten().collect();
+        created.windows(2).any(|pair| pair[0] != pair[1])
+    }
+
+    /// Makes what is missing of the store's own nodes.
+    pub(crate) async fn prepare(&self, op: &'static str, give_up: BootTime) -> Result<(), BackendError> {
+        let session = self.pool.control(&self.link, op, give_up).await?;
+        let client = session.client().map_err(|failure| failure.into_error(op))?;
+        let persistent = CreateMode::Persistent.with_acls(self.link.acls());
+        let probe = format!("{}/clock.{:016x}-", self.keys.leases(), session.id);
+        let making = async {
+            client.mkdir(&self.keys.leases(), &persistent).await?;
+            client.mkdir(&self.keys.fences(), &persistent).await?;
+            // A node that was made just now tells the servers' time.
+            let ephemeral = CreateMode::EphemeralSequential.with_acls(self.link.acls());
+            let (stat, sequence) = client.create(&probe, b"", &ephemeral).await?;
+            client.delete(&format!("{probe}{sequence}"), None).await?;
+            let base = u64::try_from(stat.ctime).unwrap_or(0).saturating_mul(1_000);
+            let meta = Meta { epoch: 0, base: base.min(Token::NATIVE_MAX - HEADROOM) }.to_text();
+            match client.create(&self.keys.meta(), meta.as_bytes(), &persistent).await {
+                Ok(_) | Err(zookeeper_client::Error::NodeExists) => Ok(()),
+                Err(error) => Err(error),
+            }
+        };
+        self.link.call(op, Does::Write, give_up, making).await.map_err(|failure| failure.into_error(op))
+    }
+
+    /// Reads epoch and base, and writes what `change` makes of them and of a zxid that is not above the present one.
+    pub(crate) async fn lift(
+        &self,
+        op: &'static str,
+        give_up: BootTime,
+        change: impl Fn(Meta, u64) -> Option<Meta>,
+    ) -> Result<Meta, BackendError> {
+        for _ in 0..TRIES_MAX {
+            let known = self.read_meta(op, give_up).await?;
+            let zxid = u64::try_from(known.mzxid).unwrap_or(0);
+            let lifted = change(known.meta, zxid).ok_or_else(|| exhausted(op))?;
+            if lifted == known.meta {
+                return Ok(lifted);
+            }
+            let session = self.pool.control(&self.link, op, give_up).await?;
+            let client = session.client().map_err(|failure| failure.into_error(op))?;
+            self.tokens.doubt();
+            let (path, text) = (self.keys.meta(), lifted.to_text());
+            let writing = async { client.set_data(&path, text.as_bytes(), Some(known.version)).await };
+            match self.link.call(op, Does::Write, give_up, writing).await {
+                Ok(_) => return Ok(lifted),
+                Err(Failure::BadVersion | Failure::NoNode) => {}
+                Err(failure) => return Err(failure.into_error(op)),
+            }
+        }
+        Err(busy(op))
+    }
+}
+
+/// The meta that later grants exceed `floor` with; none when there is no such one.
+pub(crate) fn raised(meta: Meta, zxid: u64, floor: Token) -> Option<Meta> {
+    if floor.epoch() < meta.epoch || meta.is_sealed() {
+        return Some(meta);
+    }
+    // The next grant's zxid is larger than `zxid`.
+    let base = floor.native().saturating_sub(zxid).max(meta.base);
+    let legal = base.saturating_add(zxid) < Token::NATIVE_MAX;
+    legal.then_some(Meta { epoch: floor.epoch(), base })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_floor_lifts_the_base_and_never_sinks_it() {
+        let meta = Meta { epoch: 1, base: 1_000 };
+        let floor = |epoch, native| Token::from_parts(epoch, native).expect("legal");
+        assert_eq!(raised(meta, 10, floor(0, 1 << 40)), Some(meta));
+        assert_eq!(raised(meta, 10, floor(1, 500)), Some(meta));
+        assert_eq!(raised(meta, 10, floor(1, 5_000)), Some(Meta { epoch: 1, base: 4_990 }));
+        assert_eq!(raised(meta, 10, floor(3, 5)), Some(Meta { epoch: 3, base: 1_000 }));
+        assert_eq!(raised(meta, 10, floor(1, Token::NATIVE_MAX)), None);
+        let lifted = raised(meta, 10, floor(1, 5_000)).expect("room");
+        assert!(lifted.token(11).expect("legal") > floor(1, 5_000));
+    }
+}

@@ -1,0 +1,217 @@
+//! Attempts of an owner that has a node already: it holds the name, or waits for it.
+
+use std::sync::Arc;
+
+use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant};
+use zookeeper_client::Stat;
+
+use crate::conn::pool::millis;
+use crate::conn::session::Session;
+use crate::core::{Occupant, Store};
+use crate::error::{Does, Failure, busy, refused, session_over};
+use crate::keys::Place;
+use crate::lease::acquire::{Tried, around};
+use crate::lease::decide::{Decision, Line};
+use crate::lease::table::Entry;
+use crate::lease::tokens::raised;
+
+/// A write within this part of the ttl anchors a grant, which spares the hand-over a heartbeat.
+const RECENT_DIVISOR: u32 = 20;
+
+impl Store {
+    /// The same owner asks again: the same token, and a fresh end.
+    pub(crate) async fn again(
+        &self,
+        request: &AcquireRequest,
+        entry: &Entry,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        if request.token_floor.is_some_and(|floor| floor >= entry.token) {
+            let message = "this owner's grant has a token below the floor that it asks for, and a held grant keeps its token here: release it, and acquire it anew";
+            return Err(refused(OP, ErrorKind::TokenRegression, message));
+        }
+        let session = &entry.session;
+        if session.is_retired() {
+            return self.elsewhere(entry, give_up).await;
+        }
+        if millis(request.store_ttl) > millis(session.granted) {
+            let message = format!(
+                "this owner holds the name with a ttl of {:?}, which a session fixes; release it, and acquire it anew with {:?}",
+                session.granted, request.store_ttl
+            );
+            return Err(refused(OP, ErrorKind::Unsupported, message));
+        }
+        match session.beat(&self.link, &self.keys, OP, give_up).await {
+            Ok(beat) if beat.paths.contains(&entry.path) => {
+                let grant = granted(request, entry, beat.sent);
+                if self.table.renewed(entry.place, grant.anchor + grant.ttl) {
+                    return Ok(Tried::Granted(grant));
+                }
+                Ok(Tried::Again)
+            }
+            // It ended in between: granted anew, if nobody was faster.
+            Ok(_) | Err(Failure::SessionOver) => {
+                self.table.remove(entry.place);
+                Ok(Tried::Again)
+            }
+            Err(failure) => Err(failure.into_error(OP)),
+        }
+    }
+
+    /// The session of this owner's node is to end: from the beginning, on another one.
+    async fn elsewhere(&self, entry: &Entry, give_up: BootTime) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        if self.relocate(OP, entry, give_up).await.map_err(|failure| failure.into_error(OP))?.is_none() {
+            self.table.remove(entry.place);
+        }
+        Ok(Tried::Again)
+    }
+
+    /// The owner has a place in the line: is it the first one now?
+    pub(crate) async fn advance(
+        self: &Arc<Self>,
+        request: &AcquireRequest,
+        entry: &Entry,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        let (session, name, place) = (&entry.session, &request.name, entry.place);
+        if session.is_retired() {
+            return self.elsewhere(entry, give_up).await;
+        }
+        // Read first: a write proves the session only for nodes that are seen after it (I3).
+        let anchor = session.anchor();
+        let (line, meta) = match self.line_and_meta(entry, give_up).await {
+            Ok(seen) => seen,
+            Err(Failure::SessionOver) => {
+                self.table.remove(place);
+                return Err(session_over(OP));
+            }
+            Err(failure) => return Err(failure.into_error(OP)),
+        };
+        match line.decide(place) {
+            Decision::Gone => {
+                self.table.remove(place);
+                Ok(Tried::Again)
+            }
+            Decision::Behind { ahead, .. } => {
+                let mut before = line.clone();
+                before.places.retain(|other| *other != place);
+                let occupant = self.occupant(session, OP, name, &before, give_up).await;
+                let mut contention = match occupant.map_err(|failure| failure.into_error(OP))? {
+                    Occupant::Nobody => return Ok(Tried::Freed),
+                    occupant => occupant.contention(),
+                };
+                contention.ahead = Some(ahead);
+                Ok(Tried::Held(contention))
+            }
+            Decision::Granted if line.foreign.is_some() => {
+                let failed = self.occupant(session, OP, name, &line, give_up).await.err();
+                Err(failed.map_or_else(|| busy(OP), |failure| failure.into_error(OP)))
+            }
+            Decision::Granted if self.link.now().since(anchor) < session.granted / RECENT_DIVISOR => {
+                self.hold(request, entry, (anchor, meta), give_up).await
+            }
+            Decision::Granted => self.take_turn(request, entry, give_up).await,
+        }
+    }
+
+    /// The queue of the entry's name and the stat of `meta`, in one request.
+    async fn line_and_meta(&self, entry: &Entry, give_up: BootTime) -> Result<(Line, Option<Stat>), Failure> {
+        let client = entry.session.client()?;
+        let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
+        let reading = async {
+            let mut reads = client.new_multi_reader();
+            reads.add_get_children(&dir)?;
+            reads.add_get_data(&meta)?;
+            reads.commit().await.and_then(around)
+        };
+        match self.link.call("acquire", Does::Read, give_up, reading).await {
+            Ok((children, meta)) => Ok((Line::new(children), meta)),
+            Err(Failure::NoNode) => Ok((Line::default(), None)),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// The place is the first one: it is a grant once the servers have agreed that its session lives (I3), and that it
+    /// was made under the present epoch and base.
+    async fn take_turn(
+        &self,
+        request: &AcquireRequest,
+        entry: &Entry,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        let (session, place) = (&entry.session, entry.place);
+        let client = session.client().map_err(|failure| failure.into_error(OP))?;
+        let meta = self.keys.meta();
+        let beating = session.beat(&self.link, &self.keys, OP, give_up);
+        let stat = async { self.link.call(OP, Does::Read, give_up, client.check_stat(&meta)).await };
+        let beat = match beating.await {
+            Ok(beat) => beat,
+            Err(Failure::SessionOver) => {
+                self.table.remove(place);
+                return Err(session_over(OP));
+            }
+            Err(failure) => return Err(failure.into_error(OP)),
+        };
+        if !beat.paths.contains(&entry.path) {
+            self.table.remove(place);
+            return Ok(Tried::Again);
+        }
+        let stat = stat.await.map_err(|failure| failure.into_error(OP))?;
+        self.hold(request, entry, (beat.sent, stat), give_up).await
+    }
+
+    /// Grants the first place. The queue and `meta` were read after the answered write that was sent at `anchor`.
+    async fn hold(
+        &self,
+        request: &AcquireRequest,
+        entry: &Entry,
+        (anchor, stat): (BootTime, Option<Stat>),
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        let place = entry.place;
+        if stat.is_none_or(|stat| stat.mzxid != entry.meta_zxid) {
+            self.tokens.doubt();
+            self.table.end_now(place, self.link.now());
+            return Err(busy(OP));
+        }
+        if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
+            self.table.end_now(place, self.link.now());
+            self.lift(OP, give_up, |meta, zxid| raised(meta, zxid, floor)).await?;
+            return Err(busy(OP));
+        }
+        let grant = granted(request, entry, anchor);
+        if !self.table.hold(place, grant.anchor + grant.ttl) {
+            return Ok(Tried::Again);
+        }
+        Ok(Tried::Granted(grant))
+    }
+
+    /// What the defect does with a node of an earlier session.
+    pub(crate) async fn adopt_old(
+        &self,
+        request: &AcquireRequest,
+        session: &Arc<Session>,
+        old: Place,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        const OP: &str = "acquire";
+        let found = self.read(session, OP, &request.name, old, give_up).await;
+        let Some(found) = found.map_err(|failure| failure.into_error(OP))? else { return Ok(Tried::Again) };
+        let mut grant = Grant::of(request, found.token);
+        (grant.anchor, grant.ttl) = (self.link.now(), session.granted);
+        Ok(Tried::Granted(grant))
+    }
+}
+
+/// The grant of a place whose session's last answered write was sent at `sent`. A holder counts from its own request:
+/// nothing is won by what came before it.
+pub(crate) fn granted(request: &AcquireRequest, entry: &Entry, sent: BootTime) -> Grant {
+    let mut grant = Grant::of(request, entry.token);
+    (grant.anchor, grant.ttl) = (sent.min(request.sent_at), entry.session.granted);
+    grant
+}

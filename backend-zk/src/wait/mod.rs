@@ -1,0 +1,3 @@
+//! Waiting for a name that is held.
+
+pub(crate) mod waiter;

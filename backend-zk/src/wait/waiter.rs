@@ -1,0 +1,212 @@
+//! Waiting for a name: a place in its line, and a watch on the node before it.
+//!
+//! 1. A waiter is made when its node stands in the line. Its owner's attempts ask for that place, and make no other.
+//! 2. It lists the directory, and watches the node right before its own: each end wakes one, however many wait.
+//! 3. The node before it is gone already: it looks again, at once. So nothing falls between list and watch.
+//! 4. That node ends: it returns without a look, since it is most likely first now, and its owner's attempt tells.
+//! 5. Dropped, its place goes, unless its owner was told that it holds the name.
+//! 6. When this host is close to the servers' connection limit, a waiter takes no place. It polls with backoff, without a
+//!    connection in between, and joins the queue when there is room.
+//!
+//! What can go wrong, and where it is handled:
+//! * Its own session ends: the place is gone. It returns, the attempt is told, and the next wait stands in line again.
+//! * Somebody deletes its node: it watches that too, returns at once, and stands in line again.
+//! * The servers are away: after a pause the caller asks, and is told.
+//! * The watch never comes (a frozen server): nobody waits longer than what the holder that it saw had left (I9).
+
+use std::fmt;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::{Either, OptionFuture, select};
+use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
+use zookeeper_client::WatchedEvent;
+
+use crate::conn::servers::jittered;
+use crate::core::Store;
+use crate::error::{Does, Failure};
+use crate::keys::{Place, Tag};
+use crate::lease::decide::{Decision, Line};
+use crate::lease::table::Kind;
+
+const OP: &str = "waiter";
+/// The pauses of a waiter without a connection. Each poll costs the servers a session.
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// How long a count that found room is trusted: reading the socket table takes milliseconds.
+const ROOMY_FOR: Duration = Duration::from_secs(5);
+
+/// Completes when a node has changed.
+type Watch = Pin<Box<dyn Future<Output = WatchedEvent> + Send>>;
+
+/// How a waiter waits.
+enum Stand {
+    Queued,
+    /// The directory takes no waiters for now.
+    Polling,
+    /// It polls without keeping a connection.
+    Yielding,
+}
+
+/// A place in the line of a name.
+pub(crate) struct ZkWaiter {
+    store: Arc<Store>,
+    request: AcquireRequest,
+    place: Option<Place>,
+    /// The queue as it was when the place was made, which spares the first wait a list.
+    line: Option<Line>,
+    /// On the node before ours.
+    watching: Option<Watch>,
+    /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
+    own: Option<(Place, Watch)>,
+    poll: PollWaiter,
+    backoff: Duration,
+    was_notified: bool,
+}
+
+impl ZkWaiter {
+    /// Stands in line.
+    pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
+        store.link.refuse_closed(OP)?;
+        let poll = PollWaiter::new(store.link.context.clone());
+        let mut request = request.clone();
+        request.admission = Admission::Queue;
+        let mut waiter = ZkWaiter {
+            store: Arc::clone(store),
+            request,
+            place: None,
+            line: None,
+            watching: None,
+            own: None,
+            poll,
+            backoff: BACKOFF_MIN,
+            was_notified: false,
+        };
+        waiter.stand().await?;
+        Ok(waiter)
+    }
+
+    /// Stands in line, unless it does, or has to poll.
+    async fn stand(&mut self) -> Result<Stand, BackendError> {
+        let (name, tag) = (&self.request.name, Tag::of(&self.request.owner));
+        if let Some(entry) = self.store.table.entry(tag, name).filter(|entry| entry.kind.is_wanted()) {
+            self.place = Some(entry.place);
+            return Ok(Stand::Queued);
+        }
+        self.watching = None;
+        if Self::must_yield(&self.store).await {
+            return Ok(Stand::Yielding);
+        }
+        (self.place, self.line) = self.store.queue(OP, &self.request).await?.unzip();
+        Ok(if self.place.is_some() { Stand::Queued } else { Stand::Polling })
+    }
+
+    /// Whether waiting would keep open a connection that this host cannot spare.
+    async fn must_yield(store: &Store) -> bool {
+        let counted = || store.crowded.lock().unwrap_or_else(PoisonError::into_inner);
+        if !store.table.is_empty() {
+            return false;
+        }
+        let (is_crowded, until) = *counted();
+        if store.link.now() < until {
+            return is_crowded;
+        }
+        let is_crowded = store.link.is_crowded().await;
+        *counted() = (is_crowded, store.link.now() + if is_crowded { BACKOFF_MIN } else { ROOMY_FOR });
+        is_crowded
+    }
+
+    /// Returns when asking makes sense.
+    async fn turn(&mut self) -> Result<(), Failure> {
+        loop {
+            if let (Some(before), Some((_, own))) = (&mut self.watching, &mut self.own) {
+                if matches!(select(before, own).await, Either::Right(_)) {
+                    self.own = None;
+                }
+                self.watching = None;
+                return Ok(());
+            }
+            let Some(place) = self.place else { return Ok(()) };
+            let name = &self.request.name;
+            let entry = self.store.table.entry(place.tag, name).filter(|entry| entry.kind.is_wanted());
+            // It may have moved to another session.
+            self.place = entry.as_ref().map(|entry| entry.place);
+            let Some(entry) = entry else { return Ok(()) };
+            let give_up = self.store.link.give_up(entry.session.granted);
+            let line = match self.line.take() {
+                Some(line) => line,
+                None => self.store.line(&entry.session, OP, name, false, give_up).await?,
+            };
+            let Decision::Behind { before, .. } = line.decide(entry.place) else { return Ok(()) };
+            let client = entry.session.client()?;
+            let path = format!("{}/{before}", self.store.keys.dir(name));
+            let is_watched = self.own.as_ref().is_some_and(|(place, _)| *place == entry.place);
+            let asking = async {
+                // Both are sent at once.
+                let own = (!is_watched).then(|| client.check_and_watch_stat(&entry.path));
+                let before = client.check_and_watch_stat(&path).await?;
+                Ok((before, OptionFuture::from(own).await.transpose()?))
+            };
+            let ((stat, watcher), own) = self.store.link.call(OP, Does::Read, give_up, asking).await?;
+            match own {
+                Some((Some(_), own)) => self.own = Some((entry.place, Box::pin(own.changed()))),
+                Some((None, _)) => return Ok(()),
+                None => {}
+            }
+            if stat.is_some() {
+                self.watching = Some(Box::pin(watcher.changed()));
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Waiter for ZkWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        let store = Arc::clone(&self.store);
+        let link = &store.link;
+        let left = seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
+        let until = link.now() + left;
+        let mut closing = store.closing.subscribe();
+        let waiting = async {
+            let pause = match self.stand().await {
+                Ok(Stand::Queued) if self.turn().await.is_ok() => return true,
+                Ok(Stand::Yielding) => {
+                    store.pool.close_unused(link.now());
+                    let pause = jittered(self.backoff);
+                    self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+                    pause
+                }
+                // As those do who have no place: a pause, and a look.
+                _ => self.poll.next_pause(seen),
+            };
+            link.context.sleep_until(link.now() + pause).await;
+            false
+        };
+        let is_closing = pin!(closing.wait_for(|is_closing| *is_closing));
+        let over = select(link.context.sleep_until(until), is_closing);
+        let was_notified = matches!(select(pin!(waiting), over).await, Either::Left((true, _)));
+        self.was_notified = was_notified;
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.was_notified.then_some(Duration::ZERO)
+    }
+}
+
+impl Drop for ZkWaiter {
+    fn drop(&mut self) {
+        let Some(place) = self.place else { return };
+        let entry = self.store.table.entry(place.tag, &self.request.name);
+        if let Some(entry) = entry.filter(|entry| entry.kind == Kind::Waiting) {
+            self.store.table.end_now(entry.place, self.store.link.now());
+        }
+    }
+}
+
+impl fmt::Debug for ZkWaiter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ZkWaiter").field("name", &self.request.name).finish_non_exhaustive()
+    }
+}
