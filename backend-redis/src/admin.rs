@@ -25,9 +25,9 @@ use crate::cluster::All;
 use crate::core::Request;
 use crate::error::{Does, refused, strange};
 use crate::keys::What;
-use crate::lease::calls::{FLOOR_TTL, bad_floor, floor_millis, keep_millis, millis, released};
-use crate::lease::record::{self, KEPT, NO_FLOOR, Note};
-use crate::lease::scripts;
+use crate::lease::calls::{bad_floor, floor_millis, keep_millis, released};
+use crate::lease::record::{self, KEPT, NO_FLOOR, Note, millis};
+use crate::lease::scripts::{self, FLOOR_TTL};
 
 /// Longest text that is kept of who forced a release, and of why.
 const NOTE_BYTES_MAX: usize = 1024;

@@ -15,7 +15,7 @@ use leasehold_core::{
 use redis::{Cmd, Value};
 
 use crate::cluster::{All, Cluster, Pending};
-use crate::conn::link::Purpose;
+use crate::conn::connector::Purpose;
 use crate::core::{Counters, Request, Store};
 use crate::error::{Does, strange, timed_out};
 use crate::lease::record::Snapshot;
@@ -131,7 +131,7 @@ impl RedisBackend {
     /// Believes that the server's clock is so far behind, for tests.
     #[doc(hidden)]
     pub fn learn_server_time(&self, behind: Duration) {
-        let (clock, now) = (&self.store.clock, self.store.now());
+        let (clock, now) = (&self.store.conn.clock, self.store.now());
         clock.learn(clock.at(now).saturating_sub(behind.as_micros() as u64), now);
     }
 

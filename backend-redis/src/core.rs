@@ -23,26 +23,25 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
-use leasehold_backend_common::net::Transport;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
 use redis::{Cmd, Value};
 use tokio::runtime::{Handle, Id};
 
 use crate::RedisConfig;
-use crate::conn::link::{Link, Purpose};
-use crate::conn::sentinel::{Reports, Sentinels, Watched};
-use crate::conn::server::{Look, ServerClock};
+use crate::conn::connector::{Connector, Purpose};
+use crate::conn::link::Link;
+use crate::conn::sentinel::{Follower, Reports, Sentinels};
+use crate::conn::server::{Look, setting};
 use crate::conn::wire::{Unanswered, Wire};
 use crate::error::{
-    Does, closed, code_and_detail, cut_off, few_replicas, in_failover, native, stopped, strange, timed_out,
+    Does, code_and_detail, cut_off, few_replicas, in_failover, native, stopped, strange, timed_out,
 };
-use crate::examine::setting;
 use crate::keys::Keys;
-use crate::lease::calls::millis;
+use crate::lease::record::{is_refusal, millis};
 use crate::lease::scripts::Script;
 use crate::wait::hub::Hub;
 
@@ -69,14 +68,9 @@ pub struct Counters {
 
 /// What all clones of a backend share.
 pub(crate) struct Store {
-    pub(crate) config: RedisConfig,
+    pub(crate) config: Arc<RedisConfig>,
     pub(crate) context: BackendContext,
-    /// To the address of the configuration.
-    pub(crate) transport: Transport,
-    /// They know where the server is, where that address is theirs.
-    pub(crate) sentinels: Option<Sentinels>,
-    pub(crate) clock: ServerClock,
-    pub(crate) generation: crate::admin::member::Generation,
+    pub(crate) conn: Arc<Connector>,
     pub(crate) keys: Keys,
     /// The epoch that the namespace was seen in.
     pub(crate) epoch: AtomicU32,
@@ -86,7 +80,6 @@ pub(crate) struct Store {
     calls: Mutex<Vec<(Id, Arc<Link>)>>,
     /// For the calls of runtimes beyond [`RUNTIMES_MAX`].
     shared: Arc<Link>,
-    closed: AtomicBool,
     /// Whether neither a restart nor a failover forgets what was told.
     is_replicated: AtomicBool,
     /// Until when a lease that was granted or renewed here may last, on the boot clock in µs.
@@ -113,8 +106,8 @@ impl Store {
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
         let store = Store::new(config, context)?;
-        if let Some(sentinels) = &store.sentinels {
-            sentinels.start(&store);
+        if let Some(sentinels) = &store.conn.sentinels {
+            sentinels.start(&store.config, &store.context, Arc::downgrade(&store) as Weak<dyn Follower>);
         }
         store.begin(0).await?;
         Ok(store)
@@ -122,19 +115,17 @@ impl Store {
 
     /// Connects to nobody yet. Reads certificates and keys.
     pub(crate) fn new(config: RedisConfig, context: BackendContext) -> Result<Arc<Self>, BackendError> {
+        let (config, hub) = (Arc::new(config), Arc::<Hub>::default());
+        let conn = Connector::new(Arc::clone(&config), context.clone(), Arc::downgrade(&hub.wakeups))?;
         Ok(Arc::new(Store {
-            transport: config.transport()?,
-            sentinels: Sentinels::of(&config)?,
-            clock: ServerClock::default(),
-            generation: Default::default(),
+            conn: Arc::new(conn),
             keys: Keys::new(&config.namespace).with_slots(config.in_cluster()),
             epoch: AtomicU32::new(0),
-            hub: Arc::default(),
+            hub,
             entries: Arc::default(),
             renewals: Link::new(),
             calls: Mutex::default(),
             shared: Arc::new(Link::new()),
-            closed: AtomicBool::new(false),
             is_replicated: AtomicBool::new(false),
             holds_until: AtomicU64::new(0),
             next_drop: AtomicU64::new(0),
@@ -150,9 +141,9 @@ impl Store {
         const OP: &str = "connect";
         let allow_eviction = self.config.allow_eviction;
         // A replica where others say that the primary is: a failover is under way.
-        let is_told = self.sentinels.is_some() || self.config.in_cluster();
+        let is_told = self.conn.sentinels.is_some() || self.config.in_cluster();
         let look = if is_told { Look::Later { allow_eviction } } else { Look::First { allow_eviction } };
-        let wire = self.open_looking(OP, Purpose::Calls, look).await?;
+        let wire = self.conn.open_looking(OP, Purpose::Calls, look).await?;
         let give_up = self.now() + self.config.connect_timeout;
         let rights = self.ask_for_rights(&wire, look, slot, give_up).await;
         rights.without_secret(self.config.password.as_ref())?;
@@ -164,20 +155,11 @@ impl Store {
         let link = Arc::new(Link::connected(wire));
         self.links().push((self.runtime(), link));
         // Renewals begin within a third of a ttl: their connection is there by then, and tells now what is wrong.
-        self.renewals.wire(OP, self, Purpose::Renewals, give_up).await.map(drop)
+        self.renewals.wire(OP, &self.conn, Purpose::Renewals, give_up).await.map(drop)
     }
 
     pub(crate) fn now(&self) -> BootTime {
         self.context.now()
-    }
-
-    /// The way to the server: where Sentinels watch it, to the primary of this moment.
-    pub(crate) async fn way(&self, op: &'static str) -> Result<(Transport, Watched), BackendError> {
-        let way = match &self.sentinels {
-            None => Ok((self.transport.clone(), Watched::default())),
-            Some(sentinels) => sentinels.way(op, &self.config, &self.context).await,
-        };
-        way.without_secret(self.config.password.as_ref())
     }
 
     /// Whether neither a restart nor a failover forgets what was told, as far as that could be seen when connecting.
@@ -201,15 +183,6 @@ impl Store {
         let fsync = redis::cmd("CONFIG").arg("GET").arg("appendfsync").take();
         let answer = wire.call(&fsync, give_up, &self.context).await.ok();
         answer.as_ref().and_then(setting).as_deref() == Some("always")
-    }
-
-    /// A time shortened at random by up to a half, so that many who wait do not come at once.
-    pub(crate) fn jittered(d: Duration) -> Duration {
-        d.mul_f64(1.0 - fastrand::f64() / 2.0)
-    }
-
-    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
-        if self.closed.load(Ordering::Acquire) { Err(closed(op)) } else { Ok(()) }
     }
 
     fn links(&self) -> std::sync::MutexGuard<'_, Vec<(Id, Arc<Link>)>> {
@@ -260,9 +233,9 @@ impl Store {
         purpose: Purpose,
         give_up: BootTime,
     ) -> Result<Arc<Wire>, BackendError> {
-        self.refuse_closed(op)?;
+        self.conn.refuse_closed(op)?;
         match purpose {
-            Purpose::Renewals => self.renewals.wire(op, self, purpose, give_up).await,
+            Purpose::Renewals => self.renewals.wire(op, &self.conn, purpose, give_up).await,
             _ => {
                 let (link, own) = self.link();
                 if let Some(wire) = link.open_wire() {
@@ -277,7 +250,7 @@ impl Store {
                 {
                     return Ok(wire);
                 }
-                link.wire(op, self, own, give_up).await
+                link.wire(op, &self.conn, own, give_up).await
             }
         }
     }
@@ -290,10 +263,6 @@ impl Store {
     /// Whether every lease that was granted or renewed here has run out.
     pub(crate) fn holds_nothing(&self) -> bool {
         self.now().as_micros() >= self.holds_until.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn only_waits(&self) -> bool {
-        self.holds_nothing() && self.hub.has_waiters()
     }
 
     /// Whether the server was near its `maxclients` when the connection of renewals was opened.
@@ -381,8 +350,8 @@ impl Store {
         }
         // Whichever replica is promoted has it.
         let is_everywhere = waited_for > 0 && waited_for >= wire.server.replicas.max(wire.watched.replicas);
-        match &self.sentinels {
-            Some(sentinels) if !is_everywhere && !crate::lease::calls::is_refusal(answer) => {
+        match &self.conn.sentinels {
+            Some(sentinels) if !is_everywhere && !is_refusal(answer) => {
                 Box::pin(self.confirmed(op, sentinels, wire, answer, give_up)).await
             }
             _ => Ok(()),
@@ -497,7 +466,7 @@ impl Store {
                 Err(error)
             }
             Ok(value) => Ok(value),
-            Err(Unanswered::Broken(_)) if self.closed.load(Ordering::Acquire) => Err(cut_off(op, does)),
+            Err(Unanswered::Broken(_)) if self.conn.is_closed() => Err(cut_off(op, does)),
             Err(Unanswered::Broken(e)) => Err(native(op, does, source, e)),
             Err(Unanswered::Stopped) => Err(stopped(op, does)),
             Err(Unanswered::TimedOut { after }) => Err(timed_out(op, does, after)),
@@ -515,10 +484,7 @@ impl Store {
 
     /// Ends all connections.
     pub(crate) fn close(&self) {
-        self.closed.store(true, Ordering::Release);
-        if let Some(sentinels) = &self.sentinels {
-            sentinels.close();
-        }
+        self.conn.close();
         self.hub.close();
         self.renewals.close();
         self.shared.close();
@@ -526,6 +492,18 @@ impl Store {
         for (_, link) in links {
             link.close();
         }
+    }
+}
+
+impl Follower for Store {
+    fn polled(&self) {
+        if let Some(sentinels) = &self.conn.sentinels {
+            self.leave_replaced(&sentinels.latest());
+        }
+    }
+
+    fn only_waits(&self) -> bool {
+        self.holds_nothing() && self.hub.has_waiters()
     }
 }
 

@@ -13,8 +13,8 @@ use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_
 use redis::{Cmd, Value};
 
 use crate::backend::RedisBackend;
-use crate::conn::link::Purpose;
-use crate::conn::server::Look;
+use crate::conn::connector::Purpose;
+use crate::conn::server::{Look, setting};
 use crate::conn::wire::{Unanswered, Wire, micros};
 use crate::core::Store;
 use crate::error::{Does, native, stopped, timed_out};
@@ -115,7 +115,7 @@ impl Examine for RedisBackend {
 impl RedisBackend {
     async fn examine_one(&self, store: &Arc<Store>) -> Result<Vec<Finding>, BackendError> {
         // Whatever was changed since the first connection: told below, and not refused here.
-        let wire = store.open_looking(OP, Purpose::Calls, Look::Renewals).await?;
+        let wire = store.conn.open_looking(OP, Purpose::Calls, Look::Renewals).await?;
         let info = self.told(&wire, redis::cmd("INFO")).await?;
         let info: String = info.and_then(|value| redis::from_redis_value(value).ok()).unwrap_or_default();
         // Many users may not read the configuration.
@@ -173,15 +173,6 @@ impl RedisBackend {
             Err(Unanswered::Stopped) => Err(stopped(OP, Does::Read)),
             Err(Unanswered::TimedOut { after }) => Err(timed_out(OP, Does::Read, after)),
         }
-    }
-}
-
-/// The value in an answer to `CONFIG GET` of one setting.
-pub(crate) fn setting(answer: &Value) -> Option<String> {
-    match answer {
-        Value::Array(pair) => redis::from_redis_value(pair.get(1)?.clone()).ok(),
-        Value::Map(pairs) => redis::from_redis_value(pairs.first()?.1.clone()).ok(),
-        _ => None,
     }
 }
 

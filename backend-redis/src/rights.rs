@@ -16,12 +16,12 @@ use std::sync::Arc;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use redis::{Cmd, Value};
 
-use crate::Protocol;
 use crate::conn::server::Look;
 use crate::conn::wire::{Unanswered, Wire};
 use crate::core::Store;
 use crate::error::{Does, native, refused, stopped, timed_out};
 use crate::lease::scripts;
+use crate::{Protocol, RedisConfig};
 
 const OP: &str = "connect";
 
@@ -78,10 +78,10 @@ impl Store {
         // In RESP3 a subscription is acknowledged out of turn, which nothing waits for here.
         let opened;
         let wire = if self.config.protocol == Protocol::Resp3 {
-            let mut config = self.config.clone();
+            let mut config = RedisConfig::clone(&self.config);
             config.protocol = Protocol::Resp2;
-            let (way, _) = self.way(OP).await?;
-            opened = Wire::open(OP, &way, &config, look, &self.clock, &self.context, None).await?;
+            let (way, _) = self.conn.way(OP).await?;
+            opened = Wire::open(OP, &way, &config, look, &self.conn.clock, &self.context, None).await?;
             &opened
         } else {
             wire

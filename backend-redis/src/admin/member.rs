@@ -3,7 +3,6 @@
 //! One key names the server process that the quorum has admitted, by its `run_id`. A snapshot brings that key back with the
 //! `run_id` of an earlier process.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::quorum::{Member, Restart};
@@ -12,9 +11,9 @@ use redis::Value;
 
 use super::Reach;
 use crate::backend::RedisBackend;
+use crate::conn::server::setting;
 use crate::core::Request;
 use crate::error::{Does, strange};
-use crate::examine::setting;
 use crate::keys::What;
 use crate::lease::calls::bad_floor;
 use crate::lease::record;
@@ -23,19 +22,6 @@ use crate::lease::scripts;
 const OP: &str = "restart";
 /// Follows the `run_id` of a process that syncs every write.
 const DURABLE: &str = " durable";
-
-/// How often a new connection has reached another process than the connection before, and the last `run_id`.
-#[derive(Debug, Default)]
-pub(crate) struct Generation(Mutex<(u64, String)>);
-
-impl Generation {
-    pub(crate) fn connected_to(&self, run_id: &str) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.1 != run_id {
-            *last = (last.0 + 1, run_id.to_owned());
-        }
-    }
-}
 
 fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
@@ -107,7 +93,7 @@ impl Member for RedisBackend {
     }
 
     fn generation(&self) -> u64 {
-        self.store.generation.0.lock().unwrap_or_else(PoisonError::into_inner).0
+        self.store.conn.generation.count()
     }
 
     /// None also for a server without `INFO`, whose restarts cannot be detected.

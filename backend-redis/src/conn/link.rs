@@ -12,16 +12,16 @@
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::{Pauses, WithoutSecret as _};
+use leasehold_backend_common::Pauses;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use tokio::task::JoinSet;
 
 use crate::SCHEME;
-use crate::conn::server::Look;
+use crate::conn::connector::{Connector, Purpose};
 use crate::conn::wire::Wire;
-use crate::core::Store;
 use crate::error::{closed, refused};
 
 /// A place for one connection.
@@ -49,12 +49,12 @@ impl Making {
     async fn open_for_renewals(
         &mut self,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
     ) -> Result<Wire, BackendError> {
-        let own = Arc::clone(store);
+        let own = Arc::clone(conn);
         let fresh = async move { own.open(op, Purpose::Renewals).await };
         if self.handshake.is_empty() {
-            self.handshake.spawn_on(fresh, store.context.io());
+            self.handshake.spawn_on(fresh, conn.context.io());
             let joined = self.handshake.join_next().await.and_then(Result::ok);
             return joined.unwrap_or_else(|| Err(closed(op)));
         }
@@ -66,21 +66,6 @@ impl Making {
         self.handshake = JoinSet::new();
         opened
     }
-}
-
-/// What a connection is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// Whatever a caller asks, driven by the caller's runtime.
-    Calls,
-    /// The same for runtimes without a connection of their own, driven by the I/O thread.
-    SharedCalls,
-    /// Renewals and subscriptions.
-    Renewals,
-    /// An acquire: a call, which takes the connection of renewals while the backend only waits.
-    Attempt,
-    /// A release: a call, which takes the connection of renewals rather than opening one.
-    Release,
 }
 
 impl Purpose {
@@ -157,7 +142,7 @@ impl Link {
     pub(crate) async fn wire(
         &self,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         purpose: Purpose,
         give_up: BootTime,
     ) -> Result<Arc<Wire>, BackendError> {
@@ -165,11 +150,11 @@ impl Link {
             Some(wire) if purpose.trusts(&wire) => return Ok(wire),
             silent => silent,
         };
-        let made = Box::pin(self.make(op, store, purpose));
+        let made = Box::pin(self.make(op, conn, purpose));
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
-        let revived = pin!(revived(silent, &store.context));
-        match select(select(made, revived), store.context.sleep_until(give_up)).await {
+        let revived = pin!(revived(silent, &conn.context));
+        match select(select(made, revived), conn.context.sleep_until(give_up)).await {
             Either::Left((Either::Left((made, _)), _)) => made,
             Either::Left((Either::Right((wire, made)), _)) => {
                 drop(made);
@@ -187,7 +172,7 @@ impl Link {
     async fn make(
         &self,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         purpose: Purpose,
     ) -> Result<Arc<Wire>, BackendError> {
         let before = self.tries();
@@ -195,20 +180,20 @@ impl Link {
         if let Some(wire) = self.open_wire().filter(|wire| purpose.trusts(wire)) {
             return Ok(wire);
         }
-        store.refuse_closed(op)?;
+        conn.refuse_closed(op)?;
         // Somebody tried while this one stood in line.
         if let Some(error) = making.last.as_ref().filter(|_| self.tries() > before) {
             return Err(error.clone());
         }
-        store.context.sleep_until(making.not_before).await;
+        conn.context.sleep_until(making.not_before).await;
         // Sleeps end at once when the watchdog has stopped.
-        if store.now() < making.not_before {
+        if conn.now() < making.not_before {
             return Err(closed(op));
         }
         self.tries.fetch_add(1, Ordering::Relaxed);
         let opened = match purpose {
-            Purpose::Renewals => making.open_for_renewals(op, store).await,
-            _ => store.open(op, purpose).await,
+            Purpose::Renewals => making.open_for_renewals(op, conn).await,
+            _ => conn.open(op, purpose).await,
         };
         match opened {
             Ok(wire) => {
@@ -221,11 +206,11 @@ impl Link {
                     events::reconnected(SCHEME, "a connection");
                 }
                 // A close that came meanwhile has not seen it.
-                store.refuse_closed(op).inspect_err(|_| self.close())?;
+                conn.refuse_closed(op).inspect_err(|_| self.close())?;
                 Ok(wire)
             }
             Err(error) => {
-                making.not_before = store.now() + Store::jittered(self.pauses.after(making.failures));
+                making.not_before = conn.now() + jittered(self.pauses.after(making.failures));
                 making.failures += 1;
                 making.last = Some(error.clone());
                 Err(error)
@@ -244,92 +229,7 @@ async fn revived(silent: Option<Arc<Wire>>, context: &BackendContext) -> Arc<Wir
     std::future::pending().await
 }
 
-impl Store {
-    /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals
-    /// and for callers without a runtime.
-    async fn open(self: &Arc<Self>, op: &'static str, purpose: Purpose) -> Result<Wire, BackendError> {
-        let allow_eviction = self.config.allow_eviction;
-        let look = match purpose {
-            Purpose::Renewals => Look::Renewals,
-            _ => Look::Later { allow_eviction },
-        };
-        self.open_looking(op, purpose, look).await
-    }
-
-    /// As [`Store::open`], with another look at the server.
-    pub(crate) async fn open_looking(
-        self: &Arc<Self>,
-        op: &'static str,
-        purpose: Purpose,
-        look: Look,
-    ) -> Result<Wire, BackendError> {
-        let io = self.context.io();
-        let limit = self.now() + self.config.connect_timeout;
-        match (purpose, tokio::runtime::Handle::try_current()) {
-            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
-            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
-                match self.open_on(&own, op, purpose, look, limit).await {
-                    // A runtime that was built without I/O: the watchdog's has it.
-                    Err(Unopened::Panicked) => self.open_on(io, op, purpose, look, limit).await,
-                    opened => opened,
-                }
-            }
-            _ => self.open_on(io, op, purpose, look, limit).await,
-        }
-        .map_err(|unopened| match unopened {
-            Unopened::Failed(error) => error.without_secret(self.config.password.as_ref()),
-            Unopened::Panicked => closed(op),
-        })
-    }
-
-    async fn open_on(
-        self: &Arc<Self>,
-        handle: &tokio::runtime::Handle,
-        op: &'static str,
-        purpose: Purpose,
-        look: Look,
-        limit: BootTime,
-    ) -> Result<Wire, Unopened> {
-        let store = Arc::clone(self);
-        let opening = handle.spawn(async move {
-            let (way, watched) = store.way(op).await?;
-            let subscribes = purpose == Purpose::Renewals && !store.config.forbids_resp3;
-            let hub = subscribes.then(|| Arc::downgrade(&store.hub));
-            let mut wire =
-                Wire::open(op, &way, &store.config, look, &store.clock, &store.context, hub).await?;
-            wire.watched = watched;
-            store.generation.connected_to(&wire.server.run_id);
-            Ok(wire)
-        });
-        let stop = Aborted(opening.abort_handle());
-        let opened = match select(opening, self.context.sleep_until(limit)).await {
-            Either::Left((Ok(opened), _)) => opened.map_err(Unopened::Failed),
-            Either::Left((Err(e), _)) if e.is_panic() => Err(Unopened::Panicked),
-            // The runtime has gone; or the watchdog, and its sleeps end at once.
-            Either::Left((Err(_), _)) => Err(Unopened::Failed(closed(op))),
-            Either::Right(_) if self.now() < limit => Err(Unopened::Failed(closed(op))),
-            Either::Right(_) => {
-                let timed_out = std::io::ErrorKind::TimedOut.into();
-                Err(Unopened::Failed(self.transport.trouble(op, timed_out)))
-            }
-        };
-        drop(stop);
-        opened
-    }
-}
-
-/// Why there is no connection.
-enum Unopened {
-    Failed(BackendError),
-    /// The task that opened it panicked.
-    Panicked,
-}
-
-/// Ends a task when nobody waits for it any more.
-struct Aborted(tokio::task::AbortHandle);
-
-impl Drop for Aborted {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+/// A time shortened at random by up to a half, so that many who wait do not come at once.
+pub(crate) fn jittered(d: Duration) -> Duration {
+    d.mul_f64(1.0 - fastrand::f64() / 2.0)
 }

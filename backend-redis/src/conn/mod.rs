@@ -1,5 +1,6 @@
 //! Connections to the servers. Nothing here depends on the store, on leases or on waiting.
 
+pub(crate) mod connector;
 pub(crate) mod guides;
 pub(crate) mod link;
 pub(crate) mod sentinel;

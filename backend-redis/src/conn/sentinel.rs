@@ -22,8 +22,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::conn::guides::OTHERS_AWAITED;
+use crate::conn::server::Watched;
 use crate::conn::wire::Wire;
-use crate::core::Store;
 use crate::error::{Does, closed, refused, strange};
 use crate::{Address, RedisConfig};
 
@@ -31,16 +31,6 @@ use crate::{Address, RedisConfig};
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The same for a backend that only waits. It keeps no connection between two polls.
 const WAITING_POLL_EVERY: Duration = Duration::from_secs(5);
-
-/// What a Sentinel reports of a primary; the default for a server that none watches.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Watched {
-    address: (String, u16),
-    /// Grows with every failover.
-    epoch: u64,
-    /// Also those that are away: they may be back, and take over.
-    pub(crate) replicas: u32,
-}
 
 /// One Sentinel's answer.
 #[derive(Clone, Debug)]
@@ -83,6 +73,15 @@ impl Reports {
     pub(crate) fn doubt(&self, used: &Watched) -> bool {
         self.replace(used) || self.informed(used).any(|report| report.is_replacing)
     }
+}
+
+/// The owner of the connections to the primary.
+pub(crate) trait Follower: Send + Sync {
+    /// A Sentinel was asked, so [`Sentinels::latest`] may show a failover.
+    fn polled(&self);
+
+    /// Whether it has waiters and no lease. The Sentinels are then polled less often.
+    fn only_waits(&self) -> bool;
 }
 
 /// The Sentinels of one primary.
@@ -217,7 +216,7 @@ impl Sentinels {
     }
 
     /// What each Sentinel answered last.
-    fn latest(&self) -> Reports {
+    pub(crate) fn latest(&self) -> Reports {
         let reports = self.all.iter().filter_map(|one| one.state.borrow().answer.clone()?.ok());
         Reports { reports: reports.collect(), majority: self.majority() }
     }
@@ -236,12 +235,12 @@ impl Sentinels {
     }
 
     /// Starts the tasks that ask.
-    pub(crate) fn start(&self, store: &Arc<Store>) {
-        let config = store.config.for_sentinels();
+    pub(crate) fn start(&self, config: &RedisConfig, context: &BackendContext, follower: Weak<dyn Follower>) {
+        let config = config.for_sentinels();
         for sentinel in &self.all {
-            let (primary, context) = (self.primary.clone(), store.context.clone());
-            let polling = poll(Arc::downgrade(store), Arc::clone(sentinel), primary, config.clone(), context);
-            self.polls().spawn_on(polling, store.context.io());
+            let (primary, follower) = (self.primary.clone(), Weak::clone(&follower));
+            let polling = poll(follower, Arc::clone(sentinel), primary, config.clone(), context.clone());
+            self.polls().spawn_on(polling, context.io());
         }
     }
 
@@ -259,7 +258,7 @@ const OP: &str = "connect";
 
 /// Asks one Sentinel, on demand and by the clock.
 async fn poll(
-    store: Weak<Store>,
+    follower: Weak<dyn Follower>,
     sentinel: Arc<Sentinel>,
     primary: String,
     config: RedisConfig,
@@ -294,12 +293,10 @@ async fn poll(
             Report { primary, is_replacing, highest_epoch }
         });
         sentinel.state.send_replace(State { served, answer: Some(answer), asked_at: None });
-        let Some(store) = store.upgrade() else { return };
-        if let Some(sentinels) = &store.sentinels {
-            store.leave_replaced(&sentinels.latest());
-        }
+        let Some(follower) = follower.upgrade() else { return };
+        follower.polled();
         pause = POLL_EVERY;
-        if store.only_waits() {
+        if follower.only_waits() {
             (kept, pause) = (None, WAITING_POLL_EVERY);
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::{BackendError, BootTime, ErrorKind};
@@ -11,6 +12,16 @@ use crate::error::refused;
 
 /// Oldest server: `SET … GET` came with it.
 const VERSION_MIN: (u32, u32) = (6, 2);
+
+/// What a Sentinel reports of a primary; the default for a server that none watches.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watched {
+    pub(super) address: (String, u16),
+    /// Grows with every failover.
+    pub(super) epoch: u64,
+    /// Also those that are away: they may be back, and take over.
+    pub(crate) replicas: u32,
+}
 
 /// What `INFO` tells.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -193,6 +204,32 @@ impl ServerClock {
     /// The 16 digits of the last moment at which a request of `sent_at` may be granted.
     pub(crate) fn not_after(&self, sent_at: BootTime, limit: Duration) -> String {
         format!("{:016}", self.at(sent_at + limit).min(9_999_999_999_999_999))
+    }
+}
+
+/// The value in an answer to `CONFIG GET` of one setting.
+pub(crate) fn setting(answer: &Value) -> Option<String> {
+    match answer {
+        Value::Array(pair) => redis::from_redis_value(pair.get(1)?.clone()).ok(),
+        Value::Map(pairs) => redis::from_redis_value(pairs.first()?.1.clone()).ok(),
+        _ => None,
+    }
+}
+
+/// How often a new connection has reached another process than the connection before, and the last `run_id`.
+#[derive(Debug, Default)]
+pub(crate) struct Generation(Mutex<(u64, String)>);
+
+impl Generation {
+    pub(crate) fn connected_to(&self, run_id: &str) {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.1 != run_id {
+            *last = (last.0 + 1, run_id.to_owned());
+        }
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).0
     }
 }
 

@@ -14,18 +14,15 @@ use std::time::Duration;
 
 use leasehold_backend_common::Secret;
 use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
-use leasehold_core::{BackendContext, BackendError, BootTime};
+use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 use redis::aio::{MultiplexedConnection, SendError};
 use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::config::SCHEMES;
-use crate::conn::sentinel::Watched;
-use crate::conn::server::{Look, Server, ServerClock};
+use crate::conn::server::{Look, Server, ServerClock, Watched, setting};
 use crate::error::{self, Does, login_refused, naming_maxclients, native};
-use crate::examine::setting;
-use crate::wait::hub::{self, Hub};
 use crate::{Protocol, RedisConfig};
 
 /// How long a connection may be silent, while answers are waited for, before a call that is given up closes it.
@@ -42,7 +39,7 @@ pub(crate) struct Wire {
     closed: AtomicBool,
     /// Its sender ends with the driver.
     ended: watch::Receiver<()>,
-    /// Whether it speaks RESP3 and passes messages on to the hub, so that it can subscribe beside its calls.
+    /// Whether it speaks RESP3 and wakes waiters with its messages, so that it can subscribe beside its calls.
     pub(crate) can_subscribe: bool,
     pub(crate) server: Server,
     /// What Sentinels said when they named this server.
@@ -68,7 +65,7 @@ pub(crate) enum Unanswered {
 }
 
 impl Wire {
-    /// Connects and looks at the server, on the runtime that polls this. Bounded by the caller. With a `hub` it can
+    /// Connects and looks at the server, on the runtime that polls this. Bounded by the caller. With `wakeups` it can
     /// subscribe, if the server has RESP3.
     pub(crate) async fn open(
         op: &'static str,
@@ -77,14 +74,14 @@ impl Wire {
         look: Look,
         clock: &ServerClock,
         context: &BackendContext,
-        hub: Option<Weak<Hub>>,
+        wakeups: Option<Weak<Wakeups>>,
     ) -> Result<Self, BackendError> {
         let broken = |e| handshake_error(op, transport, e);
         let mut subscribing = None;
-        if let Some(hub) = hub {
+        if let Some(wakeups) = wakeups {
             let stream = transport.connect(op).await.map_err(naming_maxclients)?;
             // Its error may repeat the password. The ordinary login below reports what is wrong.
-            subscribing = Wire::over(stream, &hub::login(config, Protocol::Resp3), Some(hub)).await.ok();
+            subscribing = Wire::over(stream, &login_info(config, Protocol::Resp3), Some(wakeups)).await.ok();
         }
         let mut wire = match subscribing {
             Some(wire) => wire,
@@ -147,18 +144,18 @@ impl Wire {
     async fn over(
         stream: Stream,
         login: &RedisConnectionInfo,
-        hub: Option<Weak<Hub>>,
+        wakeups: Option<Weak<Wakeups>>,
     ) -> Result<Self, RedisError> {
         // Without an answer timeout: calls are bounded on the watchdog's clock.
         let mut settings = AsyncConnectionConfig::new()
             .set_response_timeout(None)
             .set_connection_timeout(None)
             .set_pipeline_buffer_size(QUEUE);
-        let can_subscribe = hub.is_some();
-        if let Some(hub) = hub {
+        let can_subscribe = wakeups.is_some();
+        if let Some(wakeups) = wakeups {
             settings = settings.set_push_sender(move |push: PushInfo| {
-                if let (Some(message), Some(hub)) = (Msg::from_push_info(push), hub.upgrade()) {
-                    hub.ring(&message);
+                if let (Some(message), Some(wakeups)) = (Msg::from_push_info(push), wakeups.upgrade()) {
+                    ring(&wakeups, &message);
                 }
                 Ok::<(), SendError>(())
             });
@@ -376,6 +373,27 @@ impl Drop for Counted<'_> {
             }
         }
         self.wire.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Wakes the waiter that a message is meant for.
+pub(crate) fn ring(wakeups: &Wakeups, message: &Msg) {
+    let ticket = std::str::from_utf8(message.get_payload_bytes()).unwrap_or_default();
+    wakeups.wake_ticket(message.get_channel_name(), ticket);
+}
+
+/// The login, for connections whose handshake the client library makes.
+pub(crate) fn login_info(config: &RedisConfig, protocol: Protocol) -> RedisConnectionInfo {
+    let mut login = RedisConnectionInfo::default().set_skip_set_lib_name();
+    if protocol == Protocol::Resp3 {
+        login = login.set_protocol(redis::ProtocolVersion::RESP3);
+    }
+    if let Some(user) = &config.user {
+        login = login.set_username(user);
+    }
+    match &config.password {
+        Some(password) => login.set_password(password.current().expose()),
+        None => login,
     }
 }
 

@@ -11,16 +11,13 @@ use leasehold_core::{
 use redis::Value;
 
 use crate::SCHEME;
-use crate::conn::link::Purpose;
+use crate::conn::connector::Purpose;
 use crate::core::{Request, Store};
 use crate::error::{Does, refused, strange, unconfirmed_answer};
 use crate::keys::What;
-use crate::lease::record::{self, KEPT, Note, Snapshot, TextRecord};
-use crate::lease::scripts;
+use crate::lease::record::{self, KEPT, Note, Snapshot, TextRecord, millis};
+use crate::lease::scripts::{self, FLOOR_TTL};
 
-/// How long a floor outlives the lease that it belongs to. While it is there, tokens rise even if the server's clock
-/// steps back by as much; when it is gone, the clock has passed it.
-pub(crate) const FLOOR_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Grants set the life of a floor anew every 10,000 s at most; those of leases that live longer than this always do,
 /// since the last one may have set it for a short lease.
 const LONG_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -30,12 +27,6 @@ const DATINGS_MAX: usize = 2;
 const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
 /// Longest `keep_for`: what is longer is for ever.
 const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
-
-/// Whole milliseconds, rounded up.
-pub(crate) fn millis(d: Duration) -> String {
-    let ms = d.as_nanos().div_ceil(1_000_000);
-    ms.max(1).to_string()
-}
 
 /// How long a name stays taken after its release, for the scripts: `0` for not at all.
 pub(crate) fn keep_millis(keep_for: Duration) -> String {
@@ -58,7 +49,7 @@ impl Store {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
         let give_up = began + limit;
-        if !self.clock.is_known() || !self.renewals.was_connected() {
+        if !self.conn.clock.is_known() || !self.renewals.was_connected() {
             // The first attempt on a node of a cluster, or after idle connections were dropped. Without the server's clock it
             // could be granted at any time; and by the first renewal the server may take no more connections.
             let [calls, renewals] =
@@ -67,7 +58,7 @@ impl Store {
         }
         let keys = self.keys.of(&request.name);
         let namespace_key = self.keys.namespace_in(self.keys.slot_of(&request.name));
-        let acquired_ms = self.clock.at(request.sent_at) / 1_000;
+        let acquired_ms = self.conn.clock.at(request.sent_at) / 1_000;
         let record = record::held(&request.owner, acquired_ms, &request.holder_info);
         for _ in 0..DATINGS_MAX {
             let mut run =
@@ -78,7 +69,7 @@ impl Store {
                 .arg(keys.key(What::Queue))
                 .arg(&record)
                 .arg(millis(request.store_ttl))
-                .arg(self.clock.not_after(give_up, Duration::ZERO));
+                .arg(self.conn.clock.not_after(give_up, Duration::ZERO));
             // What an ordinary grant does without: every argument costs the server time.
             let epoch = if request.unaided { 0 } else { self.epoch.load(Ordering::Relaxed) };
             let (has_floor, is_long) = (request.token_floor.is_some(), request.store_ttl > LONG_TTL);
@@ -100,7 +91,7 @@ impl Store {
                     self.holds_for(request.store_ttl);
                     // The ordinary answer is a token alone, and that may be ahead of the clock.
                     if !has_time || namespace.is_some() {
-                        self.clock.learn(server_us, self.now());
+                        self.conn.clock.learn(server_us, self.now());
                     }
                     if let Some(namespace) = namespace {
                         self.epoch.store(namespace.epoch() as u32, Ordering::Relaxed);
@@ -113,7 +104,7 @@ impl Store {
                 Answer::Queued { left } => {
                     return Ok(Attempt::Held(Contention::new(None, Some(record::left(left)))));
                 }
-                Answer::Late { server_us } => self.clock.learn(server_us, self.now()),
+                Answer::Late { server_us } => self.conn.clock.learn(server_us, self.now()),
                 Answer::Exhausted => return Err(exhausted(OP)),
                 Answer::Bad(what) => return Err(bad_floor(OP, what)),
             }
@@ -194,7 +185,7 @@ impl Store {
             return Err(strange());
         }
         let server_us = record::number(time, 16).ok_or_else(strange)?;
-        self.clock.learn(server_us, self.now());
+        self.conn.clock.learn(server_us, self.now());
         leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
         Ok(letters.to_vec())
     }
@@ -319,11 +310,6 @@ impl Store {
             .collect();
         if seen.len() == names.len() { Ok((namespace, seen)) } else { Err(strange()) }
     }
-}
-
-/// Whether this is the acquire script's answer that another owner has the name.
-pub(crate) fn is_refusal(answer: &Value) -> bool {
-    matches!(answer.as_sequence(), Some([Value::BulkString(word), ..]) if word == b"held")
 }
 
 /// What the acquire script answers.

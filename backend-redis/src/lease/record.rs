@@ -21,6 +21,7 @@
 use std::time::Duration;
 
 use leasehold_core::{Contention, HolderInfo, HolderView, Inspection, LeaseName, OwnerId, Token};
+use redis::Value;
 use serde::{Deserialize, Serialize};
 
 /// A token that no token is below: no floor.
@@ -206,6 +207,17 @@ impl Note {
         let owner = OwnerId::from_hex(std::str::from_utf8(owner).ok()?)?;
         Some((owner, serde_json::from_slice(json).ok()?))
     }
+}
+
+/// Whole milliseconds, rounded up.
+pub(crate) fn millis(d: Duration) -> String {
+    let ms = d.as_nanos().div_ceil(1_000_000);
+    ms.max(1).to_string()
+}
+
+/// Whether this is the acquire script's answer that another owner has the name.
+pub(crate) fn is_refusal(answer: &Value) -> bool {
+    matches!(answer.as_sequence(), Some([Value::BulkString(word), ..]) if word == b"held")
 }
 
 #[cfg(test)]

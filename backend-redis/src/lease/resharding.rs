@@ -14,19 +14,13 @@ use futures_util::future::join_all;
 use leasehold_core::{BackendError, BootTime, ErrorKind, RenewAnswer, Renewal};
 use redis::Value;
 
-use crate::conn::link::Purpose;
+use crate::conn::connector::Purpose;
 use crate::conn::wire::Wire;
 use crate::core::{Request, Store, code};
 use crate::error::{Does, code_and_detail, native, refused, strange};
 use crate::keys::What;
-use crate::lease::calls::millis;
-use crate::lease::record;
+use crate::lease::record::{self, millis};
 use crate::lease::scripts;
-
-/// Stands before a script on the target, which refuses a request that declares several keys unless all exist. One key
-/// is declared; `ARGV` has the number of keys, the keys, and the arguments. No line break, so that errors keep their lines.
-pub(crate) const KEYS_FROM_ARGV: &str =
-    "local KEYS, ARGV = {unpack(ARGV, 2, ARGV[1] + 1)}, {unpack(ARGV, ARGV[1] + 2)} ";
 
 /// Whether the node refused because the slot is being migrated. Nothing was done.
 pub(crate) fn is_migrating(error: &BackendError) -> bool {

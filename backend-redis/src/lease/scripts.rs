@@ -2,16 +2,23 @@
 //! (a restart, SCRIPT FLUSH, a failover).
 
 use std::sync::{LazyLock, OnceLock};
+use std::time::Duration;
 
 use leasehold_core::{AcquireRequest, QueueEntry};
-
-use crate::lease::calls::FLOOR_TTL;
-use crate::lease::resharding::KEYS_FROM_ARGV;
 
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
 /// functions cost the server time where they are made.
 const COMMON: &str = include_str!("lua/common.lua");
 const QUEUE: &str = include_str!("lua/queue.lua");
+
+/// How long a floor outlives the lease that it belongs to. While it is there, tokens rise even if the server's clock
+/// steps back by as much; when it is gone, the clock has passed it.
+pub(crate) const FLOOR_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// Stands before a script on a node that imports the slot, which refuses a request that declares several keys unless all exist. One key
+/// is declared; `ARGV` has the number of keys, the keys, and the arguments. No line break, so that errors keep their lines.
+const KEYS_FROM_ARGV: &str =
+    "local KEYS, ARGV = {unpack(ARGV, 2, ARGV[1] + 1)}, {unpack(ARGV, ARGV[1] + 2)} ";
 
 /// A script and its hash.
 #[derive(Debug)]

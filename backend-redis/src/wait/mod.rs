@@ -1,4 +1,5 @@
 //! Waiting for a name that is held.
 
 pub(crate) mod hub;
+pub(crate) mod listener;
 pub(crate) mod waiter;

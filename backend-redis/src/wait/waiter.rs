@@ -14,15 +14,16 @@ use redis::Value;
 
 use crate::RedisBackend;
 use crate::backend::at;
-use crate::conn::link::Purpose;
+use crate::conn::connector::Purpose;
+use crate::conn::link::jittered;
 use crate::core::{Request, Store};
 use crate::error::{Does, strange};
 use crate::keys::What;
-use crate::lease::calls::millis;
-use crate::lease::record;
+use crate::lease::record::{self, millis};
 use crate::lease::scripts;
 use crate::lease::scripts::Script;
-use crate::wait::hub::{Hub, Seat};
+use crate::wait::hub::Seat;
+use crate::wait::listener;
 
 const OP: &str = "waiter";
 /// Redis lets a key go when its millisecond is over.
@@ -99,7 +100,8 @@ impl RedisWaiter {
             return Ok(false);
         }
         let channel = store.keys.of(&request.name).key(What::Channel);
-        let seat = Hub::join(store, channel, &request.owner, store.now() + store.config.op_timeout).await?;
+        let seat =
+            listener::join(store, channel, &request.owner, store.now() + store.config.op_timeout).await?;
         if self.entry.is_none() {
             let queues = Arc::new(Queues(self.backend.clone()));
             self.entry = Some(self.backend.store.entries.join(queues, request, &store.context).await);
@@ -131,7 +133,7 @@ impl Waiter for RedisWaiter {
             return;
         }
         let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
-        self.store.context.sleep_until(began + left.min(Store::jittered(POLL_EVERY))).await;
+        self.store.context.sleep_until(began + left.min(jittered(POLL_EVERY))).await;
     }
 
     fn lag(&self) -> Option<Duration> {

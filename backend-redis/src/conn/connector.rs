@@ -1,0 +1,185 @@
+//! Opens connections to one server, and keeps what they learn about it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use futures_util::future::{Either, select};
+use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::net::Transport;
+use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
+
+use crate::RedisConfig;
+use crate::conn::sentinel::Sentinels;
+use crate::conn::server::{Generation, Look, ServerClock, Watched};
+use crate::conn::wire::Wire;
+use crate::error::closed;
+
+/// What a connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Whatever a caller asks, driven by the caller's runtime.
+    Calls,
+    /// The same for runtimes without a connection of their own, driven by the I/O thread.
+    SharedCalls,
+    /// Renewals and subscriptions.
+    Renewals,
+    /// An acquire: a call, which takes the connection of renewals while the backend only waits.
+    Attempt,
+    /// A release: a call, which takes the connection of renewals rather than opening one.
+    Release,
+}
+
+/// What is needed to open a connection.
+pub(crate) struct Connector {
+    config: Arc<RedisConfig>,
+    pub(crate) context: BackendContext,
+    /// To the address of the configuration.
+    transport: Transport,
+    /// They know where the server is, where that address is theirs.
+    pub(crate) sentinels: Option<Sentinels>,
+    pub(crate) clock: ServerClock,
+    pub(crate) generation: Generation,
+    wakeups: Weak<Wakeups>,
+    closed: AtomicBool,
+}
+
+impl Connector {
+    /// Reads certificates and keys. Connections that can subscribe pass their messages to `wakeups`.
+    pub(crate) fn new(
+        config: Arc<RedisConfig>,
+        context: BackendContext,
+        wakeups: Weak<Wakeups>,
+    ) -> Result<Self, BackendError> {
+        Ok(Connector {
+            transport: config.transport()?,
+            sentinels: Sentinels::of(&config)?,
+            clock: ServerClock::default(),
+            generation: Generation::default(),
+            closed: AtomicBool::new(false),
+            wakeups,
+            config,
+            context,
+        })
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.context.now()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
+        if self.is_closed() { Err(closed(op)) } else { Ok(()) }
+    }
+
+    /// Refuses further connections, and stops asking the Sentinels.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        if let Some(sentinels) = &self.sentinels {
+            sentinels.close();
+        }
+    }
+
+    /// The way to the server: where Sentinels watch it, to the primary of this moment.
+    pub(crate) async fn way(&self, op: &'static str) -> Result<(Transport, Watched), BackendError> {
+        let way = match &self.sentinels {
+            None => Ok((self.transport.clone(), Watched::default())),
+            Some(sentinels) => sentinels.way(op, &self.config, &self.context).await,
+        };
+        way.without_secret(self.config.password.as_ref())
+    }
+
+    /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals
+    /// and for callers without a runtime.
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        op: &'static str,
+        purpose: Purpose,
+    ) -> Result<Wire, BackendError> {
+        let allow_eviction = self.config.allow_eviction;
+        let look = match purpose {
+            Purpose::Renewals => Look::Renewals,
+            _ => Look::Later { allow_eviction },
+        };
+        self.open_looking(op, purpose, look).await
+    }
+
+    /// As [`Connector::open`], with another look at the server.
+    pub(crate) async fn open_looking(
+        self: &Arc<Self>,
+        op: &'static str,
+        purpose: Purpose,
+        look: Look,
+    ) -> Result<Wire, BackendError> {
+        let io = self.context.io();
+        let limit = self.now() + self.config.connect_timeout;
+        match (purpose, tokio::runtime::Handle::try_current()) {
+            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
+            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
+                match self.open_on(&own, op, purpose, look, limit).await {
+                    // A runtime that was built without I/O: the watchdog's has it.
+                    Err(Unopened::Panicked) => self.open_on(io, op, purpose, look, limit).await,
+                    opened => opened,
+                }
+            }
+            _ => self.open_on(io, op, purpose, look, limit).await,
+        }
+        .map_err(|unopened| match unopened {
+            Unopened::Failed(error) => error.without_secret(self.config.password.as_ref()),
+            Unopened::Panicked => closed(op),
+        })
+    }
+
+    async fn open_on(
+        self: &Arc<Self>,
+        handle: &tokio::runtime::Handle,
+        op: &'static str,
+        purpose: Purpose,
+        look: Look,
+        limit: BootTime,
+    ) -> Result<Wire, Unopened> {
+        let conn = Arc::clone(self);
+        let opening = handle.spawn(async move {
+            let (way, watched) = conn.way(op).await?;
+            let subscribes = purpose == Purpose::Renewals && !conn.config.forbids_resp3;
+            let wakeups = subscribes.then(|| Weak::clone(&conn.wakeups));
+            let mut wire =
+                Wire::open(op, &way, &conn.config, look, &conn.clock, &conn.context, wakeups).await?;
+            wire.watched = watched;
+            conn.generation.connected_to(&wire.server.run_id);
+            Ok(wire)
+        });
+        let stop = Aborted(opening.abort_handle());
+        let opened = match select(opening, self.context.sleep_until(limit)).await {
+            Either::Left((Ok(opened), _)) => opened.map_err(Unopened::Failed),
+            Either::Left((Err(e), _)) if e.is_panic() => Err(Unopened::Panicked),
+            // The runtime has gone; or the watchdog, and its sleeps end at once.
+            Either::Left((Err(_), _)) => Err(Unopened::Failed(closed(op))),
+            Either::Right(_) if self.now() < limit => Err(Unopened::Failed(closed(op))),
+            Either::Right(_) => {
+                let timed_out = std::io::ErrorKind::TimedOut.into();
+                Err(Unopened::Failed(self.transport.trouble(op, timed_out)))
+            }
+        };
+        drop(stop);
+        opened
+    }
+}
+
+/// Why there is no connection.
+enum Unopened {
+    Failed(BackendError),
+    /// The task that opened it panicked.
+    Panicked,
+}
+
+/// Ends a task when nobody waits for it any more.
+struct Aborted(tokio::task::AbortHandle);
+
+impl Drop for Aborted {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
