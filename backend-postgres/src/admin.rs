@@ -15,7 +15,8 @@ use leasehold_core::{
 };
 
 use crate::backend::PostgresBackend;
-use crate::conn::session::{Purpose, Session};
+use crate::conn::login::Purpose;
+use crate::conn::session::Session;
 use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
 use crate::lease::calls::{keep_micros, raised};
 use crate::lease::record::{Look, get};

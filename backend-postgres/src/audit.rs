@@ -3,7 +3,7 @@
 use leasehold_core::{AUDIT_RECORDS_MAX, AuditLog, BackendError, ErrorKind, LeaseName, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::error::{Does, ERRORS};
 use crate::lease::record::get;
 use crate::schema;

@@ -90,7 +90,7 @@ impl PostgresBackend {
     /// Believes that the server's clock is so far behind, for tests.
     #[doc(hidden)]
     pub fn learn_server_time(&self, behind: Duration) {
-        let (clock, now) = (&self.store.clock, self.store.now());
+        let (clock, now) = (&self.store.conn.clock, self.store.now());
         let server_us = u64::try_from(clock.at(now)).unwrap_or(0);
         clock.learn(server_us.saturating_sub(behind.as_micros() as u64), now);
     }
@@ -155,7 +155,7 @@ impl LeaseBackend for PostgresBackend {
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         self.profile().refuse(request)?;
         let store = &self.store;
-        store.refuse_closed("waiter")?;
+        store.conn.refuse_closed("waiter")?;
         if store.config.pooler == Pooler::Transaction && !store.found_pooler {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }

@@ -20,29 +20,26 @@
 //!   transaction of its own.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, QueueEntries};
 use sqlx::postgres::PgRow;
 use tokio::runtime::{Handle, Id};
 
-use crate::conn::abandoned::Abandoned;
-use crate::conn::login::begin;
+use crate::conn::connector::Connector;
+use crate::conn::login::Purpose;
 use crate::conn::pool::{Asking, Pool};
-use crate::conn::server::{ServerClock, behind_pooler};
-use crate::conn::session::{Purpose, Session};
+use crate::conn::session::Session;
 use crate::error::{Does, ERRORS, Spoiled};
 use crate::lease::released::ReleasedNames;
 use crate::lease::sessions::Sessions;
-use crate::lease::upkeep::Upkeep;
 use crate::statements::{Dialect, Literal, PgQuery, Statement};
 use crate::wait::hub::Hub;
-use crate::wait::room::Budget;
-use crate::{Mode, Pooler, PostgresConfig, Secret};
+use crate::{Pooler, PostgresConfig};
 
 /// Runtimes whose connections are kept. More at once take turns.
 const RUNTIMES_MAX: usize = 8;
@@ -50,8 +47,6 @@ const RUNTIMES_MAX: usize = 8;
 const TRIES_MAX: u32 = 5;
 /// So many statements at the start of a client may be sent unprepared.
 const UNPREPARED_MAX: u64 = 6;
-/// How long closing may spend on ending abandoned server processes.
-const REAP_LIMIT: Duration = Duration::from_millis(400);
 
 /// What was sent so far, for tests and measurements.
 #[doc(hidden)]
@@ -65,15 +60,34 @@ pub struct Counters {
     pub listener_connects: u64,
 }
 
+/// What decides which connections a client needs.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    /// Boot time in ns until which a lease of this client may last.
+    pub(crate) holds_until: AtomicU64,
+    /// The idle connections were closed, and calls go over the listener.
+    pub(crate) is_lean: AtomicBool,
+    pub(crate) warming: Flag,
+}
+
+/// Where the collection of free rows is ([`crate::lease::upkeep`]).
+#[derive(Debug, Default)]
+pub(crate) struct Upkeep {
+    pub(crate) grants: AtomicU32,
+    pub(crate) running: Flag,
+    /// The server's estimate of the rows, when this client connected.
+    pub(crate) names: AtomicI64,
+    /// The last name that was walked over.
+    pub(crate) after: Mutex<String>,
+}
+
 /// What all clones of a backend share.
 pub(crate) struct Store {
-    pub(crate) config: PostgresConfig,
+    pub(crate) config: Arc<PostgresConfig>,
     pub(crate) context: BackendContext,
-    pub(crate) clock: ServerClock,
-    pub(crate) statements: Dialect,
+    pub(crate) statements: Arc<Dialect>,
+    pub(crate) conn: Arc<Connector>,
     pub(crate) entries: Arc<QueueEntries>,
-    /// How a transaction begins behind a pooler.
-    pub(crate) begin: Arc<str>,
     /// Where releases are told.
     pub(crate) channel: String,
     pub(crate) hub: Arc<Hub>,
@@ -81,99 +95,39 @@ pub(crate) struct Store {
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
-    /// Which of the hosts was the primary last.
-    pub(crate) primary: AtomicUsize,
     pub(crate) renewals: Arc<Pool>,
     calls: Mutex<Vec<(Id, Arc<Pool>)>>,
     pub(crate) budget: Budget,
-    pub(crate) abandoned: Abandoned,
     /// A pooler was found that the configuration does not name. It may be in session mode.
     pub(crate) found_pooler: bool,
-    /// The tables were not looked at yet.
-    is_new: AtomicBool,
-    closed: AtomicBool,
     pub(crate) sent: AtomicU64,
     past_connects: AtomicU64,
 }
 
 impl Store {
-    /// Connects, looks at the server, and makes what is missing.
-    pub(crate) async fn connect(
-        mut config: PostgresConfig,
-        context: BackendContext,
-    ) -> Result<Arc<Self>, BackendError> {
-        config.validate()?;
-        if config.password.is_none() {
-            // The client would take it from there by itself, and errors are searched for the one that is known here.
-            config.password = std::env::var("PGPASSWORD").ok().map(Secret::new);
-        }
-        let may_fall_back = config.pooler == Pooler::None && config.mode == Mode::Rows;
-        match Self::open(config.clone(), context.clone(), false).await {
-            // A client cannot tell a pooler's mode. Explicit transactions are safe in each.
-            Err(error) if may_fall_back && error.message() == behind_pooler() => {
-                config.pooler = Pooler::Transaction;
-                Self::open(config, context, true).await
-            }
-            opened => opened,
-        }
-    }
-
-    async fn open(
-        config: PostgresConfig,
-        context: BackendContext,
-        found_pooler: bool,
-    ) -> Result<Arc<Self>, BackendError> {
-        let store = Arc::new(Store {
+    /// Opens no connection yet.
+    pub(crate) fn new(config: PostgresConfig, context: BackendContext, found_pooler: bool) -> Arc<Self> {
+        let conn = Arc::new(Connector::new(config, context));
+        let config = Arc::clone(&conn.config);
+        Arc::new(Store {
             budget: Budget::default(),
-            abandoned: Abandoned::default(),
             found_pooler,
-            is_new: AtomicBool::new(true),
-            clock: ServerClock::default(),
-            statements: Dialect::new(&config.namespace, config.mode),
+            statements: Arc::clone(&conn.statements),
             entries: Arc::default(),
             sessions: Sessions::new(config.connections_max()),
-            begin: begin(&config).into(),
             channel: format!("leasehold.{}", config.namespace.as_str()),
             hub: Arc::default(),
             upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
-            primary: AtomicUsize::new(0),
             // One for the batches of a period, and one for the next period where those are late.
             renewals: Pool::new(Purpose::Renewals, 2),
             calls: Mutex::default(),
-            closed: AtomicBool::new(false),
             sent: AtomicU64::new(0),
             past_connects: AtomicU64::new(0),
             config,
-            context,
-        });
-        let give_up = store.now() + crate::conn::hosts::limit(&store.config) + store.config.op_timeout;
-        // On the connection that the first attempt will take.
-        let purpose = if store.config.mode == Mode::Advisory { Purpose::Lock } else { Purpose::Calls };
-        {
-            let ensuring = std::pin::pin!(crate::schema::ensure("connect", &store, purpose, give_up));
-            // Side by side, so that it costs no round trip. A lease then survives a server that fills up. If this
-            // fails, it is tried again after the first grant.
-            let renewals = std::pin::pin!(async {
-                if let Ok(taken) = store.renewals.take("connect", &store, give_up).await {
-                    taken.put_back();
-                }
-            });
-            match select(ensuring, renewals).await {
-                Either::Left((ensured, renewals)) => {
-                    ensured?;
-                    select(renewals, store.context.sleep_until(store.now() + store.config.op_timeout / 2))
-                        .await;
-                }
-                Either::Right(((), ensuring)) => ensuring.await?,
-            }
-        }
-        store.is_new.store(false, Ordering::Relaxed);
-        Ok(store)
-    }
-
-    pub(crate) fn is_new(&self) -> bool {
-        self.is_new.load(Ordering::Relaxed)
+            context: conn.context.clone(),
+            conn,
+        })
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -183,15 +137,6 @@ impl Store {
     /// When a call that begins now is given up.
     pub(crate) fn give_up(&self) -> BootTime {
         self.now() + self.config.op_timeout
-    }
-
-    /// A time shortened at random by up to a half, so that many who wait do not come at once.
-    pub(crate) fn jittered(&self, d: Duration) -> Duration {
-        d / 1_000 * (1_000 - fastrand::u32(..500))
-    }
-
-    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
-        if self.closed.load(Ordering::Acquire) { Err(ERRORS.closed(op)) } else { Ok(()) }
     }
 
     fn pools(&self) -> std::sync::MutexGuard<'_, Vec<(Id, Arc<Pool>)>> {
@@ -242,8 +187,8 @@ impl Store {
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Vec<PgRow>, BackendError> {
         if purpose == Purpose::Calls && self.is_lean() && !self.pool().has_idle() {
-            self.refuse_closed(op)?;
-            match self.hub.call(self, op, does, give_up, query()).await {
+            self.conn.refuse_closed(op)?;
+            match self.hub.call(&self.conn, op, does, give_up, query()).await {
                 Some(Ok(rows)) => return Ok(rows),
                 Some(Err(failure)) if !failure.retried => {
                     return Err(failure.error.without_secret(self.config.password.as_ref()));
@@ -284,7 +229,7 @@ impl Store {
         self.sent.fetch_add(1, Ordering::Relaxed);
         let mut text = statement.with(arguments);
         if self.config.pooler == Pooler::Transaction {
-            text = format!("{}; {text}; COMMIT", self.begin);
+            text = format!("{}; {text}; COMMIT", self.conn.begin);
         }
         let run = async |session: &mut Session| session.run_text(op, does, text).await;
         Some(self.with_session(op, does, self.idle_purpose(), give_up, run).await)
@@ -304,14 +249,14 @@ impl Store {
         give_up: BootTime,
         act: impl AsyncFnOnce(&mut Session) -> Result<T, crate::conn::session::Failure>,
     ) -> Result<T, BackendError> {
-        self.refuse_closed(op)?;
+        self.conn.refuse_closed(op)?;
         let pool = match purpose {
             Purpose::Renewals => Arc::clone(&self.renewals),
             Purpose::Lock => Arc::clone(&self.sessions.free),
             Purpose::Calls | Purpose::Waiting => self.pool(),
         };
         let started = self.now();
-        let mut taken = pool.take(op, self, give_up).await?;
+        let mut taken = pool.take(op, &self.conn, give_up).await?;
         let mut asking = Asking { pool: &pool, is_answered: purpose != Purpose::Renewals };
         let answer = {
             let acting = std::pin::pin!(act(taken.session()));
@@ -355,32 +300,13 @@ impl Store {
         calls.iter().map(|(_, pool)| pool).chain([&self.renewals, &self.sessions.free]).cloned().collect()
     }
 
+    pub(crate) fn forget_pools(&self) {
+        self.pools().clear();
+    }
+
     /// Gives up every connection that lies idle.
     pub(crate) fn give_up_idle(&self) {
         self.all_pools().iter().for_each(|pool| pool.give_up_idle());
-    }
-
-    /// Ends all connections in order.
-    pub(crate) async fn close(self: &Arc<Self>) {
-        self.entries.flush(&self.context).await;
-        Upkeep::before_close(self).await;
-        self.closed.store(true, Ordering::Release);
-        self.hub.close();
-        self.sessions.close();
-        let sessions = self.all_pools().iter().flat_map(|pool| pool.close()).collect();
-        self.pools().clear();
-        self.close_all(sessions, self.config.op_timeout).await;
-        if !self.abandoned.is_empty() {
-            let store = Arc::clone(self);
-            let reaping = self.context.io().spawn(async move {
-                if let Ok(session) = Session::open("close", &store, Purpose::Calls).await {
-                    session.close().await;
-                }
-            });
-            let task = reaping.abort_handle();
-            select(reaping, self.context.sleep_until(self.now() + REAP_LIMIT)).await;
-            task.abort();
-        }
     }
 
     /// Closes connections in order, or drops them after `limit`.

@@ -13,7 +13,6 @@ use sqlx::postgres::{PgDatabaseError, PgSeverity};
 pub(crate) use leasehold_backend_common::Does;
 
 use crate::SCHEME;
-use crate::conn::server::behind_pooler;
 
 /// The errors that mean the same on every store.
 pub(crate) const ERRORS: Errors = Errors::new(SCHEME);
@@ -338,4 +337,10 @@ pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
 pub(crate) fn last_epoch(op: &'static str) -> BackendError {
     let message = format!("no larger epoch exists: {} is the last one", Token::EPOCH_MAX);
     ERRORS.refused(op, ErrorKind::TokenRegression, message)
+}
+
+/// What to do about a pooler that was not declared.
+pub(crate) fn behind_pooler() -> String {
+    "a pooler stands between this program and the server, and gives out sessions that are not this program's own: give pooler=session if it is in session mode, else pooler=transaction (leases in rows only), and remove the parameter options and PGOPTIONS; or connect to the server itself"
+        .to_owned()
 }

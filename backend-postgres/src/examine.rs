@@ -9,7 +9,7 @@ use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_
 
 use crate::Pooler;
 use crate::backend::PostgresBackend;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::error::{Does, strange};
 use crate::lease::record::get;
 

@@ -17,7 +17,8 @@ use sqlx::postgres::PgRow;
 use sqlx::{Executor as _, Postgres, Row as _, Transaction};
 
 use crate::backend::PostgresBackend;
-use crate::conn::session::{Purpose, Session};
+use crate::conn::login::Purpose;
+use crate::conn::session::Session;
 use crate::error::{Does, ERRORS, corrupt, strange};
 use crate::lease::record::get;
 use crate::statements::{Literal, PgQuery, Statement, in_schema};

@@ -13,6 +13,7 @@ pub mod examine;
 mod fence;
 mod from_sqlx;
 mod lease;
+mod lifecycle;
 mod member;
 mod movable;
 mod schema;

@@ -4,7 +4,7 @@ use leasehold_core::quorum::Member;
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::error::Does;
 use crate::lease::record::get;
 use crate::statements::Literal;

@@ -5,7 +5,7 @@ use leasehold_core::quorum::Member as _;
 use leasehold_core::{BackendError, Page, Token, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::error::Does;
 use crate::lease::record::get;
 

@@ -13,7 +13,8 @@ use std::sync::atomic::Ordering;
 
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 
-use crate::conn::session::{Purpose, Session};
+use crate::conn::login::Purpose;
+use crate::conn::session::Session;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, FOREIGN, bad_floor, strange};
 use crate::lease::record::get;
@@ -72,7 +73,7 @@ pub(crate) async fn ensure(
     let may_alter = found.is_owner && store.config.schema != SchemaMode::Refuse;
     let has_queue = found.has_queue || (may_alter && add_queue(op, store, purpose, give_up).await);
     // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
-    if has_queue && store.is_new() && store.config.pooler == Pooler::None {
+    if has_queue && store.conn.is_new() && store.config.pooler == Pooler::None {
         store.statements.use_queue(&store.config.namespace, store.config.mode);
     }
     Ok(())
@@ -101,7 +102,7 @@ pub(crate) async fn create(
     }
     let text = format!(
         "{}; SELECT pg_advisory_xact_lock({LOCK}); {} COMMIT",
-        store.begin,
+        store.conn.begin,
         schema_sql(&store.config.namespace)
     );
     let made = store
@@ -122,11 +123,6 @@ pub(crate) async fn create(
 pub(crate) async fn refuse_foreign_history(op: &'static str, store: &Arc<Store>) -> Result<(), BackendError> {
     let found = Found::look(op, store, Purpose::Calls, store.give_up()).await?;
     if found.foreign.is_empty() { Ok(()) } else { Err(found.refuse_foreign(op)) }
-}
-
-/// The statements that answer one row for [`Found`].
-pub(crate) fn look_sql(store: &Store) -> String {
-    format!("{}; {}", store.statements.found_meta.with(&[]), store.statements.found.with(&[]))
 }
 
 /// What is in the database.
@@ -156,9 +152,9 @@ impl Found {
         purpose: Purpose,
         give_up: BootTime,
     ) -> Result<Self, BackendError> {
-        let ask = async |session: &mut Session| match session.found.take().filter(|_| store.is_new()) {
+        let ask = async |session: &mut Session| match session.found.take().filter(|_| store.conn.is_new()) {
             Some(row) => Ok(vec![row]),
-            None => session.run_text(op, Does::Read, look_sql(store)).await,
+            None => session.run_text(op, Does::Read, store.statements.look_sql()).await,
         };
         let rows = store.with_session(op, Does::Read, purpose, give_up, ask).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Read))?;

@@ -119,6 +119,11 @@ impl Dialect {
         self.queued.get_or_init(|| Statements::new(namespace, mode, true));
     }
 
+    /// The statements that answer one row about the tables and this role's rights on them.
+    pub(crate) fn look_sql(&self) -> String {
+        format!("{}; {}", self.found_meta.with(&[]), self.found.with(&[]))
+    }
+
     pub(crate) fn has_queue(&self) -> bool {
         self.queued.get().is_some()
     }

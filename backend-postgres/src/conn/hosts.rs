@@ -12,7 +12,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_backend_common::WithoutSecret as _;
 use leasehold_core::{BackendError, ErrorKind};
 
-use crate::core::Store;
+use crate::conn::connector::Connector;
 use crate::error::{ERRORS, connecting};
 use crate::{Host, PostgresConfig};
 
@@ -31,20 +31,20 @@ pub(crate) fn limit(config: &PostgresConfig) -> Duration {
 /// What is said of a primary that is there, else why the last one is none.
 pub(crate) async fn first_primary<'a, T, F>(
     op: &'static str,
-    store: &'a Store,
+    conn: &'a Connector,
     ask: impl Fn(&'a Host) -> F,
 ) -> Result<T, BackendError>
 where
     F: Future<Output = Result<T, BackendError>>,
 {
-    let hosts = &store.config.hosts;
-    let first = store.primary.load(Ordering::Relaxed);
+    let hosts = &conn.config.hosts;
+    let first = conn.primary.load(Ordering::Relaxed);
     let mut rest = (0..hosts.len()).map(|n| (first + n) % hosts.len());
     let mut asked = FuturesUnordered::new();
     let mut trouble: Option<BackendError> = None;
     loop {
         if let Some(at) = rest.next() {
-            let limit = store.context.sleep_until(store.now() + store.config.connect_timeout);
+            let limit = conn.context.sleep_until(conn.now() + conn.config.connect_timeout);
             let asking = ask(&hosts[at]);
             asked.push(async move {
                 match select(std::pin::pin!(asking), limit).await {
@@ -57,7 +57,7 @@ where
             });
         }
         let found = if rest.len() > 0 {
-            match select(asked.next(), store.context.sleep_until(store.now() + NEXT_AFTER)).await {
+            match select(asked.next(), conn.context.sleep_until(conn.now() + NEXT_AFTER)).await {
                 Either::Left((found, _)) => found,
                 Either::Right(_) => continue,
             }
@@ -66,11 +66,11 @@ where
         };
         match found {
             Some((at, Ok(found))) => {
-                store.primary.store(at, Ordering::Relaxed);
+                conn.primary.store(at, Ordering::Relaxed);
                 return Ok(found);
             }
             Some((_, Err(e))) => {
-                let e = e.without_secret(store.config.password.as_ref());
+                let e = e.without_secret(conn.config.password.as_ref());
                 if trouble.is_none() || e.kind() != ErrorKind::Unavailable {
                     trouble = Some(e);
                 }

@@ -5,8 +5,31 @@ use std::fmt::Write as _;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
-use crate::conn::session::Purpose;
 use crate::{Host, Pooler, PostgresConfig, SslMode};
+
+/// What a connection is for, as an operator sees it in `pg_stat_activity`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Whatever a caller asks.
+    Calls,
+    /// Renewals, and nothing else.
+    Renewals,
+    /// Notifications.
+    Waiting,
+    /// One lease.
+    Lock,
+}
+
+impl Purpose {
+    pub(crate) fn application(self) -> &'static str {
+        match self {
+            Purpose::Calls => "leasehold calls",
+            Purpose::Renewals => "leasehold renewals",
+            Purpose::Waiting => "leasehold waiting",
+            Purpose::Lock => "leasehold lock",
+        }
+    }
+}
 
 /// A statement waits for a lock at most so much of its time, in percent: what is left is for its answer.
 const LOCK_PERCENT: u128 = 75;

@@ -1,6 +1,7 @@
 //! Connections to the servers. Nothing here depends on the store, on leases or on waiting.
 
 pub(crate) mod abandoned;
+pub(crate) mod connector;
 pub(crate) mod hosts;
 pub(crate) mod login;
 pub(crate) mod pool;

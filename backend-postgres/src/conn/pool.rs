@@ -19,6 +19,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::Pauses;
@@ -28,8 +29,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::SCHEME;
-use crate::conn::session::{Purpose, Session};
-use crate::core::Store;
+use crate::conn::connector::Connector;
+use crate::conn::login::Purpose;
+use crate::conn::session::Session;
 use crate::error::{ERRORS, unconnected};
 
 /// Idle connections that [`Pool::trim`] leaves: the next leases need not open theirs.
@@ -152,10 +154,10 @@ impl Pool {
     pub(crate) async fn take(
         self: &Arc<Self>,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         give_up: BootTime,
     ) -> Result<Taken, BackendError> {
-        if let Some(taken) = self.take_free(op, store, give_up).await? {
+        if let Some(taken) = self.take_free(op, conn, give_up).await? {
             return Ok(taken);
         }
         let waiting = async {
@@ -163,17 +165,17 @@ impl Pool {
             let (session, generation) = self.take_idle();
             match session {
                 Some(session) => Ok(Taken { pool: Arc::clone(self), session, generation, _room: room }),
-                None => self.make(op, store, room).await,
+                None => self.make(op, conn, room).await,
             }
         };
-        self.within(op, store, give_up, waiting).await
+        self.within(op, conn, give_up, waiting).await
     }
 
     /// The same without waiting for others: none when all are in use.
     pub(crate) async fn take_free(
         self: &Arc<Self>,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         give_up: BootTime,
     ) -> Result<Option<Taken>, BackendError> {
         let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return Ok(None) };
@@ -182,7 +184,7 @@ impl Pool {
         if let Some(session) = session {
             return Ok(Some(Taken { pool: Arc::clone(self), session, generation, _room: room }));
         }
-        self.within(op, store, give_up, self.make(op, store, room)).await.map(Some)
+        self.within(op, conn, give_up, self.make(op, conn, room)).await.map(Some)
     }
 
     fn take_idle(&self) -> (Option<Session>, u64) {
@@ -216,13 +218,13 @@ impl Pool {
     async fn within(
         &self,
         op: &'static str,
-        store: &Store,
+        conn: &Connector,
         give_up: BootTime,
         taken: impl Future<Output = Result<Taken, BackendError>>,
     ) -> Result<Taken, BackendError> {
-        match select(std::pin::pin!(taken), store.context.sleep_until(give_up)).await {
+        match select(std::pin::pin!(taken), conn.context.sleep_until(give_up)).await {
             Either::Left((taken, _)) => taken,
-            Either::Right(_) if store.now() < give_up => Err(ERRORS.closed(op)),
+            Either::Right(_) if conn.now() < give_up => Err(ERRORS.closed(op)),
             Either::Right(_) => Err(unconnected(op)),
         }
     }
@@ -230,12 +232,12 @@ impl Pool {
     async fn make(
         self: &Arc<Self>,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         room: OwnedSemaphorePermit,
     ) -> Result<Taken, BackendError> {
         let before = self.tries();
         let mut making = self.making.lock().await;
-        store.refuse_closed(op)?;
+        conn.refuse_closed(op)?;
         // Somebody put one back, or tried, while this one stood in line.
         let (session, generation) = self.take_idle();
         if let Some(session) = session {
@@ -244,28 +246,28 @@ impl Pool {
         if let Some(error) = making.last.as_ref().filter(|_| self.tries() > before) {
             return Err(error.clone());
         }
-        store.context.sleep_until(making.not_before).await;
+        conn.context.sleep_until(making.not_before).await;
         // Sleeps end at once when the watchdog has stopped.
-        if store.now() < making.not_before {
+        if conn.now() < making.not_before {
             return Err(ERRORS.closed(op));
         }
         self.tries.fetch_add(1, Ordering::Relaxed);
         let opened = if self.purpose == Purpose::Lock && making.failures == 0 {
             drop(making);
-            let opened = self.open(op, store, generation).await;
+            let opened = self.open(op, conn, generation).await;
             making = self.making.lock().await;
             opened
         } else {
-            self.open(op, store, generation).await
+            self.open(op, conn, generation).await
         };
         match opened {
             Ok((session, generation)) => {
                 *making = Making::default();
-                store.refuse_closed(op)?;
+                conn.refuse_closed(op)?;
                 Ok(Taken { pool: Arc::clone(self), session, generation, _room: room })
             }
             Err(error) => {
-                making.not_before = store.now() + store.jittered(self.pauses.after(making.failures));
+                making.not_before = conn.now() + jittered(self.pauses.after(making.failures));
                 making.failures += 1;
                 making.last = Some(error.clone());
                 Err(error)
@@ -279,20 +281,20 @@ impl Pool {
     async fn open(
         self: &Arc<Self>,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         generation: u64,
     ) -> Result<(Session, u64), BackendError> {
-        let io = store.context.io();
+        let io = conn.context.io();
         let opened = match (self.purpose, Handle::try_current()) {
             // Only a panic tells that a runtime has no I/O: not where that would abort the program.
             (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
-                match self.open_on(&own, op, store, generation).await {
+                match self.open_on(&own, op, conn, generation).await {
                     // A runtime that was built without I/O: the watchdog's has it.
-                    Err(Unopened::Panicked) => self.open_on(io, op, store, generation).await,
+                    Err(Unopened::Panicked) => self.open_on(io, op, conn, generation).await,
                     opened => opened,
                 }
             }
-            _ => self.open_on(io, op, store, generation).await,
+            _ => self.open_on(io, op, conn, generation).await,
         };
         opened.map_err(|unopened| match unopened {
             Unopened::Failed(error) => error,
@@ -304,10 +306,10 @@ impl Pool {
         self: &Arc<Self>,
         handle: &Handle,
         op: &'static str,
-        store: &Arc<Store>,
+        conn: &Arc<Connector>,
         generation: u64,
     ) -> Result<(Session, u64), Unopened> {
-        let (pool, opener) = (Arc::clone(self), Arc::clone(store));
+        let (pool, opener) = (Arc::clone(self), Arc::clone(conn));
         let (tell, mut told) = oneshot::channel();
         let task = handle.spawn(async move {
             let opened = Session::open(op, &opener, pool.purpose).await;
@@ -323,8 +325,8 @@ impl Pool {
         });
         let _login = PendingLogin { pool: self, task: task.abort_handle() };
         // A runtime that nobody drives opens nothing, and keeps no time.
-        let limit = store.now() + crate::conn::hosts::limit(&store.config);
-        let mut over = store.context.sleep_until(limit);
+        let limit = conn.now() + crate::conn::hosts::limit(&conn.config);
+        let mut over = conn.context.sleep_until(limit);
         loop {
             let arrived = std::pin::pin!(self.arrived.notified());
             match select(&mut told, select(arrived, &mut over)).await {
@@ -339,7 +341,7 @@ impl Pool {
                     }
                 }
                 // Sleeps end at once when the watchdog has stopped.
-                Either::Right((Either::Right(_), _)) if store.now() < limit => {
+                Either::Right((Either::Right(_), _)) if conn.now() < limit => {
                     return Err(Unopened::Failed(ERRORS.closed(op)));
                 }
                 Either::Right((Either::Right(_), _)) => return Err(Unopened::Failed(unconnected(op))),
@@ -407,4 +409,9 @@ impl Drop for Asking<'_> {
             drop(silent);
         }
     }
+}
+
+/// A time shortened at random by up to a half, so that many who wait do not come at once.
+pub(crate) fn jittered(d: Duration) -> Duration {
+    d / 1_000 * (1_000 - fastrand::u32(..500))
 }

@@ -8,7 +8,7 @@ use sqlx::postgres::PgRow;
 
 use crate::Pooler;
 use crate::conn::abandoned::Process;
-use crate::error::{Does, ERRORS, native};
+use crate::error::{Does, ERRORS, behind_pooler, native};
 
 /// Oldest server: idle sessions can be given an end since then.
 const VERSION_MIN: i32 = 140_000;
@@ -77,12 +77,6 @@ impl Server {
         }
         Ok(())
     }
-}
-
-/// What to do about a pooler that was not declared.
-pub(crate) fn behind_pooler() -> String {
-    "a pooler stands between this program and the server, and gives out sessions that are not this program's own: give pooler=session if it is in session mode, else pooler=transaction (leases in rows only), and remove the parameter options and PGOPTIONS; or connect to the server itself"
-        .to_owned()
 }
 
 /// The server's wall clock, as its answers tell it.

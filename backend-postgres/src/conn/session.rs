@@ -11,37 +11,13 @@ use sqlx::postgres::{PgConnection, PgListener, PgRow};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 
 use crate::conn::abandoned::{Abandoned, InFlight, Process};
+use crate::conn::connector::Connector;
 use crate::conn::hosts::first_primary;
-use crate::conn::login::{log_in, set_up};
+use crate::conn::login::{Purpose, log_in, set_up};
 use crate::conn::server::Server;
-use crate::core::Store;
 use crate::error::{Does, Spoiled, connecting, is_locked, is_retried, native, spoils, strange};
 use crate::statements::PgQuery;
 use crate::{Host, Pooler, SslMode};
-
-/// What a connection is for, as an operator sees it in `pg_stat_activity`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// Whatever a caller asks.
-    Calls,
-    /// Renewals, and nothing else.
-    Renewals,
-    /// Notifications.
-    Waiting,
-    /// One lease.
-    Lock,
-}
-
-impl Purpose {
-    pub(crate) fn application(self) -> &'static str {
-        match self {
-            Purpose::Calls => "leasehold calls",
-            Purpose::Renewals => "leasehold renewals",
-            Purpose::Waiting => "leasehold waiting",
-            Purpose::Lock => "leasehold lock",
-        }
-    }
-}
 
 /// A connection whose session is ours.
 pub(crate) struct Session {
@@ -76,38 +52,38 @@ impl Session {
     /// Opens one to the first host that is a primary.
     pub(crate) async fn open(
         op: &'static str,
-        store: &Store,
+        conn: &Connector,
         purpose: Purpose,
     ) -> Result<Self, BackendError> {
-        first_primary(op, store, |host| Self::open_at(op, store, host, purpose)).await
+        first_primary(op, conn, |host| Self::open_at(op, conn, host, purpose)).await
     }
 
     async fn open_at(
         op: &'static str,
-        store: &Store,
+        conn: &Connector,
         host: &Host,
         purpose: Purpose,
     ) -> Result<Self, BackendError> {
         let mark = format!("{:016x}", fastrand::u64(..));
-        let config = &store.config;
+        let config = &conn.config;
         let is_encrypted = config.ssl_mode_of(host) != SslMode::Disable;
         let connected =
             log_in(config, host, purpose, &mark, |options| async move { options.connect().await });
         let mut connection = connected.await.map_err(|e| connecting(op, is_encrypted, e))?;
-        let mut text = greeting(store);
-        if store.is_new() && purpose != Purpose::Renewals {
-            text = format!("{text}; {}", crate::schema::look_sql(store));
+        let mut text = greeting(conn);
+        if conn.is_new() && purpose != Purpose::Renewals {
+            text = format!("{text}; {}", conn.statements.look_sql());
         }
         let rows = connection.fetch_all(AssertSqlSafe(text)).await.map_err(|e| native(op, Does::Read, e))?;
         let mut session = Session {
             connection,
-            process: judge(op, store, &rows, &mark)?.process,
+            process: judge(op, conn, &rows, &mark)?.process,
             found: rows.into_iter().nth(1),
-            abandoned: store.abandoned.clone(),
+            abandoned: conn.abandoned.clone(),
             pooler: config.pooler,
-            begin: Arc::clone(&store.begin),
+            begin: Arc::clone(&conn.begin),
         };
-        if let Some(reap) = store.abandoned.take(&store.statements.reap) {
+        if let Some(reap) = conn.abandoned.take(&conn.statements.reap) {
             match session.run(op, Does::Read, reap).await {
                 Err(failure) if failure.spoiled != Spoiled::No => return Err(failure.error),
                 // A role that may not end them can still keep leases.
@@ -120,12 +96,12 @@ impl Session {
     /// Sets up the session of a listener, and looks at its server.
     pub(crate) async fn prove_primary(
         op: &'static str,
-        store: &Store,
+        conn: &Connector,
         listener: &mut PgListener,
         mark: &str,
     ) -> Result<Process, BackendError> {
-        let rows = listener.fetch_all(AssertSqlSafe(greeting(store))).await;
-        Ok(judge(op, store, &rows.map_err(|e| native(op, Does::Read, e))?, mark)?.process)
+        let rows = listener.fetch_all(AssertSqlSafe(greeting(conn))).await;
+        Ok(judge(op, conn, &rows.map_err(|e| native(op, Does::Read, e))?, mark)?.process)
     }
 
     /// Runs one statement: one round trip, or four behind a pooler.
@@ -227,15 +203,15 @@ impl Session {
 }
 
 /// The first message of a connection. It answers the row of `sql/session.sql`.
-fn greeting(store: &Store) -> String {
-    format!("{} {}", set_up(&store.config), store.statements.session.with(&[]))
+fn greeting(conn: &Connector) -> String {
+    format!("{} {}", set_up(&conn.config), conn.statements.session.with(&[]))
 }
 
 /// Refuses a server that cannot keep leases, by what it answered on this session.
-fn judge(op: &'static str, store: &Store, rows: &[PgRow], mark: &str) -> Result<Server, BackendError> {
+fn judge(op: &'static str, conn: &Connector, rows: &[PgRow], mark: &str) -> Result<Server, BackendError> {
     let server = Server::read(op, rows.first().ok_or_else(|| strange(op, Does::Read))?)?;
-    server.judge(op, store.config.pooler, mark)?;
-    store.clock.learn(server.server_us, store.now());
+    server.judge(op, conn.config.pooler, mark)?;
+    conn.clock.learn(server.server_us, conn.now());
     Ok(server)
 }
 

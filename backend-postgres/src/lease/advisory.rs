@@ -31,7 +31,7 @@ use leasehold_core::{
 };
 use sqlx::postgres::PgRow;
 
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, strange};
 use crate::lease::calls::{Renewed, Tried, acquire_query, micros, or_zero, release_query, renew_query};
@@ -54,7 +54,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
         let is_repeated = self.sessions.held(request.owner).is_some();
-        let seat = self.seat(op, request.owner, give_up).await?;
+        let seat = self.sessions.seat(&self.conn, op, request.owner, give_up).await?;
         let locking = Arc::clone(self).lock(op, Arc::clone(&seat), request.clone(), not_after, give_up);
         let locked = if is_repeated {
             self.in_background(op, give_up, locking).await
@@ -104,7 +104,7 @@ impl Store {
         not_after: i64,
         give_up: BootTime,
     ) -> Result<Option<Vec<PgRow>>, BackendError> {
-        let mut session = seat.turn(&self, give_up).await;
+        let mut session = seat.turn(&self.context, give_up).await;
         let cut_off_ms = cut_off_ms(request.store_ttl);
         let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
         let Statements { lock_acquire, lock_reacquire, .. } = &*self.statements;
@@ -177,7 +177,7 @@ impl Store {
         op: &'static str,
         renewals: &[Renewal],
     ) -> Vec<Result<RenewAnswer, BackendError>> {
-        if let Err(error) = self.refuse_closed(op) {
+        if let Err(error) = self.conn.refuse_closed(op) {
             return renewals.iter().map(|r| Err(error.clone().with_name(&r.claim.name))).collect();
         }
         let answers = renewals.iter().map(|renewal| async move {
@@ -313,7 +313,7 @@ impl Store {
         request: ReleaseRequest,
         give_up: BootTime,
     ) -> Result<Option<Released>, BackendError> {
-        let mut session = seat.turn(&self, give_up).await;
+        let mut session = seat.turn(&self.context, give_up).await;
         let query = release_query(&self.statements.lock_release, &request, &self.channel);
         let rows = self.ask(op, &seat, &mut session, give_up, query).await;
         // Its lock is given up with it, but where all went well.

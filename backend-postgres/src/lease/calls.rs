@@ -10,10 +10,11 @@ use leasehold_core::{
 use sqlx::postgres::PgRow;
 
 use crate::Mode;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, strange};
 use crate::lease::record::{Look, get};
+use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
 
 /// Longest `keep_for`: what is longer is for ever.
@@ -99,7 +100,7 @@ impl Store {
                     self.entries.take(&request.owner);
                     self.holds_for(request.store_ttl);
                     self.warm_up();
-                    self.upkeep.after_grant(self);
+                    after_grant(self);
                     return Ok(Attempt::Granted(Grant::of(request, token)));
                 }
                 Tried::Held(seen) => {
@@ -137,7 +138,7 @@ impl Store {
         request: &AcquireRequest,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        let not_after = self.clock.at(give_up);
+        let not_after = self.conn.clock.at(give_up);
         match self.config.mode {
             Mode::Rows => {
                 if self.released.take(&request.name, self.now()) {
@@ -165,7 +166,7 @@ impl Store {
     ) -> Result<Tried, BackendError> {
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
         let server_us = u64::try_from(get::<i64>(op, row, "server_us")?).unwrap_or(0);
-        self.clock.learn(server_us, self.now());
+        self.conn.clock.learn(server_us, self.now());
         leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
         if let Some(token) = get::<Option<i64>>(op, row, "granted")? {
             let token = Token::try_from(token).map_err(|_| {

@@ -15,7 +15,8 @@ use std::time::Duration;
 
 use leasehold_core::{BackendError, ErrorKind};
 
-use crate::conn::session::{Purpose, Session};
+use crate::conn::login::Purpose;
+use crate::conn::session::Session;
 use crate::core::Store;
 use crate::error::Does;
 use crate::lease::record::get;

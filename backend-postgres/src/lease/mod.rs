@@ -5,5 +5,6 @@ pub(crate) mod calls;
 pub(crate) mod lookout;
 pub(crate) mod record;
 pub(crate) mod released;
+pub(crate) mod session_calls;
 pub(crate) mod sessions;
 pub(crate) mod upkeep;

@@ -7,23 +7,20 @@
 //!
 //! What can go wrong, and where it is handled:
 //! * A session is silent: whoever else needs it has it closed ([`Seat::turn`]).
-//! * Two attempts of one owner open a session each: the second one is given up ([`Store::seat`]).
+//! * Two attempts of one owner open a session each: the second one is given up ([`Sessions::seat`]).
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use futures_util::future::{BoxFuture, Either, select};
-use leasehold_backend_common::{Flag, WithoutSecret as _};
-use leasehold_core::{BackendError, BootTime, Effect, ErrorKind, OwnerId};
-use sqlx::postgres::PgRow;
-use tokio::runtime::Handle;
+use futures_util::future::{Either, select};
+use leasehold_backend_common::Flag;
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, OwnerId};
 use tokio::sync::{MutexGuard, Notify};
 
+use crate::conn::connector::Connector;
+use crate::conn::login::Purpose;
 use crate::conn::pool::{Pool, Taken};
-use crate::conn::session::Purpose;
-use crate::core::Store;
-use crate::error::{Does, ERRORS, Spoiled};
-use crate::statements::PgQuery;
+use crate::error::ERRORS;
 
 /// Leases whose session has ended are remembered until they are released; beyond so many, none is.
 const ENDED_MAX: usize = 4_096;
@@ -53,7 +50,7 @@ pub(crate) struct Seat {
     /// None when it has ended, or holds nothing any more and was put back.
     pub(crate) session: tokio::sync::Mutex<Option<Held>>,
     /// Told to whoever waits for an answer on it: others need it, and it is to be closed.
-    wanted: Notify,
+    pub(super) wanted: Notify,
     /// The server's process for it.
     pub(crate) pid: i32,
 }
@@ -108,6 +105,41 @@ impl Sessions {
         drop(gone);
     }
 
+    /// The session of this owner, one that lies idle, or a new one.
+    pub(crate) async fn seat(
+        &self,
+        conn: &Arc<Connector>,
+        op: &'static str,
+        owner: OwnerId,
+        give_up: BootTime,
+    ) -> Result<Arc<Seat>, BackendError> {
+        conn.refuse_closed(op)?;
+        if let Some(seat) = self.held(owner) {
+            return Ok(seat);
+        }
+        let Some(taken) = self.free.take_free(op, conn, give_up).await? else {
+            conn.refuse_closed(op)?;
+            let most = self.most;
+            let message = format!(
+                "this backend has {most} leases and attempts under way, and each takes a connection: nothing was granted. Raise the parameter connections (and the server's max_connections), or take mode=rows"
+            );
+            return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
+        };
+        let mut held = Held { taken, has_lease: false, cut_off_ms: 0 };
+        let pid = held.taken.session().process.pid;
+        let seat =
+            Arc::new(Seat { session: tokio::sync::Mutex::new(Some(held)), wanted: Notify::new(), pid });
+        let mut state = self.state();
+        if state.is_closed {
+            return Err(ERRORS.closed(op));
+        }
+        if state.held.len() >= ENDED_MAX {
+            state.held.retain(|_, seat| seat.session.try_lock().map_or(true, |session| session.is_some()));
+        }
+        // Where another attempt of the same owner was quicker, its session is this one's too.
+        Ok(Arc::clone(state.held.entry(owner).or_insert_with(|| Arc::clone(&seat))))
+    }
+
     /// Ends them all. Grants stay in their rows until their time is over.
     pub(crate) fn close(&self) {
         let ended = {
@@ -121,8 +153,12 @@ impl Sessions {
 
 impl Seat {
     /// The session, when others have done with it. One whose user waits in vain until `until` is closed.
-    pub(crate) async fn turn(&self, store: &Store, until: BootTime) -> MutexGuard<'_, Option<Held>> {
-        match select(std::pin::pin!(self.session.lock()), store.context.sleep_until(until)).await {
+    pub(crate) async fn turn(
+        &self,
+        context: &BackendContext,
+        until: BootTime,
+    ) -> MutexGuard<'_, Option<Held>> {
+        match select(std::pin::pin!(self.session.lock()), context.sleep_until(until)).await {
             Either::Left((session, _)) => session,
             Either::Right(_) => {
                 self.wanted.notify_one();
@@ -131,125 +167,5 @@ impl Seat {
                 session
             }
         }
-    }
-}
-
-/// A call that its caller drives, which saves waking another thread. Dropped early, it runs to its end on the I/O runtime.
-struct Detaching<'a, T: Send + 'static> {
-    call: Option<BoxFuture<'static, T>>,
-    io: &'a Handle,
-}
-
-impl<T: Send + 'static> Drop for Detaching<'_, T> {
-    fn drop(&mut self) {
-        if let Some(call) = self.call.take() {
-            drop(self.io.spawn(call));
-        }
-    }
-}
-
-impl Store {
-    /// Waits for a call until `give_up`. It runs to its end even after that, or after its caller has gone.
-    pub(crate) async fn to_its_end<T: Send + 'static>(
-        &self,
-        op: &'static str,
-        give_up: BootTime,
-        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
-    ) -> Result<T, BackendError> {
-        let started = self.now();
-        let mut detaching = Detaching { call: None, io: self.context.io() };
-        match select(detaching.call.insert(Box::pin(call)), self.context.sleep_until(give_up)).await {
-            Either::Left((done, _)) => {
-                detaching.call = None;
-                done
-            }
-            Either::Right(_) if self.now() < give_up => Err(ERRORS.stopped(op, Does::Write)),
-            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Write, give_up.since(started))),
-        }
-    }
-
-    /// The same in a task of its own, for a session that has a lease: a caller that is blocked must not keep it from renewals.
-    pub(crate) async fn in_background<T: Send + 'static>(
-        &self,
-        op: &'static str,
-        give_up: BootTime,
-        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
-    ) -> Result<T, BackendError> {
-        let task = self.context.io().spawn(call);
-        let joined = async move { task.await.unwrap_or_else(|_| Err(ERRORS.stopped(op, Does::Write))) };
-        self.to_its_end(op, give_up, joined).await
-    }
-
-    /// Runs a statement on a session, which is closed when it fails or has no answer at `end`. None when it had ended
-    /// before, and nothing was done.
-    pub(crate) async fn ask(
-        &self,
-        op: &'static str,
-        seat: &Seat,
-        session: &mut Option<Held>,
-        end: BootTime,
-        query: PgQuery,
-    ) -> Result<Option<Vec<PgRow>>, BackendError> {
-        let Some(held) = session else { return Ok(None) };
-        self.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let started = self.now();
-        let failure = {
-            let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
-            let wanted = std::pin::pin!(seat.wanted.notified());
-            match select(running, select(self.context.sleep_until(end), wanted)).await {
-                Either::Left((Ok(rows), _)) => return Ok(Some(rows)),
-                Either::Left((Err(failure), _)) => Some(failure),
-                Either::Right(_) => None,
-            }
-        };
-        let Some(failure) = failure else {
-            *session = None;
-            return Err(ERRORS.timed_out(op, Does::Write, self.now().since(started)));
-        };
-        if failure.spoiled > Spoiled::Cancelled {
-            *session = None;
-        }
-        if failure.spoiled == Spoiled::All {
-            self.give_up_idle();
-            // why: the server ends a session for its idleness when it works on no statement.
-            if failure.error.effect() == Effect::None {
-                return Ok(None);
-            }
-        }
-        Err(failure.error.without_secret(self.config.password.as_ref()))
-    }
-
-    /// The session of this owner, one that lies idle, or a new one.
-    pub(crate) async fn seat(
-        self: &Arc<Self>,
-        op: &'static str,
-        owner: OwnerId,
-        give_up: BootTime,
-    ) -> Result<Arc<Seat>, BackendError> {
-        self.refuse_closed(op)?;
-        if let Some(seat) = self.sessions.held(owner) {
-            return Ok(seat);
-        }
-        let Some(taken) = self.sessions.free.take_free(op, self, give_up).await? else {
-            self.refuse_closed(op)?;
-            let most = self.sessions.most;
-            let message = format!(
-                "this backend has {most} leases and attempts under way, and each takes a connection: nothing was granted. Raise the parameter connections (and the server's max_connections), or take mode=rows"
-            );
-            return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
-        };
-        let mut held = Held { taken, has_lease: false, cut_off_ms: 0 };
-        let pid = held.taken.session().process.pid;
-        let seat =
-            Arc::new(Seat { session: tokio::sync::Mutex::new(Some(held)), wanted: Notify::new(), pid });
-        let mut state = self.sessions.state();
-        if state.is_closed {
-            return Err(ERRORS.closed(op));
-        }
-        if state.held.len() >= ENDED_MAX {
-            state.held.retain(|_, seat| seat.session.try_lock().map_or(true, |session| session.is_some()));
-        }
-        // Where another attempt of the same owner was quicker, its session is this one's too.
-        Ok(Arc::clone(state.held.entry(owner).or_insert_with(|| Arc::clone(&seat))))
     }
 }

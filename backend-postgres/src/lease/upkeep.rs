@@ -9,15 +9,14 @@
 //! A short process never gets that far. So where the table is large, closing makes one pass by chance, the more likely
 //! the larger the table is.
 
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use leasehold_backend_common::Flag;
 use leasehold_core::BackendError;
 
 use crate::Mode;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, strange};
 use crate::lease::calls::micros;
@@ -34,41 +33,28 @@ const KEPT_FOR: Duration = Duration::from_secs(300);
 /// With so many rows, every process that was granted a name makes a pass when it closes.
 const ALWAYS_FROM: i64 = 16 * WINDOW;
 
-/// Where the walk is.
-#[derive(Debug, Default)]
-pub(crate) struct Upkeep {
-    grants: AtomicU32,
-    running: Flag,
-    /// The server's estimate of the rows, when this client connected.
-    pub(crate) names: AtomicI64,
-    /// The last name that was walked over.
-    after: Mutex<String>,
+/// Makes the pass that this client had too few grants for.
+pub(crate) async fn before_close(store: &Arc<Store>) {
+    let is_short = (1..EVERY).contains(&store.upkeep.grants.load(Ordering::Relaxed));
+    if is_short && store.upkeep.names.swap(0, Ordering::Relaxed) > fastrand::i64(WINDOW..ALWAYS_FROM) {
+        // A pass that fails is made up for by another process.
+        let _ = pass(store, KEPT_FOR).await;
+    }
 }
 
-impl Upkeep {
-    /// Makes the pass that this client had too few grants for.
-    pub(crate) async fn before_close(store: &Arc<Store>) {
-        let is_short = (1..EVERY).contains(&store.upkeep.grants.load(Ordering::Relaxed));
-        if is_short && store.upkeep.names.swap(0, Ordering::Relaxed) > fastrand::i64(WINDOW..ALWAYS_FROM) {
-            // A pass that fails is made up for by another process.
-            let _ = pass(store, KEPT_FOR).await;
-        }
+/// Starts a pass if it is time for one and none is under way.
+pub(crate) fn after_grant(store: &Arc<Store>) {
+    let is_due = store.upkeep.grants.fetch_add(1, Ordering::Relaxed) % EVERY == EVERY - 1;
+    if !is_due {
+        return;
     }
-
-    /// Starts a pass if it is time for one and none is under way.
-    pub(crate) fn after_grant(&self, store: &Arc<Store>) {
-        let is_due = self.grants.fetch_add(1, Ordering::Relaxed) % EVERY == EVERY - 1;
-        if !is_due {
-            return;
-        }
-        let Some(raised) = self.running.raise() else { return };
-        let store = Arc::clone(store);
-        store.context.io().clone().spawn(async move {
-            let _raised = raised;
-            // A pass that fails is made up for by the next one.
-            let _ = pass(&store, KEPT_FOR).await;
-        });
-    }
+    let Some(raised) = store.upkeep.running.raise() else { return };
+    let store = Arc::clone(store);
+    store.context.io().clone().spawn(async move {
+        let _raised = raised;
+        // A pass that fails is made up for by the next one.
+        let _ = pass(&store, KEPT_FOR).await;
+    });
 }
 
 /// One window. Whether there are more names behind it.

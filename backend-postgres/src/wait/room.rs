@@ -4,10 +4,9 @@
 //! listener ([`crate::wait::hub`]). After a grant it opens the connections for calls and renewals again, in the background.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_backend_common::Flag;
 use leasehold_core::{BackendError, ErrorKind};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
@@ -23,16 +22,6 @@ const FREE_MIN: i64 = 3;
 const HYSTERESIS: i64 = 15;
 /// How long idle connections may take to close.
 const CLOSE_LIMIT: Duration = Duration::from_millis(100);
-
-/// What decides which connections a client needs.
-#[derive(Debug, Default)]
-pub(crate) struct Budget {
-    /// Boot time in ns until which a lease of this client may last.
-    holds_until: AtomicU64,
-    /// The idle connections were closed, and calls go over the listener.
-    is_lean: AtomicBool,
-    warming: Flag,
-}
 
 impl Store {
     /// Notes a grant or a renewal.
@@ -71,7 +60,7 @@ impl Store {
             let Some(store) = store.upgrade() else { return };
             // A failure is left to the first renewal or call, which tries again and reports it.
             let give_up = store.now() + crate::conn::hosts::limit(&store.config);
-            if let Ok(taken) = store.renewals.take(OP, &store, give_up).await {
+            if let Ok(taken) = store.renewals.take(OP, &store.conn, give_up).await {
                 taken.put_back();
             }
             drop(raised);
@@ -80,7 +69,7 @@ impl Store {
                 let store = Arc::downgrade(&store);
                 caller.spawn(async move {
                     let Some(store) = store.upgrade() else { return };
-                    if let Ok(taken) = store.pool().take(OP, &store, store.give_up()).await {
+                    if let Ok(taken) = store.pool().take(OP, &store.conn, store.give_up()).await {
                         taken.put_back();
                     }
                     store.budget.is_lean.store(false, Ordering::Relaxed);

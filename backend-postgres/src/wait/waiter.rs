@@ -15,12 +15,14 @@ use leasehold_core::{
 };
 
 use crate::Pooler;
-use crate::conn::session::Purpose;
+use crate::conn::login::Purpose;
+use crate::conn::pool::jittered;
 use crate::core::Store;
 use crate::error::{Does, is_full};
 use crate::lease::record::get;
 use crate::statements::{PgQuery, Statement};
-use crate::wait::hub::{Hub, Subscription};
+use crate::wait::hub::Subscription;
+use crate::wait::listener;
 
 const OP: &str = "waiter";
 /// A row runs out within the microsecond after its end.
@@ -91,7 +93,7 @@ impl PostgresWaiter {
             return self.poll.wait(seen).await;
         }
         store.shed().await;
-        let pause = store.jittered(self.backoff);
+        let pause = jittered(self.backoff);
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         let pause = seen.remaining.map_or(pause, |left| pause.min(left.saturating_add(EXPIRY_STEP)));
         store.context.sleep_until(store.now() + pause).await;
@@ -108,7 +110,8 @@ async fn enqueue(
             return Ok(None);
         }
         store.shed().await;
-        let subscription = Hub::join(store, request.name.as_str(), &request.owner, store.give_up()).await?;
+        let subscription =
+            listener::join(store, request.name.as_str(), &request.owner, store.give_up()).await?;
         let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
         Ok(Some((entry, subscription)))
     };

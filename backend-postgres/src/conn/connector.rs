@@ -1,0 +1,65 @@
+//! What is needed to open a connection, and what connections learn about the server.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use leasehold_core::{BackendContext, BackendError, BootTime};
+
+use crate::PostgresConfig;
+use crate::conn::abandoned::Abandoned;
+use crate::conn::login::begin;
+use crate::conn::server::ServerClock;
+use crate::error::ERRORS;
+use crate::statements::Dialect;
+
+/// Shared by all connections of a backend.
+pub(crate) struct Connector {
+    pub(crate) config: Arc<PostgresConfig>,
+    pub(crate) context: BackendContext,
+    pub(crate) statements: Arc<Dialect>,
+    pub(crate) clock: ServerClock,
+    /// How a transaction begins behind a pooler.
+    pub(crate) begin: Arc<str>,
+    /// Which of the hosts was the primary last.
+    pub(super) primary: AtomicUsize,
+    pub(crate) abandoned: Abandoned,
+    is_new: AtomicBool,
+    closed: AtomicBool,
+}
+
+impl Connector {
+    pub(crate) fn new(config: PostgresConfig, context: BackendContext) -> Self {
+        Connector {
+            statements: Arc::new(Dialect::new(&config.namespace, config.mode)),
+            clock: ServerClock::default(),
+            begin: begin(&config).into(),
+            primary: AtomicUsize::new(0),
+            abandoned: Abandoned::default(),
+            is_new: AtomicBool::new(true),
+            closed: AtomicBool::new(false),
+            config: Arc::new(config),
+            context,
+        }
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.context.now()
+    }
+
+    /// Whether the tables were not checked yet. A login then reads their state too.
+    pub(crate) fn is_new(&self) -> bool {
+        self.is_new.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn tables_checked(&self) {
+        self.is_new.store(false, Ordering::Relaxed);
+    }
+
+    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
+        if self.closed.load(Ordering::Acquire) { Err(ERRORS.closed(op)) } else { Ok(()) }
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+}

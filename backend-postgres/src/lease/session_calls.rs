@@ -1,0 +1,98 @@
+//! Statements on the sessions of advisory locks. They run to their end, also when their caller goes away.
+
+use futures_util::future::{BoxFuture, Either, select};
+use leasehold_backend_common::WithoutSecret as _;
+use leasehold_core::{BackendError, BootTime, Effect};
+use sqlx::postgres::PgRow;
+use tokio::runtime::Handle;
+
+use crate::core::Store;
+use crate::error::{Does, ERRORS, Spoiled};
+use crate::lease::sessions::{Held, Seat};
+use crate::statements::PgQuery;
+
+/// A call that its caller drives, which saves waking another thread. Dropped early, it runs to its end on the I/O runtime.
+struct Detaching<'a, T: Send + 'static> {
+    call: Option<BoxFuture<'static, T>>,
+    io: &'a Handle,
+}
+
+impl<T: Send + 'static> Drop for Detaching<'_, T> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call.take() {
+            drop(self.io.spawn(call));
+        }
+    }
+}
+
+impl Store {
+    /// Waits for a call until `give_up`. It runs to its end even after that, or after its caller has gone.
+    pub(crate) async fn to_its_end<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        give_up: BootTime,
+        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let started = self.now();
+        let mut detaching = Detaching { call: None, io: self.context.io() };
+        match select(detaching.call.insert(Box::pin(call)), self.context.sleep_until(give_up)).await {
+            Either::Left((done, _)) => {
+                detaching.call = None;
+                done
+            }
+            Either::Right(_) if self.now() < give_up => Err(ERRORS.stopped(op, Does::Write)),
+            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Write, give_up.since(started))),
+        }
+    }
+
+    /// The same in a task of its own, for a session that has a lease: a caller that is blocked must not keep it from renewals.
+    pub(crate) async fn in_background<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        give_up: BootTime,
+        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let task = self.context.io().spawn(call);
+        let joined = async move { task.await.unwrap_or_else(|_| Err(ERRORS.stopped(op, Does::Write))) };
+        self.to_its_end(op, give_up, joined).await
+    }
+
+    /// Runs a statement on a session, which is closed when it fails or has no answer at `end`. None when it had ended
+    /// before, and nothing was done.
+    pub(crate) async fn ask(
+        &self,
+        op: &'static str,
+        seat: &Seat,
+        session: &mut Option<Held>,
+        end: BootTime,
+        query: PgQuery,
+    ) -> Result<Option<Vec<PgRow>>, BackendError> {
+        let Some(held) = session else { return Ok(None) };
+        self.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let started = self.now();
+        let failure = {
+            let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
+            let wanted = std::pin::pin!(seat.wanted.notified());
+            match select(running, select(self.context.sleep_until(end), wanted)).await {
+                Either::Left((Ok(rows), _)) => return Ok(Some(rows)),
+                Either::Left((Err(failure), _)) => Some(failure),
+                Either::Right(_) => None,
+            }
+        };
+        let Some(failure) = failure else {
+            *session = None;
+            return Err(ERRORS.timed_out(op, Does::Write, self.now().since(started)));
+        };
+        if failure.spoiled > Spoiled::Cancelled {
+            *session = None;
+        }
+        if failure.spoiled == Spoiled::All {
+            self.give_up_idle();
+            // why: the server ends a session for its idleness when it works on no statement.
+            if failure.error.effect() == Effect::None {
+                return Ok(None);
+            }
+        }
+        Err(failure.error.without_secret(self.config.password.as_ref()))
+    }
+}
