@@ -10,13 +10,15 @@ use leasehold_core::{
 };
 
 use crate::backend::EtcdBackend;
-use crate::core::{ASIDE_TTL_S, Found, Store, TRIES_MAX, found};
+use crate::conn::link::KEYS_MAX;
+use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{Does, busy};
 use crate::keys::end_of;
-use crate::lease::chunk::{KEYS_MAX, grant};
+use crate::lease::chunk::grant;
 use crate::lease::look::shown;
 use crate::lease::record::{Meta, Note};
 use crate::lease::release::{Ended, not_ours};
+use crate::lease::table::ASIDE_TTL_S;
 use crate::lease::tokens::{Ahead, raised};
 
 /// Keys in one read of a list.

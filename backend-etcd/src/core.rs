@@ -13,24 +13,19 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
+use etcd_client::{Compare, KeyValue, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::Contended;
-use leasehold_core::{
-    BackendContext, BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, OwnerId, Token,
-};
+use leasehold_core::{BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, OwnerId, Token};
 
-use crate::EtcdConfig;
 use crate::conn::link::Link;
-use crate::error::{Does, exhausted, is_alarm};
+use crate::error::{Does, exhausted};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
-use crate::lease::record::{KeyRecord, Note, corrupt};
-use crate::lease::table::{Table, sweep};
-use crate::lease::tokens::{Tokens, guard};
+use crate::lease::record::{KeyRecord, Note, corrupt, is_same};
+use crate::lease::table::{ASIDE_TTL_S, Table};
+use crate::lease::tokens::Tokens;
 use crate::wait::places::Places;
 
-/// How long notes and tombstones live: longer than anything is under way.
-pub(crate) const ASIDE_TTL_S: u64 = 120;
 /// Attempts of unknown outcome that are remembered; above it the oldest are forgotten.
 const UNCLEAR_MAX: usize = 4096;
 /// How long they are.
@@ -78,14 +73,9 @@ pub(crate) struct Found {
 }
 
 impl Store {
-    /// Connects, and looks at the login's rights and at the tokens' base.
-    pub(crate) async fn connect(
-        config: EtcdConfig,
-        context: BackendContext,
-    ) -> Result<Arc<Self>, BackendError> {
-        let keys = Keys::new(&config.prefix);
-        let link = Link::connect(config, context.clone()).await?;
-        let store = Arc::new(Store {
+    pub(crate) fn new(link: Arc<Link>) -> Arc<Self> {
+        let keys = Keys::new(&link.config.prefix);
+        Arc::new(Store {
             tokens: Tokens::new(keys.meta()),
             keys,
             pool: Pool::default(),
@@ -97,22 +87,7 @@ impl Store {
             keeps_ends: std::sync::atomic::AtomicBool::new(false),
             closing: tokio::sync::watch::Sender::new(false),
             link,
-        });
-        let (tell, opened) = tokio::sync::oneshot::channel();
-        drop(context.io().spawn(guard(Arc::downgrade(&store), context.clone(), tell)));
-        let give_up = store.link.now() + store.link.config.connect_timeout;
-        // An error means that there is no watch yet: grants look first, then.
-        let _ = futures_util::future::select(opened, context.sleep_until(give_up)).await;
-        let give_up = store.link.now() + store.link.config.connect_timeout;
-        let looking = store.tokens.look(&store.link, "connect", give_up);
-        let (rights, looked) = futures_util::future::join(store.ask_rights(give_up), looking).await;
-        // A cluster with an alarm can still be examined. The base stays unknown, so the first grant reads and lifts it.
-        let looked = looked.or_else(|error| if is_alarm(&error) { Ok(()) } else { Err(error) });
-        // The first names the right that the second may have stumbled over.
-        rights.and(looked)?;
-        let sweeper = sweep(Arc::downgrade(&store), Arc::clone(&store.table), context.clone());
-        drop(context.io().spawn(sweeper));
-        Ok(store)
+        })
     }
 
     fn unclear(&self) -> MutexGuard<'_, HashMap<OwnerId, Unclear>> {
@@ -240,17 +215,6 @@ impl Found {
     pub(crate) fn contention(&self) -> Contention {
         Contention::new(self.view(), Some(self.ttl()))
     }
-}
-
-/// That a key holds this record, as it was last written at this revision. The revision alone would not do: it comes
-/// again after a wipe or a restored copy. Nor would the record: it comes again when its owner moves it to and fro.
-pub(crate) fn is_same(key: &str, modified: i64, value: &[u8]) -> Vec<Compare> {
-    let mut compares = vec![Compare::mod_revision(key, CompareOp::Equal, modified)];
-    // A defect for the tests.
-    if !leasehold_core::mutant!(EtcdComparesRevisionsAlone) {
-        compares.push(Compare::value(key, CompareOp::Equal, value));
-    }
-    compares
 }
 
 /// Reads a key.

@@ -68,7 +68,7 @@ impl Examine for EtcdBackend {
             async move { client.member_list().await }
         });
         // A gRPC proxy lists itself instead of the members.
-        if let Some(answer) = told(members.await)?.filter(|answer| !crate::conn::proxy::is_author(answer)) {
+        if let Some(answer) = told(members.await)?.filter(|answer| !crate::conn::members::is_author(answer)) {
             found
                 .extend(members_found(answer.members().iter().filter(|member| !member.is_learner()).count()));
         }

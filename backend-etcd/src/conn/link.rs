@@ -23,6 +23,9 @@
 //! * A caller does not look for its answer, since its runtime is blocked or it is busy elsewhere: what others wait for
 //!   runs on the I/O thread ([`Link::on_io`]).
 
+mod batch;
+pub(crate) mod combine;
+
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,8 +33,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{
-    Client, GetOptions, GetResponse, LeaseGrantResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
-    PutResponse, ResponseHeader, Txn, TxnResponse,
+    Client, GetOptions, GetResponse, LeaseGrantResponse, LeaseKeepAliveStream, LeaseKeeper,
+    LeaseRevokeResponse, LeaseTimeToLiveResponse, PutResponse, ResponseHeader, Txn, TxnResponse,
 };
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -40,13 +43,18 @@ use leasehold_core::{BackendContext, BackendError, BootTime, Effect};
 use tokio::sync::Semaphore;
 
 use crate::EtcdConfig;
-use crate::conn::combine::Combiner;
-use crate::conn::members::{Abort, Conn, HUNG_AFTER, Members};
+use crate::conn::link::combine::Combiner;
+use crate::conn::members::{Conn, HUNG_AFTER, Members};
+use crate::conn::runtimes::Abort;
 use crate::error::{
     Does, Failure, closed, cut_off, is_away, is_stale_login, native, other_cluster, stopped, timed_out,
 };
-use crate::lease::chunk::{KEYS_MAX, STREAMS_MAX};
 
+/// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
+pub(crate) const KEYS_MAX: usize = 128;
+/// Most keep-alive streams that stay open. Servers and load balancers may allow as few as 100 streams on a connection, and
+/// every request would queue behind idle ones.
+pub(crate) const STREAMS_MAX: usize = 32;
 /// How often one call is sent at most.
 const COPIES_MAX: usize = 8;
 
@@ -443,4 +451,13 @@ impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Link").field("config", &self.config).finish_non_exhaustive()
     }
+}
+
+/// Closes a keep-alive stream in order. Dropping it would reset it, and HTTP/2 peers end a connection with many resets.
+pub(crate) fn finish(link: &Link, keeper: LeaseKeeper, mut answers: LeaseKeepAliveStream) {
+    drop(keeper);
+    let (context, until) = (link.context.clone(), link.now() + HUNG_AFTER);
+    drop(link.context.io().spawn(async move {
+        select(pin!(answers.message()), context.sleep_until(until)).await;
+    }));
 }

@@ -22,7 +22,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use etcd_client::{
-    Certificate, Client, ConnectOptions, Identity, KvClient, ResponseHeader, StatusResponse, TlsOptions,
+    Certificate, Client, ConnectOptions, Identity, KvClient, MemberListResponse, ResponseHeader,
+    StatusResponse, TlsOptions,
 };
 use futures_util::StreamExt;
 use futures_util::future::{Either, join, select};
@@ -32,8 +33,8 @@ use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use tokio::sync::watch;
 
 use crate::config::PARAMS;
-use crate::conn::runtimes::{Runtimes, Using};
-use crate::error::{Does, has_no_leader, native, other_cluster, stopped, timed_out};
+use crate::conn::runtimes::{Abort, Runtimes, Using};
+use crate::error::{Does, has_no_leader, is_away, native, other_cluster, stopped, timed_out};
 use crate::{Endpoint, EtcdConfig, SCHEME};
 
 /// HTTP/2 pings: what is faster than 5 s makes stock servers close the connection (`too_many_pings`).
@@ -404,7 +405,7 @@ async fn dial(
 ) -> Result<(Client, StatusResponse, bool), etcd_client::Error> {
     let client = Client::connect([url], Some(options)).await?;
     let mut maintenance = client.maintenance_client();
-    let (status, is_proxy) = join(maintenance.status(), crate::conn::proxy::detect(&client)).await;
+    let (status, is_proxy) = join(maintenance.status(), detect_proxy(&client)).await;
     Ok((client, status?, is_proxy?))
 }
 
@@ -413,16 +414,6 @@ async fn connect_again(config: EtcdConfig, at: usize, cluster: Option<u64>) -> O
     let (url, options) = target(&config, at).ok()?;
     let (client, status, _) = dial(url, options).await.ok()?;
     (status.header().map(ResponseHeader::cluster_id) == cluster).then_some(client)
-}
-
-/// Ends a task that nobody waits for any more.
-#[derive(Debug)]
-pub(crate) struct Abort(pub(crate) tokio::task::AbortHandle);
-
-impl Drop for Abort {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 /// Why an endpoint is not used.
@@ -488,5 +479,20 @@ fn tls(config: &EtcdConfig) -> Result<TlsOptions, BackendError> {
 impl fmt::Debug for Members {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Members").field("config", &self.config).finish_non_exhaustive()
+    }
+}
+
+/// Whether a proxy made this member list: it answers that request itself, without the header of a cluster.
+pub(crate) fn is_author(members: &MemberListResponse) -> bool {
+    members.header().is_none_or(|header| header.cluster_id() == 0)
+}
+
+/// Whether the client talks to a proxy.
+async fn detect_proxy(client: &Client) -> Result<bool, etcd_client::Error> {
+    match client.cluster_client().member_list().await {
+        Ok(members) => Ok(is_author(&members)),
+        Err(error) if is_away(&error) => Err(error),
+        // Only a member checks permissions for this request.
+        Err(_) => Ok(false),
     }
 }

@@ -19,8 +19,6 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use etcd_client::{Client, KvClient};
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
 
-use crate::conn::members::Abort;
-
 /// Transactions that a runtime sends before it gets a connection: a program that makes a few calls needs none.
 const CALLS_MIN: u32 = 16;
 /// Runtimes that are known at a time.
@@ -127,5 +125,15 @@ impl Drop for Using<'_> {
                 (runtime.calls, runtime.own) = (0, None);
             }
         }
+    }
+}
+
+/// Ends a task that nobody waits for any more.
+#[derive(Debug)]
+pub(crate) struct Abort(pub(crate) tokio::task::AbortHandle);
+
+impl Drop for Abort {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }

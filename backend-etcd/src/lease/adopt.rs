@@ -10,10 +10,10 @@ use std::time::Duration;
 use etcd_client::{PutOptions, Txn, TxnOp};
 use leasehold_core::{BackendError, BootTime, Claim, Effect, LostCause, Token};
 
-use crate::core::{Found, Store, TRIES_MAX, is_same};
+use crate::core::{Found, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
 use crate::lease::chunk::Fresh;
-use crate::lease::record::KeyRecord;
+use crate::lease::record::{KeyRecord, is_same};
 use crate::lease::table::{Entry, Held, Moving};
 
 /// What became of somebody's own record.
@@ -158,7 +158,7 @@ impl Store {
         let found = self.read(op, &claim.name, give_up).await?;
         let is_mine = |found: &Found| {
             // A defect for the tests: any owner's record is good enough for a renewal.
-            let is_anybodys = leasehold_core::mutant!(EtcdRenewIgnoresOwner) && op == crate::lease::renew::OP;
+            let is_anybodys = leasehold_core::mutant!(EtcdRenewIgnoresOwner) && op == "renew";
             found.record.owner == Some(claim.owner) || is_anybodys
         };
         let mine = found.filter(is_mine);

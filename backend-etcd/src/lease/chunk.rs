@@ -23,7 +23,7 @@
 //!   thread, with their locks ([`Link::on_io`]).
 //! * Keep-alives alone get no answer: whoever wants to join goes on with a new lease, after a second ([`Pool::join`]).
 //! * The server limits the streams of a connection: at most [`STREAMS_MAX`] stay open between keep-alives.
-//! * A gRPC proxy answers keep-alives itself: see [`crate::conn::proxy`].
+//! * A gRPC proxy answers keep-alives itself: see [`crate::lease::proxy`].
 //! * The lease is gone: its answer has no ttl, or the first call of a stream fails ([`Failure::LeaseGone`]).
 //! * A key is moved to a chunk, and the answer is lost: its seat is kept ([`crate::lease::table::Moving`]).
 
@@ -40,16 +40,11 @@ use futures_util::future::{Either, select};
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::conn::link::{Headed, Link};
-use crate::conn::members::{Abort, HUNG_AFTER};
-use crate::conn::proxy;
+use crate::conn::link::{Headed, KEYS_MAX, Link, finish};
+use crate::conn::members::HUNG_AFTER;
+use crate::conn::runtimes::Abort;
 use crate::error::{Does, Failure, refused, timed_out};
-
-/// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
-pub(crate) const KEYS_MAX: usize = 128;
-/// Most keep-alive streams that stay open. Servers and load balancers may allow as few as 100 streams on a connection, and
-/// every request would queue behind idle ones.
-pub(crate) const STREAMS_MAX: usize = 32;
+use crate::lease::proxy;
 
 /// One etcd lease, and who is on it.
 #[derive(Debug)]
@@ -117,15 +112,6 @@ impl Stream {
         self.keeper.keep_alive().await?;
         self.answers.message().await
     }
-}
-
-/// Closes a keep-alive stream in order. Dropping it would reset it, and HTTP/2 peers end a connection with many resets.
-pub(crate) fn finish(link: &Link, keeper: LeaseKeeper, mut answers: LeaseKeepAliveStream) {
-    drop(keeper);
-    let (context, until) = (link.context.clone(), link.now() + HUNG_AFTER);
-    drop(link.context.io().spawn(async move {
-        select(pin!(answers.message()), context.sleep_until(until)).await;
-    }));
 }
 
 /// The first exchange of a stream.

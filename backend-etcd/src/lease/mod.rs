@@ -3,10 +3,13 @@
 pub(crate) mod acquire;
 pub(crate) mod adopt;
 pub(crate) mod chunk;
+pub(crate) mod guard;
 pub(crate) mod janitor;
 pub(crate) mod look;
+pub(crate) mod proxy;
 pub(crate) mod record;
 pub(crate) mod release;
 pub(crate) mod renew;
+pub(crate) mod sweep;
 pub(crate) mod table;
 pub(crate) mod tokens;

@@ -1,5 +1,6 @@
 //! What stands in the keys: text, one line a field.
 
+use etcd_client::{Compare, CompareOp};
 use leasehold_core::{
     BackendError, Effect, ErrorKind, HolderInfo, HolderView, LostCause, OwnerId, Token, TokenError,
 };
@@ -158,6 +159,17 @@ pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
         "the {what} holds something that leasehold did not write, or a newer version did; it was left as it is. Look at it, and delete the key when nobody needs it"
     );
     BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
+}
+
+/// That a key holds this record, as it was last written at this revision. The revision alone would not do: it comes
+/// again after a wipe or a restored copy. Nor would the record: it comes again when its owner moves it to and fro.
+pub(crate) fn is_same(key: &str, modified: i64, value: &[u8]) -> Vec<Compare> {
+    let mut compares = vec![Compare::mod_revision(key, CompareOp::Equal, modified)];
+    // A defect for the tests.
+    if !leasehold_core::mutant!(EtcdComparesRevisionsAlone) {
+        compares.push(Compare::value(key, CompareOp::Equal, value));
+    }
+    compares
 }
 
 #[cfg(test)]

@@ -15,9 +15,10 @@ use leasehold_core::{
     BackendError, BootTime, Claim, Effect, HolderInfo, LeaseName, OwnerId, ReleaseRequest, Released,
 };
 
-use crate::core::{Found, Store, TRIES_MAX, found, is_same};
+use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{busy, is_full};
 use crate::lease::chunk::{grant, revoke, seconds};
+use crate::lease::record::is_same;
 
 /// Longest `keep_for`: what is longer is for ever.
 pub(crate) const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);

@@ -21,30 +21,19 @@
 mod entries;
 
 use std::collections::HashMap;
-use std::pin::pin;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::{Either, select};
-use leasehold_backend_common::Pauses;
-use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, LeaseName, OwnerId};
+use leasehold_core::{BootTime, LeaseName, OwnerId};
 use tokio::sync::Notify;
 
 use self::entries::Entries;
-use crate::core::{ASIDE_TTL_S, Store, TRIES_MAX, is_same};
-use crate::error::busy;
 use crate::lease::chunk::{Chunk, Seat};
-use crate::lease::release::Ended;
-use crate::wait::line::leave;
 
-/// Ends under way at once.
-const ENDS_AT_ONCE: usize = 16;
+/// How long notes and tombstones live: longer than anything is under way.
+pub(crate) const ASIDE_TTL_S: u64 = 120;
 /// The sweeper looks at least so often: leases that nobody is on any more are forgotten then.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// The sweeper is woken for every waiter that leaves, but goes through all etcd leases and moves at most so often.
-const TIDY_EVERY: Duration = Duration::from_millis(250);
 /// How long the seat of a move is kept of which nothing more is heard: longer than anything is under way.
 const MOVES_FOR: Duration = Duration::from_secs(ASIDE_TTL_S);
 
@@ -87,7 +76,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     inner: Mutex<Inner>,
-    changed: Notify,
+    pub(super) changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -119,16 +108,16 @@ pub(crate) struct Held {
 
 /// A key to be ended.
 #[derive(Debug)]
-struct Due {
-    owner: OwnerId,
-    name: LeaseName,
-    key: String,
-    value: Arc<[u8]>,
-    created: i64,
-    modified: i64,
-    chunk: Arc<Chunk>,
-    expires: BootTime,
-    keep_for: Duration,
+pub(super) struct Due {
+    pub(super) owner: OwnerId,
+    pub(super) name: LeaseName,
+    pub(super) key: String,
+    pub(super) value: Arc<[u8]>,
+    pub(super) created: i64,
+    pub(super) modified: i64,
+    pub(super) chunk: Arc<Chunk>,
+    pub(super) expires: BootTime,
+    pub(super) keep_for: Duration,
 }
 
 impl Table {
@@ -238,14 +227,14 @@ impl Table {
     }
 
     /// As [`Table::remove`], unless it was written anew.
-    fn remove_if(&self, owner: &OwnerId, modified: i64) {
+    pub(super) fn remove_if(&self, owner: &OwnerId, modified: i64) {
         if self.lock().entries.get(owner).is_some_and(|entry| entry.modified == modified) {
             self.remove(owner);
         }
     }
 
     /// Marks what is over at `now` as ending, and returns it, with the moment of the next end.
-    fn due(&self, now: BootTime) -> (Vec<Due>, BootTime) {
+    pub(super) fn due(&self, now: BootTime) -> (Vec<Due>, BootTime) {
         let mut due = Vec::new();
         let mut inner = self.lock();
         while let Some((_, owner)) = inner.entries.earliest().filter(|(expires, _)| *expires <= now) {
@@ -270,7 +259,7 @@ impl Table {
     }
 
     /// Gives up the seats of moves that cannot arrive any more.
-    fn forget_old_moves(&self, now: BootTime) {
+    pub(super) fn forget_old_moves(&self, now: BootTime) {
         self.lock().moves.retain(|_, moves| {
             moves.unknown.retain(|(since, _)| now < *since + MOVES_FOR);
             moves.under_way > 0 || !moves.unknown.is_empty()
@@ -335,106 +324,5 @@ impl Drop for Moving {
         if moves.under_way == 0 && moves.unknown.is_empty() {
             inner.moves.remove(&self.owner);
         }
-    }
-}
-
-/// Ends what is over, until the backend is gone.
-pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: BackendContext) {
-    let mut may_tidy = BootTime::default();
-    loop {
-        let Some(strong) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
-        let now = strong.link.now();
-        let (due, mut next) = table.due(now);
-        let (left, then) = strong.places.due(now);
-        let tidy_again = if now < may_tidy {
-            Some(may_tidy)
-        } else {
-            may_tidy = now + TIDY_EVERY;
-            table.forget_old_moves(now);
-            strong.pool.tidy(now)
-        };
-        for other in [tidy_again, then].into_iter().flatten() {
-            next = next.min(other);
-        }
-        drop(strong);
-        if !due.is_empty() && !leasehold_core::mutant!(EtcdEndedNameStays) {
-            let store = Weak::clone(&store);
-            let ends = futures_util::stream::iter(due)
-                .for_each_concurrent(ENDS_AT_ONCE, move |due| end(Weak::clone(&store), due));
-            drop(context.io().spawn(ends));
-        }
-        if !left.is_empty() {
-            drop(context.io().spawn(leave(Weak::clone(&store), left)));
-        }
-        match select(pin!(table.changed.notified()), context.sleep_until(next)).await {
-            // The watchdog has stopped: the etcd leases are the end.
-            Either::Right(_) if context.now() < next => return,
-            _ => {}
-        }
-    }
-}
-
-/// Ends one grant whose time is over.
-async fn end(store: Weak<Store>, due: Due) {
-    let last = due.expires + due.chunk.granted / 2;
-    let (pauses, mut failures) = (Pauses::default(), 0);
-    loop {
-        let Some(store) = store.upgrade() else { return };
-        let link = &store.link;
-        let is_kept = store.keeps_ends.load(Ordering::Relaxed);
-        if !is_kept && store.end_once(&due).await.is_ok() {
-            // Gone, or not ours any more.
-            return store.table.remove_if(&due.owner, due.modified);
-        }
-        let now = link.now();
-        if now >= last || link.is_closed() {
-            due.chunk.retire();
-            return store.table.remove_if(&due.owner, due.modified);
-        }
-        let until = now + pauses.after(failures);
-        failures += 1;
-        link.context.sleep_until(until).await;
-        if link.now() < until {
-            // The watchdog has stopped: the etcd lease is the end.
-            return;
-        }
-    }
-}
-
-impl Store {
-    /// Deletes the key, or puts it anew without an owner.
-    async fn end_once(&self, due: &Due) -> Result<(), BackendError> {
-        const OP: &str = "end";
-        let give_up = self.link.give_up(due.chunk.granted);
-        let mut compares = is_same(&due.key, due.modified, &due.value);
-        for _ in 0..TRIES_MAX {
-            let ended = if due.keep_for.is_zero() {
-                self.delete(OP, &due.name, std::mem::take(&mut compares), give_up).await
-            } else {
-                match self.read(OP, &due.name, give_up).await {
-                    Ok(Some(found)) if found.record.owner == Some(due.owner) => {
-                        self.keep(OP, &due.name, found, due.keep_for, give_up).await
-                    }
-                    Ok(other) => Ok(Ended::Instead(other)),
-                    Err(error) => Err(error),
-                }
-            };
-            match ended {
-                // Where a move of our own had no answer, the key may be on another lease of ours. A key that was
-                // created anew is a later grant to the same owner.
-                Ok(Ended::Instead(Some(found)))
-                    if found.record.owner == Some(due.owner)
-                        && found.created == due.created
-                        && self.pool.has(found.lease) =>
-                {
-                    compares = found.is_same(&due.key);
-                }
-                Ok(_) => return Ok(()),
-                // Left as it is.
-                Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
-        Err(busy(OP))
     }
 }

@@ -6,7 +6,7 @@
 //!    behind the own wall clock, the base is lifted to it by compare-and-set. So tokens go on rising after the data
 //!    were lost, or restored from a copy that is older than that: revisions begin again, and the clock does not.
 //! 3. A watch on that key tells when it was changed, and ends when the connection does: then what was known is doubted
-//!    ([`guard`]). While there is no watch, every grant looks first.
+//!    ([`crate::lease::guard`]). While there is no watch, every grant looks first.
 //! 4. A revision below one that was seen tells of a copy too, which a proxy may hide that keeps its clients' connections:
 //!    the base is lifted above all that this client has seen, and a grant that tells of it is taken back.
 //! 5. A floor is imposed by lifting the base, for all names at once. The base and the epoch never sink.
@@ -21,23 +21,16 @@
 //! * No server tells its time: the first clock on a new prefix is believed, at the same price.
 //! * The key holds something else: *corrupt*, and nothing is granted.
 
-use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use etcd_client::{Compare, CompareOp, Txn, TxnOp, WatchOptions, WatchStream};
-use futures_util::future::{Either, select};
-use leasehold_backend_common::Pauses;
-use leasehold_core::{BackendContext, BackendError, BootTime, Token, events};
-use tokio::sync::oneshot;
+use etcd_client::{Compare, CompareOp, Txn, TxnOp};
+use leasehold_core::{BackendError, BootTime, Token};
 
-use crate::SCHEME;
 use crate::conn::date::servers_clock;
 use crate::conn::link::Link;
-use crate::core::{Store, is_same};
-use crate::error::{Does, busy, clock_ahead, exhausted, has_no_leader};
-use crate::lease::record::{Meta, corrupt_meta};
-use crate::wait::waiter::open_watch;
+use crate::error::{Does, busy, clock_ahead, exhausted};
+use crate::lease::record::{Meta, corrupt_meta, is_same};
 
 /// How far tokens may lie behind the wall clock before the base is lifted.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
@@ -151,7 +144,7 @@ impl Tokens {
         state.doubts += 1;
     }
 
-    fn watched(&self, client: Option<u64>) {
+    pub(super) fn watched(&self, client: Option<u64>) {
         let mut state = self.lock();
         // Revisions may have begun again.
         (state.watched, state.changed) = (client, 0);
@@ -160,7 +153,7 @@ impl Tokens {
     }
 
     /// The watch tells of a change: ours, perhaps.
-    fn changed(&self, revision: i64) {
+    pub(super) fn changed(&self, revision: i64) {
         let mut state = self.lock();
         state.changed = state.changed.max(revision);
     }
@@ -280,75 +273,6 @@ impl Tokens {
         }
         Err(busy(op))
     }
-}
-
-/// Watches the key as long as the backend lives; `opened` is told when it does so for the first time, or cannot.
-pub(crate) async fn guard(store: Weak<Store>, context: BackendContext, opened: oneshot::Sender<()>) {
-    let mut opened = Some(opened);
-    let (pauses, mut failures) = (Pauses::default(), 0);
-    // The connection that broke under the last watch.
-    let mut broken = None;
-    loop {
-        let Some(strong) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
-        let mut closing = strong.closing.subscribe();
-        let members = Arc::clone(&strong.link.members);
-        let watch = watch(&strong.link, strong.tokens.key()).await;
-        if let Some((mut stream, conn)) = watch {
-            strong.tokens.watched(Some(conn));
-            drop(strong);
-            // Nobody may wait for it any more.
-            let _ = opened.take().map(|opened| opened.send(()));
-            failures = 0;
-            // The client has made it anew by itself. Of another one whoever looked for it tells.
-            if broken.take() == Some(conn) {
-                events::reconnected(SCHEME, "the connection to a member");
-            }
-            loop {
-                let (closed, left) = (pin!(closing.changed()), pin!(members.left(conn)));
-                let message = match select(pin!(stream.message()), select(closed, left)).await {
-                    Either::Left((message, _)) => message,
-                    // Closed, or dropped.
-                    Either::Right((Either::Left(_), _)) => return,
-                    // A member that was left tells nothing any more.
-                    Either::Right((Either::Right(_), _)) => Ok(None),
-                };
-                let Some(strong) = store.upgrade() else { return };
-                match message {
-                    Ok(Some(response)) if !response.canceled() => {
-                        let changes = response.events().iter().filter_map(|event| event.kv());
-                        changes.for_each(|kv| strong.tokens.changed(kv.mod_revision()));
-                    }
-                    ended => {
-                        // A watch that the server ends, or that misses a leader, is no broken connection.
-                        let is_broken = match &ended {
-                            Ok(told) => told.is_none(),
-                            Err(error) => !has_no_leader(error),
-                        };
-                        broken = is_broken.then_some(conn);
-                        strong.tokens.watched(None);
-                        break;
-                    }
-                }
-            }
-            continue;
-        }
-        drop(strong);
-        opened = None;
-        let until = context.now() + pauses.after(failures);
-        failures += 1;
-        context.sleep_until(until).await;
-        if context.now() < until {
-            // The watchdog has stopped.
-            return;
-        }
-    }
-}
-
-/// Opens the watch, if the servers let us; returns it with the connection that it is on.
-async fn watch(link: &Arc<Link>, key: &str) -> Option<(WatchStream, u64)> {
-    let give_up = link.give_up(Duration::MAX);
-    let (stream, first, conn) = open_watch(link, "watch", key, WatchOptions::new(), give_up).await.ok()?;
-    first.filter(|first| first.created() && !first.canceled()).map(|_| (stream, conn))
 }
 
 /// The base that the wall clock asks for, if it lies far behind; or how many days the clock is ahead when that is more

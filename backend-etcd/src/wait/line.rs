@@ -27,7 +27,7 @@ use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, LeaseName, OwnerId, Token,
 };
 
-use crate::conn::combine::Applied;
+use crate::conn::link::combine::Applied;
 use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{Does, Failure, busy, refused};
 use crate::lease::chunk::{Fresh, seconds};

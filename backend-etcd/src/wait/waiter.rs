@@ -23,17 +23,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchStream};
 use futures_util::future::{Either, select};
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
 };
 use tokio::task::JoinHandle;
 
-use crate::conn::link::{Headed, Link};
-use crate::conn::members::{Abort, Members};
-use crate::core::{Store, TRIES_MAX};
-use crate::error::{Does, Failure, refused};
+use crate::conn::members::Members;
+use crate::conn::runtimes::Abort;
+use crate::conn::watch::open_watch;
+use crate::core::Store;
+use crate::error::refused;
 use crate::wait::line::Between;
 use crate::wait::places::{Before, Place, Position};
 
@@ -233,38 +234,4 @@ impl fmt::Debug for EtcdWaiter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdWaiter").field("name", &self.request.name).finish_non_exhaustive()
     }
-}
-
-/// A watch that was asked for, and what came first.
-struct Opened {
-    stream: WatchStream,
-    first: Option<WatchResponse>,
-    conn: u64,
-}
-
-impl Headed for Opened {
-    fn header(&self) -> Option<&ResponseHeader> {
-        self.first.as_ref()?.header()
-    }
-}
-
-/// Opens a watch; returns it with its first message and the connection that it is on.
-pub(crate) async fn open_watch(
-    link: &Arc<Link>,
-    op: &'static str,
-    key: &str,
-    options: WatchOptions,
-    give_up: BootTime,
-) -> Result<(WatchStream, Option<WatchResponse>, u64), Failure> {
-    let opening = link.ask(op, Does::Read, give_up, |conn| {
-        let (mut watches, conn) = (conn.client.watch_client(), conn.id);
-        let (key, options) = (key.to_owned(), options.clone());
-        async move {
-            let mut stream = watches.watch(key, Some(options)).await?;
-            let first = stream.message().await?;
-            Ok(Opened { stream, first, conn })
-        }
-    });
-    let Opened { stream, first, conn } = opening.await?.value;
-    Ok((stream, first, conn))
 }

@@ -11,33 +11,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Client, MemberListResponse};
 use futures_util::future::{Either, select};
 use leasehold_core::{BootTime, ErrorKind};
 
-use crate::conn::link::Link;
-use crate::error::{Does, Failure, is_away, refused};
-use crate::lease::chunk::finish;
+use crate::conn::link::{Link, finish};
+use crate::error::{Does, Failure, refused};
 
 /// The proxy's half second, and as much again for the servers.
 const TRIGGER_WITHIN: Duration = Duration::from_secs(1);
 /// The trigger's delay and the evidence's whole seconds leave too little of a shorter ttl.
 const TTL_MIN: Duration = Duration::from_secs(6);
-
-/// Whether a proxy made this member list: it answers that request itself, without the header of a cluster.
-pub(crate) fn is_author(members: &MemberListResponse) -> bool {
-    members.header().is_none_or(|header| header.cluster_id() == 0)
-}
-
-/// Whether the client talks to a proxy.
-pub(crate) async fn detect(client: &Client) -> Result<bool, etcd_client::Error> {
-    match client.cluster_client().member_list().await {
-        Ok(members) => Ok(is_author(&members)),
-        Err(error) if is_away(&error) => Err(error),
-        // Only a member checks permissions for this request.
-        Err(_) => Ok(false),
-    }
-}
 
 /// Whether a lease of this ttl can be kept alive through a proxy. If not, its keys move to a new lease with each renewal.
 pub(crate) fn can_keep_alive(link: &Link, granted: Duration) -> bool {

@@ -1,0 +1,43 @@
+//! Opens watches.
+
+use std::sync::Arc;
+
+use etcd_client::{ResponseHeader, WatchOptions, WatchResponse, WatchStream};
+use leasehold_core::BootTime;
+
+use crate::conn::link::{Headed, Link};
+use crate::error::{Does, Failure};
+
+/// A watch that was asked for, and what came first.
+struct Opened {
+    stream: WatchStream,
+    first: Option<WatchResponse>,
+    conn: u64,
+}
+
+impl Headed for Opened {
+    fn header(&self) -> Option<&ResponseHeader> {
+        self.first.as_ref()?.header()
+    }
+}
+
+/// Opens a watch; returns it with its first message and the connection that it is on.
+pub(crate) async fn open_watch(
+    link: &Arc<Link>,
+    op: &'static str,
+    key: &str,
+    options: WatchOptions,
+    give_up: BootTime,
+) -> Result<(WatchStream, Option<WatchResponse>, u64), Failure> {
+    let opening = link.ask(op, Does::Read, give_up, |conn| {
+        let (mut watches, conn) = (conn.client.watch_client(), conn.id);
+        let (key, options) = (key.to_owned(), options.clone());
+        async move {
+            let mut stream = watches.watch(key, Some(options)).await?;
+            let first = stream.message().await?;
+            Ok(Opened { stream, first, conn })
+        }
+    });
+    let Opened { stream, first, conn } = opening.await?.value;
+    Ok((stream, first, conn))
+}
