@@ -66,7 +66,7 @@ fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> R
             answer = asking => answer,
             () = context.sleep_until(give_up) => Err(Failure::new(
                 Exit::Unavailable,
-                format_args!("{} did not answer within {}", store.url, show(op_timeout)),
+                format_args!("{} did not respond within {}", store.url, show(op_timeout)),
             )),
         };
         crate::connect::finish(&client, &watchdog, Duration::from_millis(500)).await;
@@ -120,7 +120,7 @@ impl Question {
             | Command::Timeline(_)
             | Command::Step(_)
             | Command::Explain { .. } => {
-                return Err(Failure::new(Exit::Internal, "this command asks no store"));
+                return Err(Failure::new(Exit::Internal, "this command does not use a store"));
             }
         })
     }
@@ -225,7 +225,7 @@ async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> 
     for what in &trouble {
         write_line(&format!("leasehold: {what}"));
     }
-    Err(Failure::new(Exit::Internal, "the list is not complete: only what can be read is in it"))
+    Err(Failure::new(Exit::Internal, "the list is incomplete: unreadable records are omitted"))
 }
 
 async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
@@ -269,12 +269,12 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
                 keep_for => format!("it stays taken for {}", show(keep_for)),
             };
             if inspection.holders.is_empty() {
-                return print(format!("Nobody held {name:?}, and its reservation was cleared; {kept}.\n"));
+                return print(format!("{name:?} had no holder, and its reservation was cleared; {kept}.\n"));
             }
             print(format!(
-                "Ended the grant of {name:?} with token {token}; {kept}.\n\
-                 The old holder is not told before its next renewal, and may work on until then: only a resource \
-                 that compares tokens refuses it.\n"
+                "Ended the grant of {name:?} with token {token}; {kept}.\nThe old holder finds out at its \
+                 next renewal, and may keep working until then: only a resource that checks tokens rejects \
+                 its writes.\n"
             ))
         }
         Released::AlreadyReleased => print(format!("Nobody holds {name:?}: nothing to do.\n")),
@@ -282,7 +282,7 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
             let now = match by {
                 Some(holder) => describe(&holder),
                 None if inspection.holders.is_empty() => held(&inspection),
-                None => "somebody else holds it".to_owned(),
+                None => "it has another holder".to_owned(),
             };
             Err(Failure::new(
                 Exit::Lost,
@@ -328,11 +328,9 @@ async fn fence(
     context: &BackendContext,
     give_up: BootTime,
 ) -> Result<Ending, Failure> {
-    let fenced = client
-        .backend()
-        .facets()
-        .fenced
-        .ok_or_else(|| Failure::config(format_args!("{} stores keep no fence", client.profile().name)))?;
+    let fenced = client.backend().facets().fenced.ok_or_else(|| {
+        Failure::config(format_args!("{} stores do not support fences", client.profile().name))
+    })?;
     // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
     let answer = loop {
         match fenced.advance(name, token).await {

@@ -514,7 +514,7 @@ fn signal(text: &str) -> Result<Signal, String> {
         .map(|(_, signal)| *signal)
         .ok_or_else(|| {
             let names: Vec<&str> = endings.map(|(name, _)| *name).collect();
-            format!("no signal that ends a command; there are {}", names.join(", "))
+            format!("not a signal that ends a command; use one of {}", names.join(", "))
         })
 }
 

@@ -104,11 +104,12 @@ struct Link {
 /// Where the server listens, if a proxy can stand in front of it, or why none can. Our own connections pass through it,
 /// and nobody else's.
 fn link(url: &StoreUrl) -> Result<Link, &'static str> {
-    let (host, port) = url.server().ok_or("the URL does not name one server that is reached over TCP")?;
-    let mut found = (host.as_str(), port).to_socket_addrs().map_err(|_| "the server's name leads nowhere")?;
+    let (host, port) = url.server().ok_or("the URL does not name a single TCP server")?;
+    let mut found =
+        (host.as_str(), port).to_socket_addrs().map_err(|_| "the server's host name does not resolve")?;
     // A name may have addresses at which nobody listens.
     let server = found.find(|addr| TcpStream::connect_timeout(addr, LINK_LIMIT).is_ok());
-    let server = server.ok_or("the server takes no connection from here")?;
+    let server = server.ok_or("the server does not accept connections from this host")?;
     // A certificate may be for the server's name alone.
     let behind = || {
         let proxy = Proxy::start(server, Framing::Reads).ok()?;
@@ -123,7 +124,9 @@ fn link(url: &StoreUrl) -> Result<Link, &'static str> {
         runtime.shutdown_background();
         connected.map(|backend| Link { server, profile: backend.profile().name })
     };
-    behind().ok_or("the server is reached at its own address only (its certificate may name no other)")
+    behind().ok_or(
+        "the server cannot be reached through a proxy (its certificate may cover only its own address)",
+    )
 }
 
 async fn connect(url: StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
@@ -170,7 +173,7 @@ impl Interruption {
             )
             .and_then(|_| signal_hook::flag::register_usize(signal, Arc::clone(&interruption.which), number))
             .and_then(|_| signal_hook::flag::register(signal, Arc::clone(&interruption.stop)))
-            .map_err(|e| Failure::new(Exit::Internal, format_args!("signals cannot be watched: {e}")))?;
+            .map_err(|e| Failure::new(Exit::Internal, format_args!("cannot install signal handlers: {e}")))?;
         }
         Ok(interruption)
     }

@@ -14,7 +14,8 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|e| Failure::new(Exit::Internal, format_args!("no runtime could be started ({e}): nothing was started. Descriptors or threads may be exhausted (ulimit -n, ulimit -u)")))
+        .map_err(|e| Failure::new(Exit::Internal, format_args!("cannot start the async runtime ({e}): nothing was started. File descriptors or threads may be \
+             exhausted (ulimit -n, ulimit -u)")))
 }
 
 /// The future's output, unless the time is over first.
@@ -138,7 +139,7 @@ fn silent(store: &Store, op_timeout: Duration) -> Failure {
     let after = crate::duration::show(op_timeout);
     Failure::new(
         Exit::Unavailable,
-        format_args!("{} did not answer within {after}: nothing was asked of it", store.url),
+        format_args!("{} did not respond within {after}: no lease request was sent", store.url),
     )
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         match trimmed.parse::<f64>().map(Duration::try_from_secs_f64) {
             Ok(Ok(duration)) => duration,
             Ok(Err(_)) => return wrong("it is too long"),
-            Err(_) => return wrong("that is no number"),
+            Err(_) => return wrong("that is not a number"),
         }
     } else {
         // "1.5s": humantime knows whole numbers only.
@@ -36,7 +36,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
                     Ok(duration) => duration,
                     Err(_) => return wrong("it is too long"),
                 },
-                Err(_) => return wrong("that is no number"),
+                Err(_) => return wrong("that is not a number"),
             },
             _ => match humantime::parse_duration(trimmed) {
                 Ok(duration) => duration,

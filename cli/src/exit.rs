@@ -215,7 +215,7 @@ pub(crate) fn of_kind(kind: leasehold::ErrorKind) -> Exit {
 
 /// The table for `--help`.
 pub(crate) fn help_section() -> String {
-    let mut text = String::from("Exit codes (leasehold explain CODE tells more):\n");
+    let mut text = String::from("Exit codes (see leasehold explain CODE for details):\n");
     for row in &TABLE {
         text.push_str(&format!("  {:>3}  {}\n", row.code, first_sentence(row.meaning)));
     }

@@ -17,7 +17,7 @@ pub(crate) fn text(url: &StoreUrl, role: Option<&str>) -> Result<String, Failure
     }
     let _ = role;
     Err(Failure::config(format_args!(
-        "{}: only PostgreSQL stores have statements to print; `leasehold init` makes what the others need",
+        "{}: only PostgreSQL stores have statements to print; for other stores, run `leasehold init`",
         url.scheme()
     )))
 }

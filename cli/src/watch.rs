@@ -60,7 +60,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &WatchArgs
         match look(client, &args.prefix).await {
             Ok(now) => {
                 if std::mem::take(&mut is_away) {
-                    write_line("leasehold: the store answers again");
+                    write_line("leasehold: the store responds again");
                 }
                 if !tell(&changes(before.as_ref(), &now), args.output)? {
                     return Ok(Exit::Ok.into());
@@ -71,7 +71,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &WatchArgs
             Err(e) => {
                 if !std::mem::replace(&mut is_away, true) {
                     write_line(&format!(
-                        "leasehold: changes are not seen until the store answers again: {e}"
+                        "leasehold: changes are not seen until the store responds again: {e}"
                     ));
                 }
             }

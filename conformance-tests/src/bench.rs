@@ -213,7 +213,7 @@ impl Bench {
         let Some(history) = self.0.recorder.history().map_err(|e| Failed::new(e.to_string()))? else {
             // With holes it proves nothing, and a store that floods it would never be judged.
             let full = format!(
-                "the case made more than {} events: its history is not whole, and is not judged",
+                "the case produced more than {} events: its history is incomplete, and was not checked",
                 Recorder::EVENTS_MAX
             );
             return Err(result.err().unwrap_or_else(|| Failed::new(full)).of_kind(FailureKind::Safety));

@@ -64,12 +64,13 @@ impl Need {
             Need::TtlChange => {
                 declared(profile.ttl_change != TtlChange::Refused, "the ttl of a held grant is fixed")
             }
-            Need::ContextClock => {
-                declared(harness.on_context_clock(), "the store has a clock of its own, which is not stepped")
-            }
+            Need::ContextClock => declared(
+                harness.on_context_clock(),
+                "the store has its own clock, which the suite cannot advance",
+            ),
             Need::OwnStore => declared(
                 !harness.is_shared(),
-                "others use the store, and this would change what holds for all its names",
+                "the store is shared, and this case would affect all of its names",
             ),
             Need::Link => harness.over_tcp().map(drop).map_err(|why| format!("no proxy in between: {why}")),
             Need::Fault(fault) => match harness.fault() {

@@ -145,8 +145,8 @@ fn durability(profile: &Profile) -> Property {
 
 fn waiting(profile: &Profile) -> Property {
     let how = match profile.wait {
-        WaitMode::Notify => "waiters are told",
-        WaitMode::Poll => "waiters look again",
+        WaitMode::Notify => "waiters are notified",
+        WaitMode::Poll => "waiters poll",
         _ => UNKNOWN,
     };
     Property { text: format!("waiting: {how}"), cases: &["wait/release_wakes_a_waiter"] }

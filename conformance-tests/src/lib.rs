@@ -87,7 +87,7 @@ macro_rules! mutants_main {
         #[cfg(not(leasehold_mutants))]
         fn main() {
             println!(
-                "no defects are compiled in; run:\n  RUSTFLAGS=\"--cfg leasehold_mutants\" \
+                "no mutants are compiled in; run:\n  RUSTFLAGS=\"--cfg leasehold_mutants\" \
                  CARGO_TARGET_DIR=target/mutants cargo test -p {} --test mutants",
                 $package
             );

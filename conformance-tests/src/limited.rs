@@ -37,7 +37,7 @@ pub(crate) fn limited<T: Send + 'static>(
     std::thread::Builder::new()
         .name(name.to_owned())
         .spawn(guarded)
-        .map_err(|error| Stop::failed(format!("no thread for {name}: {error}")))?;
+        .map_err(|error| Stop::failed(format!("cannot start a thread for {name}: {error}")))?;
     match outcome.recv_timeout(limit) {
         Ok(Ok(result)) => Ok(result),
         Ok(Err(panic)) => {

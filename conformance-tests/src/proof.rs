@@ -57,7 +57,7 @@ impl Proof {
         for name in cases {
             match CASES.iter().find(|case| case.name == *name) {
                 Some(case) => self.prove(defect, case),
-                None => self.errors.push(format!("{name} is no case")),
+                None => self.errors.push(format!("{name} is not a case")),
             }
         }
     }
@@ -135,7 +135,7 @@ impl Proof {
         let known = Mutant::ALL.iter().filter(|defect| defect.name().starts_with(store)).count();
         if known != self.defects {
             let planted = self.defects;
-            self.errors.push(format!("{store} has {known} defects, and {planted} were planted"));
+            self.errors.push(format!("{store} has {known} mutants, and {planted} were tested"));
         }
         for error in &self.errors {
             println!("ERROR: {error}");

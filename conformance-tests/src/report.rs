@@ -34,7 +34,7 @@ pub(crate) fn text(presence: &Presence, flaky: &[(&str, String)], chosen: impl F
     let unproven: Vec<_> = CASES.iter().filter(|case| case.proven_by.is_empty()).collect();
     let _ = writeln!(
         out,
-        "{} cases are proven by a planted defect and count; {} are not and do not{}",
+        "{} cases are proven by a mutant and count; {} are not and do not{}",
         CASES.len() - unproven.len(),
         unproven.len(),
         if unproven.is_empty() { "" } else { ":" }

@@ -106,7 +106,7 @@ pub fn setup_main(program: &str, factory: impl Fn() -> Box<dyn Harness> + Send +
         return table(arguments, Arc::new(factory));
     }
     // The harness is not even made: that may start a cluster.
-    let why = || Ok(Completion::ignored_with("a set-up of its own: run with --ignored"));
+    let why = || Ok(Completion::ignored_with("a separate deployment: run with --ignored"));
     libtest_mimic::run(&arguments, vec![Trial::ignorable_test(program, why)]).exit_code()
 }
 
@@ -119,7 +119,7 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
     let said = match introduced(&factory, arguments.list, CONNECT_LIMIT) {
         Ok(said) => said,
         Err(why) => {
-            say(std::io::stderr(), &format!("the harness cannot be made: it {why}\n"));
+            say(std::io::stderr(), &format!("the harness cannot be created: it {why}\n"));
             return ExitCode::FAILURE;
         }
     };
@@ -207,8 +207,8 @@ impl Run {
         match self.presence.skips(case) {
             Some(reason) if self.listed.contains(case.name) => Ok(Completion::ignored_with(reason)),
             Some(reason) => Err(format!(
-                "skipped ({reason}) and not in the harness's list of ignored cases: add the line {:?} to it \
-                 (the end of the report has all of them), or mend the store",
+                "skipped ({reason}) and not in the harness's list of ignored cases: add the line {:?} to \
+                 it (the end of the report has all of them), or fix the store",
                 case.name
             )),
             None => self.run(case).map(|()| Completion::Completed),
@@ -273,7 +273,7 @@ fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str) -> Ex
     let trials = CASES.iter().map(|case| {
         let reason = reason.to_owned();
         Trial::ignorable_test(format!("{name}/{}", case.name), move || match required {
-            true => Err(format!("the store is required, and not there: {reason}").into()),
+            true => Err(format!("the store is required, but unavailable: {reason}").into()),
             false => Ok(Completion::ignored_with(reason)),
         })
     });

@@ -16,7 +16,7 @@ pub(crate) fn seed() -> Result<u64, Failed> {
         // Short enough to type.
         Err(_) => Ok(*DRAWN.get_or_init(|| fastrand::u32(..).into())),
         Ok(text) => {
-            let wrong = |_| Failed::new(format!("LEASEHOLD_TEST_SEED is {text:?}, which is no number"));
+            let wrong = |_| Failed::new(format!("LEASEHOLD_TEST_SEED is {text:?}, which is not a number"));
             text.trim().parse().map_err(wrong)
         }
     }

@@ -326,9 +326,7 @@ async fn clean(
             let now_ns = SystemClock.now().as_nanos();
             let kept = made.values().filter_map(|of| of.kept_until_ns?.checked_sub(now_ns));
             if let Some(longest) = kept.max().map(Duration::from_nanos) {
-                cleaned
-                    .left
-                    .push(format!("names that were kept taken run out by themselves, in {longest:?}"));
+                cleaned.left.push(format!("kept names expire by themselves in {longest:?}"));
             }
         }
     }
@@ -347,9 +345,9 @@ async fn release(backend: &dyn LeaseBackend, claims: Vec<Claim>, cleaned: &mut C
             Ok(Err(error)) => cleaned.left.push(format!("{:?}: {error}", request.claim.name)),
             Err(_) => {
                 let left = all - done;
-                cleaned
-                    .left
-                    .push(format!("the store answers no release: {left} grants run out by themselves"));
+                cleaned.left.push(format!(
+                    "the store does not respond to releases: {left} grants are left to expire"
+                ));
                 return;
             }
         }

@@ -116,7 +116,7 @@ impl FenceLayer {
 }
 
 fn unsupported(marks: &dyn LeaseBackend) -> BackendError {
-    let message = "this store keeps no fenced values; no request is accepted";
+    let message = "this store does not support fenced values; no request is accepted";
     // why: nothing was asked of it.
     BackendError::new(ErrorKind::Unsupported, Effect::None, marks.profile().name, "advance", message)
 }
@@ -265,7 +265,9 @@ impl Refusal {
         let (status, text) = match &self {
             Refusal::NoToken => (
                 StatusCode::PRECONDITION_REQUIRED,
-                "this resource is written under a lease: present its token in the header Lease-Fencing-Token; nothing was written".to_owned(),
+                "this resource requires a lease: send its token in the Lease-Fencing-Token header; nothing \
+                 was written"
+                    .to_owned(),
             ),
             Refusal::Unclear(why) => (StatusCode::BAD_REQUEST, format!("{why}; nothing was written")),
             Refusal::Stale(stale) => {

@@ -52,21 +52,21 @@ impl Demand {
     pub fn unmet_by(self, backend: &dyn LeaseBackend) -> Option<&'static str> {
         let profile = backend.profile();
         let (is_met, instead) = match self {
-            Demand::Fenced => (backend.facets().fenced.is_some(), "keeps no fenced values"),
-            Demand::Fifo => {
-                (profile.order == Order::Fifo, "grants a free name to any of the processes that wait")
-            }
-            Demand::Notified => (profile.wait == WaitMode::Notify, "lets waiters look again and again"),
+            Demand::Fenced => (backend.facets().fenced.is_some(), "does not support fenced values"),
+            Demand::Fifo => (profile.order == Order::Fifo, "does not serve waiters in order"),
+            Demand::Notified => (profile.wait == WaitMode::Notify, "makes waiters poll"),
             Demand::SurvivesRestart => {
-                (profile.durability >= Durability::Disk, "may forget its leases when it is restarted")
+                (profile.durability >= Durability::Disk, "may lose its leases in a restart")
             }
             Demand::SurvivesFailover if profile.name == "redis" => (
                 profile.durability >= Durability::Replicated,
-                "may forget its last grants when a replica takes over, unless wait_replicas counts every replica, the servers have appendonly yes and appendfsync always, and the user has +config|get to see that",
+                "may lose its last grants when a replica takes over, unless wait_replicas counts every \
+                 replica, the servers have appendonly yes and appendfsync always, and the user has \
+                 +config|get to verify that",
             ),
             Demand::SurvivesFailover => (
                 profile.durability >= Durability::Replicated,
-                "is on one machine, or may forget its last grants when another machine takes over",
+                "runs on one machine, or may lose its last grants in a failover",
             ),
         };
         (!is_met).then_some(instead)

@@ -22,7 +22,7 @@ pub enum ConnectError {
         known: Vec<String>,
     },
     /// The scheme is known, and its feature is off in this build.
-    #[error("{scheme:?} stores are left out of this build: build it with the Cargo feature {feature:?}")]
+    #[error("{scheme:?} stores are not included in this build: enable the Cargo feature {feature:?}")]
     FeatureMissing {
         /// The scheme.
         scheme: String,
@@ -85,14 +85,15 @@ impl ConnectError {
 pub enum RegistryError {
     /// The text is no scheme.
     #[error(
-        "{scheme:?} is no URL scheme: a lower-case letter, then lower-case letters, digits, '+', '-' and '.'"
+        "{scheme:?} is not a valid URL scheme: use a lower-case letter, then lower-case letters, digits, \
+         '+', '-' and '.'"
     )]
     IllegalScheme {
         /// The text.
         scheme: String,
     },
     /// Two factories for one scheme.
-    #[error("the scheme {scheme:?} is registered twice: which store it means would depend on the order")]
+    #[error("the scheme {scheme:?} is registered twice: register each scheme once")]
     Twice {
         /// The scheme.
         scheme: String,

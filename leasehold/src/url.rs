@@ -432,7 +432,7 @@ impl StoreUrl {
             ));
         }
         if text.contains('\0') {
-            return Err(UrlError::Shape("a file name cannot hold a NUL (%00)"));
+            return Err(UrlError::Shape("a file name cannot contain a NUL (%00)"));
         }
         // It would be another store in each working directory.
         if text.starts_with("~/") {
@@ -451,7 +451,7 @@ impl StoreUrl {
             return Err(UrlError::Shape("the store URL names no socket: write redis+unix:///run/redis.sock"));
         }
         if text.contains('\0') {
-            return Err(UrlError::Shape("a file name cannot hold a NUL (%00)"));
+            return Err(UrlError::Shape("a file name cannot contain a NUL (%00)"));
         }
         Ok(PathBuf::from(text))
     }
@@ -533,7 +533,7 @@ fn single_host(text: &str) -> Result<(String, Option<u16>), UrlError> {
             }
             _ => Err(UrlError::Host { reason: "it is empty".to_owned() }),
         },
-        Ok(_) => Err(UrlError::Host { reason: "it holds a character that hosts do not".to_owned() }),
+        Ok(_) => Err(UrlError::Host { reason: "it contains an invalid character".to_owned() }),
         Err(e) => Err(UrlError::Host { reason: e.to_string() }),
     }
 }

@@ -390,7 +390,8 @@ pub enum Fenced {
 /// A token that came too late: somebody with a larger one was here.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "stale fencing token {presented}: the resource has seen {highest}; the lease belongs to someone newer, and nothing was written"
+    "stale fencing token {presented}: the resource has seen {highest}; the lease has a newer holder, and \
+     nothing was written"
 )]
 pub struct Stale {
     /// The token that was presented.

@@ -89,7 +89,7 @@ impl Blocking {
                 Err(self.error(ErrorKind::Other, Effect::Unknown, op, "the call was dropped"))
             }
             Either::Right(_) => {
-                let message = format!("no answer within {:?}", self.limit);
+                let message = format!("no response within {:?}", self.limit);
                 Err(self.error(ErrorKind::Timeout, Effect::Unknown, op, message))
             }
         }
@@ -116,7 +116,7 @@ impl Blocking {
             return Err(self.error(ErrorKind::Closed, Effect::None, op, "the store was closed"));
         }
         if line.jobs.len() >= Self::CALLS_MAX {
-            let message = format!("{} calls wait already, and none of them ends", Self::CALLS_MAX);
+            let message = format!("{} calls are already queued, and none is completing", Self::CALLS_MAX);
             return Err(self.error(ErrorKind::Unavailable, Effect::None, op, message));
         }
         line.jobs.push_back(job);

@@ -36,7 +36,7 @@ pub enum HolderInfoError {
         bytes: usize,
     },
     /// A label, key or value holds a control character, which could forge lines of a log.
-    #[error("holder label and metadata must not hold control characters ({0:?} does): remove them")]
+    #[error("holder label and metadata must not contain control characters ({0:?} does): remove them")]
     ControlCharacter(String),
     /// A metadata key is empty.
     #[error("a metadata key must not be empty")]

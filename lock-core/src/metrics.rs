@@ -103,45 +103,46 @@ macro_rules! metrics {
 
 metrics! {
     ACQUIRE_TOTAL Counter "leasehold_acquire_total" [BACKEND, ("outcome", ACQUIRED)] &[],
-        "Acquires that came to their end.";
+        "Completed acquisitions.";
     ACQUIRE_WAIT Histogram "leasehold_acquire_wait_seconds" [BACKEND, ("outcome", ACQUIRED)] CALLS,
-        "How long an acquire took, its wait included.";
+        "Duration of an acquisition, including the wait.";
     HELD Gauge "leasehold_held" [BACKEND] &[],
-        "Leases that are held.";
+        "Leases currently held.";
     HOLD Histogram "leasehold_hold_seconds" [BACKEND] HOLDS,
         "How long a lease was held, however it ended.";
     RENEW_TOTAL Counter "leasehold_renew_total" [BACKEND, ("outcome", RENEWED)] &[],
-        "Renewals of single leases; a failed one is tried again.";
+        "Renewal attempts, per lease; a failed one is retried.";
     MARGIN Histogram "leasehold_margin_seconds" [BACKEND] CALLS,
-        "What a lease had left when its renewal was acknowledged: small values come before losses.";
+        "Time left on a lease when its renewal was acknowledged; low values precede losses.";
     REMAINING Gauge "leasehold_remaining_seconds_min" [BACKEND] &[],
-        "The least that any held lease has left; NaN when none is held.";
+        "Shortest time left on any held lease; NaN when none is held.";
     FAILURES Gauge "leasehold_renew_consecutive_failures" [BACKEND] &[],
-        "The most renewals in a row that failed for one held lease.";
+        "Highest number of consecutive renewal failures of any held lease.";
     LOST_TOTAL Counter "leasehold_lost_total" [BACKEND, ("cause", CAUSES)] &[],
-        "Leases that were lost, by the cause.";
+        "Lost leases, by cause.";
     OVERRUNS_TOTAL Counter "leasehold_deadline_overruns_total" [BACKEND, ("limit", LIMITS)] &[],
-        "Leases that reached a limit of the holder's own.";
+        "Leases that reached a limit set by their holder.";
     RELEASE_TOTAL Counter "leasehold_release_total" [BACKEND, ("outcome", RELEASED)] &[],
-        "Releases that somebody waited for.";
+        "Releases whose outcome the caller awaited.";
     REJECTED_TOTAL Counter "leasehold_fencing_rejected_total" [("site", SITES)] &[],
-        "Writes that a resource refused because of a stale token.";
+        "Writes that a resource rejected because of a stale token.";
     REQUESTS_TOTAL Counter "leasehold_requests_total" [BACKEND, ("op", OPS), ("outcome", ANSWERED)] &[],
-        "Calls that were made to a store.";
+        "Requests sent to a store.";
     REQUEST Histogram "leasehold_request_duration_seconds" [BACKEND, ("op", OPS)] CALLS,
-        "How long a call took that the store answered.";
+        "Latency of the requests that the store responded to.";
     WAITERS Gauge "leasehold_waiters" [BACKEND] &[],
-        "Acquires of this process that wait for a name.";
+        "Acquisitions in this process that are waiting for a name.";
     WATCH_LAG Gauge "leasehold_watch_lag_seconds" [BACKEND] &[],
-        "How late the last waiter that was granted can have woken: 0 if the store notified it, else the time since its last look; NaN before the first.";
+        "Upper bound on the wake-up delay of the last waiter granted: 0 if the store notified it, else the \
+         time since its last poll; NaN before the first.";
     CLOCK_OFFSET Gauge "leasehold_clock_offset_seconds" [BACKEND] &[],
-        "How far the store's clock was ahead when its last reading arrived; NaN except on Redis and PostgreSQL.";
+        "How far the store's clock was ahead at the last reading; NaN except on Redis and PostgreSQL.";
     LEADER Gauge "leasehold_leader_status" [("election", &[])] &[],
-        "1 while this process holds a name that was declared an election, else 0.";
+        "1 while this process is the leader of an election, else 0.";
     TRANSITIONS_TOTAL Counter "leasehold_leader_transitions_total" [("election", &[])] &[],
         "How often this process became the leader.";
     BUILD Gauge "leasehold_build_info" [("version", &[])] &[],
-        "Always 1: the label tells the version of the library.";
+        "Always 1; the label carries the library version.";
 }
 
 /// What the watchdog knows of the leases on stores of one kind.

@@ -40,7 +40,8 @@ pub enum NameError {
     },
     /// The text holds a control character (U+0000–U+001F, U+007F–U+009F).
     #[error(
-        "a lease name must not hold control characters, and byte {at} is U+{code:04X}: remove or replace it"
+        "a lease name must not contain control characters, and byte {at} is U+{code:04X}: remove or \
+         replace it"
     )]
     ControlCharacter {
         /// Byte offset of the first such character.
@@ -49,7 +50,7 @@ pub enum NameError {
         code: u32,
     },
     /// A stored name does not decode: the store was written by something else.
-    #[error("this is no encoded lease name: it was not written by leasehold")]
+    #[error("this is not an encoded lease name: it was not written by leasehold")]
     BadEncoding,
 }
 

@@ -46,7 +46,8 @@ pub enum AcquireError {
     },
     /// The grant came so late that its time was over. It is being taken back.
     #[error(
-        "{name:?} was granted, but the store took {took:?} of its ttl of {ttl:?} to say so: it is given back. Use a longer ttl or a faster store"
+        "{name:?} was granted, but the store took {took:?} of its ttl of {ttl:?} to respond, so it is \
+         released. Use a longer ttl or a faster store"
     )]
     GrantedTooLate {
         /// The name.

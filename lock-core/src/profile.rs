@@ -245,7 +245,10 @@ impl Profile {
                 Effect::None,
                 self.name,
                 "acquire",
-                format!("this store does not offer {what}; nothing was granted. Ask for a plain exclusive lease, or choose a store that declares it"),
+                format!(
+                    "this store does not offer {what}; nothing was granted. Request a plain exclusive \
+                     lease, or choose a store that supports it"
+                ),
             )
             .with_name(&request.name)),
         }

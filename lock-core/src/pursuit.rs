@@ -107,7 +107,8 @@ impl<'a> Pursuit<'a> {
             return Ok(());
         }
         let message = format!(
-            "the store has not answered {CLEANUPS_MAX} releases of dropped leases and abandoned attempts yet; nothing was granted. Ask again when it answers"
+            "{CLEANUPS_MAX} releases of dropped leases and abandoned attempts are still pending; nothing \
+             was granted. Retry when the store responds"
         );
         let backend = self.client.profile().name;
         // why: refused before anything was sent.

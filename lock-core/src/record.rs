@@ -49,7 +49,8 @@ pub enum Write {
 /// Why a text is no record.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is no lease record (its {part} is wrong): it was not written by leasehold, or by a newer version. Look at it, and remove it when nobody needs it"
+    "this is not a lease record (its {part} is invalid): it was not written by leasehold, or was written \
+     by a newer version. Inspect it, and remove it if it is unused"
 )]
 pub struct NoRecord {
     part: &'static str,

@@ -309,7 +309,7 @@ pub enum LostCause {
     #[error("no renewal was acknowledged in time")]
     Expired,
     /// The store has it no more, and nobody else has the name: it ran out there, or somebody deleted it.
-    #[error("the store no longer has it: it ran out there, or somebody deleted or revoked it there")]
+    #[error("the store no longer has it: it expired, or was deleted or revoked")]
     ExpiredInStore,
     /// Somebody else holds the name now.
     #[error("the name belongs to another holder now (token {})", .by.token)]

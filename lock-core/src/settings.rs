@@ -48,7 +48,8 @@ pub struct Settings {
 #[non_exhaustive]
 pub enum SettingsError {
     /// Renewals so far apart that one failure loses the lease.
-    #[error("renewals every {every:?} leave no second try within a ttl of {ttl:?}: renew at least every {:?}", *.ttl / 2)]
+    #[error("renewals every {every:?} leave no time for a retry within a ttl of {ttl:?}: renew at least every \
+         {:?}", *.ttl / 2)]
     RenewTooRare {
         /// The interval asked for.
         every: Duration,
@@ -73,7 +74,8 @@ pub enum SettingsError {
     },
     /// The interval and the attempt timeout together leave less than a tenth of the ttl: one call that hangs loses the
     /// lease.
-    #[error("renewals every {every:?} that may take {timeout:?} leave no time for a second try within a ttl of {ttl:?}: both together may be {:?} at most", *.ttl / 10 * 9)]
+    #[error("renewals every {every:?} that may take {timeout:?} leave no time for a retry within a ttl of \
+         {ttl:?}: their sum must not exceed {:?}", *.ttl / 10 * 9)]
     NoSecondTry {
         /// The interval asked for.
         every: Duration,
@@ -111,7 +113,7 @@ pub enum SettingsError {
         limit: Duration,
     },
     /// The business deadline is over already.
-    #[error("the deadline lies in the past: nothing was acquired")]
+    #[error("the deadline is in the past: nothing was acquired")]
     DeadlinePassed,
 }
 

@@ -108,7 +108,8 @@ impl fmt::Display for LeaseState {
 /// The lease is over: stop what it protects.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the lease {name:?} (token {token}) is over ({state}): stop the work it protects; another holder may be at it"
+    "the lease {name:?} (token {token}) is over ({state}): stop the work it protects; another holder may \
+     have started"
 )]
 pub struct LeaseOver {
     /// Its name.

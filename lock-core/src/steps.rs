@@ -219,7 +219,7 @@ impl StepLog {
         let mut lines = text.splitn(3, '\n');
         match lines.next().and_then(|first| first.strip_prefix(FORMAT)) {
             Some(VERSION) => {}
-            Some(_) => return Err(self.unreadable(HEAD, "a newer leasehold wrote it: update this program")),
+            Some(_) => return Err(self.unreadable(HEAD, "a newer leasehold wrote it: upgrade leasehold")),
             None => return Err(self.unreadable(HEAD, "something else wrote it")),
         }
         match (lines.next(), lines.next()) {
@@ -231,7 +231,7 @@ impl StepLog {
                 self.run = run.to_owned();
                 Ok(true)
             }
-            _ => Err(self.unreadable(HEAD, "it is cut off")),
+            _ => Err(self.unreadable(HEAD, "it is truncated")),
         }
     }
 
@@ -251,7 +251,7 @@ impl StepLog {
             return Ok(None);
         };
         if value.len() < RUN_BYTES {
-            return Err(self.unreadable(key, "it is cut off"));
+            return Err(self.unreadable(key, "it is truncated"));
         }
         let result = value.split_off(RUN_BYTES);
         // What an earlier run has left is not done in this one.
@@ -291,7 +291,7 @@ impl StepLog {
     fn store(&self) -> Result<&dyn FencedStore, BackendError> {
         let backend = self.client.backend();
         backend.facets().fenced.ok_or_else(|| {
-            let message = "this store keeps no fenced values, in which steps are recorded; nothing was run";
+            let message = "this store does not support fenced values, which steps require; nothing was run";
             // why: nothing was asked of it.
             let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
             BackendError::new(kind, effect, backend.profile().name, "steps", message)

@@ -270,7 +270,7 @@ impl Scripted {
     }
 
     fn unknown(op: &'static str) -> BackendError {
-        let message = "the connection broke before the answer came";
+        let message = "the connection broke before the response arrived";
         BackendError::new(ErrorKind::Unavailable, Effect::Unknown, MemoryBackend::PROFILE.name, op, message)
     }
 }

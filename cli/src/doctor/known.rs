@@ -8,85 +8,86 @@ use leasehold::{Diagnosis, Severity};
 pub(super) const CONFIG: Diagnosis = Diagnosis::new(
     "LH001",
     Severity::Error,
-    "The store's URL or the configuration is wrong. Nothing was asked of a store.",
-    "Mend what the message names; `leasehold explain urls` lists the parameters.",
+    "The store URL or the configuration is invalid. No request was sent to a store.",
+    "Fix what the message names; `leasehold explain urls` lists the parameters.",
 );
 pub(super) const SCHEME: Diagnosis = Diagnosis::new(
     "LH002",
     Severity::Error,
-    "This program knows no such store.",
-    "Mend the scheme, or build the program with the feature that the message names.",
+    "This build does not support the URL's scheme.",
+    "Fix the scheme, or build the CLI with the feature that the message names.",
 );
 pub(super) const DEMAND: Diagnosis = Diagnosis::new(
     "LH003",
     Severity::Error,
     "The URL demands a property that this store does not have.",
-    "Choose a store that has it, or take it out of `demand` if you can do without.",
+    "Choose a store that has it, or remove it from `demand` if you do not need it.",
 );
 pub(super) const AWAY: Diagnosis = Diagnosis::new(
     "LH010",
     Severity::Error,
-    "The store cannot be reached, or takes no requests for now.",
-    "Look whether it runs, and whether this machine may connect to it.",
+    "The store is unreachable, or is not accepting requests.",
+    "Check that it is running, and that this machine may connect to it.",
 );
 pub(super) const SILENT: Diagnosis = Diagnosis::new(
     "LH011",
     Severity::Error,
-    "The store, or something on the way to it, takes connections and does not answer in time.",
-    "Look at the store's load, and at firewalls and proxies on the way; --op-timeout allows more time.",
+    "The store, or a proxy in front of it, accepts connections but does not respond in time.",
+    "Check the store's load, firewalls and proxies; --op-timeout raises the timeout.",
 );
 pub(super) const RIGHTS: Diagnosis = Diagnosis::new(
     "LH012",
     Severity::Error,
-    "The store refuses the login, or it lacks a right that leases need.",
-    "Grant what the message names.",
+    "The store rejects the credentials, or they lack a permission that leases need.",
+    "Check the credentials, and grant the permission that the message names.",
 );
 pub(super) const UNFIT: Diagnosis = Diagnosis::new(
     "LH013",
     Severity::Error,
-    "The store is set up so that it cannot keep leases.",
+    "The store's configuration does not allow it to keep leases.",
     "Change the setting that the message names, or use another server.",
 );
 pub(super) const CORRUPT: Diagnosis = Diagnosis::new(
     "LH014",
     Severity::Error,
-    "The store holds something that leasehold did not write, or that a newer version wrote.",
-    "Find out who else writes there; give leasehold a namespace, a schema or a file of its own.",
+    "The store contains data that leasehold did not write, or that a newer version wrote.",
+    "Find out what else writes there; give leasehold its own namespace, schema or file.",
 );
 pub(super) const OTHER: Diagnosis = Diagnosis::new(
     "LH015",
     Severity::Error,
-    "The store failed in a way that leasehold does not know.",
+    "The store returned an unexpected error.",
     "Read the message, and the store's log.",
 );
 pub(super) const LIST: Diagnosis = Diagnosis::new(
     "LH016",
     Severity::Note,
-    "Leases work; this login may not list them, so that `leasehold list` fails.",
-    "Grant what the message names, if people are to use this login.",
+    "Leases work, but this user lacks the permission to list them, so `leasehold list` fails.",
+    "Grant the permission that the message names, if operators use these credentials.",
 );
 pub(super) const NO_TOKEN: Diagnosis = Diagnosis::new(
     "LH017",
     Severity::Error,
-    "The store has no token to give: a migration has sealed it, its epoch is used up, or most nodes of a quorum have lost their data.",
+    "The store cannot issue a token: a migration has sealed it, its epoch is exhausted, or most nodes of a \
+     quorum have lost their data.",
     "After a migration use the new store. Otherwise do what the message says.",
 );
 pub(super) const TTL: Diagnosis = Diagnosis::new(
     "LH020",
     Severity::Error,
-    "The store cannot keep a lease for this ttl.",
+    "The store does not support this ttl.",
     "Choose a ttl within the bounds that the message names, or change them at the store.",
 );
 pub(super) const TOO_SLOW: Diagnosis = Diagnosis::new(
     "LH021",
     Severity::Error,
-    "The store is so slow that a renewal which fails once cannot be repeated in time: leases of this ttl will be lost.",
+    "The store's latency leaves no time to retry a failed renewal: leases with this ttl will be lost.",
     "Choose a longer ttl, or a faster store.",
 );
 pub(super) const SLOW: Diagnosis = Diagnosis::new(
     "LH022",
     Severity::Warning,
-    "The store is slow for this ttl: a few slow answers in a row cost a lease.",
+    "The store's latency is high for this ttl: a few consecutive slow responses lose a lease.",
     "Choose a longer ttl, or a faster store.",
 );
 

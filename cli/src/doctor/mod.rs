@@ -87,7 +87,7 @@ async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> 
 }
 
 fn silent(what: &str, after: Duration) -> Finding {
-    known::SILENT.found(format!("{what}: no answer within {}", show(after)))
+    known::SILENT.found(format!("{what}: no response within {}", show(after)))
 }
 
 /// Why there is no connection.
@@ -215,7 +215,7 @@ impl Examination {
             ));
         }
         if self.findings.is_empty() {
-            text.push_str("\nNothing was found wrong.\n");
+            text.push_str("\nNo problems found.\n");
         }
         text
     }

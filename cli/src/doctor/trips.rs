@@ -89,7 +89,8 @@ impl Trips {
     pub(super) fn plan_in_words(&self) -> Option<String> {
         let (ttl, plan) = self.plan?;
         Some(format!(
-            "a lease of {} is renewed every {}; a call is given up after {}, and repeated for {}; after the last renewal the holder stops within {}",
+            "a lease of {} is renewed every {}; a request times out after {}, and is retried for {}; after \
+             the last renewal the holder stops within {}",
             show(ttl),
             show(plan.interval),
             show(plan.attempt_timeout),
@@ -117,7 +118,7 @@ impl Trips {
         let (room, slowest) = (ttl * ROOM / 100, self.slowest());
         let detail = || {
             format!(
-                "the slowest call took {}; of a ttl of {} there is {} to repeat a renewal",
+                "the slowest request took {}; a ttl of {} leaves {} to retry a renewal",
                 show(slowest),
                 show(ttl),
                 show(room)

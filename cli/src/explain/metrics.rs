@@ -3,7 +3,7 @@
 use leasehold::metrics::METRICS;
 
 pub(super) fn markdown() -> String {
-    let mut page = String::from("| metric | kind | labels | what it tells |\n|---|---|---|---|\n");
+    let mut page = String::from("| metric | kind | labels | description |\n|---|---|---|---|\n");
     for metric in METRICS {
         let labels = metric.labels.iter().map(|(name, values)| match values {
             [] => format!("`{name}`"),

@@ -12,14 +12,14 @@ type Row = (&'static str, fn(&Profile) -> String);
 const ROWS: [Row; 9] = [
     ("a grant survives", |profile| {
         match profile.durability {
-            Durability::Process => "nothing for certain",
+            Durability::Process => "nothing guaranteed",
             Durability::Disk => "a crash, a loss of power",
             Durability::Replicated => "the loss of a minority of machines",
             _ => "?",
         }
         .to_owned()
     }),
-    ("who waits is granted", |profile| {
+    ("waiters are served", |profile| {
         match profile.order {
             Order::Unordered => "in any order",
             Order::Fifo => "first come, first served",
@@ -29,16 +29,16 @@ const ROWS: [Row; 9] = [
     }),
     ("waiters", |profile| {
         match profile.wait {
-            WaitMode::Notify => "are told",
-            WaitMode::Poll => "look again and again",
+            WaitMode::Notify => "are notified",
+            WaitMode::Poll => "poll",
             _ => "?",
         }
         .to_owned()
     }),
     ("a grant ends with", |profile| {
         match profile.expiry {
-            Expiry::Ttl => "its own time",
-            Expiry::Session => "a session of many",
+            Expiry::Ttl => "its own ttl",
+            Expiry::Session => "a shared session",
             Expiry::Connection => "its connection",
             _ => "?",
         }

@@ -33,37 +33,37 @@ const fn panel(title: &'static str, unit: &'static str, legend: &'static str, ex
 const PANELS: &[Panel] = &[
     panel("Leases held", "short", "{{backend}}", "sum by (backend) (leasehold_held)"),
     panel(
-        "Least time left of a held lease",
+        "Shortest time left on a held lease",
         "s",
         "{{backend}}",
         "min by (backend) (leasehold_remaining_seconds_min)",
     ),
     panel(
-        "Renewals that succeed",
+        "Renewal success rate",
         "percentunit",
         "{{backend}}",
         "sum by (backend) (rate(leasehold_renew_total{outcome=\"renewed\"}[$__rate_interval])) / sum by (backend) (rate(leasehold_renew_total[$__rate_interval]))",
     ),
     panel(
-        "Renewals in a row that failed",
+        "Consecutive renewal failures",
         "short",
         "{{backend}}",
         "max by (backend) (leasehold_renew_consecutive_failures)",
     ),
     panel(
-        "Time left when a renewal came (lowest hundredth)",
+        "Time left at renewal (p1)",
         "s",
         "{{backend}}",
         "histogram_quantile(0.01, sum by (backend, le) (rate(leasehold_margin_seconds_bucket[$__rate_interval])))",
     ),
     panel(
-        "Latency of the store (p99)",
+        "Store latency (p99)",
         "s",
         "{{backend}} {{op}}",
         "histogram_quantile(0.99, sum by (backend, op, le) (rate(leasehold_request_duration_seconds_bucket[$__rate_interval])))",
     ),
     panel(
-        "Calls to the store",
+        "Store requests",
         "reqps",
         "{{op}} {{outcome}}",
         "sum by (op, outcome) (rate(leasehold_requests_total[$__rate_interval]))",
@@ -99,7 +99,7 @@ const PANELS: &[Panel] = &[
         "sum by (limit) (increase(leasehold_deadline_overruns_total[$__rate_interval]))",
     ),
     panel(
-        "Late writes refused",
+        "Stale writes rejected",
         "short",
         "{{site}}",
         "sum by (site) (increase(leasehold_fencing_rejected_total[$__rate_interval]))",
@@ -111,18 +111,8 @@ const PANELS: &[Panel] = &[
         "sum by (outcome) (rate(leasehold_release_total[$__rate_interval]))",
     ),
     panel("Waiters", "short", "{{backend}}", "sum by (backend) (leasehold_waiters)"),
-    panel(
-        "Delay of a waiter's wake-up",
-        "s",
-        "{{backend}}",
-        "max by (backend) (leasehold_watch_lag_seconds)",
-    ),
-    panel(
-        "Distance to the store's clock",
-        "s",
-        "{{backend}}",
-        "max by (backend) (abs(leasehold_clock_offset_seconds))",
-    ),
+    panel("Waiter wake-up delay", "s", "{{backend}}", "max by (backend) (leasehold_watch_lag_seconds)"),
+    panel("Store clock offset", "s", "{{backend}}", "max by (backend) (abs(leasehold_clock_offset_seconds))"),
     panel("Leaders", "short", "{{election}}", "sum by (election) (leasehold_leader_status)"),
     panel(
         "New leaders",
@@ -140,7 +130,8 @@ const ALERTS: &[Alert] = &[
         lasting: "0s",
         severity: "warning",
         summary: "A lease on {{ $labels.backend }} was lost ({{ $labels.cause }}).",
-        advice: "Its work was stopped and may be half done. The event `lost` of the holder names the lease.",
+        advice: "Its work was stopped and may be incomplete. The holder logged a `lost` event with the lease \
+             name.",
         fires_by: ("leasehold_lost_total{backend=\"redis\",cause=\"expired\"}", "0 0 1 1"),
     },
     Alert {
@@ -148,8 +139,8 @@ const ALERTS: &[Alert] = &[
         expr: "max by (backend) (leasehold_renew_consecutive_failures) >= 2",
         lasting: "0s",
         severity: "warning",
-        summary: "Renewals on {{ $labels.backend }} fail one after another.",
-        advice: "The lease is lost when its ttl is over. Look at the store: `leasehold doctor` asks it.",
+        summary: "Renewals on {{ $labels.backend }} are failing repeatedly.",
+        advice: "The lease is lost when its ttl expires. Check the store with `leasehold doctor`.",
         fires_by: ("leasehold_renew_consecutive_failures{backend=\"redis\"}", "0 1 2 3"),
     },
     Alert {
@@ -157,7 +148,7 @@ const ALERTS: &[Alert] = &[
         expr: "histogram_quantile(0.01, sum by (backend, le) (rate(leasehold_margin_seconds_bucket[10m]))) < 1",
         lasting: "0s",
         severity: "warning",
-        summary: "Renewals on {{ $labels.backend }} come with less than a second to spare.",
+        summary: "Renewals on {{ $labels.backend }} complete with less than a second to spare.",
         advice: "The store or the holder's machine is too slow for the ttl: use a longer one.",
         fires_by: ("leasehold_margin_seconds_bucket{backend=\"redis\",le=\"0.5\"}", "0 5 10 15"),
     },
@@ -167,7 +158,7 @@ const ALERTS: &[Alert] = &[
         lasting: "0s",
         severity: "warning",
         summary: "Work under a lease on {{ $labels.backend }} was stopped by its own limit ({{ $labels.limit }}).",
-        advice: "It takes longer than was planned, or hangs.",
+        advice: "It takes longer than planned, or hangs.",
         fires_by: ("leasehold_deadline_overruns_total{backend=\"redis\",limit=\"max_hold\"}", "0 0 1 1"),
     },
     Alert {
@@ -175,8 +166,8 @@ const ALERTS: &[Alert] = &[
         expr: "sum by (site) (increase(leasehold_fencing_rejected_total[10m])) > 0",
         lasting: "0s",
         severity: "warning",
-        summary: "A resource refused a write that came after its lease ({{ $labels.site }}).",
-        advice: "Nothing was damaged. A writer was frozen, or goes on after a loss: find out which.",
+        summary: "A resource rejected a write with a stale fencing token ({{ $labels.site }}).",
+        advice: "Nothing was damaged. A writer stalled, or kept working after a loss: find out which.",
         fires_by: ("leasehold_fencing_rejected_total{site=\"file\"}", "0 0 1 1"),
     },
     Alert {
@@ -195,7 +186,7 @@ const ALERTS: &[Alert] = &[
         lasting: "0s",
         severity: "warning",
         summary: "The leader of {{ $labels.election }} changed three times or more in ten minutes.",
-        advice: "Leaders crash or lose their lease. Look at the losses by cause, and at the renewals' margin.",
+        advice: "Leaders crash or lose their lease. Check the losses by cause, and the time left at renewal.",
         fires_by: ("leasehold_leader_transitions_total{election=\"scheduler\"}", "0 1 2 3"),
     },
     Alert {

@@ -81,7 +81,8 @@ impl Wrapper<'_> {
             && client.backend().facets().fenced.is_none()
         {
             return Err(Failure::config(format_args!(
-                "{option}: a {} store keeps no fenced values, which that needs; nothing was started",
+                "{option}: a {} store does not support fenced values, which this option requires; nothing \
+                 was started",
                 client.profile().name
             )));
         }
@@ -90,7 +91,9 @@ impl Wrapper<'_> {
                 Weight::Warning,
                 "warning",
                 json!({ "lease": self.args.name.as_str(), "message": "memory excludes no other program" }),
-                format_args!("warning: a memory:// store is seen by this program alone: it keeps no other one from running"),
+                format_args!(
+                    "warning: a memory:// store is private to this process: it excludes no other program"
+                ),
             );
         }
         Ok(())
@@ -145,7 +148,8 @@ impl Wrapper<'_> {
                 "slow_store",
                 json!({ "lease": lease.name().as_str(), "round_trip_ms": crate::show::millis(plan.round_trip) }),
                 format_args!(
-                    "warning: the store takes up to {} to answer: if one renewal fails, there is no time for another one within a ttl of {}. Use a longer --ttl",
+                    "warning: the store takes up to {} to respond: a ttl of {} leaves no time to retry a \
+                     failed renewal. Use a longer --ttl",
                     show(plan.round_trip),
                     show(lease.ttl())
                 ),
@@ -184,7 +188,7 @@ impl Wrapper<'_> {
                         "stopped",
                         json!({ "lease": self.args.name.as_str(), "signal": "SIGTSTP" }),
                         format_args!(
-                            "the wait for {:?} goes on in the background; fg brings it back",
+                            "the wait for {:?} continues in the background; fg brings it back",
                             self.args.name
                         ),
                     );
@@ -194,7 +198,7 @@ impl Wrapper<'_> {
             }
             FrontSays::Gone => Err(Failure::new(
                 Ending::Interrupted(signal_hook::consts::SIGKILL),
-                "the process that the shell knows was killed: nothing was started",
+                "the leasehold process that the shell started was killed: nothing was started",
             )),
         }
     }
@@ -210,7 +214,8 @@ impl Wrapper<'_> {
     pub(super) fn with_what_is_held(&self, mut failure: Failure, is_clean: bool) -> Failure {
         if !is_clean {
             failure.message.push_str(&format!(
-                "; the store did not say in time whether {:?} is held for this run: if it is, it ends within its ttl ({})",
+                "; the store did not confirm in time whether {:?} is held for this run: if it is, it ends \
+                 within its ttl ({})",
                 self.args.name,
                 show(self.args.ttl)
             ));
@@ -284,7 +289,8 @@ impl Wrapper<'_> {
             Error::Acquire(AcquireError::GrantedTooLate { name, took, ttl, .. }) => Failure::new(
                 Exit::Unavailable,
                 format_args!(
-                    "{name:?} was granted, but the store took {} of its ttl of {} to say so: it is given back. Use a longer ttl or a faster store",
+                    "{name:?} was granted, but the store took {} of its ttl of {} to respond, so it is \
+                     released. Use a longer ttl or a faster store",
                     show(took),
                     show(ttl)
                 ),

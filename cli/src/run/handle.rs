@@ -220,7 +220,7 @@ impl GuardianHandle {
         match self.ended {
             Some(status) => match (status.terminating_signal(), status.exit_status()) {
                 (Some(signal), _) => format!("was killed ({})", signal_name(signal)),
-                (None, code) => format!("ended without a word (code {})", code.unwrap_or(-1)),
+                (None, code) => format!("exited unexpectedly (code {})", code.unwrap_or(-1)),
             },
             None => "closed its end of the connection".to_owned(),
         }

@@ -87,7 +87,7 @@ impl Wrapper<'_> {
         supervisor.run(&argv(self.args), self.caller, self.progress.descriptor()).await.map_err(|e| {
             Failure::new(
                 Exit::Internal,
-                format_args!("the guardian took no instruction ({e}): nothing was started"),
+                format_args!("cannot send instructions to the guardian ({e}): nothing was started"),
             )
         })
     }

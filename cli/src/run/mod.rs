@@ -175,7 +175,7 @@ fn run_or_fail(
             .map_err(|e| internal("cannot listen to the terminal", e))?;
         let senses = Senses { signals: &signals, bell: &bell, parent: &parent, front: front.as_ref() };
         let progress = Progress::new(&args)
-            .map_err(|e| internal("--progress-fd: no pipe could be made (ulimit -n)", e))?;
+            .map_err(|e| internal("--progress-fd: cannot create a pipe (ulimit -n)", e))?;
         let observers = Observers::new(&args)?;
         let period = std::sync::OnceLock::new();
         let wrapper =

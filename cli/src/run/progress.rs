@@ -246,7 +246,7 @@ impl Wrapper<'_> {
                 Err(e) => format!("could not be waited for ({e})"),
             },
             () = context.sleep_until(context.now() + OVERRUN_LIMIT) => {
-                "has not ended after a minute, and runs on".to_owned()
+                "is still running after a minute".to_owned()
             }
         };
         self.reporter.say(

@@ -21,7 +21,8 @@ impl Wrapper<'_> {
             "released",
             json!({ "lease": name.as_str(), "release": "not_released" }),
             format_args!(
-                "warning: {name:?} is not released, because processes of the command run on; it ends within its ttl ({})",
+                "warning: {name:?} is not released, because processes of the command are still running; it \
+                 ends within its ttl ({})",
                 show(ttl)
             ),
         );
@@ -87,7 +88,8 @@ impl Wrapper<'_> {
                     "not_held",
                     Weight::Error,
                     format!(
-                        "the lease {name:?} was lost while the command ran: somebody else had it when the command ended"
+                        "the lease {name:?} was lost while the command ran: it had another holder when the \
+                         command ended"
                     ),
                 )
             }
@@ -99,7 +101,7 @@ impl Wrapper<'_> {
             Err(e) => (
                 "unknown",
                 Weight::Warning,
-                format!("warning: nobody knows whether {name:?} was released; it ends within its ttl ({e})"),
+                format!("warning: it is unknown whether {name:?} was released; it ends within its ttl ({e})"),
             ),
         };
         let fields = json!({ "lease": name.as_str(), "release": word, "error": error });

@@ -38,7 +38,7 @@ impl JobReporter<'_> {
         let error = self
             .lease
             .renewal_error()
-            .map_or_else(|| "the store did not answer".to_owned(), |e| e.to_string());
+            .map_or_else(|| "the store did not respond".to_owned(), |e| e.to_string());
         self.reporter.say(
             Weight::Warning,
             "at_risk",
@@ -64,7 +64,7 @@ impl JobReporter<'_> {
     pub(crate) fn asked(self, request: &RevokeRequested, left: Duration, stop_in: Option<Duration>) {
         let (name, RevokeRequested { by, reason, .. }) = (self.lease.name(), request);
         let consequence = match stop_in {
-            None => "the command runs on".to_owned(),
+            None => "the command keeps running".to_owned(),
             Some(Duration::ZERO) => "the command is stopped".to_owned(),
             Some(time) => format!("the command is stopped in {} unless it has ended", show(time)),
         };
@@ -78,7 +78,10 @@ impl JobReporter<'_> {
                 "remaining_ms": crate::show::millis(left),
                 "stop_in_ms": stop_in.map(crate::show::millis),
             }),
-            format_args!("{by} asks for the lease {name:?} within {} ({reason}): {consequence}", show(left)),
+            format_args!(
+                "{by} requests the release of {name:?} within {} ({reason}): {consequence}",
+                show(left)
+            ),
         );
     }
 
@@ -89,7 +92,7 @@ impl JobReporter<'_> {
             Weight::Warning,
             "given_back",
             json!({ "lease": name.as_str(), "kill_after_ms": crate::show::millis(plan.kill_after) }),
-            format_args!("the lease {name:?} is given back: {}", stopped(plan, plan.kill_after)),
+            format_args!("the lease {name:?} is being released: {}", stopped(plan, plan.kill_after)),
         );
     }
 
@@ -111,7 +114,7 @@ impl JobReporter<'_> {
     /// The lease is over, and the command has `grace` until SIGKILL.
     pub(crate) fn lost(self, state: &LeaseState, plan: StopPlan, grace: Duration) {
         let consequence = match plan.on_lost {
-            OnLost::Warn => "the command runs on without it (--on-lost warn)".to_owned(),
+            OnLost::Warn => "the command keeps running without it (--on-lost warn)".to_owned(),
             OnLost::Kill => "the command is killed".to_owned(),
             // As when both were frozen: its grace is over.
             OnLost::Terminate if grace.is_zero() => "the command is killed".to_owned(),
@@ -140,16 +143,17 @@ impl JobReporter<'_> {
         let (name, killed) = (signal_name(signal), meaning == Meaning::Kill);
         let (weight, what) = match (meaning, signal) {
             (Meaning::Kill, _) => {
-                (Weight::Warning, "it came a second time: the command is killed".to_owned())
+                (Weight::Warning, "received a second time: the command is killed".to_owned())
             }
             (_, signal_hook::consts::SIGTSTP) => (
                 Weight::Progress,
                 format!(
-                    "handed on to the command; the lease is renewed while that is stopped. `kill -CONT {}` continues it",
+                    "forwarded to the command; the lease is renewed while it is stopped. `kill -CONT {}` \
+                     continues it",
                     std::process::id()
                 ),
             ),
-            _ => (Weight::Detail, "handed on to the command".to_owned()),
+            _ => (Weight::Detail, "forwarded to the command".to_owned()),
         };
         self.reporter.say(
             weight,
@@ -184,7 +188,7 @@ impl JobReporter<'_> {
             Weight::Error,
             "front_gone",
             json!({}),
-            format_args!("the process that the shell knows was killed: the command is killed"),
+            format_args!("the leasehold process that the shell started was killed: the command is killed"),
         );
     }
 
@@ -221,14 +225,14 @@ impl JobReporter<'_> {
 
     /// Somebody else has killed the guardian, or it ended without a word.
     pub(crate) fn guardian_gone(self, how: &str, job_has_ended: bool) {
-        let what = "the command was killed with it, because nobody would stop it in time";
+        let what = "the command was killed with it, because nothing else would stop it in time";
         self.guardian_lost(how, "it is gone", what, job_has_ended);
     }
 
     /// The guardian hung, and was ended for that.
     pub(crate) fn guardian_hung(self, job_has_ended: bool) {
         let what = "leasehold ended it, and stopped the command in time";
-        self.guardian_lost("hung", "it did not answer", what, job_has_ended);
+        self.guardian_lost("hung", "it did not respond", what, job_has_ended);
     }
 
     fn guardian_lost(self, how: &str, why: &str, what: &str, job_has_ended: bool) {
@@ -262,7 +266,10 @@ impl JobReporter<'_> {
                 Weight::Error,
                 "left_behind",
                 json!({ "processes": left }),
-                format_args!("{left} process(es) of the command could not be killed or not be found (another user's?) and run on"),
+                format_args!(
+                    "{left} process(es) of the command could not be killed or found (another user's?) and \
+                     are still running"
+                ),
             );
         }
         if unknown > 0 {
@@ -270,7 +277,10 @@ impl JobReporter<'_> {
                 Weight::Error,
                 "left_alone",
                 json!({ "processes": unknown }),
-                format_args!("{unknown} process(es) fell to leasehold when its guardian ended. Nobody can tell whether they are the command's: they were left alone, and run on"),
+                format_args!(
+                    "{unknown} process(es) were reparented to leasehold when its guardian ended. They may \
+                     not belong to the command, so they were left running"
+                ),
             );
         }
     }

@@ -80,7 +80,7 @@ impl Wrapper<'_> {
                 Weight::Warning,
                 "metrics",
                 json!({ "error": e.to_string() }),
-                format_args!("warning: the last figures could not be written: {e}"),
+                format_args!("warning: the final metrics could not be written: {e}"),
             );
         }
         #[cfg(feature = "otel")]

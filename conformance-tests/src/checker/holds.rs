@@ -77,7 +77,7 @@ fn kept<'a>(end: &Operation, revokes: &Revokes, bounds: Bounds) -> Option<Hold<'
     let until = At::start_of(done.until_ns?.saturating_sub(nanos(bounds.store_slack)));
     // Somebody may have freed it before its time.
     let until = until.min(revokes.first_that_ended_after(done.at()));
-    let what = format!("it was kept for nobody until {} ns", until.ns);
+    let what = format!("it was kept without a holder until {} ns", until.ns);
     Some(Hold { from: done.at(), until, owner: None, what })
 }
 

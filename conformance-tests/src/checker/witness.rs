@@ -50,7 +50,10 @@ pub(super) fn resource(log: &Log<'_>, report: &mut impl FnMut(Property, String))
     for (_, refused) in answered(Kind::Fail).filter(|(_, refused)| refused.token.is_some()) {
         let before = presented.partition_point(|(at, _)| *at < refused.at());
         if before == 0 || presented[before - 1].1 <= refused.token {
-            report(Property::H3, format!("{} was refused, and nobody had come with more", write(refused)));
+            report(
+                Property::H3,
+                format!("{} was refused, although no higher token had been presented", write(refused)),
+            );
         }
     }
 }
@@ -119,7 +122,7 @@ pub(super) fn granted(log: &Log<'_>, bounds: Bounds, report: &mut impl FnMut(Pro
     for acquire in waiting {
         if let Some((from, to)) = beside(&free, acquire, limit) {
             let who = &acquire.invoke.owner;
-            report(Property::H8, format!("{who} was kept waiting from {from} to {to} ns, by nobody"));
+            report(Property::H8, format!("{who} was kept waiting from {from} to {to} ns without a holder"));
         }
     }
 }
@@ -157,7 +160,7 @@ pub(super) fn woken(log: &Log<'_>, bounds: Bounds, report: &mut impl FnMut(Prope
     for wait in &log.waits {
         if let Some((from, to)) = beside(&free, wait, limit) {
             let who = &wait.invoke.owner;
-            report(Property::H9, format!("{who} waited from {from} to {to} ns beside a free name"));
+            report(Property::H9, format!("{who} waited from {from} to {to} ns while the name was free"));
         }
     }
 }

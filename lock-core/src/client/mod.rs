@@ -125,7 +125,7 @@ impl LeaseClient {
     /// Dropped, nothing remains.
     pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
         let Some(admin) = self.0.backend.facets().admin else {
-            let message = "this store has no admin operations, and lists no names";
+            let message = "this store has no admin operations, so it cannot list leases";
             // why: nothing was asked of it.
             let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
             return Err(BackendError::new(kind, effect, self.profile().name, "list", message));

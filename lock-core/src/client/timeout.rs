@@ -51,7 +51,7 @@ impl LeaseClient {
     }
 
     pub(crate) fn timeout(&self, op: &'static str, effect: Effect, after: Duration) -> BackendError {
-        let message = format!("the store did not answer within {after:?}");
+        let message = format!("the store did not respond within {after:?}");
         BackendError::new(ErrorKind::Timeout, effect, self.profile().name, op, message)
     }
 }

@@ -61,7 +61,8 @@ impl LeaseClient {
         let whole = |time: Duration| Duration::from_millis(time.as_micros().div_ceil(1_000) as u64);
         let (round_trip, least) = (whole(round_trip), whole(least));
         let message = format!(
-            "the ttl of {ttl:?} is too short for this store, which takes {round_trip:?} to answer: a renewal that failed could not be repeated in time. Use {least:?} at least, or a store that is nearer"
+            "the ttl of {ttl:?} is too short for this store, whose latency is {round_trip:?}: a failed \
+             renewal could not be retried in time. Use at least {least:?}, or a store with lower latency"
         );
         // why: refused before anything was sent.
         Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, profile.name, "acquire", message))
@@ -115,7 +116,9 @@ impl LeaseClient {
             return Ok(());
         }
         if profile.expiry != Expiry::Ttl {
-            let message = "a grant of this store ends with its session, so that no name stays taken after a crash (lock_delay); nothing was granted. Ask without it, or choose a store that keeps a ttl with each name";
+            let message = "this store's grants end with their session, so it cannot keep a name after a crash \
+                 (lock_delay); nothing was granted. Remove lock_delay, or choose a store with a ttl per \
+                 name";
             // why: refused before anything was sent.
             return Err(BackendError::new(
                 ErrorKind::Unsupported,

@@ -214,7 +214,7 @@ impl Reader {
 
     async fn renew_one(&self, claim: Claim, ttl: Duration) -> Result<RenewAnswer, BackendError> {
         let answer = self.store.renew(&[Renewal::new(claim, ttl, self.context.now())]).await.pop();
-        answer.unwrap_or_else(|| Err(self.unavailable("the store did not answer a renewal")))
+        answer.unwrap_or_else(|| Err(self.unavailable("the store did not respond to a renewal")))
     }
 
     async fn renew_group(&self, group: Group) -> Result<RenewAnswer, BackendError> {

@@ -121,7 +121,8 @@ impl MemoryBackend {
         if keep_for.is_zero() || self.profile.keep_for == Declared::Yes {
             return Ok(());
         }
-        let message = "this store keeps no name taken after its release; nothing was released. Release it at once, or let it run out";
+        let message = "this store cannot keep a name after its release; nothing was released. Release it \
+             immediately, or let it expire";
         // why: refused before the store is touched.
         Err(self.refusal(ErrorKind::Unsupported, op, message).with_name(name))
     }

@@ -139,7 +139,8 @@ impl MigrationRecord {
                 "the record of the migration has format {format}, and this version knows {}; nothing was changed. Use the newer version",
                 Self::FORMAT
             ),
-            Err(_) => "the stored value is no record of a migration; nothing was changed. Find out what wrote to the store".to_owned(),
+            Err(_) => "the stored value is not a migration record; nothing was changed. Find out what wrote to \
+                 the store".to_owned(),
         };
         // why: it was only read.
         Err(BackendError::new(ErrorKind::Corrupt, Effect::None, backend, "migrate", message))

@@ -459,7 +459,7 @@ impl Lease {
     pub async fn publish_progress(&self, said: &str) -> Result<(), StepError> {
         const OP: &str = "progress";
         let Some(values) = self.client.backend().facets().fenced else {
-            let message = "this store keeps no fenced values, by which progress is published";
+            let message = "this store does not support fenced values, which publishing progress requires";
             // why: nothing was asked of it.
             let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
             return Err(BackendError::new(kind, effect, self.client.profile().name, OP, message).into());

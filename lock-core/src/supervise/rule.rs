@@ -91,7 +91,7 @@ pub enum RuleError {
         observers: u32,
     },
     /// Two rules for the same names.
-    #[error("there are two rules for {prefix:?}: which one counts?")]
+    #[error("there are two rules for {prefix:?}: remove one")]
     Twice {
         /// Whose rules.
         prefix: String,

@@ -90,7 +90,7 @@ impl Property {
             }
             Property::Order => {
                 let can = |profile: &Profile| profile.order == Order::Fifo;
-                not_any_more(can(from), can(to), "waiters are served in no order")
+                not_any_more(can(from), can(to), "waiters are not served in order")
             }
             Property::Notify => {
                 let can = |profile: &Profile| profile.wait == WaitMode::Notify;
