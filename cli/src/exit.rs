@@ -190,7 +190,10 @@ impl Failure {
     }
 
     pub(crate) fn of_store(error: &leasehold::BackendError, message: impl fmt::Display) -> Self {
-        Failure { is_connection_limit: error.is_connection_limit(), ..Self::new(of_kind(error.kind()), message) }
+        Failure {
+            is_connection_limit: error.is_connection_limit(),
+            ..Self::new(of_kind(error.kind()), message)
+        }
     }
 
     pub(crate) fn usage(message: impl fmt::Display) -> Self {

@@ -10,7 +10,7 @@ use futures_util::future::{Either, select};
 use leasehold_backend_common::Pauses;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 
-use crate::core::Store;
+use crate::core::{Store, TRIES_MAX};
 use crate::error::busy;
 use crate::lease::record::is_same;
 use crate::lease::release::Ended;

@@ -33,7 +33,7 @@ use tokio::task::JoinHandle;
 use crate::conn::members::Members;
 use crate::conn::runtimes::Abort;
 use crate::conn::watch::open_watch;
-use crate::core::Store;
+use crate::core::{Store, TRIES_MAX};
 use crate::error::refused;
 use crate::wait::line::Between;
 use crate::wait::places::{Before, Place, Position};

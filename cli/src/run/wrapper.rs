@@ -115,11 +115,7 @@ impl Wrapper<'_> {
             self.observers.subscribe(self.args, &client).await?;
             self.skip_if_done(&client).await?;
             let lease = self.acquired(&client, watchdog, &settings, &mut waited).await?;
-            let ready = async {
-                self.skip_if_done(&client).await?;
-                self.verify_steps(&client, &lease).await
-            };
-            if let Err(failure) = ready.await {
+            if let Err(failure) = self.check_under(&client, &lease).await {
                 self.release(lease, false).await;
                 return Err(failure);
             }
@@ -145,6 +141,12 @@ impl Wrapper<'_> {
             }
             Err(failure) => Err(self.closed(&client, watchdog, failure).await),
         }
+    }
+
+    /// The checks whose answers hold only under the lease.
+    async fn check_under(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
+        self.skip_if_done(client).await?;
+        self.verify_steps(client, lease).await
     }
 
     /// Repeats `step` with backoff while the server refuses this host a connection and the run may still wait. `waited` is the

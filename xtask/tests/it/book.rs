@@ -113,7 +113,9 @@ fn the_books_code_is_compiled() {
     for page in pages().into_iter().filter(|page| page.starts_with(root().join("docs"))) {
         let text = std::fs::read_to_string(&page).expect("readable");
         let name = page.strip_prefix(root()).expect("below").display().to_string();
-        let is_compiled = facade.contains(&format!("include_str!(\"../../{name}\")"));
+        // The facade reaches the pages through links in `manual/`, so that its package contains them.
+        let link = name.trim_end_matches(".md").replacen("docs/", "manual/", 1);
+        let is_compiled = facade.contains(&format!("include_str!(\"../{link}\")"));
         assert!(!text.contains("```rust") || is_compiled, "{name}: no documentation test compiles it");
     }
 }

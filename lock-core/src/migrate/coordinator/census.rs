@@ -222,7 +222,11 @@ mod tests {
         async fn force_release(&self, _request: &ForceRelease) -> Result<Released, BackendError> {
             unreachable!("it is only listed")
         }
-        async fn raise_floor(&self, _name: Option<&LeaseName>, _token: Token) -> Result<(), BackendError> {
+        async fn raise_floor(
+            &self,
+            _name: Option<&LeaseName>,
+            _token: crate::Token,
+        ) -> Result<(), BackendError> {
             unreachable!("it is only listed")
         }
         async fn raise_epoch(&self) -> Result<u64, BackendError> {
