@@ -6,7 +6,7 @@
 #[cfg(not(leasehold_mutants))]
 fn main() {
     println!(
-        "no defects are compiled in; run:\n  RUSTFLAGS=\"--cfg leasehold_mutants\" CARGO_TARGET_DIR=target/mutants \
+        "no mutants are compiled in; run:\n  RUSTFLAGS=\"--cfg leasehold_mutants\" CARGO_TARGET_DIR=target/mutants \
          cargo test -p leasehold-conformance --test mutants"
     );
 }

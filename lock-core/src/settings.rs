@@ -444,7 +444,7 @@ mod tests {
         assert!(refused(Settings::new().retry_budget(Duration::ZERO)).contains("retry_budget"));
         // Given up at the very end of the ttl, the call that hangs has cost the lease.
         let last = refused(Settings::new().renew_every(s(15)).attempt_timeout(s(15)));
-        assert!(last.contains("second try") && last.contains("27s"), "{last}");
+        assert!(last.contains("retry") && last.contains("27s"), "{last}");
         assert!(Settings::new().renew_every(s(15)).attempt_timeout(s(12)).validate().is_ok());
         let stops = refused(Settings::new().stop_margin(s(15)));
         assert!(stops.contains("stop_margin of 15s") && stops.contains("30s"), "{stops}");

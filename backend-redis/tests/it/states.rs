@@ -111,5 +111,5 @@ async fn the_loss_of_a_deleted_key_mentions_deletion() {
     let held = grant(&fixture.backend, "n", TTL).await;
     assert_eq!(fixture.server.must(["DEL", &key("n", 'l')]).integer(), Some(1));
     let RenewAnswer::Lost(cause) = renew(&fixture.backend, &held).await else { panic!("renewed") };
-    assert!(cause.to_string().contains("somebody deleted"), "{cause}");
+    assert!(cause.to_string().contains("was deleted"), "{cause}");
 }

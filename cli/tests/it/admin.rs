@@ -255,7 +255,7 @@ fn a_forced_release_compares_and_tells() {
     let fingerprint = field(&json, "fingerprint").expect("held");
     let ran = force(&["--holder", &fingerprint, "--by", "alice", "--keep-for", "2s"]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.stdout.contains("not told before its next renewal"), "{}", ran.stdout);
+    assert!(ran.stdout.contains("finds out at its next renewal"), "{}", ran.stdout);
     assert!(ran.stdout.contains("stays taken for 2.0s"), "{}", ran.stdout);
     assert_eq!(bench.ran(&["run", "-n", "j", "--", "true"]).code, 75, "kept");
     let told = finish_started(holder);
@@ -305,7 +305,7 @@ fn a_list_shows_the_rest_beside_what_cannot_be_read() {
         let ran = bench.ran(&["list", "-o", output]);
         assert_eq!(ran.code, 70, "{ran:?}");
         assert!(ran.stderr.contains("\"b\"") && ran.stderr.contains("format is 7"), "{ran:?}");
-        assert!(ran.stderr.contains("the list is not complete"), "{ran:?}");
+        assert!(ran.stderr.contains("the list is incomplete"), "{ran:?}");
     }
     let table = bench.ran(&["list"]).stdout;
     let names: Vec<&str> = table.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();

@@ -127,7 +127,10 @@ fn a_filter_chooses_and_lines_are_those_of_a_test_run() {
     let ran = bench.ran(&["conformance", "--filter", "link/"]);
     let all = format!("0 passed; 0 failed; {} ignored;", common::link_cases());
     assert!(ran.code == 0 && ran.stdout.contains(&all), "{ran:?}");
-    assert!(ran.stdout.contains("(no proxy in between: the URL does not name one server"), "{ran:?}");
+    assert!(
+        ran.stdout.contains("(no proxy in between: the URL does not name a single TCP server"),
+        "{ran:?}"
+    );
     let ran = bench.ran(&["conformance", "--filter", "no/such_case"]);
     assert_eq!(ran.code, 64, "{ran:?}");
     for store in ["nosuch://x", "sqlite:///dev/null/leases.db", "sqlite:///proc/leases.db"] {

@@ -82,7 +82,7 @@ fn a_second_signal_kills_and_says_so() {
     assert!(proc.signal(Signal::TERM));
     let ran = finish_started(proc);
     assert_eq!(ran.signal, Some(9), "{ran:?}");
-    assert!(ran.stderr.contains("SIGTERM: it came a second time: the command is killed"), "{ran:?}");
+    assert!(ran.stderr.contains("SIGTERM: received a second time: the command is killed"), "{ran:?}");
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn whether_something_is_held_is_said_only_when_it_is_known() {
     assert_eq!((ran.code, bench.exists("ran")), (143, false), "{ran:?}");
     assert!(!ran.stderr.contains("nothing is held"), "{ran:?}");
     assert!(
-        ran.stderr.contains("nothing was started; the store did not say in time whether \"j\" is held"),
+        ran.stderr.contains("nothing was started; the store did not confirm in time whether \"j\" is held"),
         "{ran:?}"
     );
     assert!(ran.stderr.contains("within its ttl (20"), "{ran:?}");

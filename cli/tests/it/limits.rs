@@ -53,7 +53,7 @@ fn too_few_descriptors_are_named_with_their_limit() {
         let ran = shell(&bench, &[], &script);
         assert!(!ran.stderr.contains("panicked"), "{limit}: {ran:?}");
         assert_eq!(ran.code == 0, bench.exists("ran"), "{limit}: {ran:?}");
-        if ran.stderr.contains("no runtime could be started") {
+        if ran.stderr.contains("cannot start the async runtime") {
             named += 1;
             assert!(ran.code == 70 && ran.stderr.contains("ulimit -n"), "{limit}: {ran:?}");
         }

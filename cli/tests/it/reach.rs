@@ -140,7 +140,7 @@ fn a_command_that_covers_proc_does_not_hide_what_it_leaves() {
         let ran = finish(&mut in_namespaces(&bench, &["--mount"], run));
         assert_eq!(ran.code, 5, "{cover}: {ran:?}");
         assert!(bench.exists("daemon") && bench.exists("covered"), "{cover}: the danger was there");
-        assert!(!ran.stderr.contains("run on"), "{cover}: {ran:?}");
+        assert!(!ran.stderr.contains("still running"), "{cover}: {ran:?}");
         bench.assert_free("j");
     }
 }

@@ -23,7 +23,7 @@ fn a_command_writes_a_checkpoint_when_its_lease_is_asked_for() {
     assert_eq!(bench.written("checkpoint"), "saved");
     let told = finish_started(holder);
     assert_eq!(told.code, 0, "{told:?}");
-    assert!(told.stderr.contains("alice asks for the lease \"j\""), "{}", told.stderr);
+    assert!(told.stderr.contains("alice requests the release of \"j\""), "{}", told.stderr);
     assert!(told.stderr.contains("(an update): the command is stopped"), "{}", told.stderr);
     bench.assert_free("j");
 }
@@ -55,7 +55,7 @@ fn without_on_revoke_a_command_hears_nobody() {
     assert!(asked.code == 75 && asked.stderr.contains("`run --on-revoke`"), "{asked:?}");
     std::fs::write(bench.scratch.join("go"), "").expect("written");
     let told = finish_started(holder);
-    assert!(told.code == 0 && !told.stderr.contains("asks for the lease"), "{told:?}");
+    assert!(told.code == 0 && !told.stderr.contains("requests the release of"), "{told:?}");
 }
 
 #[test]

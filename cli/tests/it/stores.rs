@@ -345,7 +345,7 @@ fn a_store_in_memory_says_that_it_excludes_no_other_program() {
     let bench = Bench::new();
     let ran = bench.ran(&["--store", "memory://m", "run", "j", "--", "true"]);
     assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.stderr.contains("seen by this program alone"), "{ran:?}");
+    assert!(ran.stderr.contains("private to this process"), "{ran:?}");
 }
 
 /// The store ends with its process: so does the job, and the next process finds the name free long before the ttl.

@@ -311,7 +311,7 @@ fn a_second_signal_by_hand_kills_on_a_terminal_too() {
     terminal.bench.written("got");
     common::pause_before_insisting();
     assert!(front.signal(Signal::TERM));
-    terminal.wait_for("it came a second time: the command is killed");
+    terminal.wait_for("received a second time: the command is killed");
     terminal.assert_job_ends_with(137);
 }
 
@@ -611,7 +611,7 @@ fn a_wait_on_a_terminal_can_be_interrupted_and_put_aside() {
         (terminal.shown().matches("waiting for \"j\"").count() >= 2).then_some(())
     });
     terminal.type_in("\u{1a}");
-    terminal.wait_for("the wait for \"j\" goes on in the background");
+    terminal.wait_for("the wait for \"j\" continues in the background");
     terminal.wait_for("Stopped");
     std::fs::write(terminal.bench.scratch.join("free"), "").expect("written");
     terminal.bench.written("ran");

@@ -49,7 +49,7 @@ fn a_sound_store_is_told_so_with_what_it_promises() {
     let ran = finish(bench.program().args(["--store", &server.url(), "doctor"]));
     assert_eq!(ran.code, 0, "{ran:?}");
     for says in [
-        "Nothing was found wrong",
+        "No problems found",
         "expiry: a time to live",
         "round trips: acquire ",
         "plan: a lease of 30.0s is renewed every ",

@@ -177,7 +177,7 @@ fn an_abort_succeeds_beside_a_damaged_record_in_the_new_store() {
     assert_eq!(migrate("finish").code, 70);
     let back = migrate("abort");
     assert_eq!((back.code, field(&back.stdout, "stage").as_deref()), (0, Some("source")), "{back:?}");
-    assert!(back.stderr.contains("no record of a migration"), "{back:?}");
+    assert!(back.stderr.contains("not a migration record"), "{back:?}");
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn a_release_that_nobody_knows_of_is_told_and_costs_no_code() {
     let job = "echo up > up; while [ ! -e done ]; do sleep 0.02; done; exit 7";
     for (flags, said) in [
         (&["--json"][..], "\"release\":\"unknown\""),
-        (&[][..], "warning: nobody knows whether \"j\" was released"),
+        (&[][..], "warning: it is unknown whether \"j\" was released"),
     ] {
         let bench = Bench::new();
         let link = server.proxy().expect("a proxy");

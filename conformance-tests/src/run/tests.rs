@@ -150,7 +150,7 @@ fn a_recording_that_is_full_fails_its_case() {
         },
     };
     let why = failure(&run_of(Connects::Well), &CASE_THAT_FLOODS);
-    assert!(why.contains("its history is not whole"), "{why}");
+    assert!(why.contains("its history is incomplete"), "{why}");
 }
 
 #[test]

@@ -209,7 +209,7 @@ fn a_store_that_hangs_ends_with_the_cases_that_found_it() {
     assert!(failed.iter().any(|(_, why)| why.contains("stopped by force")), "{failed:?}");
     assert!(*hung.lock().expect("no panic under it") > 0, "nothing hung");
     let cleaned = suite.clean_up(Duration::from_secs(30));
-    assert!(cleaned.left[0].starts_with("the store answers no release: "), "{cleaned:?}");
+    assert!(cleaned.left[0].starts_with("the store does not respond to releases: "), "{cleaned:?}");
 }
 
 /// A case that drops acquires in the middle says nothing about a client none of whose acquires ever ends.

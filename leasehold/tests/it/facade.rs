@@ -51,7 +51,7 @@ async fn what_is_demanded_is_there_or_refused_with_the_reason() {
     let watchdog = Watchdog::start().expect("threads");
     assert!(connect("memory://demands?demand=fenced,fifo,notified", &watchdog).await.is_ok());
     for (demand, reason) in
-        [("survives_restart", "may forget its leases"), ("fenced,survives_failover", "on one machine")]
+        [("survives_restart", "may lose its leases"), ("fenced,survives_failover", "on one machine")]
     {
         let error = refused(&format!("memory://demands?demand={demand}")).await;
         assert!(matches!(error, ConnectError::Demand { store: "memory", .. }), "{error}");

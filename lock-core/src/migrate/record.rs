@@ -327,9 +327,9 @@ mod tests {
             (r#"{"format":2,"stage":"elsewhere"}"#, "format 2"),
             (r#"{"format":1,"stage":"elsewhere","epoch":0}"#, "damaged"),
             (r#"{"format":1,"stage":"sealed"}"#, "damaged"),
-            (r#"{"format":1,"sta"#, "no record"),
-            ("", "no record"),
-            ("garbage", "no record"),
+            (r#"{"format":1,"sta"#, "not a migration record"),
+            ("", "not a migration record"),
+            ("garbage", "not a migration record"),
         ] {
             let refused = MigrationRecord::parse("memory", text.as_bytes()).expect_err(text);
             assert_eq!((refused.kind(), refused.effect()), (ErrorKind::Corrupt, Effect::None));
