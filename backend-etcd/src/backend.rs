@@ -42,6 +42,7 @@ impl EtcdBackend {
             .with_batch_max(512)
             .with_wait(WaitMode::Notify)
             .with_durability(Durability::Replicated)
+            .with_joint_renewal(Declared::Yes)
             .with_keep_for(Declared::Yes);
         profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;

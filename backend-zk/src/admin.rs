@@ -11,7 +11,7 @@ use leasehold_core::{
 use crate::backend::ZkBackend;
 use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
-use crate::lease::calls::{not_ours, shown};
+use crate::lease::calls::not_ours;
 use crate::lease::kept::refuse_long_note;
 use crate::lease::record::Meta;
 use crate::lease::tokens::{HEADROOM, raised};
@@ -112,7 +112,9 @@ impl Store {
             }
             match self.occupant(&session, OP, &name, &line, give_up).await {
                 Ok(Occupant::Nobody) => {}
-                Ok(occupant) => listed.push(shown(name, &line, &occupant)),
+                Ok(occupant) => {
+                    listed.push(self.inspection(&session, OP, &name, (&line, &occupant), give_up).await?)
+                }
                 // Names are told that are taken, also by what nobody can read.
                 Err(Failure::Error(error)) if error.kind() == leasehold_core::ErrorKind::Corrupt => {
                     let mut taken = Inspection::free(name);
@@ -138,7 +140,10 @@ impl Store {
             let session = self.pool.control(&self.link, OP, give_up).await?;
             let line = self.line(&session, OP, name, true, give_up).await.map_err(|f| f.into_error(OP))?;
             let occupant = self.occupant(&session, OP, name, &line, give_up).await;
-            let found = match occupant.map_err(|failure| failure.into_error(OP))? {
+            let occupant = occupant.map_err(|failure| failure.into_error(OP))?;
+            let others = self.other_readers(&session, OP, name, (&line, &occupant), give_up).await;
+            let reader = others.map_err(|f| f.into_error(OP))?.into_iter().find(|f| f.token == request.token);
+            let found = match reader.map_or(occupant, Occupant::Holder) {
                 Occupant::Holder(found) if found.token == request.token => found,
                 Occupant::Kept(_, token) if token == request.token => {
                     match self.force_kept(OP, &session, request, give_up).await {

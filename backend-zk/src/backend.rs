@@ -40,6 +40,7 @@ impl ZkBackend {
         profile.expiry = Expiry::Session;
         profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;
+        profile.shared = Declared::Yes;
         profile.token = TokenSource::Native;
         profile.ttl_change = TtlChange::Refused;
         profile

@@ -35,7 +35,7 @@ impl Tag {
 }
 
 /// A node in the line of a name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Place {
     pub(crate) tag: Tag,
     /// The session that made it.

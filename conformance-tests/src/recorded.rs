@@ -107,13 +107,12 @@ impl LeaseBackend for Recorded {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        if request.mode != Mode::Exclusive {
-            // Histories are of exclusive leases.
-            return self.inner.acquire(request).await;
-        }
         let until = (request.sent_at + request.store_ttl).as_nanos();
         let open = self.asks(Action::Acquire, &request.claim(), until, None);
         self.recorder.claim(request.claim());
+        if request.mode != Mode::Exclusive && self.inner.profile().refuse(request).is_ok() {
+            self.recorder.mark_not_exclusive(&request.name);
+        }
         let answer = self.inner.acquire(request).await;
         match &answer {
             Err(error) => failed(open, error),

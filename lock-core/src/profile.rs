@@ -113,9 +113,9 @@ pub struct Profile {
     pub shared: Declared,
     /// Whether [`Mode::Permit`] is possible.
     pub permits: Declared,
-    /// Whether several clients can renew and release one grant, given its owner ID. The grant must not depend on any of
-    /// their connections, and a renewal with the same TTL must never shorten it. [`Lock::shared`](crate::Lock::shared)
-    /// needs this.
+    /// Whether several clients can renew and release a grant that was acquired with [`AcquireRequest::is_joint`], given its
+    /// owner ID. The grant must not depend on any of their connections, and a renewal with the same TTL must never shorten
+    /// it. [`Lock::shared`](crate::Lock::shared) needs this or [`Profile::shared`].
     pub joint_renewal: Declared,
     /// Whether [`Admission::Queue`] is possible.
     pub queue: Declared,

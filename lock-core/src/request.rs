@@ -57,6 +57,8 @@ pub struct AcquireRequest {
     /// The token is made as if the store's clock showed this, in µs since 1970, where that clock is behind it by no more than
     /// [`AcquireRequest::TOKEN_TIME_AHEAD_US`]. So the nodes of a quorum issue one token. A store may leave it away.
     pub token_time_us: u64,
+    /// Several clients will renew this grant. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
+    pub is_joint: bool,
     /// The boot clock just before the call. Value stores return it as the grant's anchor (I3).
     pub sent_at: BootTime,
 }
@@ -75,6 +77,7 @@ impl AcquireRequest {
             holder_info: HolderInfo::default(),
             unaided: false,
             token_time_us: 0,
+            is_joint: false,
             sent_at,
         }
     }
@@ -256,6 +259,8 @@ pub struct Renewal {
     pub store_ttl: Duration,
     /// Value stores write a floor above the record's token into record and floor in the same step.
     pub token_floor: Option<Token>,
+    /// The grant was acquired with [`AcquireRequest::is_joint`], perhaps by another client.
+    pub is_joint: bool,
     /// The boot clock just before the call.
     pub sent_at: BootTime,
 }
@@ -263,7 +268,7 @@ pub struct Renewal {
 impl Renewal {
     /// A renewal of `claim`.
     pub fn new(claim: Claim, store_ttl: Duration, sent_at: BootTime) -> Self {
-        Renewal { claim, store_ttl, token_floor: None, sent_at }
+        Renewal { claim, store_ttl, token_floor: None, is_joint: false, sent_at }
     }
 }
 

@@ -4,6 +4,7 @@
 //! unless the key before it has just ended. What a refused transaction reads is the same look.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
 use leasehold_core::{
@@ -13,7 +14,7 @@ use leasehold_core::{
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Failure, busy, exhausted, refused};
 use crate::lease::adopt::Adopted;
-use crate::lease::chunk::{Fresh, Seat, seconds};
+use crate::lease::chunk::{Fresh, Seat, grant, seconds};
 use crate::lease::record::KeyRecord;
 use crate::lease::table::Entry;
 use crate::lease::tokens::Known;
@@ -24,10 +25,18 @@ const OP: &str = "acquire";
 
 /// What an attempt's transaction came to.
 enum Tried {
-    Granted(Entry, Token),
+    /// The token, and the revision that created the key.
+    Granted(Token, i64),
     /// What is there instead.
     Refused(Sight),
     LeaseGone,
+}
+
+/// The etcd lease that a new key goes on.
+enum Carrier {
+    Shared(Seat),
+    /// The lease of one joint grant: see [`super::joint`].
+    Own(i64),
 }
 
 impl Store {
@@ -95,16 +104,21 @@ impl Store {
                 return Err(exhausted(OP));
             }
             let (before, probe) = (self.tokens.seen(), self.tokens.key());
-            let seat = self.pool.join(&self.link, OP, ttl_s, Fresh::Enough, probe, give_up).await?;
-            self.look_after(&seat.chunk);
-            let (mut anchor, ttl) = (seat.anchor, seat.chunk.granted);
+            let (carrier, mut anchor, ttl) = if request.is_joint {
+                let anchor = self.link.now();
+                let (lease, _) = grant(&self.link, OP, ttl_s, give_up).await?;
+                (Carrier::Own(lease), anchor, Duration::from_secs(ttl_s))
+            } else {
+                let seat = self.pool.join(&self.link, OP, ttl_s, Fresh::Enough, probe, give_up).await?;
+                self.look_after(&seat.chunk);
+                let (anchor, ttl) = (seat.anchor, seat.chunk.granted);
+                (Carrier::Shared(seat), anchor, ttl)
+            };
             if leasehold_core::mutant!(EtcdAnchorOfTheAcquire) {
                 anchor = request.sent_at;
             }
-            match self.try_once(request, place, known, seat, give_up, may_come_again).await? {
-                Tried::Granted(entry, token) => {
-                    let revision = entry.created;
-                    self.table.put(request.owner, entry);
+            match self.try_once(request, place, known, carrier, give_up, may_come_again).await? {
+                Tried::Granted(token, revision) => {
                     // It was deleted by the same transaction.
                     self.places.remove(owner);
                     let before = before.max(known.revision.saturating_add(1));
@@ -168,22 +182,26 @@ impl Store {
         request: &AcquireRequest,
         place: Option<&Place>,
         known: Known,
-        seat: Seat,
+        carrier: Carrier,
         give_up: BootTime,
         may_come_again: &mut bool,
     ) -> Result<Tried, BackendError> {
         let link = &self.link;
         let key = self.keys.lease(&request.name);
+        let (lease, ttl_s, seat) = match carrier {
+            Carrier::Shared(seat) => (seat.chunk.id, seat.chunk.ttl_s, Some(seat)),
+            Carrier::Own(lease) => (lease, seconds(request.store_ttl), None),
+        };
         let record = KeyRecord {
             owner: Some(request.owner),
             epoch: known.meta.epoch,
             base: known.meta.base,
-            ttl_s: seat.chunk.ttl_s,
+            ttl_s,
             acquired_ms: link.context.clock().unix_micros() / 1_000,
             info: request.holder_info.clone(),
         };
         let text = record.to_text();
-        let on_lease = PutOptions::new().with_lease(seat.chunk.id);
+        let on_lease = PutOptions::new().with_lease(lease);
         let mut compares = vec![
             Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
             Compare::create_revision(self.keys.gone(&request.owner), CompareOp::Equal, 0),
@@ -196,7 +214,7 @@ impl Store {
         let answered = match link.write(OP, &key, txn, give_up).await {
             Ok(answered) => answered,
             Err(Failure::LeaseGone) => {
-                seat.chunk.lost();
+                seat.iter().for_each(|seat| seat.chunk.lost());
                 return Ok(Tried::LeaseGone);
             }
             Err(Failure::Error(error)) => return Err(error),
@@ -204,14 +222,15 @@ impl Store {
         *may_come_again |= answered.may_come_again;
         let (answer, revision) = (answered.response, answered.revision);
         if answer.succeeded() {
-            let expires = seat.anchor + seat.chunk.granted;
-            let entry =
-                Entry::new(request.name.clone(), key, text.as_bytes(), (revision, revision), seat, expires);
+            if let Some(seat) = seat {
+                let (name, expires) = (request.name.clone(), seat.anchor + seat.chunk.granted);
+                let entry = Entry::new(name, key, text.as_bytes(), (revision, revision), seat, expires);
+                self.table.put(request.owner, entry);
+            }
             return match record.token(revision) {
-                Ok(token) => Ok(Tried::Granted(entry, token)),
+                Ok(token) => Ok(Tried::Granted(token, revision)),
                 Err(_) => {
                     // Taken back by the sweeper, at once.
-                    self.table.put(request.owner, entry);
                     self.table.end_now(&request.owner, link.now());
                     Err(exhausted(OP).with_unknown_effect())
                 }
@@ -232,7 +251,11 @@ impl Store {
             return Err(refused(OP, ErrorKind::TokenRegression, message));
         }
         let claim = request.claim();
-        match self.adopt(OP, &claim, seconds(request.store_ttl), give_up).await? {
+        let adopted = match request.is_joint {
+            true => self.renew_joint(OP, &claim, give_up).await?,
+            false => self.adopt(OP, &claim, seconds(request.store_ttl), give_up).await?,
+        };
+        match adopted {
             Adopted::Kept { token, anchor, ttl } => {
                 let mut grant = Grant::of(request, token);
                 (grant.anchor, grant.ttl) = (anchor, ttl);

@@ -5,6 +5,7 @@ pub(crate) mod adopt;
 pub(crate) mod chunk;
 pub(crate) mod guard;
 pub(crate) mod janitor;
+pub(crate) mod joint;
 pub(crate) mod look;
 pub(crate) mod proxy;
 pub(crate) mod record;

@@ -160,7 +160,7 @@ impl Store {
     }
 
     /// Does one thing to a key, or reads what stands there instead. True when another copy of it may arrive yet.
-    async fn replace(
+    pub(crate) async fn replace(
         &self,
         op: &'static str,
         key: &str,

@@ -177,7 +177,11 @@ impl Store {
         if self.table.held(&claim.owner, &claim.name).is_some_and(|held| held.is_ending) {
             return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
         }
-        match self.adopt(OP, claim, seconds(renewal.store_ttl), give_up).await {
+        let adopted = match renewal.is_joint {
+            true => self.renew_joint(OP, claim, give_up).await,
+            false => self.adopt(OP, claim, seconds(renewal.store_ttl), give_up).await,
+        };
+        match adopted {
             Ok(Adopted::Kept { anchor, ttl, .. }) => Ok(RenewAnswer::Renewed { anchor, ttl, revoke: None }),
             Ok(Adopted::Lost(cause)) => Ok(RenewAnswer::Lost(cause)),
             Err(error) => Err(unsettled(error)),

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Admission, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, Token,
+    AcquireRequest, Admission, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, Mode,
+    Token,
 };
 use zookeeper_client::{CreateMode, MultiReadResult, Stat};
 
@@ -19,6 +20,7 @@ use crate::error::{Does, Failure, busy, exhausted, refused};
 use crate::keys::{Place, Tag};
 use crate::lease::calls::Ending;
 use crate::lease::decide::{Decision, Line};
+use crate::lease::readers::marked_info;
 use crate::lease::record::NodeRecord;
 use crate::lease::table::{Entry, Kind, Unclear};
 use crate::lease::tokens::{Known, raised};
@@ -165,6 +167,16 @@ impl Store {
             });
         }
         let Made { entry, line, sent, .. } = made;
+        let blocking = self.blocking(OP, request, (&session, entry.place), line.clone(), give_up).await;
+        let line = match blocking {
+            Ok(blocking) if blocking.decide(entry.place) == Decision::Granted => blocking,
+            Ok(_) => line,
+            Err(failure) => {
+                asking.settled();
+                self.put_to_end(entry);
+                return Err(failure.into_error(OP).with_unknown_effect());
+            }
+        };
         match line.decide(entry.place) {
             Decision::Granted if line.foreign.is_none() => self.grant(request, entry, sent, give_up).await,
             Decision::Gone => Ok(Tried::Again),
@@ -293,7 +305,7 @@ impl Store {
             ttl_ms: session.key.ttl_ms,
             acquired_ms: self.link.context.clock().unix_micros() / 1_000,
             granted: None,
-            info: request.holder_info.clone(),
+            info: marked_info(op, request)?,
         };
         let (dir, text) = (self.keys.dir(name), record.to_text());
         let path = format!("{dir}/{}", Place::prefix(tag, session.id));
@@ -563,7 +575,7 @@ impl Store {
         if line.is_free() {
             return Ok(None);
         }
-        if request.admission == Admission::Queue && line.foreign.is_none() {
+        if (request.admission == Admission::Queue || request.mode == Mode::Shared) && line.foreign.is_none() {
             // It writes anyway.
             return Ok(None);
         }

@@ -173,7 +173,7 @@ impl Store {
             match occupant.map_err(|failure| failure.into_error(OP))? {
                 // It ended between the two looks.
                 Occupant::Nobody if !line.is_free() => {}
-                occupant => return Ok(shown(name.clone(), &line, &occupant)),
+                occupant => return self.inspection(&session, OP, name, (&line, &occupant), give_up).await,
             }
         }
         Err(busy(OP))

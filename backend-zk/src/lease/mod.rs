@@ -6,6 +6,7 @@ pub(crate) mod calls;
 pub(crate) mod decide;
 pub(crate) mod kept;
 pub(crate) mod moving;
+pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod renew;
 pub(crate) mod sweep;

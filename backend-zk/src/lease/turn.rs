@@ -82,7 +82,12 @@ impl Store {
         }
         // Read first: a write proves the session only for nodes that are seen after it (I3).
         let anchor = session.anchor();
-        let (line, meta) = match self.line_and_meta(entry, give_up).await {
+        let reading = async {
+            let (line, meta) = self.line_and_meta(entry, give_up).await?;
+            let blocking = self.blocking(OP, request, (session, place), line.clone(), give_up).await?;
+            Ok((if blocking.decide(place) == Decision::Granted { blocking } else { line }, meta))
+        };
+        let (line, meta) = match reading.await {
             Ok(seen) => seen,
             Err(Failure::SessionOver) => {
                 self.table.remove(place);

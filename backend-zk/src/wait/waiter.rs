@@ -138,6 +138,8 @@ impl ZkWaiter {
                 Some(line) => line,
                 None => self.store.line(&entry.session, OP, name, false, give_up).await?,
             };
+            let line =
+                self.store.blocking(OP, &self.request, (&entry.session, entry.place), line, give_up).await?;
             let Decision::Behind { before, .. } = line.decide(entry.place) else { return Ok(()) };
             let client = entry.session.client()?;
             let path = format!("{}/{before}", self.store.keys.dir(name));

@@ -1,4 +1,4 @@
-//! Shared locks. A store without joint renewal must refuse them before any write.
+//! Shared locks. A store with neither a shared mode nor joint renewal must refuse them before any write.
 
 use std::time::Duration;
 
@@ -9,8 +9,13 @@ use super::lock::{joined, lock};
 use crate::case::check;
 use crate::{Bench, Failed, Fate, Node, Op};
 
+/// Whether each reader has a grant of its own. Otherwise overlapping readers renew one grant together.
+fn is_native(node: &Node) -> bool {
+    node.profile().shared == Declared::Yes
+}
+
 async fn is_supported(bench: &Bench, node: &Node) -> Result<bool, Failed> {
-    if node.profile().joint_renewal == Declared::Yes {
+    if is_native(node) || node.profile().joint_renewal == Declared::Yes {
         return Ok(true);
     }
     let refused = lock(node, &bench.name()).shared().acquire().await;
@@ -34,9 +39,19 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
 
     let (first, second) = (reader(&a).try_acquire().await?, reader(&b).try_acquire().await?);
     let token = second.token();
-    check!(token > before.token && first.token() == token, "{first:?} and {second:?} after {}", before.token);
-    let longer = reader(&a).ttl(a.ttl() * 4).try_acquire().await;
-    check!(matches!(longer, Err(Error::Held { .. })), "a reader in a group with a shorter TTL: {longer:?}");
+    check!(
+        before.token < first.token() && first.token() <= token,
+        "{first:?} and {second:?} after {}",
+        before.token
+    );
+    if !is_native(&a) {
+        check!(first.token() == token, "{first:?} and {second:?} are one group");
+        let longer = reader(&a).ttl(a.ttl() * 4).try_acquire().await;
+        check!(
+            matches!(longer, Err(Error::Held { .. })),
+            "a reader in a group with a shorter TTL: {longer:?}"
+        );
+    }
     first.complete().await?;
     for pause in [Duration::ZERO, b.ttl() * 5 / 4] {
         bench.pass(pause).await;
@@ -58,11 +73,17 @@ pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(
     }
     let name = bench.name();
     let first = lock(&a, &name).shared().try_acquire().await?;
-    // The first release is of the reader's slot, and the second of the name.
-    a.store.set_times(Op::Release, Fate::Pass, 1);
-    a.store.then(Op::Release, Fate::HoldRequest);
+    let releases = if is_native(&a) {
+        a.store.set(Op::Release, Fate::HoldRequest);
+        1
+    } else {
+        // The first release is of the reader's slot, and the second of the name.
+        a.store.set_times(Op::Release, Fate::Pass, 1);
+        a.store.then(Op::Release, Fate::HoldRequest);
+        2
+    };
     let leaving = tokio::spawn(first.release());
-    bench.until_true("the delayed release", SOON, || a.store.count(Op::Release) == 2).await?;
+    bench.until_true("the delayed release", SOON, || a.store.count(Op::Release) == releases).await?;
     let second = lock(&b, &name).shared().try_acquire().await?;
     a.store.set(Op::Release, Fate::Pass);
     a.store.open();

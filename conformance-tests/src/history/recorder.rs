@@ -1,6 +1,6 @@
 //! Recording a history as it happens.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -24,6 +24,8 @@ struct Log {
     /// What may be held: asked for, and neither refused nor released. Never shown: owner ids are
     /// capabilities.
     claims: HashMap<(LeaseName, OwnerId), Claim>,
+    /// Names that were requested in a mode other than exclusive. The checker's model has one holder per name.
+    not_exclusive: HashSet<String>,
 }
 
 impl Recorder {
@@ -94,9 +96,16 @@ impl Recorder {
         if log.dropped > 0 {
             return Ok(None);
         }
-        let events = log.events.clone();
+        let exclusive = log.events.iter().filter(|event| !log.not_exclusive.contains(&event.name));
+        let events =
+            exclusive.zip(1..).map(|(event, seq)| Event { seq, ..event.clone() }).collect::<Vec<_>>();
         drop(log);
         History::of(events).map(Some)
+    }
+
+    /// Leaves a name with several holders out of the history. Its case checks it.
+    pub(crate) fn mark_not_exclusive(&self, name: &LeaseName) {
+        self.log().not_exclusive.insert(name.to_string());
     }
 
     /// Somebody asks, and may hold the name from now on.

@@ -67,7 +67,7 @@ impl LockAll {
         let mut waiting = Waiting::new(&self.options, &settings, &mut observe);
         let mut leases = Leases(Vec::new());
         while let Some(name) = names.get(leases.0.len()) {
-            match exclusive::acquire(&mut waiting, name).await {
+            match exclusive::acquire(&self.options.client, &mut waiting, name).await {
                 Ok(lease) => leases.0.push(lease),
                 Err(error) => {
                     leases.give_back().await;

@@ -10,8 +10,12 @@ use super::names::Names;
 use super::{Error, Waiting, shared};
 use crate::{AcquireError, Contention, Lease, LeaseClient, LeaseName, Settings, TryAcquire, Wait};
 
-pub(super) async fn acquire(waiting: &mut Waiting<'_>, name: &LeaseName) -> Result<Lease, Error> {
-    let (client, settings) = (waiting.client, waiting.settings);
+pub(super) async fn acquire(
+    client: &LeaseClient,
+    waiting: &mut Waiting<'_>,
+    name: &LeaseName,
+) -> Result<Lease, Error> {
+    let settings = waiting.settings;
     let seen = if waiting.is_try() {
         match client.try_acquire(name, settings).await? {
             TryAcquire::Granted(lease) => return Ok(lease),

@@ -130,7 +130,7 @@ impl Reader {
     fn group_request(&self, request: &AcquireRequest) -> AcquireRequest {
         let owner = self.state().owner;
         let holder_info = Group::info(owner, request.store_ttl);
-        AcquireRequest { owner, holder_info, sent_at: self.context.now(), ..request.clone() }
+        AcquireRequest { owner, holder_info, is_joint: true, sent_at: self.context.now(), ..request.clone() }
     }
 
     async fn take_slot(&self, request: &AcquireRequest) -> Result<(u32, Grant), BackendError> {
@@ -213,7 +213,9 @@ impl Reader {
     }
 
     async fn renew_one(&self, claim: Claim, ttl: Duration) -> Result<RenewAnswer, BackendError> {
-        let answer = self.store.renew(&[Renewal::new(claim, ttl, self.context.now())]).await.pop();
+        let is_joint = claim.name == *self.names.name();
+        let renewal = Renewal { is_joint, ..Renewal::new(claim, ttl, self.context.now()) };
+        let answer = self.store.renew(&[renewal]).await.pop();
         answer.unwrap_or_else(|| Err(self.unavailable("the store did not respond to a renewal")))
     }
 

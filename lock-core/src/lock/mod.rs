@@ -10,6 +10,7 @@ mod error;
 mod exclusive;
 mod group;
 mod names;
+mod native;
 mod once;
 mod permits;
 mod shared;
@@ -63,11 +64,12 @@ impl Lock {
     /// Takes the name as a reader: beside other readers, and never beside an exclusive holder. A waiting exclusive
     /// acquire stops new readers from joining.
     ///
-    /// Readers that overlap have the same token. It is larger than the previous exclusive holder's and smaller than the
-    /// next one's. A reader cannot join readers with a shorter TTL, and waits until they have left.
+    /// A reader's token is larger than the previous exclusive holder's and smaller than the next one's. It does not order
+    /// readers that overlap. `min_hold` and [`Lease::set_ttl`] are not supported.
     ///
-    /// The store needs [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. `min_hold` and
-    /// [`Lease::set_ttl`] are not supported.
+    /// The store needs [`Profile::shared`](crate::Profile::shared), or
+    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, a reader cannot join
+    /// readers with a shorter TTL, and waits until they have left.
     pub fn shared(mut self) -> Self {
         self.is_shared = true;
         self
@@ -135,7 +137,7 @@ impl Lock {
         let (name, mode, settings) = (self.name.clone()?, self.mode()?, self.options.checked()?);
         let mut waiting = Waiting::new(&self.options, &settings, &mut observe);
         match mode {
-            Mode::Exclusive => exclusive::acquire(&mut waiting, &name).await,
+            Mode::Exclusive => exclusive::acquire(&self.options.client, &mut waiting, &name).await,
             // Boxed, so that they do not enlarge the future of an exclusive lock.
             Mode::Shared => Box::pin(shared::acquire(&mut waiting, &name)).await,
             Mode::Permit { of } => Box::pin(permits::acquire(&mut waiting, &name, of)).await,

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::group::{Group, Reader};
 use super::names::Names;
-use super::{Error, Waiting};
+use super::native::NativeReader;
+use super::{Error, Waiting, exclusive};
 use crate::{
     BackendError, Declared, Effect, ErrorKind, HolderInfo, HolderView, Lease, LeaseClient, LeaseName,
     Settings, TryAcquire,
@@ -35,6 +36,10 @@ pub(super) fn blocks_readers(gate: &HolderView) -> bool {
 pub(super) async fn acquire(waiting: &mut Waiting<'_>, name: &LeaseName) -> Result<Lease, Error> {
     let names = Names::new(name)?;
     check_support(waiting.client, waiting.settings)?;
+    if waiting.client.profile().shared == Declared::Yes {
+        let reader = waiting.client.over(Arc::new(NativeReader::new(waiting.client)));
+        return exclusive::acquire(&reader, waiting, name).await;
+    }
     loop {
         match attempt(waiting, &names).await {
             Ok(lease) => return Ok(lease),
@@ -44,10 +49,13 @@ pub(super) async fn acquire(waiting: &mut Waiting<'_>, name: &LeaseName) -> Resu
 }
 
 fn check_support(client: &LeaseClient, settings: &Settings) -> Result<(), Error> {
-    let message = if client.profile().joint_renewal == Declared::No {
-        "this store does not support shared locks; nothing was written. Take the lock exclusively, or use Redis, SQLite or PostgreSQL in row mode"
+    let is_native = client.profile().shared == Declared::Yes;
+    let message = if !is_native && client.profile().joint_renewal == Declared::No {
+        "shared locks are not supported by this store, by PostgreSQL's advisory mode, by a quorum or during a migration; nothing was written. Take the lock exclusively, or use another store"
     } else if !settings.min_hold.is_zero() {
         "a shared lock cannot have a min_hold; nothing was written"
+    } else if is_native {
+        return Ok(());
     } else {
         client.values_for("a shared lock")?;
         return Ok(());

@@ -1,0 +1,48 @@
+//! Grants that several clients renew, as the readers of a shared lock do.
+//!
+//! Such a key is never on a shared etcd lease and never in the table, so no client's sweeper or janitor deletes it. Each
+//! renewal reads the key, creates a new etcd lease, and moves the key there unless it was written meanwhile. Each lease is
+//! therefore younger than the one before it, and no renewal shortens the grant. No keep-alive is involved, so a change of
+//! the leader needs no handling.
+
+use std::time::Duration;
+
+use etcd_client::{PutOptions, TxnOp};
+use leasehold_core::{BackendError, BootTime, Claim};
+
+use crate::core::{Found, Store};
+use crate::lease::adopt::Adopted;
+use crate::lease::chunk::grant;
+use crate::lease::release::Ended;
+
+/// After two lost races, the second winner has read a revision that was written during this call. Its etcd lease was
+/// created after this call began, which is all that a renewal needs.
+const RACES_MAX: usize = 2;
+
+impl Store {
+    pub(crate) async fn renew_joint(
+        &self,
+        op: &'static str,
+        claim: &Claim,
+        give_up: BootTime,
+    ) -> Result<Adopted, BackendError> {
+        let (anchor, key) = (self.link.now(), self.keys.lease(&claim.name));
+        let mut seen = self.read(op, &claim.name, give_up).await?;
+        let mut races = 0;
+        while let Some(found) = seen.as_ref().filter(|found| found.record.owner == Some(claim.owner)) {
+            let ttl_s = found.record.ttl_s;
+            let kept = Adopted::Kept { token: found.token, anchor, ttl: Duration::from_secs(ttl_s) };
+            if races == RACES_MAX {
+                return Ok(kept);
+            }
+            let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+            let put = TxnOp::put(key.as_str(), &*found.value, Some(PutOptions::new().with_lease(lease)));
+            match self.replace(op, &key, found.is_same(&key), put, give_up).await?.0 {
+                Ended::Done => return Ok(kept),
+                Ended::Instead(other) => (seen, races) = (other, races + 1),
+            }
+        }
+        let other = seen.as_ref().and_then(Found::view);
+        Ok(Adopted::Lost(self.cause(op, &claim.name, claim.token, other, give_up).await))
+    }
+}

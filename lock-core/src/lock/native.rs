@@ -1,0 +1,62 @@
+//! Shared locks on a store that implements [`Mode::Shared`] itself.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::{
+    AcquireRequest, Attempt, BackendError, Declared, Facets, Inspection, LeaseBackend, LeaseClient,
+    LeaseName, Mode, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
+};
+
+/// A backend that turns each request into a shared one.
+#[derive(Debug)]
+pub(super) struct NativeReader {
+    store: Arc<dyn LeaseBackend>,
+    profile: Profile,
+}
+
+impl NativeReader {
+    pub(super) fn new(client: &LeaseClient) -> Self {
+        let profile = client.profile().clone().with_keep_for(Declared::No);
+        NativeReader { store: Arc::clone(client.backend()), profile }
+    }
+}
+
+fn shared(request: &AcquireRequest) -> AcquireRequest {
+    AcquireRequest { mode: Mode::Shared, ..request.clone() }
+}
+
+#[async_trait]
+impl LeaseBackend for NativeReader {
+    fn profile(&self) -> &Profile {
+        &self.profile
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        self.store.acquire(&shared(request)).await
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        self.store.renew(renewals).await
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.store.release(request).await
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.store.inspect(name).await
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        self.store.waiter(&shared(request)).await
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        self.store.facets()
+    }
+
+    /// The store belongs to the user's client.
+    async fn close(&self) {}
+}
