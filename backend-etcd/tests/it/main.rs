@@ -8,4 +8,5 @@ mod combining;
 mod errors;
 mod events;
 mod fence;
+mod joint;
 mod secrets;

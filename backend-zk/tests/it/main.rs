@@ -8,4 +8,5 @@ mod errors;
 mod events;
 mod limits;
 mod operating;
+mod readers;
 mod secrets;
