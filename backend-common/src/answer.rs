@@ -65,7 +65,7 @@ impl Errors {
 
     /// The watchdog stopped while an answer was waited for: [`ErrorKind::Closed`].
     pub fn stopped(self, op: &'static str, does: Does) -> BackendError {
-        let message = "the watchdog of this backend has stopped, so nothing keeps time for the call";
+        let message = "the backend's watchdog has stopped, so the timeout of the call cannot be enforced";
         self.unanswered(op, does, ErrorKind::Closed, message)
     }
 

@@ -42,7 +42,7 @@ pub enum ConfigError {
     },
     /// Settings of TLS for a connection without TLS.
     #[error(
-        "TLS parameters were given for a connection without TLS: the URL of one with TLS begins with {scheme}"
+        "TLS parameters were given for a connection without TLS: to use TLS, begin the URL with {scheme}"
     )]
     PlainWithTls {
         /// The store's name.

@@ -8,8 +8,10 @@ use leasehold_core::{Diagnosis, Finding, Severity};
 pub const CLOCK_OFFSET: Diagnosis = Diagnosis::new(
     "LH030",
     Severity::Warning,
-    "The store's clock and this machine's differ. No holder's deadline is made of either; but a store that lost its data makes tokens of its clock, and the times that `list` and `inspect` show are off.",
-    "Let both machines follow a time server (chronyc tracking, timedatectl).",
+    "The store's clock and this machine's differ. Holders' deadlines do not depend on either, but a store \
+     that lost its data derives tokens from its clock, and the times that `list` and `inspect` show are \
+     off.",
+    "Synchronize both machines with a time server (chronyc tracking, timedatectl).",
 );
 
 /// What time servers keep everywhere; a round trip that is longer hides an offset.

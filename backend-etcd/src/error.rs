@@ -12,7 +12,7 @@ const FULL: &str = "etcd's database is full (NOSPACE alarm) and takes no writes;
 const DIVERGED: &str = "etcd's members have different data (CORRUPT alarm), and it takes no reads or writes. Replace the member that the alarm names, then disarm the alarm";
 
 const TOO_MANY_OPS: &str =
-    "the server takes too few operations in a transaction: leave --max-txn-ops at 128 or raise it";
+    "the server allows too few operations in a transaction: leave --max-txn-ops at 128 or raise it";
 
 /// Whether a transaction was refused for the number of its operations.
 pub(crate) fn is_too_many_ops(error: &BackendError) -> bool {
@@ -76,7 +76,7 @@ impl Failure {
         match self {
             Failure::LeaseGone => {
                 // why: etcd refuses the whole transaction.
-                let message = "the etcd lease under the key ran out meanwhile; nothing was done";
+                let message = "the etcd lease attached to the key expired during the call; nothing was done";
                 BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
             }
             Failure::Error(error) => error,
@@ -110,15 +110,16 @@ pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) ->
         | Error::IoError(_)
         | Error::LeaseKeepAliveError(_)
         | Error::WatchError(_) => {
-            let message = "the connection was lost before the answer; it is made anew".to_owned();
+            let message =
+                "the connection was lost before the response arrived; the client reconnects".to_owned();
             (ErrorKind::Unavailable, does.unanswered(), message)
         }
         Error::InvalidArgs(_) | Error::InvalidUri(_) | Error::EndpointError(_) => {
             // why: the client refused it before it was sent.
-            let message = "an endpoint or a TLS setting of the store is not possible".to_owned();
+            let message = "an endpoint or a TLS setting of the store is invalid".to_owned();
             (ErrorKind::ConfigInvalid, Effect::None, message)
         }
-        _ => (ErrorKind::Other, does.unanswered(), "the client of etcd failed".to_owned()),
+        _ => (ErrorKind::Other, does.unanswered(), "the etcd client failed".to_owned()),
     };
     Failure::Error(BackendError::new(kind, effect, SCHEME, op, message).with_source(error))
 }
@@ -195,10 +196,10 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
         INVALID_ARGUMENT if words.contains("user name is empty") => (
             ErrorKind::PermissionDenied,
             refused,
-            "the server wants a login: write etcd://USER:PASSWORD@HOST".to_owned(),
+            "the server requires a login: write etcd://USER:PASSWORD@HOST".to_owned(),
         ),
         PERMISSION_DENIED => {
-            (ErrorKind::PermissionDenied, refused, format!("somebody on the way to the servers refuses it ({said})"))
+            (ErrorKind::PermissionDenied, refused, format!("a proxy in front of the servers refuses the request ({said})"))
         }
         UNAUTHENTICATED => (ErrorKind::PermissionDenied, refused, format!("the login is refused ({said})")),
         FAILED_PRECONDITION if words.contains("authentication is not enabled") => (
@@ -228,19 +229,21 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
         INVALID_ARGUMENT => (ErrorKind::Other, refused, format!("the server refuses the request ({said})")),
         UNAVAILABLE if words.contains("tcp connect error") || words.contains("dns error") => {
             // why: there was no connection to send it on.
-            (ErrorKind::Unavailable, Effect::None, "nobody listens at the store's endpoints: is etcd running?".to_owned())
+            (ErrorKind::Unavailable, Effect::None, "nothing listens at the store's endpoints: is etcd running?".to_owned())
         }
         UNAVAILABLE if words.contains(NO_LEADER) => (
             ErrorKind::Unavailable,
             does.unanswered(),
-            "the cluster has no leader. If that lasts, no majority of its members runs: start those that are down (etcdctl endpoint health --cluster)"
+            "the cluster has no leader. If this persists, a majority of its members is not running: start \
+             those that are down (etcdctl endpoint health --cluster)"
                 .to_owned(),
         ),
         // What the client says of a connection that the other side closes instead of answering.
         CANCELLED | UNKNOWN if ["operation was canceled", "transport error"].contains(&words) => (
             ErrorKind::Unavailable,
             does.unanswered(),
-            format!("the connection was closed before the answer ({said}). A server does that at the first call when it wants TLS, or a certificate of the client (tls_cert and tls_key)"),
+            format!("the connection was closed before the response arrived ({said}). On the first call, this \
+                 can mean that the server requires TLS or a client certificate (tls_cert and tls_key)"),
         ),
         UNAVAILABLE | CANCELLED => (ErrorKind::Unavailable, does.unanswered(), format!("the store did not answer ({said})")),
         DEADLINE_EXCEEDED => {
@@ -255,7 +258,8 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
 pub(crate) fn lacks_rights(op: &'static str, missing: &[String], prefix: &str) -> BackendError {
     let missing = missing.join(", ");
     let message = format!(
-        "the user lacks rights that leases need: {missing}. Grant its role all of them (etcdctl role grant-permission ROLE --prefix=true readwrite {prefix}/)"
+        "the user lacks permissions that leases need: {missing}. Grant its role all of them (etcdctl role \
+         grant-permission ROLE --prefix=true readwrite {prefix}/)"
     );
     // why: asked for in a branch that is never taken.
     BackendError::new(ErrorKind::PermissionDenied, Effect::None, SCHEME, op, message)
@@ -291,7 +295,9 @@ pub(crate) fn other_cluster(
 ) -> BackendError {
     let who = endpoint.map_or_else(|| "a server".to_owned(), |endpoint| format!("the server at {endpoint}"));
     let message = format!(
-        "{who} belongs to the etcd cluster {other:x}, and the store is on {known:x}: two clusters would grant one name twice. Give the endpoints of one cluster only; where the cluster was made anew, connect anew"
+        "{who} belongs to the etcd cluster {other:x}, and the store is on {known:x}: two clusters would \
+         grant one name twice. Give the endpoints of one cluster only; if the cluster was recreated, \
+         reconnect"
     );
     BackendError::new(ErrorKind::ConfigInvalid, does.unanswered(), SCHEME, op, message)
 }
@@ -304,7 +310,7 @@ pub(crate) fn refused(op: &'static str, kind: ErrorKind, message: impl Into<Stri
 /// Others changed the same keys again and again between our look and our write.
 pub(crate) fn busy(op: &'static str) -> BackendError {
     // why: each write compared what was read, and did nothing.
-    let message = "others changed it again and again in between; nothing was changed";
+    let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
     BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
 }
 
@@ -312,7 +318,10 @@ pub(crate) fn busy(op: &'static str) -> BackendError {
 pub(crate) fn clock_ahead(op: &'static str, days: u64) -> BackendError {
     // why: refused after a look, before anything was written.
     let message = format!(
-        "this machine's clock lies {days} days ahead of what the store's clients had before, or a new store's servers have now, and tokens must not be lifted that far by a wrong clock; nothing was granted. Set the clock; if it is right, and the servers' is not or the store was not used for that long, run: leasehold epoch raise"
+        "this machine's clock is {days} days ahead of the last time that the store's clients recorded (for \
+         a new store: of its servers' clock), and a wrong clock must not raise tokens that far; nothing \
+         was granted. Set the clock. If it is right, and the servers' clock is wrong or the store was \
+         unused for that long, run: leasehold epoch raise"
     );
     BackendError::new(ErrorKind::ConfigInvalid, Effect::None, SCHEME, op, message)
 }
@@ -332,7 +341,7 @@ mod tests {
     fn answers_have_kind_effect_and_advice() {
         use ErrorKind::{ConfigInvalid, PermissionDenied, Timeout, Unavailable};
         for (code, words, kind, effect, advice) in [
-            (7, "h2 protocol error: http2 error", PermissionDenied, Effect::Unknown, "on the way"),
+            (7, "h2 protocol error: http2 error", PermissionDenied, Effect::Unknown, "a proxy"),
             (8, "h2 protocol error: http2 error", Unavailable, Effect::Unknown, "overloaded"),
             (
                 16,

@@ -19,7 +19,8 @@ pub const DIAGNOSES: &[&Diagnosis] = &[&NO_SPACE, &CORRUPT, &ALONE, &EVEN];
 const NO_SPACE: Diagnosis = Diagnosis::new(
     "LH401",
     Severity::Error,
-    "The cluster's database has reached its quota: nothing is granted until the alarm is taken back. What is held is renewed.",
+    "The cluster's database has reached its quota: nothing is granted until the alarm is disarmed. Held \
+     leases are still renewed.",
     "Compact and defragment (etcdctl compact, etcdctl defrag), then etcdctl alarm disarm; or raise --quota-backend-bytes.",
 );
 const CORRUPT: Diagnosis = Diagnosis::new(
@@ -31,14 +32,16 @@ const CORRUPT: Diagnosis = Diagnosis::new(
 const ALONE: Diagnosis = Diagnosis::new(
     "LH403",
     Severity::Warning,
-    "One member is the whole cluster: while it is away nothing is granted or renewed, and its disk is the only copy.",
+    "One member is the whole cluster: while it is down nothing is granted or renewed, and its disk is the \
+     only copy.",
     "Run three members, on machines that do not fail together.",
 );
 const EVEN: Diagnosis = Diagnosis::new(
     "LH404",
     Severity::Note,
-    "An even number of members outlives no more losses than one member less, and needs a larger majority for every grant.",
-    "Add a member, or take one away.",
+    "An even number of members tolerates no more failures than one member fewer, and needs a larger \
+     majority for every grant.",
+    "Add or remove a member.",
 );
 
 impl Headed for AlarmResponse {

@@ -338,19 +338,22 @@ impl PostgresConfig {
         }
         if self.user.is_empty() {
             return Err(PARAMS.place(
-                "the store URL names no role: write postgres://USER@HOST/DATABASE, with a password behind a colon, or in password_file",
+                "the store URL names no role: write postgres://USER@HOST/DATABASE, with the password after \
+                 a colon or in password_file",
             ));
         }
         if self.mode == Mode::Advisory && self.pooler == Pooler::Transaction {
             return Err(PARAMS.contradiction(
-                "a session-level lock does not survive a pooler that gives each transaction another connection: take mode=rows, or connect to the server itself",
+                "a session-level lock does not survive a pooler that gives each transaction another \
+                 connection: use mode=rows, or connect directly to the server",
             ));
         }
         let is_plain = self.hosts.iter().any(|host| self.ssl_mode_of(host) == SslMode::Disable);
         let has_files = self.tls.ca.is_some() || self.tls.cert.is_some() || self.tls.key.is_some();
         if is_plain && has_files {
             return Err(PARAMS.contradiction(
-                "TLS parameters were given for a connection without TLS: take them away, or set sslmode=verify-full",
+                "TLS parameters were given for a connection without TLS: remove them, or set \
+                 sslmode=verify-full",
             ));
         }
         if self.tls.cert.is_some() != self.tls.key.is_some() {

@@ -119,7 +119,8 @@ pub(crate) fn native(op: &'static str, does: Does, error: sqlx::Error) -> Backen
             sqlx::Error::Protocol(_) => (
                 ErrorKind::Other,
                 does.unanswered(),
-                "the server's answer is none of PostgreSQL's: is this a PostgreSQL server?".to_owned(),
+                "the response does not follow the PostgreSQL protocol: is this a PostgreSQL server?"
+                    .to_owned(),
             ),
             sqlx::Error::ColumnDecode { .. } | sqlx::Error::ColumnNotFound(_) | sqlx::Error::Decode(_) => {
                 (ErrorKind::Corrupt, does.unanswered(), STRANGE_TABLES.to_owned())
@@ -127,14 +128,15 @@ pub(crate) fn native(op: &'static str, does: Does, error: sqlx::Error) -> Backen
             _ => (
                 ErrorKind::Unavailable,
                 does.unanswered(),
-                "the connection was lost before the answer; it is made anew".to_owned(),
+                "the connection was lost before the response arrived; the client reconnects".to_owned(),
             ),
         },
     };
     BackendError::new(kind, effect, SCHEME, op, message).with_source(error)
 }
 
-const STRANGE_TABLES: &str = "the tables of leasehold are not as expected: something altered their columns. Look at them, or run `leasehold init` with another namespace";
+const STRANGE_TABLES: &str = "the tables of leasehold are not as expected: something altered their columns. Inspect them, or run \
+     `leasehold init` with another namespace";
 
 /// What a server's error means: kind, and what to do.
 fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
@@ -146,7 +148,8 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         "42501" => (
             PermissionDenied,
             format!(
-                "the server refuses this role a right: {detail}. Nothing was changed; grant it (`leasehold init --print --role ROLE` prints the required grants)"
+                "this role lacks a privilege: {detail}. Nothing was changed; grant it (`leasehold init \
+                 --print --role ROLE` prints the required grants)"
             ),
         ),
         "42P01" | "3F000" | "42703" | "42883" => (
@@ -160,40 +163,43 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         }
         _ if code.starts_with("23") => told(
             Corrupt,
-            "the tables of leasehold refuse a legal row: something altered them. Nothing was changed",
+            "the tables of leasehold reject a valid row: something altered them. Nothing was changed",
         ),
         "25006" => told(
             Unavailable,
-            "this server is read-only now, as a standby is; nothing was changed. The connection is made anew, to find the primary",
+            "this server is read-only now and may be a standby; nothing was changed. The client reconnects \
+             to find the primary",
         ),
         "55P03" => told(
             Unavailable,
-            "the name's row, or its table, is locked by a transaction of somebody else; nothing was changed. Look for a long transaction on the tables of leasehold (pg_locks, pg_stat_activity)",
+            "the name's row, or its table, is locked by another transaction; nothing was changed. Look for \
+             a long transaction on the tables of leasehold (pg_locks, pg_stat_activity)",
         ),
         "57014" => told(
             ErrorKind::Timeout,
-            "the server cancelled the statement: its time limit passed, or somebody cancelled it",
+            "the server cancelled the statement: it timed out, or another session cancelled it",
         ),
-        "40001" | "40P01" => told(
-            Unavailable,
-            "others changed the same row at the same time, again and again; nothing was changed",
-        ),
+        "40001" | "40P01" => {
+            told(Unavailable, "the transaction kept conflicting with concurrent updates; nothing was changed")
+        }
         "53100" => told(Unavailable, DISK_FULL),
         "53200" => told(Unavailable, "the server is out of memory; nothing was changed"),
         "53300" => told(Unavailable, FULL),
         // Raised by schema.sql.
         "LH004" => (ConfigInvalid, format!("{detail}. {FOREIGN}")),
         "57P01" | "57P02" => {
-            told(Unavailable, "the server, or an operator, ended the connection; it is made anew")
+            told(Unavailable, "the server, or an operator, ended the connection; the client reconnects")
         }
         "57P03" => {
-            told(Unavailable, "the server is starting, stopping or recovering, and answers when it is done")
+            told(Unavailable, "the server is starting, stopping or recovering; retry when it has finished")
         }
         "25P03" => told(
             Unavailable,
             "the server ended a transaction because this client was silent for too long; retry",
         ),
-        "57P05" => told(Unavailable, "the server ended the connection because it was idle; it is made anew"),
+        "57P05" => {
+            told(Unavailable, "the server ended the connection because it was idle; the client reconnects")
+        }
         "22021" | "22P05" => {
             told(ConfigInvalid, "the database cannot hold this text: it needs ENCODING 'UTF8'")
         }
@@ -201,7 +207,7 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         "26000" | "42P05" => (ConfigInvalid, behind_pooler()),
         "0A000" => told(
             Unavailable,
-            "the tables of leasehold were altered meanwhile; nothing was changed. The connection is made anew",
+            "the tables of leasehold were altered concurrently; nothing was changed. The client reconnects",
         ),
         // Connection exceptions. PgBouncer reports all its own errors as 08P01: a server that is down, a full queue.
         _ if code.starts_with("08") => {
@@ -220,7 +226,8 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
         (sqlx::Error::Tls(tls) | sqlx::Error::Configuration(tls), _) => {
             let text = tls.to_string();
             let message = if text.contains("does not support TLS") {
-                "the server offers no TLS: set ssl = on in its configuration, or give sslmode=disable where nobody can listen in"
+                "the server offers no TLS: set ssl = on in its configuration, or use sslmode=disable on a \
+                 trusted network"
             } else if text.contains("UnsupportedCertVersion") {
                 "the certificate of tls_cert or tls_ca is X.509 version 1, and version 3 is needed: sign it again with an extension, such as `openssl x509 -req -extfile` with basicConstraints=CA:FALSE"
             } else {
@@ -234,9 +241,11 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
         }
         (sqlx::Error::Protocol(_), _) => (
             ErrorKind::ConfigInvalid,
-            "what answers at this address does not speak PostgreSQL's protocol, or asks for a kind of login that is not supported (password, MD5 and SCRAM are)".to_owned(),
+            "the server at this address does not speak PostgreSQL's protocol, or requires an unsupported \
+             authentication method (password, MD5 and SCRAM are supported)"
+                .to_owned(),
         ),
-        _ => (ErrorKind::Unavailable, "no connection to the server came about".to_owned()),
+        _ => (ErrorKind::Unavailable, "no connection to the server could be established".to_owned()),
     };
     // why: nothing but the handshake was sent.
     let refused = BackendError::new(kind, Effect::None, SCHEME, op, message);
@@ -257,14 +266,16 @@ fn judge_login(error: &PgDatabaseError) -> (ErrorKind, String) {
         "08P01" if error.message().contains("authentication failed") => WRONG_PASSWORD,
         "28000" => (
             PermissionDenied,
-            "the server does not let this role in from here, or there is no such role: look at its pg_hba.conf, at sslmode, and at the client certificate",
+            "the server rejects this role from this host, or there is no such role: check its pg_hba.conf, \
+             sslmode and the client certificate",
         ),
         "42501" => {
             (PermissionDenied, "this role may not connect to the database: GRANT CONNECT ON DATABASE … TO …")
         }
         "3D000" => (
             ConfigInvalid,
-            "the server has no such database: create it, or mend the path of the store URL (without one it is called like the role)",
+            "the server has no such database: create it, or correct the path of the store URL (the default \
+             database is named after the role)",
         ),
         "08P01" if error.message().contains("startup parameter") => return (ConfigInvalid, behind_pooler()),
         "08P01" if error.message().contains("max_client_conn") => {
@@ -275,7 +286,7 @@ fn judge_login(error: &PgDatabaseError) -> (ErrorKind, String) {
             "the server refuses a setting of the session: check the parameter options and PGOPTIONS. PostgreSQL 14 or later is needed",
         ),
         "53300" | "57P01" | "57P02" | "57P03" => return judge(error),
-        _ => (Unavailable, "the server refuses the connection: its log tells why"),
+        _ => (Unavailable, "the server refuses the connection: see its log for the reason"),
     };
     (kind, message.to_owned())
 }
@@ -287,7 +298,8 @@ fn io_trouble(error: &std::io::Error, encrypted: bool) -> (ErrorKind, String) {
     }
     let message = match error.kind() {
         Io::ConnectionRefused => "nothing listens at the store's address: is the server running?".to_owned(),
-        Io::NotFound => "a file is not there: the server's socket (is the server running?), or a PEM file of tls_ca, tls_cert or tls_key".to_owned(),
+        Io::NotFound => "a file is missing: the server's socket (is the server running?), or a PEM file of tls_ca, \
+             tls_cert or tls_key".to_owned(),
         Io::PermissionDenied => {
             return (
                 ErrorKind::PermissionDenied,
@@ -302,7 +314,7 @@ fn io_trouble(error: &std::io::Error, encrypted: bool) -> (ErrorKind, String) {
             "the server closed the connection during the handshake: it may be starting, or accept no more clients".to_owned()
         }
         // A look-up that finds nothing has no kind of its own.
-        _ if error.to_string().contains("lookup address") => "the store's host name has no address here: check its spelling and the name server".to_owned(),
+        _ if error.to_string().contains("lookup address") => "the store's host name resolves to no address: check its spelling and the name server".to_owned(),
         kind => format!("cannot connect to the server ({kind})"),
     };
     (ErrorKind::Unavailable, message)
@@ -316,12 +328,20 @@ pub(crate) fn unconnected(op: &'static str) -> BackendError {
 
 /// An answer that no statement of ours gives.
 pub(crate) fn strange(op: &'static str, does: Does) -> BackendError {
-    ERRORS.unanswered(op, does, ErrorKind::Other, "the server's answer is not one of leasehold's statements")
+    ERRORS.unanswered(
+        op,
+        does,
+        ErrorKind::Other,
+        "the server's response does not match the statement that leasehold sent",
+    )
 }
 
 /// The floor of all names is missing, or is none.
 pub(crate) fn bad_floor(op: &'static str) -> BackendError {
-    let message = "the row 'floor' of the table meta is missing, or is no token: something altered it, and tokens that were granted before may be larger than any that is known. Nothing was granted. Delete that row, run `leasehold init`, which makes it anew above all tokens in the table, and raise the epoch with `leasehold epoch raise`, as often as it was raised before";
+    let message = "the row 'floor' of the table meta is missing or invalid: something altered it, and earlier tokens \
+         may be larger than any that is known. Nothing was granted. Delete that row, run `leasehold init` \
+         to recreate it above all tokens in the table, and raise the epoch with `leasehold epoch raise` as \
+         many times as it was raised before";
     ERRORS.refused(op, ErrorKind::Corrupt, message)
 }
 
@@ -341,6 +361,8 @@ pub(crate) fn last_epoch(op: &'static str) -> BackendError {
 
 /// What to do about a pooler that was not declared.
 pub(crate) fn behind_pooler() -> String {
-    "a pooler stands between this program and the server, and gives out sessions that are not this program's own: give pooler=session if it is in session mode, else pooler=transaction (leases in rows only), and remove the parameter options and PGOPTIONS; or connect to the server itself"
+    "a pooler between this program and the server shares its sessions with other clients: set \
+     pooler=session if it is in session mode, else pooler=transaction (leases in rows only), and remove \
+     the parameter options and PGOPTIONS; or connect directly to the server"
         .to_owned()
 }

@@ -22,26 +22,29 @@ pub const DIAGNOSES: &[&Diagnosis] = &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTION
 const NO_FSYNC: Diagnosis = Diagnosis::new(
     "LH301",
     Severity::Warning,
-    "The server does not wait for its disk: after a crash of the machine grants are forgotten, and the whole database may be damaged.",
+    "The server does not flush writes to disk: a crash of the machine loses grants and may corrupt the \
+     whole database.",
     "Set fsync = on.",
 );
 const LATE_STANDBY: Diagnosis = Diagnosis::new(
     "LH302",
     Severity::Note,
-    "The server has standbys that it does not wait for: a failover may cost the last grants, and the new primary gives those names to others.",
+    "The server replicates asynchronously to its standbys: a failover may lose the last grants, and the \
+     new primary then grants those names to other clients.",
     "Name one in synchronous_standby_names; or let the resource compare tokens.",
 );
 const FEW_CONNECTIONS: Diagnosis = Diagnosis::new(
     "LH303",
     Severity::Warning,
-    "The server has few connections left. What is held keeps its own; nobody who comes new is granted anything when there are none.",
-    "Raise max_connections, or find out who takes so many.",
+    "The server has few connections left. Current holders keep theirs; once none are left, new clients \
+     cannot acquire leases.",
+    "Raise max_connections, or find the clients that use so many.",
 );
 const POOLED: Diagnosis = Diagnosis::new(
     "LH304",
     Severity::Note,
-    "Behind a pooler in transaction mode each call takes four round trips, and waiters look again and again.",
-    "Connect past the pooler where many wait.",
+    "Behind a pooler in transaction mode each call takes four round trips, and waiters poll.",
+    "Connect directly to the server if many clients wait.",
 );
 const NO_HISTORY: Diagnosis = Diagnosis::new(
     "LH305",

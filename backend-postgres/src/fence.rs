@@ -43,7 +43,10 @@ pub enum FenceError {
     #[error("the table fence of leasehold is missing in this database: run `leasehold init` once")]
     NotPrepared,
     /// The mark of this name is no token: something else wrote it.
-    #[error("the mark of this name in the table fence was not written by leasehold: nothing was accepted")]
+    #[error(
+        "the high-water mark of this name in the table fence was not written by leasehold: nothing was \
+         accepted"
+    )]
     Corrupt,
     /// A newer leasehold has changed the tables, to this version. Roll the transaction back.
     #[error(
@@ -51,7 +54,7 @@ pub enum FenceError {
     )]
     NewerVersion(i64),
     /// PostgreSQL could not answer. Roll the transaction back.
-    #[error("the fence could not be asked: {0}")]
+    #[error("the fence check failed: {0}")]
     Sqlx(#[from] sqlx::Error),
 }
 
@@ -257,8 +260,9 @@ impl PostgresBackend {
         let rows = rows.await?;
         refuse_newer(&rows).map_err(|e| ERRORS.refused(op, ErrorKind::ConfigInvalid, e.to_string()))?;
         let highest: i64 = get(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "highest")?;
-        let highest = Token::try_from(highest)
-            .map_err(|_| corrupt(op, "the mark of this name is no token").with_name(name))?;
+        let highest = Token::try_from(highest).map_err(|_| {
+            corrupt(op, "the high-water mark of this name is not a valid token").with_name(name)
+        })?;
         Ok(Fenced::Stale(Stale { presented, highest }))
     }
 
@@ -278,7 +282,7 @@ impl PostgresBackend {
         if !key.contains('\0') {
             return Ok(());
         }
-        let message = "a key holds no NUL character here; nothing was written";
+        let message = "a key may not contain a NUL character on PostgreSQL; nothing was written";
         Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
     }
 }
@@ -323,7 +327,7 @@ impl FencedStore for PostgresBackend {
         let Some(row) = rows.first() else { return Ok(None) };
         let token: i64 = get(OP, row, "token")?;
         let token = Token::try_from(token)
-            .map_err(|_| corrupt(OP, "the token of a value is none").with_name(name))?;
+            .map_err(|_| corrupt(OP, "the token of a value is invalid").with_name(name))?;
         Ok(Some(FencedValue { value: get(OP, row, "value")?, token }))
     }
 

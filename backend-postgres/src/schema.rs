@@ -97,7 +97,7 @@ pub(crate) async fn create(
     what: &str,
 ) -> Result<(), BackendError> {
     if store.config.schema == SchemaMode::Refuse {
-        let message = format!("{what}, and schema=refuse forbids to make them: run `leasehold init`");
+        let message = format!("{what}, and schema=refuse forbids creating them: run `leasehold init`");
         return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
     }
     let text = format!(
@@ -112,7 +112,11 @@ pub(crate) async fn create(
         .await;
     made.map_err(|e| match e.kind() {
         ErrorKind::PermissionDenied => {
-            let message = format!("{what}, and this role may not make them ({}): run the output of `leasehold init --print --role ROLE`, as a role that may", e.message());
+            let message = format!(
+                "{what}, and this role may not create them ({}): run the output of `leasehold init --print \
+                 --role ROLE`, as a role that may",
+                e.message()
+            );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         }
         _ => e,
@@ -192,7 +196,8 @@ impl Found {
         let schema = &self.namespace;
         let denied = |what: &str| {
             let message = format!(
-                "this role lacks rights on the tables of leasehold: {what}. Run the output of `leasehold init --print --role ROLE`, as their owner"
+                "this role lacks privileges on the tables of leasehold: {what}. Run the output of \
+                 `leasehold init --print --role ROLE`, as their owner"
             );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         };

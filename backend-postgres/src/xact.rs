@@ -52,13 +52,13 @@ pub enum XactAttempt {
 pub enum XactError {
     /// The tables are missing, or the floor of tokens in them: run what [`schema_sql`](crate::schema_sql) gives, or connect
     /// once with `schema=auto`.
-    #[error("the tables of leasehold are missing in this database, or not whole: run `leasehold init` once")]
+    #[error("the tables of leasehold are missing in this database, or incomplete: run `leasehold init` once")]
     NotPrepared,
     /// The row of the name was not written by leasehold, or by a newer version.
     #[error("the row of this name was not written by leasehold, or by a newer version: nothing was granted")]
     Corrupt,
     /// PostgreSQL could not answer; a serialisation failure (40001) is worth another transaction.
-    #[error("the name could not be asked for: {0}")]
+    #[error("the request for the lease failed: {0}")]
     Sqlx(#[from] sqlx::Error),
 }
 

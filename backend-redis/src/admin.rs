@@ -102,10 +102,11 @@ impl LeaseAdmin for RedisBackend {
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
-        for (what, text) in [("who does it", &request.by), ("why", &request.reason)] {
+        for (what, text) in [("the author", &request.by), ("the reason", &request.reason)] {
             if text.len() > NOTE_BYTES_MAX {
                 let message = format!(
-                    "the text that tells {what} has {} bytes and may have {NOTE_BYTES_MAX}: nothing was released",
+                    "the text that records {what} has {} bytes and the limit is {NOTE_BYTES_MAX}: nothing \
+                     was released",
                     text.len()
                 );
                 return Err(refused(OP, ErrorKind::ConfigInvalid, message));

@@ -398,12 +398,14 @@ fn range(text: &str) -> Option<RangeInclusive<usize>> {
 }
 
 fn without_owner(op: &'static str) -> BackendError {
-    let message = "no node of the cluster has this name now: is a primary down that has no replica (redis-cli --cluster check)?";
+    let message = "no cluster node serves this name now: check for a failed primary without a replica (redis-cli \
+         --cluster check)";
     refused(op, ErrorKind::Unavailable, message)
 }
 
 fn moving(op: &'static str) -> BackendError {
-    let message = "names are on their way between the nodes of the cluster, or a replica takes over: some would be missed. Ask again when that is over";
+    let message = "the cluster is resharding or failing over, so some names would be missed. Retry when it has \
+         finished";
     refused(op, ErrorKind::Unavailable, message)
 }
 

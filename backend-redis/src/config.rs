@@ -274,21 +274,23 @@ impl RedisConfig {
         }
         if self.sentinel_password.is_some() && !matches!(self.address, Address::Sentinel { .. }) {
             return Err(PARAMS.contradiction(
-                "a login for Sentinels was given, and the URL names none: write redis+sentinel://HOST,HOST,HOST/NAME",
+                "Sentinel credentials were given, but the URL names no Sentinels: write \
+                 redis+sentinel://HOST,HOST,HOST/NAME",
             ));
         }
         if let Address::Sentinel { sentinels, primary, .. } = &self.address
             && (sentinels.is_empty() || primary.is_empty())
         {
             return Err(PARAMS.contradiction(
-                "Sentinels are asked for a primary by its name: write redis+sentinel://HOST,HOST,HOST/NAME",
+                "a Sentinel URL needs the name of the primary: write redis+sentinel://HOST,HOST,HOST/NAME",
             ));
         }
         if let Address::Cluster { nodes, .. } = &self.address
             && (nodes.is_empty() || self.db != 0)
         {
             return Err(PARAMS.contradiction(
-                "a cluster is found by its nodes, and has one database: write redis+cluster://HOST,HOST,HOST",
+                "a cluster URL lists seed nodes, and a cluster has only one database: write \
+                 redis+cluster://HOST,HOST,HOST",
             ));
         }
         self.tls.validate(&PARAMS, self.is_encrypted(), SCHEMES.tls)

@@ -82,7 +82,8 @@ pub(crate) fn login_refused(op: &'static str, error: &RedisError) -> BackendErro
         }
         _ => (
             ErrorKind::PermissionDenied,
-            "the server refuses the login, with words that may repeat the password and are not shown: look at its log"
+            "the server refuses the login; its reply may contain the password and is not shown. Check the \
+             server log"
                 .to_owned(),
         ),
     };
@@ -99,12 +100,12 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "WRONGPASS" => (
             ErrorKind::PermissionDenied,
             none,
-            "the server refuses user name and password: check both, and whether the user is switched on".to_owned(),
+            "the server refuses user name and password: check both, and that the user is enabled".to_owned(),
         ),
         "NOAUTH" => (
             ErrorKind::PermissionDenied,
             none,
-            "the server wants a login: give user and password in the store URL, or password_file".to_owned(),
+            "the server requires a login: give user and password in the store URL, or password_file".to_owned(),
         ),
         "NOPERM" => (ErrorKind::PermissionDenied, none, denied(detail)),
         "DENIED" => (
@@ -123,13 +124,14 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "READONLY" => (
             ErrorKind::Unavailable,
             none,
-            "this server is a read-only replica now; nothing was changed. The connection is made anew, to find the primary"
+            "this server is a read-only replica now; nothing was changed. The client reconnects to find \
+             the primary"
                 .to_owned(),
         ),
         "LOADING" => (
             ErrorKind::Unavailable,
             none,
-            "the server is loading its data; nothing was changed. It answers when it is done".to_owned(),
+            "the server is loading its data; nothing was changed. Retry when it has finished".to_owned(),
         ),
         "MASTERDOWN" => (
             ErrorKind::Unavailable,
@@ -171,7 +173,8 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "MISCONF" => (
             ErrorKind::Unavailable,
             none,
-            "the server cannot save to its disk and refuses writes; nothing was changed. Look at its log and its disk"
+            "the server cannot save to its disk and refuses writes; nothing was changed. Check its log and \
+             its disk"
                 .to_owned(),
         ),
         "NOREPLICAS" => (
@@ -183,7 +186,7 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "BUSY" => (
             ErrorKind::Unavailable,
             none,
-            "the server is busy with somebody's script; nothing was changed. SCRIPT KILL ends it".to_owned(),
+            "the server is busy with another client's script; nothing was changed. SCRIPT KILL ends it".to_owned(),
         ),
         "WRONGTYPE" => (ErrorKind::Corrupt, none, WRONG_TYPE.to_owned()),
         _ if in_script("WRONGTYPE") => (ErrorKind::Corrupt, none, WRONG_TYPE.to_owned()),
@@ -201,24 +204,26 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
         "ERR" if in_script("No such master") => (
             ErrorKind::ConfigInvalid,
             none,
-            "the Sentinels watch no primary of this name: mend the name in the store URL".to_owned(),
+            "the Sentinels watch no primary of this name: correct the name in the store URL".to_owned(),
         ),
         "ERR" if in_script("unknown command") && in_script("SENTINEL") => (
             ErrorKind::ConfigInvalid,
             none,
-            "there is no Sentinel at this address: the URL of a server itself begins with redis:// or rediss://"
+            "there is no Sentinel at this address: the URL of a standalone server begins with redis:// or \
+             rediss://"
                 .to_owned(),
         ),
         "ERR" if in_script("cluster support disabled") => (
             ErrorKind::ConfigInvalid,
             none,
-            "this server is no node of a cluster: the URL of a single one begins with redis:// or rediss://"
+            "this server is not a cluster node: the URL of a standalone server begins with redis:// or \
+             rediss://"
                 .to_owned(),
         ),
         "ERR" if in_script("DB index is out of range") => (
             ErrorKind::ConfigInvalid,
             none,
-            "the server has no database of this number: mend the number in the store URL".to_owned(),
+            "the server has no database of this number: correct the number in the store URL".to_owned(),
         ),
         "ERR" | "NOPROTO" if in_script("unknown command") || code == "NOPROTO" || in_script("unsupported protocol") => (
             ErrorKind::ConfigInvalid,
@@ -272,7 +277,10 @@ fn unanswered(op: &'static str, does: Does, error: RedisError) -> BackendError {
         redis::ErrorKind::Parse | redis::ErrorKind::UnexpectedReturnType => {
             (ErrorKind::Other, "the answer does not follow the Redis protocol: is this a Redis server?")
         }
-        _ => (ErrorKind::Unavailable, "the connection was lost before the answer; it is opened again"),
+        _ => (
+            ErrorKind::Unavailable,
+            "the connection was lost before the response arrived; the client reconnects",
+        ),
     };
     ERRORS.unanswered(op, does, kind, message).with_source(error)
 }
@@ -315,14 +323,15 @@ pub(crate) fn naming_maxclients(error: BackendError) -> BackendError {
 /// The server has done it, and fewer replicas than are asked for have heard of it.
 pub(crate) fn few_replicas(op: &'static str, does: Does, wanted: u32, have: i64) -> BackendError {
     let message = format!(
-        "{have} replicas have what the server knows, and wait_replicas asks for {wanted}: a failover could forget it. Start those that are away, or ask for fewer"
+        "{have} replicas acknowledged the write, and wait_replicas asks for {wanted}: a failover could \
+         lose it. Start the missing replicas, or lower wait_replicas"
     );
     ERRORS.unanswered(op, does, ErrorKind::Unavailable, message)
 }
 
 /// An answer that no script of ours gives.
 pub(crate) fn strange(op: &'static str, does: Does) -> BackendError {
-    let message = "the server's answer is not one of leasehold's scripts: something between altered it";
+    let message = "the server's response did not come from a leasehold script: a proxy may have altered it";
     ERRORS.unanswered(op, does, ErrorKind::Other, message)
 }
 

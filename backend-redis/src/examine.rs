@@ -40,19 +40,22 @@ pub const DIAGNOSES: &[&Diagnosis] = &[
 const EVICTS: Diagnosis = Diagnosis::new(
     "LH201",
     Severity::Warning,
-    "The server deletes leases that are held when its memory is full, and grants them to others. allow_eviction=1 accepts that: only a resource that compares tokens refuses the late holder.",
+    "When its memory is full, the server evicts held leases and grants them to other clients. \
+     allow_eviction=1 accepts that: only a resource that checks fencing tokens rejects the stale holder.",
     "CONFIG SET maxmemory-policy noeviction, and take allow_eviction out of the URL.",
 );
 const FORGETS: Diagnosis = Diagnosis::new(
     "LH202",
     Severity::Warning,
-    "The server keeps nothing on disk: after a restart it grants names that are held, until their holders are told at their next renewal. Only a resource that compares tokens refuses them meanwhile.",
+    "The server keeps nothing on disk: after a restart it grants names that are still held, and their \
+     holders find out only at their next renewal. Until then, only a resource that checks fencing tokens \
+     rejects them.",
     "CONFIG SET appendonly yes, and appendfsync always where no grant may be lost; make both permanent in redis.conf.",
 );
 const LAST_SECOND: Diagnosis = Diagnosis::new(
     "LH203",
     Severity::Note,
-    "The server writes to disk later than it answers: a crash may cost the grants and releases of the last moments.",
+    "The server responds before it writes to disk: a crash may lose the most recent grants and releases.",
     "Set appendonly yes and appendfsync always where that matters more than speed.",
 );
 const HAS_REPLICAS: Diagnosis = Diagnosis::new(
@@ -64,14 +67,16 @@ const HAS_REPLICAS: Diagnosis = Diagnosis::new(
 const MEMORY_IS_FULL: Diagnosis = Diagnosis::new(
     "LH205",
     Severity::Warning,
-    "The server's memory is nearly full. When it is, it refuses every write: nothing is granted.",
+    "The server's memory is nearly full. Once it is full, the server refuses every write and nothing is \
+     granted.",
     "Raise maxmemory, or find out what fills it.",
 );
 const CANNOT_SAVE: Diagnosis = Diagnosis::new(
     "LH206",
     Severity::Error,
-    "The server could not write its data to disk the last time, and refuses writes by default then: nothing is granted or renewed.",
-    "Look at its disk and its log.",
+    "The server's last write to disk failed, and by default it then refuses writes: nothing is granted or \
+     renewed.",
+    "Check its disk and its log.",
 );
 const NO_FENCED_VALUES: Diagnosis = Diagnosis::new(
     "LH207",
@@ -195,7 +200,7 @@ fn judge(info: &str, save: Option<String>, fsync: Option<String>, waited: u32, w
     if !appends && save.as_deref() == Some("") {
         found.push(FORGETS.found("appendonly is no, and save is empty"));
     } else if !appends {
-        found.push(LAST_SECOND.found("appendonly is no: snapshots are all that a restart finds"));
+        found.push(LAST_SECOND.found("appendonly is no: a restart restores only the last snapshot"));
     } else if let Some(fsync) = fsync.filter(|fsync| fsync != "always") {
         found.push(LAST_SECOND.found(format!("appendfsync is {fsync}")));
     }

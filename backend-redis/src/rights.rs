@@ -61,7 +61,9 @@ impl Store {
         }
         let missing: Vec<String> = missing.into_iter().collect();
         let message = format!(
-            "the server's access list gives this user too few rights for leases: it lacks {}. Nothing was acquired; grant what is named (the documentation of leasehold-redis lists the required ACL)",
+            "the server's access list gives this user too few permissions for leases: it lacks {}. Nothing \
+             was acquired; grant what is named (the documentation of leasehold-redis lists the required \
+             ACL)",
             missing.join(" ")
         );
         Err(refused(OP, ErrorKind::PermissionDenied, message))

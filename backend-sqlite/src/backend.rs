@@ -149,7 +149,7 @@ impl LeaseBackend for SqliteBackend {
             }
         }
         if discarded {
-            let message = "the database file is being replaced again and again: ask again";
+            let message = "the database file keeps being replaced: retry";
             let e = BackendError::new(ErrorKind::Unavailable, Effect::Unknown, SCHEME, "acquire", message);
             return Err(e.with_name(&request.name));
         }

@@ -261,7 +261,7 @@ impl Store {
                     let Some(row) = rows.first() else { return Ok(Tried::Refused) };
                     let token: i64 = row.try_get(0).map_err(|e| native(OP, e))?;
                     return Token::try_from(token).map(|token| Tried::Granted(token, now)).map_err(|e| {
-                        let message = format!("the store granted a token that is none ({e})");
+                        let message = format!("the store granted an invalid token ({e})");
                         BackendError::new(ErrorKind::TokenRegression, Effect::Unknown, SCHEME, OP, message)
                     });
                 }
@@ -391,7 +391,7 @@ impl Store {
             match look.lost(renewal.claim.owner, &self.clock_id, now) {
                 Some(cause) => Ok(RenewAnswer::Lost(cause)),
                 None => {
-                    let message = "the name changed while it was looked at: ask again";
+                    let message = "the lease changed while it was being read: retry";
                     // why: the statement renewed nothing of this owner's.
                     Err(BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, OP, message))
                 }
@@ -440,7 +440,7 @@ impl Store {
                     return Ok(RenewAnswer::Renewed { anchor: from, ttl, revoke: None });
                 }
                 left.next().unwrap_or_else(|| {
-                    let message = "the store did not tell why it was not renewed: ask again";
+                    let message = "the store gave no reason for refusing the renewal: retry";
                     // why: the statement renewed nothing of this owner's.
                     Err(BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, "renew", message))
                 })

@@ -100,7 +100,7 @@ impl SqliteConfig {
             "synchronous" => {
                 if !param.value().eq_ignore_ascii_case("full") {
                     return Err(
-                        param.bad("full, since a token that a power loss takes back could be granted twice")
+                        param.bad("full, since a token lost in a power failure could be granted twice")
                     );
                 }
             }
@@ -117,7 +117,8 @@ impl SqliteConfig {
         let why = match self.path.to_str() {
             None => "a path that is not UTF-8 cannot name a lease database: give the path of a file",
             Some(path) if path.starts_with(":memory:") || path.starts_with("file::memory:") => {
-                "a SQLite database in memory is shared with nobody and survives nothing: use memory:// for leases inside one process, or give the path of a file"
+                "a SQLite database in memory is neither shared nor persistent: use memory:// for leases \
+                 inside one process, or give the path of a file"
             }
             Some("") => "an empty path cannot name a lease database: give the path of a file",
             Some(path) if path.contains('\0') => {

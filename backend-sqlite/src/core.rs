@@ -205,7 +205,7 @@ impl Store {
         let path = file::find(&self.config, op, MissingDirectory::Refuse)?;
         if path != self.place.database {
             let message =
-                format!("{:?} leads to another file since it was opened: connect anew", self.config.path);
+                format!("{:?} was replaced by another file after it was opened: reconnect", self.config.path);
             return Err(refused(op, ErrorKind::ConfigInvalid, message));
         }
         file::refuse_stale_log(op, &self.place, &before.identity)?;
@@ -427,7 +427,7 @@ async fn open(
             commits: Commits::new(&context, &place),
         });
     }
-    let message = "the database file is being replaced again and again: nothing was opened";
+    let message = "the database file keeps being replaced: nothing was opened";
     Err(refused(op, ErrorKind::Unavailable, message))
 }
 

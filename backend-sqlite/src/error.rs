@@ -89,12 +89,13 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (_, Some(code::CANTOPEN)) => (
             ErrorKind::Unavailable,
             Effect::None, // why: no file, no change.
-            "the file or one of its companions (-wal, -shm) cannot be opened: nothing was changed. Look at the directory, its rights, and the limit of open files",
+            "the file or one of its companions (-wal, -shm) cannot be opened: nothing was changed. Check \
+             the directory, its permissions, and the limit of open files",
         ),
         (_, Some(code::NOTADB)) => (
             ErrorKind::ConfigInvalid,
             Effect::None, // why: not opened as a database.
-            "the file is no SQLite database, or an encrypted one: nothing was changed. Give another path",
+            "the file is not a SQLite database, or is encrypted: nothing was changed. Give another path",
         ),
         (_, Some(code::SCHEMA | code::ERROR)) => (
             ErrorKind::ConfigInvalid,
@@ -104,7 +105,7 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (_, Some(code::CONSTRAINT)) => (
             ErrorKind::Corrupt,
             Effect::None, // why: the statement failed as a whole before its commit.
-            "the tables of leasehold refuse a legal row: something altered them. Nothing was changed",
+            "the tables of leasehold reject a valid row: something altered them. Nothing was changed",
         ),
         (_, Some(code::CORRUPT)) => (
             ErrorKind::Corrupt,
@@ -114,22 +115,25 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (Some(code::IOERR_SHMSIZE | code::IOERR_WRITE), _) => (
             ErrorKind::Unavailable,
             Effect::Unknown,
-            "the file or one of its companions (-wal, -shm) could not grow: the disk is full, a quota is, or files may not be so large (ulimit -f)",
+            "the file or one of its companions (-wal, -shm) could not grow: the disk is full, or a quota \
+             or the file size limit (ulimit -f) is reached",
         ),
         (Some(code::IOERR_SHORT_READ), _) => (
             ErrorKind::Unavailable,
             Effect::Unknown,
-            "the file or one of its companions (-wal, -shm) is shorter than it says: it was cut, or is being copied",
+            "the file or one of its companions (-wal, -shm) is shorter than expected: it was truncated, or \
+             is being copied",
         ),
         (_, Some(code::NOMEM)) => (
             ErrorKind::Unavailable,
             Effect::Unknown,
-            "SQLite got no memory (ulimit -v, or the limit of a container)",
+            "SQLite is out of memory (ulimit -v, or the limit of a container)",
         ),
         (_, Some(code::IOERR)) => (
             ErrorKind::Unavailable,
             Effect::Unknown,
-            "reading or writing the file or one of its companions (-wal, -shm) failed: look at the disk and at the kernel's log",
+            "reading or writing the file or one of its companions (-wal, -shm) failed: check the disk and \
+             the kernel log",
         ),
         (Some(_), _) => (ErrorKind::Unavailable, Effect::Unknown, "SQLite could not finish"),
         (None, _) if doing == Doing::Opening => (
@@ -140,7 +144,7 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (None, _) => (
             ErrorKind::Unavailable,
             Effect::Unknown,
-            "the connection to the database file was lost; it is made anew by the next call",
+            "the connection to the database file was lost; the next call reconnects",
         ),
     };
     // why: opening writes no lease; what it may have left are empty tables.

@@ -45,7 +45,10 @@ pub enum FenceError {
     )]
     NotPrepared,
     /// The mark of this name is no token: something else wrote it.
-    #[error("the mark of this name in leasehold_fence was not written by leasehold: nothing was accepted")]
+    #[error(
+        "the high-water mark of this name in leasehold_fence was not written by leasehold: nothing was \
+         accepted"
+    )]
     Corrupt,
     /// A newer leasehold has changed the tables, to this version. Roll the transaction back.
     #[error(
@@ -53,7 +56,7 @@ pub enum FenceError {
     )]
     NewerVersion(i64),
     /// SQLite could not answer. Roll the transaction back.
-    #[error("the fence could not be asked: {0}")]
+    #[error("the fence check failed: {0}")]
     Sqlx(#[from] sqlx::Error),
 }
 

@@ -266,7 +266,7 @@ enum Mine<W> {
 }
 
 fn crashed(op: &'static str) -> BackendError {
-    let message = "the call ended without an answer: ask again";
+    let message = "the call ended without a result: retry";
     BackendError::new(ErrorKind::Other, Effect::Unknown, SCHEME, op, message)
 }
 
@@ -275,7 +275,7 @@ impl Connector {
         let made = self.options.connect().await.map_err(|e| opening(op, e))?;
         let (identity, place) = &self.expected;
         if let Compared::Changed(what) = identity.compare(place, op)? {
-            return Err(refused(op, ErrorKind::Unavailable, format!("{what}: ask again")));
+            return Err(refused(op, ErrorKind::Unavailable, format!("{what}: retry")));
         }
         Ok(made)
     }
@@ -347,7 +347,7 @@ impl Checkout {
             Effect::None,
             SCHEME,
             op,
-            "nobody waits for the call any more",
+            "the caller stopped waiting for the call",
         ))
     }
 }

@@ -133,7 +133,7 @@ impl Look {
     /// Why a grant of `owner` was not renewed; none when it stands after all.
     pub(crate) fn lost(&self, owner: OwnerId, clock_id: &str, now: BootTime) -> Option<LostCause> {
         let Some(row) = &self.row else {
-            let detail = "its row is gone: deleted by somebody, or collected after it had run out".to_owned();
+            let detail = "its row is gone: deleted externally, or cleaned up after it expired".to_owned();
             return Some(LostCause::StoreForgot { detail });
         };
         if let Some((revoked, by, reason)) = &row.revoked
@@ -154,7 +154,7 @@ impl Row {
     fn read(op: &'static str, found: &SqliteRow) -> Result<Self, BackendError> {
         let text = get::<String>(found, "name").map_err(|what| corrupt(op, None, &what))?;
         let Ok(name) = LeaseName::new(&text) else {
-            return Err(corrupt(op, None, &format!("its name {text:?} is no lease name")));
+            return Err(corrupt(op, None, &format!("its name {text:?} is not a valid lease name")));
         };
         Row::fields(found, name.clone()).map_err(|what| corrupt(op, Some(&name), &what))
     }
@@ -167,7 +167,9 @@ impl Row {
         let owner = |column| match maybe::<String>(found, column)? {
             None => Ok(None),
             // Never printed: it may be a capability all the same.
-            Some(hex) => OwnerId::from_hex(&hex).map(Some).ok_or(format!("its {column} is no owner id")),
+            Some(hex) => {
+                OwnerId::from_hex(&hex).map(Some).ok_or(format!("its {column} is not a valid owner id"))
+            }
         };
         let count = |column| {
             let value = get::<i64>(found, column)?;
@@ -263,7 +265,10 @@ fn floor(op: &'static str, found: &SqliteRow) -> Result<Option<Token>, BackendEr
 
 /// The floor of all names is missing, or is none.
 pub(crate) fn bad_floor(op: &'static str) -> BackendError {
-    let message = "the row 'floor' of leasehold_meta is missing, or is no token: something altered it, and tokens that were granted before may be larger than any that is known. Nothing was granted. Delete that row, run `leasehold init`, which makes it anew above all tokens in the file, and raise the epoch with `leasehold epoch raise`, as often as it was raised before";
+    let message = "the row 'floor' of leasehold_meta is missing or invalid: something altered it, and earlier tokens \
+         may be larger than any that is known. Nothing was granted. Delete that row, run `leasehold init` \
+         to recreate it above all tokens in the file, and raise the epoch with `leasehold epoch raise` as \
+         many times as it was raised before";
     // why: no statement grants without it, and the look changed nothing.
     BackendError::new(ErrorKind::Corrupt, Effect::None, SCHEME, op, message)
 }

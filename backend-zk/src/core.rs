@@ -340,7 +340,10 @@ pub(crate) fn lacking(error: BackendError, op: &'static str, right: &str) -> Bac
 /// This login lacks these rights.
 fn lacks(op: &'static str, rights: &str) -> BackendError {
     let message = format!(
-        "this login may not {rights}: it needs create, read, write and delete on all nodes of the store (cdrw). Give it what is missing, or use the login that made them. New nodes inherit the root's ACL; its digest entries only if their creator has the admin permission on the root (cdrwa)"
+        "this login may not {rights}: it needs create, read, write and delete on all nodes of the store \
+         (cdrw). Grant the missing permissions, or use the login that created the nodes. New nodes inherit \
+         the root's ACL; its digest entries only if their creator has the admin permission on the root \
+         (cdrwa)"
     );
     refused(op, ErrorKind::PermissionDenied, message)
 }
@@ -420,7 +423,9 @@ fn bounded(
     if profile.ttl_min >= profile.ttl_max {
         let tick = slack.tick;
         let message = format!(
-            "the servers give sessions of {shortest:?} to {longest:?}, which leaves no room for leases beside a tick of {tick:?}: raise maxSessionTimeout, or say what the servers' tickTime is (tick=…)"
+            "the servers allow session timeouts of {shortest:?} to {longest:?}, which is too short for \
+             leases with a tick of {tick:?}: raise maxSessionTimeout, or give the servers' tickTime in the \
+             URL (tick=…)"
         );
         return Err(refused("connect", ErrorKind::ConfigInvalid, message));
     }

@@ -34,9 +34,9 @@ impl Failure {
         // why: the servers check a request as a whole before they carry it out.
         let refused = |message| BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message);
         match self {
-            Failure::NoNode => refused("a node of the store was deleted in between; nothing was changed"),
+            Failure::NoNode => refused("a node of the store was deleted concurrently; nothing was changed"),
             Failure::NodeExists | Failure::BadVersion | Failure::NotEmpty => {
-                refused("somebody else changed it in between; nothing was changed")
+                refused("another client changed the node concurrently; nothing was changed")
             }
             Failure::SessionOver => session_over(op).with_unknown_effect(),
             Failure::Error(error) => error,
@@ -73,7 +73,8 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
         Error::NoAuth | Error::InvalidAcl => (
             PermissionDenied,
             refused,
-            "this login may not do that below the store's root: it needs create, read, write and delete there (cdrw), or a node was made by another login",
+            "this login may not do that below the store's root: it needs create, read, write and delete \
+             there (cdrw), or a node was created by another login",
         ),
         // why: a session that is refused carries nothing out.
         Error::AuthFailed => (
@@ -83,46 +84,49 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
         ),
         // why: there was no connection to send it on.
         Error::NoHosts => {
-            (Unavailable, refused, "nobody listens at the store's endpoints: is ZooKeeper running?")
+            (Unavailable, refused, "nothing listens at the store's endpoints: is ZooKeeper running?")
         }
         Error::NotReadOnly => (Unavailable, refused, "the server has lost its majority and takes no writes"),
         Error::Throttled => {
             (Unavailable, refused, "the server is overloaded and takes no more requests for now")
         }
-        Error::QuotaExceeded => (
-            Unavailable,
-            refused,
-            "a quota of the store's root is used up: raise it, or delete what nobody needs",
-        ),
+        Error::QuotaExceeded => {
+            (Unavailable, refused, "a quota of the store's root is used up: raise it, or delete unused nodes")
+        }
         Error::SessionMoved => (Unavailable, refused, "the session moved to another server meanwhile"),
         Error::NoChildrenForEphemerals => (
             Corrupt,
             refused,
-            "a node of the store is ephemeral that leasehold makes with children: somebody else made it",
+            "a node of the store that needs children is ephemeral: another program created it",
         ),
-        Error::Unimplemented => {
-            (ConfigInvalid, refused, "the servers are older than 3.6, which leasehold needs at least")
-        }
+        Error::Unimplemented => (
+            ConfigInvalid,
+            refused,
+            "the servers are older than 3.6, the oldest version that leasehold supports",
+        ),
         // why: refused by the client before it was sent.
         Error::BadArguments(_) => (
             ConfigInvalid,
             refused,
-            "the client of ZooKeeper refuses an endpoint or the root: look at hosts, ports and path of the URL",
+            "the ZooKeeper client rejects an endpoint or the root: check the hosts, ports and path of the \
+             URL",
         ),
         Error::UnexpectedErrorCode(_)
         | Error::MarshallingError
         | Error::ReconfigDisabled
         | Error::NoWatcher => (Other, refused, "the servers refuse the request"),
-        Error::ConnectionLoss | Error::Timeout | Error::Custom(_) => {
-            (Unavailable, does.unanswered(), "the connection was lost before the answer; it is made anew")
-        }
+        Error::ConnectionLoss | Error::Timeout | Error::Custom(_) => (
+            Unavailable,
+            does.unanswered(),
+            "the connection was lost before the response arrived; the client reconnects",
+        ),
         // All that was under way is told so when a frame came that nobody asked for.
         Error::UnexpectedError(_) | Error::UnmarshalError { .. } => (
             Unavailable,
             does.unanswered(),
-            "what came is no answer, and the connection is made anew: does ZooKeeper listen there?",
+            "the response is malformed, and the client reconnects: is this a ZooKeeper server?",
         ),
-        _ => (Other, does.unanswered(), "the client of ZooKeeper failed"),
+        _ => (Other, does.unanswered(), "the ZooKeeper client failed"),
     };
     Failure::Error(BackendError::new(kind, effect, SCHEME, op, message).with_source(error))
 }
@@ -136,7 +140,8 @@ pub(crate) fn login_refused(op: &'static str) -> BackendError {
 /// The session that a call needs is over.
 pub(crate) fn session_over(op: &'static str) -> BackendError {
     // why: its caller says otherwise where something was sent.
-    let message = "the ZooKeeper session ended meanwhile, and what it kept with it; ask again, on a new one";
+    let message = "the ZooKeeper session ended during the call, and its ephemeral nodes are gone; a retry uses a new \
+         session";
     BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
 }
 
@@ -147,8 +152,7 @@ pub(crate) fn timed_out(op: &'static str, does: Does, after: Duration) -> Backen
 
 /// An answer that the client cannot read.
 pub(crate) fn unreadable(op: &'static str, does: Does) -> BackendError {
-    let message =
-        "the answer makes no sense: is it a ZooKeeper server of version 3.6 or later that listens there?";
+    let message = "the response is invalid: is this a ZooKeeper server of version 3.6 or later?";
     BackendError::new(ErrorKind::Other, does.unanswered(), SCHEME, op, message)
 }
 
@@ -170,7 +174,7 @@ pub(crate) fn refused(op: &'static str, kind: ErrorKind, message: impl Into<Stri
 /// Others changed the same nodes again and again between our look and our write.
 pub(crate) fn busy(op: &'static str) -> BackendError {
     // why: each write compared what was read, or was taken back.
-    let message = "others changed it again and again in between; nothing was changed";
+    let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
     BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
 }
 

@@ -15,20 +15,22 @@ pub const DIAGNOSES: &[&Diagnosis] = &[&ALONE, &EVEN, &SHORT_SESSIONS];
 const ALONE: Diagnosis = Diagnosis::new(
     "LH501",
     Severity::Warning,
-    "One server is the whole ensemble: while it is away nothing is granted or renewed, and when its disk is gone the order of the tokens is, too.",
+    "One server is the whole ensemble: while it is down nothing is granted or renewed, and losing its disk \
+     loses the order of the tokens.",
     "Run three servers, on machines that do not fail together.",
 );
 const EVEN: Diagnosis = Diagnosis::new(
     "LH502",
     Severity::Note,
-    "An even number of servers outlives no more losses than one server less, and needs a larger majority for every grant.",
-    "Add a server, or take one away.",
+    "An even number of servers tolerates no more failures than one server fewer, and needs a larger \
+     majority for every grant.",
+    "Add or remove a server.",
 );
 const SHORT_SESSIONS: Diagnosis = Diagnosis::new(
     "LH503",
     Severity::Warning,
     "The servers' longest session is shorter than the usual ttl of 30 s: `run` needs a --ttl each time, and programs a `ttl`.",
-    "Raise maxSessionTimeout (or tickTime, whose twentyfold it is by default).",
+    "Raise maxSessionTimeout (by default 20 times tickTime).",
 );
 
 /// The node in which servers keep who they are; there since 3.5.
@@ -62,7 +64,7 @@ fn servers(config: &str) -> Vec<Finding> {
     let voters =
         config.lines().filter(|line| line.starts_with("server.") && !line.contains(":observer")).count();
     match voters {
-        0 | 1 => vec![ALONE.found("the servers' configuration names no other one")],
+        0 | 1 => vec![ALONE.found("the ensemble's configuration lists no other server")],
         voters if voters % 2 == 0 => vec![EVEN.found(format!("{voters} servers vote"))],
         _ => Vec::new(),
     }

@@ -86,7 +86,7 @@ fn endpoint(text: &str, encrypted: bool) -> Result<Endpoint, ConfigError> {
 }
 
 fn unreadable() -> ConfigError {
-    PARAMS.place("ETCDCTL_ENDPOINTS is no list of endpoints: write host:port,host:port")
+    PARAMS.place("ETCDCTL_ENDPOINTS is not a list of endpoints: write host:port,host:port")
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub(crate) fn check(op: &'static str, version: &str) -> Result<(), BackendError>
         return Ok(());
     };
     let message = format!(
-        "the server is etcd {major}.{minor}, and {}.{} is the oldest that leasehold works with: update it",
+        "the server is etcd {major}.{minor}, and leasehold needs {}.{} or later: update it",
         OLDEST.0, OLDEST.1
     );
     Err(refused(op, ErrorKind::ConfigInvalid, message))

@@ -125,7 +125,8 @@ impl Store {
                     if self.tokens.saw(revision, before).is_err() {
                         // The store has gone back behind what was read of it: this token may have been granted before.
                         self.table.end_now(&request.owner, self.link.now());
-                        let message = "the store was restored from a copy meanwhile; the grant is taken back. Ask again";
+                        let message = "the store was restored from a backup during the call, so the grant was \
+                             withdrawn. Retry";
                         return Err(refused(OP, ErrorKind::Unavailable, message).with_unknown_effect());
                     }
                     let mut grant = Grant::of(request, token);
@@ -170,7 +171,8 @@ impl Store {
             }
             Between::PlaceLost => {
                 self.places.remove(owner);
-                let message = "the place in the line for this name was lost, since nobody kept it alive in time; nothing was granted. Ask again, behind those who wait now";
+                let message = "the queue entry for this name was not kept alive in time and expired; nothing was \
+                     granted. Retry to join the end of the queue";
                 Err(refused(OP, ErrorKind::Unavailable, message))
             }
         }
@@ -247,7 +249,8 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Attempt, BackendError> {
         if request.token_floor.is_some_and(|floor| floor >= token) {
-            let message = "this owner's grant has a token below the floor that it asks for, and a held grant keeps its token here: release it, and acquire it anew";
+            let message = "this owner's grant has a token below the requested floor, and on this store a held grant \
+                 keeps its token: release it and acquire it again";
             return Err(refused(OP, ErrorKind::TokenRegression, message));
         }
         let claim = request.claim();

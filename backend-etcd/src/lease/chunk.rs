@@ -318,7 +318,7 @@ impl Chunk {
             }
             Ok(Opened { answer: Some(_), .. }) | Err(Failure::LeaseGone) => Err(self.gone()),
             Ok(Opened { answer: None, .. }) => {
-                let message = "the server ended the stream of keep-alives; it is opened anew";
+                let message = "the server ended the keep-alive stream; the client reopens it";
                 Err(refused(op, ErrorKind::Unavailable, message).into())
             }
             Err(failure) => Err(failure),

@@ -147,7 +147,10 @@ fn numbers<const N: usize>(texts: [&str; N]) -> Option<[u64; N]> {
 pub(crate) fn corrupt_meta(op: &'static str) -> BackendError {
     // why: it was read, and nothing was written.
     let effect = Effect::None;
-    let message = "the key PREFIX/meta, from which tokens are made, holds something that leasehold did not write, or a newer version did; nothing was granted. Put its last good value back. Do not just delete it: the epoch is in it, and tokens would begin again below those that were granted. Where the value is lost, delete it and run leasehold epoch raise until the epoch is larger than it ever was";
+    let message = "the key PREFIX/meta, from which tokens are made, holds something that leasehold did not write, or \
+         a newer version did; nothing was granted. Restore its last good value. Do not just delete it: it \
+         holds the epoch, and tokens would restart below those already granted. If the value is lost, \
+         delete the key and run leasehold epoch raise until the epoch is larger than it ever was";
     BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
 }
 
@@ -156,7 +159,8 @@ pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
     // why: it was read, and nothing was written.
     let effect = Effect::None;
     let message = format!(
-        "the {what} holds something that leasehold did not write, or a newer version did; it was left as it is. Look at it, and delete the key when nobody needs it"
+        "the {what} holds something that leasehold did not write, or a newer version did; it was left as \
+         it is. Inspect it, and delete the key if it is not needed"
     );
     BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
 }

@@ -248,7 +248,7 @@ impl Store {
                 }
                 None => {
                     self.places.remove(owner);
-                    let message = "this owner was released before its place in the line was made";
+                    let message = "this owner was released before its queue entry was created";
                     return Err(refused(op, ErrorKind::Other, message));
                 }
             }

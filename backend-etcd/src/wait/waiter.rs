@@ -128,7 +128,11 @@ impl EtcdWaiter {
             // The key may have ended before the watch began; or a login ran out, which the read renews.
             store.places.set_position(&owner, Position::Unknown);
         }
-        Err(refused(OP, ErrorKind::Unavailable, "the servers do not watch the key before the place in line"))
+        Err(refused(
+            OP,
+            ErrorKind::Unavailable,
+            "the servers did not set up the watch on the preceding queue entry",
+        ))
     }
 
     /// Opens the watch, and returns it with the revision at which it began. None when the servers refuse.

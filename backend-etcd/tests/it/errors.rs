@@ -119,7 +119,7 @@ async fn certificates() {
     told(refused(wrong).await, ErrorKind::Unavailable, "tls_cert");
     let mut wrong = good.clone();
     (wrong.encrypted, wrong.tls) = (false, Default::default());
-    told(refused(wrong).await, ErrorKind::Unavailable, "wants TLS");
+    told(refused(wrong).await, ErrorKind::Unavailable, "requires TLS");
 
     let expired = EtcdOptions::new().tls(&pki, &pki.expired_server(), false).start().expect("a server");
     good.endpoints = config(expired.addr()).endpoints;

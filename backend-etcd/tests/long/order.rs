@@ -162,7 +162,7 @@ async fn a_waiter_whose_place_was_lost_gets_an_error_and_no_grant() {
     tokio::time::timeout(SOON, waiter.wait(&seen)).await.expect("the end is told");
     let error = try_attempt(&fixture.backend, &first).await.expect_err("its place is gone");
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert!(error.message().contains("place in the line"), "{error}");
+    assert!(error.message().contains("queue entry"), "{error}");
     // The second is the next now.
     let refused = try_attempt(&fixture.backend, &first).await.expect("an answer");
     assert!(matches!(refused, Attempt::Held(_)), "{refused:?}");

@@ -53,20 +53,22 @@ impl Server {
         if self.version < VERSION_MIN {
             let (major, oldest) = (self.version / 10_000, VERSION_MIN / 10_000);
             return wrong(format!(
-                "the server is PostgreSQL {major}, and {oldest} is the oldest that leasehold works with: update it"
+                "the server is PostgreSQL {major}, and leasehold needs {oldest} or later: update it"
             ));
         }
         if self.encoding != "UTF8" {
             let encoding = &self.encoding;
             return wrong(format!(
-                "the database keeps text as {encoding}, which cannot hold every lease name: make a database with ENCODING 'UTF8' for the leases"
+                "the database encoding is {encoding}, which cannot hold every lease name: create a \
+                 database with ENCODING 'UTF8' for the leases"
             ));
         }
         if pooler == Pooler::None && self.session != session {
             return wrong(behind_pooler());
         }
         if self.in_recovery {
-            let message = "this server is a standby, or still recovering, and may not be written to: connect to the primary (name all hosts in the store URL, and it is found)";
+            let message = "this server is a standby, or still recovering, and is read-only: connect to the primary \
+                 (list all hosts in the store URL to find it automatically)";
             return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
         }
         if self.read_only {

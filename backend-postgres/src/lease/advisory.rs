@@ -214,7 +214,7 @@ impl Store {
     ) -> Result<Option<RenewAnswer>, BackendError> {
         let turn = std::pin::pin!(seat.session.lock());
         let Either::Left((mut session, _)) = select(turn, self.context.sleep_until(give_up)).await else {
-            let message = "the renewal before this one is not answered yet: it goes on";
+            let message = "the previous renewal is still in progress";
             return Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Timeout, message));
         };
         let Some(held) = session.as_ref() else { return Ok(None) };
@@ -346,8 +346,7 @@ fn renewed(op: &'static str, renewal: &Renewal, rows: &[PgRow]) -> Result<RenewA
     match Renewed::read(op, renewal, rows.first().ok_or_else(|| strange(op, Does::Write))?) {
         Renewed::Answer(answer) => answer,
         Renewed::Locked => {
-            let message =
-                "the name's row is locked by somebody else's transaction: the renewal is tried again";
+            let message = "the name's row is locked by another transaction: the renewal is retried";
             Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message))
         }
     }

@@ -170,7 +170,7 @@ impl Store {
         leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
         if let Some(token) = get::<Option<i64>>(op, row, "granted")? {
             let token = Token::try_from(token).map_err(|_| {
-                let message = format!("the store granted a token that is none ({token})");
+                let message = format!("the store granted an invalid token ({token})");
                 ERRORS.unanswered(op, Does::Write, ErrorKind::TokenRegression, message)
             })?;
             return Ok(Tried::Granted(token));
@@ -219,7 +219,8 @@ impl Store {
             let answer = match renewed {
                 Renewed::Answer(answer) => answer,
                 Renewed::Locked => {
-                    let message = "the name's row is locked by somebody else's transaction, and was skipped: the renewal is tried again. Look for a long transaction on the tables of leasehold";
+                    let message = "the name's row is locked by another transaction, and was skipped: the renewal is \
+                         retried. Look for a long transaction on the tables of leasehold";
                     Err(ERRORS.unanswered(OP, Does::Write, ErrorKind::Unavailable, message))
                 }
             };

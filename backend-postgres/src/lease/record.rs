@@ -99,7 +99,7 @@ impl Look {
     /// Why a grant of `owner` was not renewed; none when it stands after all.
     pub(crate) fn lost(&self, owner: OwnerId) -> Option<LostCause> {
         let Some(row) = &self.row else {
-            let detail = "its row is gone: deleted by somebody, or collected after it had run out".to_owned();
+            let detail = "its row is gone: deleted externally, or cleaned up after it expired".to_owned();
             return Some(LostCause::StoreForgot { detail });
         };
         if let Some((revoked, by, reason)) = &row.revoked
@@ -119,7 +119,7 @@ impl RowRecord {
     fn read(op: &'static str, found: &PgRow) -> Result<Self, BackendError> {
         let text: String = get(op, found, "name")?;
         let Ok(name) = LeaseName::new(&text) else {
-            return Err(corrupt(op, &format!("its name {text:?} is no lease name")));
+            return Err(corrupt(op, &format!("its name {text:?} is not a valid lease name")));
         };
         RowRecord::fields(op, found, name.clone()).map_err(|e| e.with_name(&name))
     }
@@ -136,7 +136,7 @@ impl RowRecord {
             Some(bytes) => {
                 let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
                 let owner = OwnerId::from_hex(&hex);
-                owner.map(Some).ok_or_else(|| corrupt(op, &format!("its {column} is no owner id")))
+                owner.map(Some).ok_or_else(|| corrupt(op, &format!("its {column} is not a valid owner id")))
             }
         };
         let token: i64 = get(op, found, "token")?;

@@ -121,7 +121,9 @@ impl Sessions {
             conn.refuse_closed(op)?;
             let most = self.most;
             let message = format!(
-                "this backend has {most} leases and attempts under way, and each takes a connection: nothing was granted. Raise the parameter connections (and the server's max_connections), or take mode=rows"
+                "this backend has {most} leases and attempts under way, and each takes a connection: \
+                 nothing was granted. Raise the parameter connections (and the server's max_connections), \
+                 or use mode=rows"
             );
             return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
         };

@@ -196,7 +196,7 @@ async fn attend(
                 ping_at = BootTime::ZERO;
             }
             Event::Heard(Ok(None)) => {
-                let lost = "the connection for notifications was lost; it is made anew";
+                let lost = "the connection for notifications was lost; the client reconnects";
                 return End::Broken(ERRORS.refused(OP, ErrorKind::Unavailable, lost));
             }
             Event::Heard(Err(e)) => return End::Broken(native(OP, Does::Read, e)),

@@ -116,7 +116,8 @@ fn meaning(name: &str) -> Option<Meaning> {
             "keys always begin with lh:NAMESPACE: and take no other prefix: write namespace=NAME instead",
         ),
         "sslcapath" | "sslcadata" => Refused(
-            "authorities are read from one PEM file: write tls_ca=FILE instead of ssl_ca_path or ssl_ca_data",
+            "CA certificates are read from one PEM file: write tls_ca=FILE instead of ssl_ca_path or \
+             ssl_ca_data",
         ),
         "sslpassword" => Refused(
             "an encrypted private key is not supported: remove ssl_password, and give tls_key a decrypted copy (openssl pkey -in KEY -out PLAIN)",

@@ -52,6 +52,6 @@ pub(crate) async fn newest<T>(
             None => break,
         }
     }
-    let silence = || refused(op, ErrorKind::Unavailable, "nobody who knows where the server is answers");
+    let silence = || refused(op, ErrorKind::Unavailable, "no Sentinel or cluster seed node responds");
     newest.map(|told| told.what).ok_or_else(|| trouble.unwrap_or_else(silence))
 }

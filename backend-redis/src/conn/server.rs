@@ -108,13 +108,14 @@ impl Server {
     pub(crate) fn judge(&self, op: &'static str, look: Look, in_cluster: bool) -> Result<(), BackendError> {
         let wrong = |message: String| Err(refused(op, ErrorKind::ConfigInvalid, message));
         if self.loading {
-            let message = "the server is loading its data; it answers when it is done";
+            let message = "the server is loading its data; retry when it has finished";
             return Err(refused(op, ErrorKind::Unavailable, message));
         }
         match self.mode.as_str() {
             "cluster" if !in_cluster => {
                 return wrong(
-                    "this is a node of a Redis cluster, which has a part of the names alone: write redis+cluster://HOST,HOST,HOST"
+                    "this is a node of a Redis cluster and serves only some of the names: write \
+                     redis+cluster://HOST,HOST,HOST"
                         .to_owned(),
                 );
             }
@@ -130,7 +131,7 @@ impl Server {
             let (major, minor) = VERSION_MIN;
             let version = &self.version;
             return wrong(format!(
-                "the server is Redis {version}, and {major}.{minor} is the oldest that leasehold works with: update it"
+                "the server is Redis {version}, and leasehold needs {major}.{minor} or later: update it"
             ));
         }
         if self.role != "master" {
@@ -151,7 +152,9 @@ impl Server {
         if !allow_eviction && !matches!(self.policy.as_str(), "noeviction" | "") {
             let policy = &self.policy;
             return wrong(format!(
-                "the server's maxmemory-policy is {policy}: when its memory is full it deletes leases that are held. Set noeviction (CONFIG SET maxmemory-policy noeviction), or give allow_eviction=1 and trust the fence alone"
+                "the server's maxmemory-policy is {policy}: when its memory is full it evicts held leases. \
+                 Set noeviction (CONFIG SET maxmemory-policy noeviction), or set allow_eviction=1 and rely \
+                 on fencing alone"
             ));
         }
         Ok(())

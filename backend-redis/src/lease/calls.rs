@@ -394,7 +394,8 @@ fn seen(
     if record.owner.is_some() && record.token(floor).is_none() {
         return Err(corrupt(
             op,
-            "its floor is gone, and with it the holder's token; a renewal of the holder makes it anew",
+            "its floor key is missing, so the holder's token is unknown; the holder's next renewal \
+             recreates it",
         ));
     }
     let left = record::left(left);

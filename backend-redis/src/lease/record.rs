@@ -102,23 +102,23 @@ impl TextRecord {
         match text.first() {
             Some(b'1') => {}
             Some(b'2'..=b'9') => return Err("it has a newer format"),
-            _ => return Err("it is no record"),
+            _ => return Err("it is not a lease record"),
         }
         let head = text.get(..HEAD_BYTES).ok_or("it is too short")?;
         let owner = match (head[1], &head[2..34]) {
             (b'K', dashes) if dashes.iter().all(|&b| b == b'-') => None,
             (b'H', hex) => {
                 let hex = std::str::from_utf8(hex).ok().and_then(OwnerId::from_hex);
-                Some(hex.ok_or("its owner is none")?)
+                Some(hex.ok_or("its owner is invalid")?)
             }
             _ => return Err("its kind is unknown"),
         };
         if !matches!(head[34], b'-' | b'+') {
-            return Err("whether somebody waits for it is unknown");
+            return Err("its waiter flag is invalid");
         }
         let told = match &head[35..55] {
             dashes if dashes == SEE_FLOOR.as_bytes() => None,
-            told => Some(token(told).ok_or("its token is none")?),
+            told => Some(token(told).ok_or("its token is invalid")?),
         };
         // For people only: garbage is nothing.
         let info = std::str::from_utf8(&text[HEAD_BYTES..]).map(HolderInfo::from_json).unwrap_or_default();

@@ -151,7 +151,7 @@ async fn send(store: &Store, wire: &Wire, command: redis::Cmd) -> Result<(), Bac
 }
 
 fn lost() -> BackendError {
-    refused(OP, ErrorKind::Unavailable, "the connection for notifications was lost; it is made anew")
+    refused(OP, ErrorKind::Unavailable, "the connection for notifications was lost; the client reconnects")
 }
 
 /// Finds or opens the connection.

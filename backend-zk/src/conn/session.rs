@@ -342,7 +342,8 @@ impl Session {
 /// A session of this timeout that is shorter than what was asked for.
 pub(crate) fn too_short(op: &'static str, given: Duration, asked: Duration) -> Failure {
     let message = format!(
-        "the server gave a session of {given:?} where {asked:?} were asked for: its bounds differ from those of the server that was asked first (minSessionTimeout, maxSessionTimeout)"
+        "the server granted a session timeout of {given:?} instead of {asked:?}: its bounds differ from \
+         those of the first server contacted (minSessionTimeout, maxSessionTimeout)"
     );
     refused(op, ErrorKind::ConfigInvalid, message).into()
 }

@@ -21,10 +21,13 @@ pub enum FenceError {
     #[error("there is no node {0}: connect to the store once, or run `leasehold init`; nothing was written")]
     NotPrepared(String),
     /// The mark is no token: something else wrote it.
-    #[error("the mark below {0} was not written by leasehold: nothing was written")]
+    #[error("the high-water mark below {0} was not written by leasehold: nothing was written")]
     Corrupt(String),
     /// Others wrote under the same name again and again in between.
-    #[error("others wrote under this name {TRIES_MAX} times in between: nothing was written, try again")]
+    #[error(
+        "the transaction conflicted with concurrent writes to this name {TRIES_MAX} times: nothing was \
+         written, try again"
+    )]
     Busy,
     /// What ZooKeeper answers. An error of the connection leaves open whether the transaction was committed.
     #[error("the fenced transaction failed: {0}")]

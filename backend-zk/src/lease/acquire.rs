@@ -63,7 +63,9 @@ pub(crate) fn around(
             Some(MultiReadResult::Error { err: zookeeper_client::Error::NoNode }),
         ) => Ok((children, None)),
         (Some(MultiReadResult::Error { err }), _) | (_, Some(MultiReadResult::Error { err })) => Err(err),
-        _ => Err(zookeeper_client::Error::UnexpectedError("an answer to another question".to_owned())),
+        _ => Err(zookeeper_client::Error::UnexpectedError(
+            "the response does not match the request".to_owned(),
+        )),
     }
 }
 
@@ -339,7 +341,7 @@ impl Store {
                 Ok(((stat, sequence), looked)) => {
                     session.answered(sent);
                     let sequence = i32::try_from(sequence.into_i64()).map_err(|_| {
-                        refused(op, ErrorKind::Other, "the servers count in a way that is not known here")
+                        refused(op, ErrorKind::Other, "the servers returned an unexpected counter value")
                             .with_unknown_effect()
                     })?;
                     let place = Place { tag, session: session.id, sequence };
@@ -590,7 +592,7 @@ impl Store {
 
 /// Nothing was done: this owner's last node is not deleted yet.
 fn still_ending(op: &'static str) -> BackendError {
-    let message = "the last grant of this owner is still being ended; ask again with another owner";
+    let message = "the last grant of this owner is still being ended; retry with another owner";
     refused(op, ErrorKind::Unavailable, message)
 }
 

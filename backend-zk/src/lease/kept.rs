@@ -115,7 +115,8 @@ impl Store {
     /// Nothing was done: the servers keep nothing for so long.
     pub(crate) fn keeps_not_so_long(&self, op: &'static str, keep_for: Duration) -> BackendError {
         let message = format!(
-            "a name cannot be kept taken for {keep_for:?} here: the servers' longest session is {:?} (maxSessionTimeout); the lease is as it was",
+            "a name cannot be kept unavailable for {keep_for:?} on this store: the servers' longest \
+             session is {:?} (maxSessionTimeout); the lease is unchanged",
             self.profile.ttl_max
         );
         refused(op, ErrorKind::Unsupported, message)

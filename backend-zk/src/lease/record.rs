@@ -176,7 +176,8 @@ pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
     // why: it was read, and nothing was written.
     let effect = Effect::None;
     let message = format!(
-        "the {what} holds something that leasehold did not write, or a newer version did; it was left as it is. Look at it, and delete the node when nobody needs it"
+        "the {what} holds something that leasehold did not write, or a newer version did; it was left as \
+         it is. Inspect it, and delete the node if it is not needed"
     );
     BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
 }

@@ -161,7 +161,7 @@ impl Store {
         let ttl = entry.session.granted;
         if millis(asked.store_ttl) > millis(ttl) {
             let message = format!(
-                "a session fixes the ttl of what it keeps: {ttl:?}, and not {:?}; the lease is as it was",
+                "a session fixes the ttl of its leases: it is {ttl:?}, not {:?}; the lease is unchanged",
                 asked.store_ttl
             );
             return Some(Err(refused(OP, ErrorKind::Unsupported, message)));

@@ -133,7 +133,8 @@ impl Store {
             self.tokens.doubt();
             return self.read_meta(op, give_up).await.map(drop);
         }
-        let message = "the store's endpoints belong to two ensembles of ZooKeeper, so that a name could have two holders; nothing was granted. Name the servers of one alone";
+        let message = "the store's endpoints belong to two ensembles of ZooKeeper, so a name could have two holders; \
+             nothing was granted. List the servers of one ensemble only";
         Err(refused(op, ErrorKind::ConfigInvalid, message))
     }
 

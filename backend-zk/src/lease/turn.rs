@@ -28,7 +28,8 @@ impl Store {
     ) -> Result<Tried, BackendError> {
         const OP: &str = "acquire";
         if request.token_floor.is_some_and(|floor| floor >= entry.token) {
-            let message = "this owner's grant has a token below the floor that it asks for, and a held grant keeps its token here: release it, and acquire it anew";
+            let message = "this owner's grant has a token below the requested floor, and on this store a held grant \
+                 keeps its token: release it and acquire it again";
             return Err(refused(OP, ErrorKind::TokenRegression, message));
         }
         let session = &entry.session;
@@ -37,7 +38,8 @@ impl Store {
         }
         if millis(request.store_ttl) > millis(session.granted) {
             let message = format!(
-                "this owner holds the name with a ttl of {:?}, which a session fixes; release it, and acquire it anew with {:?}",
+                "this owner holds the name with a ttl of {:?}, which its session fixes; release it and \
+                 acquire it again with {:?}",
                 session.granted, request.store_ttl
             );
             return Err(refused(OP, ErrorKind::Unsupported, message));
