@@ -14,7 +14,7 @@ pub enum Does {
 }
 
 impl Does {
-    /// What is known of a call whose answer did not come.
+    /// The effect of a call that got no response.
     pub const fn unanswered(self) -> Effect {
         match self {
             // why: nothing is written by it.
@@ -24,14 +24,15 @@ impl Does {
     }
 }
 
-/// The errors of one store. A constant of the backend's crate: `const ERRORS: Errors = Errors::new(SCHEME)`.
+/// Error constructors for one store. Declare it as a constant in the backend's crate:
+/// `const ERRORS: Errors = Errors::new(SCHEME)`.
 #[derive(Clone, Copy, Debug)]
 pub struct Errors {
     store: &'static str,
 }
 
 impl Errors {
-    /// The errors of the store that its profile calls `store`.
+    /// Error constructors for the store whose profile name is `store`.
     pub const fn new(store: &'static str) -> Self {
         Errors { store }
     }
@@ -53,7 +54,7 @@ impl Errors {
         BackendError::new(kind, does.unanswered(), self.store, op, message)
     }
 
-    /// The call's own time limit, `after` of waiting: [`ErrorKind::Timeout`].
+    /// The call timed out after waiting for `after`: [`ErrorKind::Timeout`].
     pub fn timed_out(self, op: &'static str, does: Does, after: Duration) -> BackendError {
         let message = match after.as_millis() {
             0 => "the server did not answer in time: less than a millisecond was left to wait".to_owned(),
@@ -63,13 +64,13 @@ impl Errors {
         self.unanswered(op, does, ErrorKind::Timeout, message)
     }
 
-    /// The watchdog stopped while an answer was waited for: [`ErrorKind::Closed`].
+    /// The watchdog stopped while the call waited for a response: [`ErrorKind::Closed`].
     pub fn stopped(self, op: &'static str, does: Does) -> BackendError {
         let message = "the backend's watchdog has stopped, so the timeout of the call cannot be enforced";
         self.unanswered(op, does, ErrorKind::Closed, message)
     }
 
-    /// The backend was closed while an answer was waited for: [`ErrorKind::Closed`].
+    /// The backend was closed while the call waited for a response: [`ErrorKind::Closed`].
     pub fn cut_off(self, op: &'static str, does: Does) -> BackendError {
         let message = "the store was closed while the call was under way";
         self.unanswered(op, does, ErrorKind::Closed, message)
@@ -81,9 +82,9 @@ impl Errors {
     }
 }
 
-/// What a server said, fit for a message of one line: without control characters, at most `chars_max` characters.
+/// Makes a server's text fit for a one-line message: no control characters, at most `chars_max` characters.
 ///
-/// Never of an answer to a login, which may repeat the password (I12).
+/// Never use it on the response to a login, which may contain the password (I12).
 pub fn one_line(text: &str, chars_max: usize) -> String {
     let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     printable.take(chars_max).collect::<String>().trim().trim_end_matches('.').to_owned()

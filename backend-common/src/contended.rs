@@ -11,13 +11,13 @@ const CONTENDED_FOR: Duration = Duration::from_secs(2);
 /// Names that are remembered; above it all are forgotten.
 const CONTENDED_MAX: usize = 1024;
 
-/// Names at which others were met lately. Where an acquire is a write, an attempt at one of them looks first, so that a
-/// refused try costs a read only.
+/// Recently contended names. Where an acquire is a write, an attempt on such a name reads first, so that a
+/// refused attempt costs only a read.
 #[derive(Debug, Default)]
 pub struct Contended(Mutex<HashMap<LeaseName, BootTime>>);
 
 impl Contended {
-    /// Others have the name, or wait for it.
+    /// Records that another client holds the name or waits for it.
     pub fn met(&self, name: &LeaseName, now: BootTime) {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if names.len() >= CONTENDED_MAX {
@@ -26,7 +26,7 @@ impl Contended {
         names.insert(name.clone(), now);
     }
 
-    /// Whether others were met within the last two seconds.
+    /// Whether the name was contended within the last two seconds.
     pub fn is_met(&self, name: &LeaseName, now: BootTime) -> bool {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(at) = names.get(name) else { return false };

@@ -4,32 +4,32 @@ use std::io;
 
 use leasehold_core::{BackendError, Effect, ErrorKind};
 
-/// A configuration that cannot work. Nothing was connected to, and no lease was touched. Values are not repeated: one
-/// may be a part of a password.
+/// An invalid configuration. No connection was made and no lease was touched. Messages omit parameter values,
+/// since one may be part of a password.
 ///
-/// By `?` it becomes a [`BackendError`] of kind [`ErrorKind::ConfigInvalid`] and [`Effect::None`].
+/// `?` converts it to a [`BackendError`] of kind [`ErrorKind::ConfigInvalid`] and [`Effect::None`].
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// A parameter that does not exist. A typing error in a safety tool must not be ignored.
+    /// An unknown parameter. It is rejected so that a typo cannot disable a safety setting.
     #[error("the store URL has a parameter that {store} stores do not know{}: they know {}",
         .suggestion.map_or_else(String::new, |word| format!(" (did you mean {word:?}?)")), .known.join(", "))]
     UnknownParam {
         /// The store's name.
         store: &'static str,
-        /// What may have been meant.
+        /// The closest known parameter, if any.
         suggestion: Option<&'static str>,
         /// The parameters that exist.
         known: &'static [&'static str],
     },
-    /// A parameter with a value it does not take.
+    /// A parameter with an invalid value.
     #[error("invalid value for {name}: expected {expected}")]
     BadValue {
         /// The store's name.
         store: &'static str,
-        /// Which parameter.
+        /// The parameter's name.
         name: &'static str,
-        /// What it takes.
+        /// The values that it accepts.
         expected: &'static str,
     },
     /// Two settings that contradict each other, or one that needs another.
@@ -40,7 +40,7 @@ pub enum ConfigError {
         /// What is wrong, and what to do.
         why: &'static str,
     },
-    /// Settings of TLS for a connection without TLS.
+    /// TLS settings for a connection without TLS.
     #[error(
         "TLS parameters were given for a connection without TLS: to use TLS, begin the URL with {scheme}"
     )]
@@ -50,7 +50,7 @@ pub enum ConfigError {
         /// What the URL of an encrypted connection begins with.
         scheme: &'static str,
     },
-    /// A place where no store of this kind can be.
+    /// An invalid location for this kind of store.
     #[error("{why}")]
     Place {
         /// The store's name.
@@ -63,9 +63,9 @@ pub enum ConfigError {
     BadFile {
         /// The store's name.
         store: &'static str,
-        /// Which parameter.
+        /// The parameter's name.
         name: &'static str,
-        /// Why not.
+        /// Why it cannot be read.
         kind: io::ErrorKind,
     },
     /// A SQLite database in memory.
@@ -84,7 +84,7 @@ pub enum ConfigError {
     FileTooLarge {
         /// The store's name.
         store: &'static str,
-        /// Which parameter.
+        /// The parameter's name.
         name: &'static str,
         /// The limit.
         bytes_max: u64,

@@ -1,4 +1,4 @@
-//! What can be wrong with the set-up of any store.
+//! Diagnostics that apply to every store.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,8 +17,7 @@ pub const CLOCK_OFFSET: Diagnosis = Diagnosis::new(
 /// What time servers keep everywhere; a round trip that is longer hides an offset.
 const OFFSET_MAX: Duration = Duration::from_secs(1);
 
-/// Compares the store's wall clock, since 1970, with this machine's, which was read before and after the store told its
-/// own.
+/// Compares the store's wall clock (time since 1970) with this machine's, read before and after the store's.
 pub fn clock_offset(store: Duration, asked: SystemTime, answered: SystemTime) -> Option<Finding> {
     let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (asked, answered) = (unix(asked), unix(answered));

@@ -1,4 +1,4 @@
-//! What the backends of leasehold share, so that a user meets the same words on every store.
+//! Code shared by leasehold's backends, so that configuration and errors are consistent across stores.
 //!
 //! A backend that reads its settings from a store URL does it in three steps:
 //!
@@ -9,7 +9,8 @@
 //!    settings go to [`TlsConfig::set`].
 //! 3. It validates the whole: [`Params::check_timeout`], [`TlsConfig::validate`], and its own rules.
 //!
-//! Every refusal is a [`ConfigError`], which becomes a [`BackendError`](leasehold_core::BackendError) by `?`.
+//! Every validation failure is a [`ConfigError`], which `?` converts to a
+//! [`BackendError`](leasehold_core::BackendError).
 //!
 //! ```
 //! use std::time::Duration;
@@ -39,18 +40,18 @@
 //! assert!(error.to_string().contains("did you mean \"op_timeout\"?"));
 //! ```
 //!
-//! A store with a protocol of its own over TCP takes [`net::Transport`] (feature `net`): TCP, TLS and Unix sockets as
-//! one stream type, with errors that say what to do. A store whose client makes its own connections takes
-//! [`TlsConfig::pem`] or [`TlsConfig::client_config`].
+//! A backend that implements its own protocol over TCP uses [`net::Transport`] (feature `net`): TCP, TLS and
+//! Unix sockets as one stream type, with errors that say what to do. A backend whose client library opens its
+//! own connections uses [`TlsConfig::pem`] or [`TlsConfig::client_config`].
 //!
-//! Calls that end without an answer are told by [`Errors`], with the [`Effect`](leasehold_core::Effect) that [`Does`]
-//! knows.
+//! [`Errors`] reports calls that end without a response, with the [`Effect`](leasehold_core::Effect) that
+//! follows from [`Does`].
 //!
 //! What can go wrong, and where it is handled:
-//! * A secret in an error or a log: values of parameters are never repeated, [`Secret`] is never printed, and
-//!   [`WithoutSecret`] takes it out of what a server said (I12).
-//! * A typing error in a safety setting: unknown names are refused, never ignored.
-//! * Two crypto providers in one program: TLS names ring itself and installs nothing for the process.
+//! * A secret in an error or a log: parameter values are never echoed, [`Secret`] is never printed, and
+//!   [`WithoutSecret`] redacts it from server responses (I12).
+//! * A typo in a safety setting: unknown names are rejected, never ignored.
+//! * Two crypto providers in one program: TLS selects ring explicitly and installs no process-wide default.
 
 mod answer;
 mod contended;

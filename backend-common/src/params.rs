@@ -18,8 +18,8 @@ pub struct Params {
     known: &'static [&'static str],
 }
 
-/// One parameter of a URL: its name is known, its value is still to be read. `Debug` does not show the value, which
-/// may be a secret.
+/// One URL parameter with a known name and a value that is not parsed yet. `Debug` does not show the value,
+/// which may be a secret.
 pub struct Param<V> {
     params: Params,
     name: &'static str,
@@ -36,7 +36,7 @@ pub(crate) const PASSWORD_BYTES_MAX: u64 = 64 * 1024;
 const PEM_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 impl Params {
-    /// The parameters `known` of the store that its profile calls `store`.
+    /// The parameters `known` of the store whose profile name is `store`.
     pub const fn new(store: &'static str, known: &'static [&'static str]) -> Self {
         Params { store, known }
     }
@@ -51,7 +51,7 @@ impl Params {
         self.known
     }
 
-    /// Looks names up. Gives one item for each pair, in their order.
+    /// Looks up each name. Yields one item per pair, in order.
     ///
     /// # Errors
     /// [`ConfigError::UnknownParam`] in place of a pair whose name does not exist.
@@ -86,12 +86,12 @@ impl Params {
         ConfigError::Contradiction { store: self.store, why }
     }
 
-    /// No store of this kind can be at this place. `why` says what to do.
+    /// The location is invalid for this kind of store. `why` says what to do.
     pub const fn place(&self, why: &'static str) -> ConfigError {
         ConfigError::Place { store: self.store, why }
     }
 
-    /// Refuses a time limit outside [`timeout::MIN`] to [`timeout::MAX`].
+    /// Rejects a timeout outside [`timeout::MIN`] to [`timeout::MAX`].
     ///
     /// # Errors
     /// [`ConfigError::BadValue`].

@@ -10,8 +10,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The core repeats a renewal that failed after this part of the ttl at the latest.
 const RENEWAL_PAUSE_DIVISOR: u32 = 12;
 
-/// Pauses between two tries to connect. They grow with each failure from 25 ms to a second, and never beyond what the
-/// shortest lease has time for.
+/// Backoff between connection attempts. It grows with each failure from 25 ms to one second, and is capped by
+/// the shortest lease's ttl.
 #[derive(Debug)]
 pub struct Pauses {
     /// In µs.
@@ -25,13 +25,13 @@ impl Default for Pauses {
 }
 
 impl Pauses {
-    /// Leases that live for `ttl` depend on the connection from now on.
+    /// Caps the backoff for leases with this `ttl`, which depend on the connection from now on.
     pub fn hurry(&self, ttl: Duration) {
         let pause = (ttl / RENEWAL_PAUSE_DIVISOR).max(PAUSE_MIN);
         self.longest.fetch_min(micros(pause), Ordering::Relaxed);
     }
 
-    /// The pause after a failure that came behind so many others.
+    /// The backoff after a failure that follows `failures` earlier ones.
     pub fn after(&self, failures: u32) -> Duration {
         let longest = Duration::from_micros(self.longest.load(Ordering::Relaxed));
         PAUSE_MIN.saturating_mul(1 << failures.min(10)).min(longest)

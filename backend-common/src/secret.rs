@@ -72,20 +72,20 @@ impl Secret {
         rotated.first().unwrap_or(self).clone()
     }
 
-    /// The text, for the login alone. It belongs in no error, log or `Debug` output.
+    /// The text, for authentication only. Keep it out of errors, logs and `Debug` output.
     pub fn expose(&self) -> &str {
         self.text.expose_secret()
     }
 }
 
-/// Errors on their way to a user, and results that may be one.
+/// Redacts a secret from errors, and from results that may hold one.
 ///
-/// A server may repeat whatever it was sent, so every error that has words of the server in it goes through here.
-/// The place is the outermost layer of a backend: whatever reads the source of an error has done so by then.
+/// A server may echo whatever it was sent, so every error that contains server text goes through this trait.
+/// Apply it in the outermost layer of a backend, after all code that reads the error's source.
 pub trait WithoutSecret {
-    /// The same without `secret`, wherever message or sources repeat it: kind, effect, operation and name stay.
+    /// Removes `secret` from the message and the sources. Kind, effect, operation and name are kept.
     ///
-    /// What a server cuts short cannot be recognised: answers to a login are not repeated at all.
+    /// A secret that the server truncated cannot be recognised, so responses to a login are never shown.
     #[must_use]
     fn without_secret(self, secret: Option<&Secret>) -> Self;
 }

@@ -1,7 +1,7 @@
 //! "Did you mean": the nearest of the words that would have been right.
 
-/// The candidate nearest to `word`, if it is near enough to be what was meant: at most a third of its letters differ,
-/// and at most three. Two letters that changed places count once.
+/// The candidate nearest to `word`, if it is a likely typo: at most a third of its letters differ, and at
+/// most three. A transposition counts as one.
 ///
 /// ```
 /// use leasehold_backend_common::did_you_mean;

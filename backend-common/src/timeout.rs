@@ -1,12 +1,12 @@
-//! The time limits of stores that are reached over a network.
+//! Timeouts of network stores.
 
 use std::time::Duration;
 
-/// Default of one try to connect.
+/// Default timeout of one connection attempt.
 pub const CONNECT: Duration = Duration::from_secs(2);
-/// Default of one call.
+/// Default timeout of one call.
 pub const OP: Duration = Duration::from_secs(2);
-/// The shortest: below it an ordinary network looks dead.
+/// Minimum timeout: below it, a healthy network appears to be down.
 pub const MIN: Duration = Duration::from_millis(10);
-/// The longest: beyond it a caller is better off asking again.
+/// Maximum timeout: beyond it, a caller should retry instead.
 pub const MAX: Duration = Duration::from_secs(60);

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use crate::{ConfigError, Param, Params};
 
-/// How to trust and to be trusted. Paths are read when a connection is configured, not before.
+/// TLS settings: trusted CAs and the client's identity. Paths are read when a connection is configured, not
+/// before.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TlsConfig {
-    /// A PEM file of authorities to trust instead of the system's.
+    /// A PEM file of CA certificates to trust instead of the system's.
     pub ca: Option<PathBuf>,
     /// A PEM file with the client's certificate and its chain.
     pub cert: Option<PathBuf>,
@@ -24,7 +25,7 @@ pub struct TlsConfig {
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct TlsPem {
-    /// The authorities; the system's when none.
+    /// The CA certificates; `None` means the system's.
     pub ca: Option<Vec<u8>>,
     /// The client's certificates and its private key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
@@ -44,7 +45,7 @@ impl TlsConfig {
     pub const PARAMS: &'static [&'static str] =
         &["tls_ca", "tls_cert", "tls_key", "tls_server_name", "tls_insecure"];
 
-    /// Takes one parameter. The last arm of a backend's own `match`.
+    /// Applies one parameter. Call it in the last arm of a backend's own `match`.
     ///
     /// # Errors
     /// [`ConfigError::BadValue`], or [`ConfigError::UnknownParam`] for one that is none of [`TlsConfig::PARAMS`].
@@ -60,8 +61,8 @@ impl TlsConfig {
         Ok(())
     }
 
-    /// Refuses what contradicts itself. `encrypted` says whether the connection has TLS at all; if not, no setting of
-    /// TLS may be there, and `scheme` (`"rediss://"`) is what the URL should have begun with.
+    /// Rejects contradictory settings. `encrypted` says whether the connection uses TLS; if not, no TLS
+    /// setting is allowed, and `scheme` (`"rediss://"`) is what the URL should have begun with.
     ///
     /// # Errors
     /// [`ConfigError::Contradiction`], [`ConfigError::BadValue`].

@@ -18,10 +18,10 @@ use crate::{EtcdConfig, SCHEME};
 ///
 /// # Contract
 /// * An uncontended acquire and a release are one transaction each: one replicated write.
-/// * Waiters of all processes are granted in the order in which they came; an end wakes one of them.
+/// * Waiters of all processes are served in arrival order; the end of a lease wakes one of them.
 /// * All names of one ttl share etcd leases; a renewal of all of them is a keep-alive and a read.
 /// * A grant's deadline is counted from the lease's last acknowledged keep-alive.
-/// * A future that is dropped leaves at most one request under way.
+/// * A dropped future leaves at most one request in flight.
 #[derive(Clone, Debug)]
 pub struct EtcdBackend {
     pub(crate) store: Arc<Store>,
@@ -51,7 +51,7 @@ impl EtcdBackend {
         profile
     };
 
-    /// Connects to the cluster, and makes the key of the tokens where it is missing.
+    /// Connects to the cluster, and creates the token key if it is missing.
     ///
     /// # Errors
     /// | kind | when |
@@ -63,7 +63,7 @@ impl EtcdBackend {
     /// | [`Closed`](leasehold_core::ErrorKind::Closed) | the watchdog behind `context` has stopped |
     ///
     /// # Cancel safety
-    /// At most the key of the tokens is written.
+    /// At most the token key is written.
     pub async fn connect(config: EtcdConfig, context: BackendContext) -> Result<Self, BackendError> {
         Ok(EtcdBackend { store: Store::connect(config, context).await? })
     }
@@ -87,13 +87,13 @@ impl EtcdBackend {
         self.store.table.lookups()
     }
 
-    /// For tests: with `true`, every delete of a grant whose time is over fails from now on.
+    /// For tests: with `true`, every delete of an expired grant fails from now on.
     #[doc(hidden)]
     pub fn keep_ends(&self, keeps: bool) {
         self.store.keeps_ends.store(keeps, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// For tests: with `true`, keep-alives get no answer from now on, and everything else does.
+    /// For tests: with `true`, keep-alives get no response from now on; other requests are unaffected.
     #[doc(hidden)]
     pub fn stall_keep_alives(&self, stalls: bool) {
         self.store.link.stalls_keep_alives.store(stalls, std::sync::atomic::Ordering::Relaxed);

@@ -11,7 +11,8 @@ use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, ti
 
 use crate::SCHEME;
 
-/// How to reach the servers. Made by [`EtcdConfig::new`] or [`EtcdConfig::from_params`]. `Debug` shows no secret.
+/// Connection settings. Create them with [`EtcdConfig::new`] or [`EtcdConfig::from_params`]. `Debug` shows no
+/// secret.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct EtcdConfig {
@@ -23,11 +24,11 @@ pub struct EtcdConfig {
     pub user: Option<String>,
     /// The user's password.
     pub password: Option<Secret>,
-    /// What all keys begin with. Leases of different prefixes do not know each other. Default `leasehold`.
+    /// The prefix of all keys. Leases under different prefixes are independent. Default `leasehold`.
     pub prefix: String,
-    /// How long one try to connect may take. Default 2 s.
+    /// Timeout of one connection attempt. Default 2 s.
     pub connect_timeout: Duration,
-    /// How long one call may take; an acquire at most its ttl. Default 2 s.
+    /// Timeout of one call; an acquire is also limited to its ttl. Default 2 s.
     pub op_timeout: Duration,
     /// For encrypted connections.
     pub tls: TlsConfig,
@@ -38,7 +39,7 @@ pub struct EtcdConfig {
 pub struct Endpoint {
     /// Name or address of the host; an IPv6 address without brackets.
     pub host: String,
-    /// The port; 2379 by habit.
+    /// The port, usually 2379.
     pub port: u16,
 }
 
@@ -60,13 +61,13 @@ impl EtcdConfig {
     pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
     /// Default of [`EtcdConfig::op_timeout`].
     pub const OP_TIMEOUT: Duration = timeout::OP;
-    /// Longest timeout: beyond it a caller is better off asking again.
+    /// Maximum timeout: beyond it, a caller should retry instead.
     pub const TIMEOUT_MAX: Duration = timeout::MAX;
-    /// Shortest timeout: below it an ordinary network looks dead.
+    /// Minimum timeout: below it, a healthy network appears to be down.
     pub const TIMEOUT_MIN: Duration = timeout::MIN;
     /// Longest prefix, in bytes.
     pub const PREFIX_BYTES_MAX: usize = 256;
-    /// Most endpoints: larger clusters than this vote slowly, and nobody runs them.
+    /// Maximum number of endpoints, well above any practical cluster size.
     pub const ENDPOINTS_MAX: usize = 32;
     /// Default of [`EtcdConfig::prefix`].
     pub const PREFIX: &'static str = "leasehold";
@@ -97,8 +98,9 @@ impl EtcdConfig {
         }
     }
 
-    /// The configuration that scheme, hosts, path, user information and parameters of a URL ask for:
-    /// `etcd://user:password@h1:2379,h2:2379/prefix?op_timeout=1s`, or `etcds:` with TLS. Reads `password_file`.
+    /// Builds the configuration from a URL's scheme, hosts, path, user information and parameters:
+    /// `etcd://user:password@h1:2379,h2:2379/prefix?op_timeout=1s`, or `etcds:` with TLS. Reads
+    /// `password_file`.
     ///
     /// | parameter | values | default |
     /// |---|---|---|
@@ -158,7 +160,7 @@ impl EtcdConfig {
         Ok(())
     }
 
-    /// Refuses what cannot work, before any I/O.
+    /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].

@@ -1,6 +1,6 @@
-//! What is wrong with a cluster: alarms, and how many members it has.
+//! Diagnostics for a cluster: alarms and the number of members.
 //!
-//! With authentication only root may ask: then nobody knows, and nothing is found.
+//! With authentication enabled only root may query these; for other users nothing is reported.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::error::{Does, Failure};
 
 const OP: &str = "examine";
 
-/// Everything that can be found here.
+/// All diagnoses that this backend can report.
 pub const DIAGNOSES: &[&Diagnosis] = &[&NO_SPACE, &CORRUPT, &ALONE, &EVEN];
 
 const NO_SPACE: Diagnosis = Diagnosis::new(

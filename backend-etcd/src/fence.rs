@@ -41,8 +41,9 @@ use crate::lease::record::{corrupt, digits, undigits};
 /// Keys in one read of a list. The longest has 2,312 bytes, and the gRPC client accepts messages of 4 MiB.
 const KEYS_AT_ONCE: i64 = 1_000;
 
-/// A condition for a transaction of your own: no larger token than `token` was seen under the name, in the store of
-/// this prefix. It is false also when none was seen at all: advance the mark once, when the work begins.
+/// A condition for your own transaction: no token larger than `token` was seen for the name, in the store
+/// with this prefix. It is also false if no token was seen at all, so advance the high-water mark once when
+/// the work begins.
 pub fn fence_compare(prefix: &str, name: &LeaseName, token: Token) -> Compare {
     at_most(&Keys::new(prefix).mark(name), token)
 }

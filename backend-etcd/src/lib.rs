@@ -1,4 +1,4 @@
-//! etcd backend of leasehold: leases among all who reach one etcd cluster.
+//! etcd backend of leasehold: leases shared by all clients of one etcd cluster.
 //!
 #![doc = include_str!("../docs.md")]
 

@@ -34,10 +34,10 @@ const BARRIER_PAUSE: Duration = Duration::from_millis(100);
 
 #[async_trait]
 impl LeaseAdmin for PostgresBackend {
-    /// A row that leasehold did not write is in the list too, as a name that nobody holds and that stays taken for ever
-    /// ([`Duration::MAX`]): nothing is granted under it, and
-    /// [`inspect`](leasehold_core::LeaseBackend::inspect) tells what is wrong with it. A row whose very name is no
-    /// lease name is nobody's lease, and an error only where there is nothing else.
+    /// A row that leasehold did not write is listed too, as a name without a holder that stays unavailable
+    /// for ever ([`Duration::MAX`]): it is never granted, and
+    /// [`inspect`](leasehold_core::LeaseBackend::inspect) reports what is wrong with it. A row whose name is
+    /// not a valid lease name is skipped, and is an error only if there is nothing else to list.
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         const OP: &str = "list";
         let store = &self.store;

@@ -21,7 +21,7 @@ pub struct PostgresBackend {
 }
 
 impl PostgresBackend {
-    /// The profile of every backend with leases in rows, but for one behind a pooler ([`POOLED`](Self::POOLED)).
+    /// The profile of a backend with leases in rows, unless it is behind a pooler ([`POOLED`](Self::POOLED)).
     pub const PROFILE: Profile = Profile::new(SCHEME)
         .with_joint_renewal(leasehold_core::Declared::Yes)
         .with_ttl_range(
@@ -35,8 +35,8 @@ impl PostgresBackend {
         .with_order(Order::Fifo)
         .with_durability(Durability::Disk);
 
-    /// The profile of every backend with leases that are session-level locks. A grant ends in its row by its ttl, and for
-    /// its holder also with its connection.
+    /// The profile of a backend whose leases are session-level locks. A grant's row expires after its ttl;
+    /// the holder also loses the lease when its connection ends.
     pub const ADVISORY: Profile = {
         let mut profile = Self::PROFILE
             .with_joint_renewal(leasehold_core::Declared::No)
@@ -53,8 +53,8 @@ impl PostgresBackend {
         profile
     };
 
-    /// The profile of every backend behind a pooler in transaction mode: each call takes four round trips instead of one, so
-    /// that the shortest ttl is longer, and waiters look again and again.
+    /// The profile of a backend behind a pooler in transaction mode: each call takes four round trips instead
+    /// of one, so the minimum ttl is longer, and waiters poll.
     pub const POOLED: Profile = {
         let mut profile = Self::PROFILE
             .with_ttl_range(Duration::from_millis(500), Self::PROFILE.ttl_max, Self::PROFILE.ttl_granularity)
@@ -64,7 +64,7 @@ impl PostgresBackend {
         profile
     };
 
-    /// Connects to the primary, makes missing tables where that is allowed, and refuses a server that cannot keep
+    /// Connects to the primary, creates missing tables if allowed, and rejects a server that cannot keep
     /// leases.
     ///
     /// # Errors
@@ -76,18 +76,18 @@ impl PostgresBackend {
     /// | [`Closed`](leasehold_core::ErrorKind::Closed) | the watchdog behind `context` has stopped |
     ///
     /// # Cancel safety
-    /// Missing tables may have been made; no lease is touched.
+    /// Missing tables may have been created; no lease is touched.
     pub async fn connect(config: PostgresConfig, context: BackendContext) -> Result<Self, BackendError> {
         Ok(PostgresBackend { store: Store::connect(config, context).await? })
     }
 
-    /// How much was sent so far.
+    /// The request and connection counters.
     #[doc(hidden)]
     pub fn counters(&self) -> Counters {
         self.store.counters()
     }
 
-    /// Believes that the server's clock is so far behind, for tests.
+    /// For tests: assumes that the server's clock is behind by this much.
     #[doc(hidden)]
     pub fn learn_server_time(&self, behind: Duration) {
         let (clock, now) = (&self.store.conn.clock, self.store.now());

@@ -11,11 +11,12 @@ use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, di
 use self::dialects::Dialect;
 use crate::SCHEME;
 
-/// How to reach the server. Made by [`PostgresConfig::new`] or [`PostgresConfig::from_params`]. `Debug` shows no secret.
+/// Connection settings. Create them with [`PostgresConfig::new`] or [`PostgresConfig::from_params`]. `Debug`
+/// shows no secret.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct PostgresConfig {
-    /// Where the servers are: one, or the members of a replicated set, of which the primary is looked for.
+    /// The servers: one, or the members of a replicated set, among which the primary is located.
     pub hosts: Vec<Host>,
     /// The name of the database.
     pub database: String,
@@ -23,29 +24,29 @@ pub struct PostgresConfig {
     pub user: String,
     /// Its password.
     pub password: Option<Secret>,
-    /// The schema that the tables are in, which is the namespace: leases of different ones do not know each other.
-    /// Default `leasehold`.
+    /// The namespace, which is the schema that holds the tables. Leases in different namespaces are
+    /// independent. Default `leasehold`.
     pub namespace: Namespace,
-    /// What a lease is made of. Default: rows.
+    /// How leases are stored. Default: rows.
     pub mode: Mode,
-    /// Whether a pooler stands between that gives each transaction another connection. Default: none.
+    /// The kind of connection pooler in front of the server. Default: none.
     pub pooler: Pooler,
-    /// Whether missing tables are made. Default: they are.
+    /// Whether missing tables are created. Default: they are.
     pub schema: SchemaMode,
-    /// Most connections for calls of one runtime; renewals and notifications have one more each. In
-    /// [`Mode::Advisory`] most leases that are held at once. Default 8, or 64.
+    /// Maximum number of connections for the calls of one runtime; renewals and notifications use one more
+    /// each. In [`Mode::Advisory`], the maximum number of leases held at once. Default 8, or 64 in that mode.
     pub connections: Option<u32>,
-    /// How long one host may take to let this program in. A silent one delays the next by a quarter of a second. Default
-    /// 2 s.
+    /// Timeout for connecting and logging in to one host. An unresponsive host delays the next by a quarter
+    /// of a second. Default 2 s.
     pub connect_timeout: Duration,
-    /// How long one call may take; an acquire at most its ttl. No longer than the operation timeout of the client, so
-    /// that an attempt that was given up is refused by the server when it arrives at last. Default 2 s.
+    /// Timeout of one call; an acquire is also limited to its ttl. Keep it no longer than the client's
+    /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
     pub op_timeout: Duration,
     /// Whether the connection is encrypted, and what is checked. Default: [`SslMode::VerifyFull`], and
     /// [`SslMode::Prefer`] on this machine.
     pub ssl_mode: Option<SslMode>,
-    /// Whom to trust, and with which certificate to log in. Authorities of a file replace the system's, and are
-    /// checked in every mode that encrypts.
+    /// Trusted CAs and the client certificate. CAs from a file replace the system's, and are checked in every
+    /// mode that encrypts.
     pub tls: TlsConfig,
     /// `sslrootcert=system`: the system's authorities are trusted whatever `PGSSLROOTCERT` says, and the mode is
     /// [`SslMode::VerifyFull`].
@@ -64,7 +65,7 @@ pub enum Host {
     Tcp {
         /// Name or address of the host.
         host: String,
-        /// The port; 5432 by habit.
+        /// The port, usually 5432.
         port: u16,
     },
     /// A directory with the server's socket.
@@ -76,27 +77,27 @@ pub enum Host {
     },
 }
 
-/// What a lease is made of.
+/// How leases are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mode {
-    /// A row with an end: many leases on few connections, and through a pooler too.
+    /// A row with an expiry time: many leases share a few connections, and it works through a pooler.
     #[default]
     Rows,
     /// A session-level advisory lock: a lease ends with its connection, and each has one of its own.
     Advisory,
 }
 
-/// What stands between this program and the server.
+/// The connection pooler between this program and the server, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Pooler {
-    /// Nothing, or a proxy that passes everything on. In [`Mode::Rows`], a pooler that is found all the same is used as
-    /// with [`Pooler::Transaction`], which is safe in each of its modes.
+    /// No pooler, or a transparent proxy. In [`Mode::Rows`], a pooler that is detected anyway is used as with
+    /// [`Pooler::Transaction`], which is safe in all pooling modes.
     #[default]
     None,
-    /// PgBouncer in transaction mode, or the like: each operation is one explicit transaction (four round trips
-    /// instead of one), no statement is prepared by name, and waiters look again and again instead of being notified.
+    /// PgBouncer in transaction mode, or similar: each operation is one explicit transaction (four round
+    /// trips instead of one), no statement is prepared by name, and waiters poll instead of being notified.
     Transaction,
     /// PgBouncer in session mode, or the like: a client keeps its server connection. Calls take one round trip,
     /// [`Mode::Advisory`] works, and waiters poll without keeping a connection.
@@ -107,14 +108,14 @@ pub enum Pooler {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SchemaMode {
-    /// They are made, and brought forward when they are older than this version.
+    /// Create missing tables, and migrate those of an older version.
     #[default]
     Auto,
-    /// Nothing is made: the error says to run `leasehold init`.
+    /// Create nothing: the error says to run `leasehold init`.
     Refuse,
 }
 
-/// How much the connection's encryption is worth, in PostgreSQL's words.
+/// The level of TLS protection, as in PostgreSQL's `sslmode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SslMode {
@@ -125,9 +126,9 @@ pub enum SslMode {
     /// Encrypted. With an authority it is [`SslMode::VerifyCa`]; without one no certificate is checked, so that **anyone
     /// on the network path can read and change everything**.
     Require,
-    /// Encrypted; the certificate is signed by somebody trusted, for whichever host.
+    /// Encrypted; the certificate must be signed by a trusted CA, for any host.
     VerifyCa,
-    /// Encrypted; the certificate is signed by somebody trusted, for this host.
+    /// Encrypted; the certificate must be signed by a trusted CA, for this host.
     VerifyFull,
 }
 
@@ -145,7 +146,8 @@ const NAMESPACE: &str =
     "1 to 48 lower-case letters, digits and underscores, beginning with neither a digit nor pg_";
 
 impl Namespace {
-    /// Longest, in bytes: the name of a schema has 63, and a channel is named after it.
+    /// Maximum length in bytes: PostgreSQL identifiers have at most 63, and a channel is named after the
+    /// schema.
     pub const BYTES_MAX: usize = 48;
 
     /// A namespace of this name.
@@ -182,9 +184,9 @@ impl PostgresConfig {
     pub const CONNECTIONS: u32 = 8;
     /// Default of [`PostgresConfig::connections`] in [`Mode::Advisory`], where every lease has one.
     pub const SESSIONS: u32 = 64;
-    /// Most connections: a server has a hundred by default, and others want some.
+    /// Maximum number of connections: a server allows 100 by default, shared with other clients.
     pub const CONNECTIONS_MAX: u32 = 1_000;
-    /// Most hosts.
+    /// Maximum number of hosts.
     pub const HOSTS_MAX: usize = 16;
     /// The port of a URL that names none.
     pub const PORT: u16 = 5432;
@@ -233,7 +235,8 @@ impl PostgresConfig {
         }
     }
 
-    /// The configuration that hosts, database, user information and parameters of a URL ask for. Reads `password_file`.
+    /// Builds the configuration from a URL's hosts, database, user information and parameters. Reads
+    /// `password_file`.
     ///
     /// | parameter | values | default |
     /// |---|---|---|
@@ -320,7 +323,7 @@ impl PostgresConfig {
         self.tls.ca = (!self.system_roots).then(|| file.into());
     }
 
-    /// Refuses what cannot work, before any I/O.
+    /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].

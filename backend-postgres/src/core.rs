@@ -48,15 +48,15 @@ const TRIES_MAX: u32 = 5;
 /// So many statements at the start of a client may be sent unprepared.
 const UNPREPARED_MAX: u64 = 6;
 
-/// What was sent so far, for tests and measurements.
+/// Request and connection counters, for tests and benchmarks.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Statements for calls of the backend's traits.
     pub statements: u64,
-    /// Tries to connect, but for notifications.
+    /// Connection attempts, excluding those for notifications.
     pub connects: u64,
-    /// Tries to connect for notifications.
+    /// Connection attempts for notifications.
     pub listener_connects: u64,
 }
 

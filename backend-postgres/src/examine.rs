@@ -1,6 +1,6 @@
-//! What is wrong with a server's settings: disk, standbys, connections, pooler, clock.
+//! Diagnostics for a server's settings: disk, standbys, connections, pooler, clock.
 //!
-//! What connecting refuses anyway (a standby, a pooler that was not declared, a missing right) is not looked for again.
+//! The checks skip what connecting already rejects (a standby, an undeclared pooler, a missing privilege).
 
 use std::time::{Duration, SystemTime};
 
@@ -16,7 +16,7 @@ use crate::lease::record::get;
 const OP: &str = "examine";
 const SETTINGS: &str = include_str!("sql/examine.sql");
 
-/// Everything that can be found here.
+/// All diagnoses that this backend can report.
 pub const DIAGNOSES: &[&Diagnosis] = &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY];
 
 const NO_FSYNC: Diagnosis = Diagnosis::new(

@@ -35,14 +35,14 @@ const STALE_CODE: &str = "LH001";
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceError {
-    /// Somebody with a larger token was here. Roll the transaction back.
+    /// A larger token was already seen. Roll the transaction back.
     #[error(transparent)]
     Stale(#[from] Stale),
-    /// The table of marks is missing: run what [`schema_sql`](crate::schema_sql) gives, or connect once with
-    /// `schema=auto`.
+    /// The table of high-water marks is missing: run the output of [`schema_sql`](crate::schema_sql), or
+    /// connect once with `schema=auto`.
     #[error("the table fence of leasehold is missing in this database: run `leasehold init` once")]
     NotPrepared,
-    /// The mark of this name is no token: something else wrote it.
+    /// The high-water mark of this name is not a valid token: another program wrote it.
     #[error(
         "the high-water mark of this name in the table fence was not written by leasehold: nothing was \
          accepted"
@@ -53,14 +53,14 @@ pub enum FenceError {
         "the fence tables have version {0}, which this leasehold does not know: upgrade it. Nothing was accepted"
     )]
     NewerVersion(i64),
-    /// PostgreSQL could not answer. Roll the transaction back.
+    /// The query failed. Roll the transaction back.
     #[error("the fence check failed: {0}")]
     Sqlx(#[from] sqlx::Error),
 }
 
 leasehold_core::debug_as_display!(FenceError);
 
-/// The fence of one namespace, for transactions of the user's own. Cheap to clone.
+/// The fence of one namespace, for use in your own transactions. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Fence {
     advance: Statement,
@@ -70,7 +70,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The fence whose marks are in the schema `namespace`.
+    /// The fence whose high-water marks are in the schema `namespace`.
     pub fn new(namespace: &Namespace) -> Self {
         Fence {
             advance: Statement::new(ADVANCE, namespace),
@@ -80,10 +80,10 @@ impl Fence {
         }
     }
 
-    /// Accepts `token` for `name` inside the caller's transaction, and remembers it there.
+    /// Checks `token` for `name` inside the caller's transaction, and records it as the high-water mark.
     ///
-    /// Call it first in the transaction: the mark stays locked until its end, so that nobody else writes under this
-    /// name meanwhile. Give the transaction up when it fails.
+    /// Call it first in the transaction: the mark stays locked until the transaction ends, so no other client
+    /// writes under this name meanwhile. Roll back if it fails.
     ///
     /// ```no_run
     /// # use leasehold_core::{LeaseName, Token};
@@ -105,7 +105,7 @@ impl Fence {
     /// [`FenceError`]; the mark is unchanged then.
     ///
     /// # Cancel safety
-    /// The mark is the transaction's: rolled back with it.
+    /// The mark is part of the transaction and is rolled back with it.
     pub async fn check(
         &self,
         transaction: &mut Transaction<'_, Postgres>,
@@ -116,14 +116,15 @@ impl Fence {
         self.accepted(transaction, name, token, query).await
     }
 
-    /// As [`Fence::check`], and keeps a value that `FencedStore` reads: the record of a step
-    /// ([`StepLog::entry`](leasehold_core::StepLog::entry)) in the transaction of its effect. One statement.
+    /// Like [`Fence::check`], and also stores a value that `FencedStore` reads, such as the record of a step
+    /// ([`StepLog::entry`](leasehold_core::StepLog::entry)) in the same transaction as the step's effect. One
+    /// statement.
     ///
     /// # Errors
     /// [`FenceError`]; nothing was written then.
     ///
     /// # Cancel safety
-    /// Mark and value are the transaction's: rolled back with it.
+    /// The mark and the value are part of the transaction and are rolled back with it.
     pub async fn put(
         &self,
         transaction: &mut Transaction<'_, Postgres>,
@@ -166,13 +167,13 @@ impl Fence {
         }
     }
 
-    /// The statements that make `table` refuse stale tokens by itself: whoever inserts or updates a row has to write
-    /// the token of the lease `name` into its column `column` (of type bigint), and is refused with the error
-    /// [`Fence::stale`] reads when it is smaller than one seen before. An `UPDATE` that does not set the column is
-    /// refused too. Deleting rows is not checked. A table may have one fence for each column.
+    /// The SQL that makes `table` reject stale tokens itself. Every insert or update must write the token of
+    /// the lease `name` to the column `column` (of type bigint). It fails, with the error that
+    /// [`Fence::stale`] parses, if the token is smaller than one seen before. An `UPDATE` that does not set
+    /// the column fails too. Deletes are not checked. A table may have one fence per column.
     ///
-    /// Writers need no right on leasehold's tables: the trigger's function runs with the rights of the role that ran these
-    /// statements. Run them only for tables whose owner may have those rights.
+    /// Writers need no privileges on leasehold's tables: the trigger's function runs with the privileges of
+    /// the role that ran these statements. Run them only for tables whose owner may have those privileges.
     ///
     /// `table` may have a schema before it (`app.report`); names are quoted, so that their case counts.
     pub fn trigger_sql(&self, table: &str, column: &str, name: &LeaseName) -> String {

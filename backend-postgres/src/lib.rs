@@ -1,4 +1,4 @@
-//! PostgreSQL backend of leasehold: leases among all who reach one database.
+//! PostgreSQL backend of leasehold: leases shared by all clients of one database.
 //!
 #![doc = include_str!("../docs.md")]
 

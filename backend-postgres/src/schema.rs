@@ -31,7 +31,7 @@ const LOCK: i64 = 0x6c65_6173_6568_6f6c;
 const SCHEMA: &str = include_str!("sql/schema.sql");
 const RIGHTS: &str = include_str!("sql/rights.sql");
 
-/// The statements that make everything leasehold needs in `namespace`, for an operator to run. They may be run again.
+/// The SQL that creates everything leasehold needs in `namespace`, for an operator to run. It is idempotent.
 ///
 /// ```
 /// use leasehold_postgres::{Namespace, rights_sql, schema_sql};
@@ -44,7 +44,7 @@ pub fn schema_sql(namespace: &Namespace) -> String {
     in_schema(SCHEMA, namespace)
 }
 
-/// The statements that give `role` the least that it needs to use what [`schema_sql`] makes.
+/// The SQL that grants `role` the minimum privileges on the objects that [`schema_sql`] creates.
 pub fn rights_sql(namespace: &Namespace, role: &str) -> String {
     let quoted = format!("\"{}\"", role.replace('"', "\"\""));
     in_schema(RIGHTS, namespace).replace("leasehold_role", &quoted)

@@ -1,10 +1,11 @@
-//! A lease for the length of a transaction of the user's own: no watchdog, no renewals, no connection of its own.
+//! A lease that lasts for one of your own transactions: no watchdog, no renewals, no extra connection.
 //!
-//! The name is locked by a transaction-level advisory lock, which PostgreSQL gives up when the transaction ends, however it
-//! ends. It excludes, and is excluded by, leases of the same name in [`Mode::Advisory`](crate::Mode::Advisory); leases in
-//! rows are others. It works through a pooler in transaction mode too. The transaction is the lease: what it writes is
-//! committed while the name is held, or not at all, so that no fence is needed in the same database. For resources
-//! elsewhere there is a token, which is larger than those of all transactions that were committed before.
+//! The name is locked by a transaction-level advisory lock, which PostgreSQL releases when the transaction
+//! ends, however it ends. It excludes, and is excluded by, leases of the same name in
+//! [`Mode::Advisory`](crate::Mode::Advisory); leases in rows are independent of it. It also works through a
+//! pooler in transaction mode. The transaction's writes are committed while the name is held, or not at all,
+//! so no fence is needed in the same database. For other resources there is a token, which is larger than
+//! those of all transactions committed earlier.
 //!
 //! ```no_run
 //! # use sqlx::{Connection, PgConnection};
@@ -36,28 +37,28 @@ pub struct Xact {
     name: Statement,
 }
 
-/// What an attempt came to.
+/// The result of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum XactAttempt {
     /// The name is this transaction's until it ends.
     Granted(Token),
-    /// Somebody else has it, or had it and may still believe so.
+    /// Another client holds the name, or held it and may not know yet that it lost it.
     Held,
 }
 
-/// Why an attempt has no answer. Roll the transaction back.
+/// Why an attempt failed. Roll the transaction back.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum XactError {
-    /// The tables are missing, or the floor of tokens in them: run what [`schema_sql`](crate::schema_sql) gives, or connect
-    /// once with `schema=auto`.
+    /// The tables or their token floor are missing: run the output of [`schema_sql`](crate::schema_sql), or
+    /// connect once with `schema=auto`.
     #[error("the tables of leasehold are missing in this database, or incomplete: run `leasehold init` once")]
     NotPrepared,
     /// The row of the name was not written by leasehold, or by a newer version.
     #[error("the row of this name was not written by leasehold, or by a newer version: nothing was granted")]
     Corrupt,
-    /// PostgreSQL could not answer; a serialisation failure (40001) is worth another transaction.
+    /// The query failed. After a serialisation failure (40001), retry in a new transaction.
     #[error("the request for the lease failed: {0}")]
     Sqlx(#[from] sqlx::Error),
 }
@@ -73,17 +74,17 @@ impl Xact {
         }
     }
 
-    /// One attempt inside `transaction`, which does not wait for a holder. The name is given up too when a savepoint
-    /// (a transaction begun inside this one) is rolled back in which it was taken.
+    /// Makes one attempt inside `transaction`, without waiting for a holder. If the name is acquired inside a
+    /// savepoint (a nested transaction), rolling that back releases it too.
     ///
-    /// The first transaction that ever uses a name makes its row: until it ends, others that try the same new name wait
-    /// for it.
+    /// The first transaction that ever uses a name creates its row: until it ends, other attempts on that
+    /// name wait for it.
     ///
     /// # Errors
     /// [`XactError`].
     ///
     /// # Cancel safety
-    /// The lock is the transaction's: gone with it.
+    /// The lock is released when the transaction ends.
     pub async fn try_acquire(
         &self,
         transaction: &mut Transaction<'_, Postgres>,

@@ -51,10 +51,10 @@ enum Reach {
 
 #[async_trait]
 impl LeaseAdmin for RedisBackend {
-    /// A record that leasehold did not write is in the list too, as a name that nobody holds and that stays taken for
-    /// [`Duration::MAX`](std::time::Duration::MAX): nothing is granted under it, and
-    /// [`inspect`](leasehold_core::LeaseBackend::inspect) tells what is wrong with it. A key whose name is no lease
-    /// name is nobody's lease, and is left out.
+    /// A record that leasehold did not write is listed too, as a name without a holder that stays unavailable
+    /// for [`Duration::MAX`](std::time::Duration::MAX): it is never granted, and
+    /// [`inspect`](leasehold_core::LeaseBackend::inspect) reports what is wrong with it. A key whose name is
+    /// not a valid lease name is skipped.
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         const OP: &str = "list";
         let limit = page.limit.min(Page::LIMIT_MAX);

@@ -70,11 +70,11 @@ pub(crate) use at;
 /// Leases on a Redis or Valkey server, or on a cluster of them. Clones share its connections.
 ///
 /// # Contract
-/// * An acquire and a release are one round trip each, and so is a batch of renewals: in a cluster one for each slot, all
-///   at once. Where replicas are waited for, it is two.
+/// * An acquire and a release are one round trip each, and so is a batch of renewals (in a cluster, one per
+///   slot, sent concurrently). Waiting for replicas makes it two.
 /// * Lease and token are written in one atomic step of the server.
-/// * A future that is dropped leaves at most one request under way; an attempt that arrives at the server after its
-///   time limit is refused there.
+/// * A dropped future leaves at most one request in flight; the server refuses an attempt that arrives after
+///   its timeout.
 #[derive(Clone, Debug)]
 pub struct RedisBackend {
     /// The server. Of a cluster what all its nodes have in common.
@@ -98,8 +98,8 @@ impl RedisBackend {
         .with_order(leasehold_core::Order::Fifo)
         // With the server's usual settings a grant may be gone after its restart; only tokens go on rising.
         .with_durability(Durability::Process);
-    /// Where neither a restart nor a failover forgets a grant that was told: [`RedisConfig::wait_replicas`] is as many as
-    /// there are, and the server has `appendfsync always`.
+    /// The profile when neither a restart nor a failover loses an acknowledged grant:
+    /// [`RedisConfig::wait_replicas`] covers all replicas, and the server has `appendfsync always`.
     pub const PROFILE_REPLICATED: Profile = Self::PROFILE.with_durability(Durability::Replicated);
 
     /// Connects to the server, and refuses one that cannot keep leases.
@@ -122,13 +122,13 @@ impl RedisBackend {
         Ok(RedisBackend { store: Store::connect(config, context).await?, cluster: None })
     }
 
-    /// How much was sent so far.
+    /// The request and connection counters.
     #[doc(hidden)]
     pub fn counters(&self) -> Counters {
         self.store.counters()
     }
 
-    /// Believes that the server's clock is so far behind, for tests.
+    /// For tests: assumes that the server's clock is behind by this much.
     #[doc(hidden)]
     pub fn learn_server_time(&self, behind: Duration) {
         let (clock, now) = (&self.store.conn.clock, self.store.now());

@@ -13,7 +13,8 @@ use leasehold_core::LeaseName;
 use self::aliases::Aliases;
 use crate::SCHEME;
 
-/// How to reach the server. Made by [`RedisConfig::new`] or [`RedisConfig::from_params`]. `Debug` shows no secret.
+/// Connection settings. Create them with [`RedisConfig::new`] or [`RedisConfig::from_params`]. `Debug` shows
+/// no secret.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct RedisConfig {
@@ -29,21 +30,21 @@ pub struct RedisConfig {
     pub sentinel_password: Option<Secret>,
     /// The number of the database. Default 0.
     pub db: u32,
-    /// Leases of different namespaces do not know each other. Default `default`.
+    /// Leases in different namespaces are independent. Default `default`.
     pub namespace: LeaseName,
-    /// How long one try to connect may take. Default 2 s.
+    /// Timeout of one connection attempt. Default 2 s.
     pub connect_timeout: Duration,
-    /// How long one call may take; an acquire at most its ttl. No longer than the operation timeout of the
-    /// client, so that an attempt that was given up is refused by the server when it arrives at last. Default 2 s.
+    /// Timeout of one call; an acquire is also limited to its ttl. Keep it no longer than the client's
+    /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
     pub op_timeout: Duration,
     /// Which version of the protocol to speak. Default: 2. Renewals use 3 where the server has it, so that notifications can
     /// share their connection; only `protocol=resp2` in a URL prevents that.
     pub protocol: Protocol,
-    /// Accepts a server that may evict leases when its memory is full. **Gives mutual exclusion up** at that
-    /// moment; the fence still refuses late writers. Default: no.
+    /// Accepts a server that may evict leases when its memory is full. **An eviction breaks mutual
+    /// exclusion**; fencing still rejects stale writers. Default: no.
     pub allow_eviction: bool,
-    /// How many replicas must have what was granted or renewed before it is told (`WAIT`). With as many as there are, a
-    /// failover forgets nothing that anybody was told. Default: 0.
+    /// How many replicas must acknowledge a grant or renewal before it is returned (`WAIT`). If this covers
+    /// all replicas, a failover loses nothing that was returned. Default: 0.
     pub wait_replicas: u32,
     /// For connections with TLS.
     pub tls: TlsConfig,
@@ -63,7 +64,7 @@ pub enum Address {
     Tcp {
         /// Name or address of the host.
         host: String,
-        /// The port; 6379 by habit.
+        /// The port, usually 6379.
         port: u16,
     },
     /// A TCP port with TLS.
@@ -75,18 +76,18 @@ pub enum Address {
     },
     /// A socket in the file system.
     Unix(PathBuf),
-    /// The primary that Sentinels watch: whenever a connection is opened, they are asked who it is.
+    /// A primary monitored by Sentinels, which are queried for its address whenever a connection is opened.
     Sentinel {
         /// Name or address of each Sentinel, and its port.
         sentinels: Vec<(String, u16)>,
-        /// What they call the primary.
+        /// The name of the primary in the Sentinels' configuration.
         primary: String,
         /// Whether Sentinels and servers speak TLS.
         encrypted: bool,
     },
     /// A cluster: each name is on the node that has its slot.
     Cluster {
-        /// Name or address, and port, of one node or more. They tell the others.
+        /// Host and port of one or more seed nodes. The other nodes are discovered from them.
         nodes: Vec<(String, u16)>,
         /// Whether the nodes speak TLS.
         encrypted: bool,
@@ -113,9 +114,9 @@ impl RedisConfig {
     pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
     /// Default of [`RedisConfig::op_timeout`].
     pub const OP_TIMEOUT: Duration = timeout::OP;
-    /// Longest timeout: beyond it a caller is better off asking again.
+    /// Maximum timeout: beyond it, a caller should retry instead.
     pub const TIMEOUT_MAX: Duration = timeout::MAX;
-    /// Shortest timeout: below it an ordinary network looks dead.
+    /// Minimum timeout: below it, a healthy network appears to be down.
     pub const TIMEOUT_MIN: Duration = timeout::MIN;
     /// Longest namespace, in bytes.
     pub const NAMESPACE_BYTES_MAX: usize = 64;
@@ -172,7 +173,7 @@ impl RedisConfig {
         aliases::is_known(name)
     }
 
-    /// The configuration that address, user information and parameters of a URL ask for. Reads `password_file`.
+    /// Builds the configuration from a URL's address, user information and parameters. Reads `password_file`.
     ///
     /// | parameter | values | default |
     /// |---|---|---|
@@ -252,7 +253,7 @@ impl RedisConfig {
         Ok(())
     }
 
-    /// Refuses what cannot work, before any I/O.
+    /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].

@@ -54,15 +54,15 @@ const REPLICATED_WITHIN: Duration = Duration::from_millis(500);
 /// A process that is woken often, and makes other calls meanwhile, must not reconnect for each of them.
 const DROP_EVERY: Duration = Duration::from_secs(2);
 
-/// What was sent so far, for tests and measurements.
+/// Request and connection counters, for tests and benchmarks.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Requests for calls of the backend's traits.
     pub requests: u64,
-    /// Tries to connect, but for the subscription.
+    /// Connection attempts, excluding those for the subscription.
     pub connects: u64,
-    /// Tries to connect for the subscription.
+    /// Connection attempts for the subscription.
     pub subscription_connects: u64,
 }
 

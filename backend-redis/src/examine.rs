@@ -1,7 +1,7 @@
-//! What is wrong with a server's settings: eviction, persistence, replicas, memory, clock, optional rights.
+//! Diagnostics for a server's settings: eviction, persistence, replicas, memory, clock, optional permissions.
 //!
-//! Asked on a connection of its own. What connecting refuses anyway (a replica, a server that evicts) is not looked for
-//! again.
+//! The checks use a separate connection. They skip what connecting already rejects (a replica, a server that
+//! evicts).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::rights::failed_calls;
 
 const OP: &str = "examine";
 
-/// Everything that can be found here.
+/// All diagnoses that this backend can report.
 pub const DIAGNOSES: &[&Diagnosis] = &[
     &EVICTS,
     &FORGETS,

@@ -36,8 +36,9 @@ use crate::lease::calls::bad_floor;
 use crate::lease::record::{digits, token};
 use crate::lease::scripts;
 
-/// What a script begins with that is to refuse a late writer: `KEYS[1]` is the mark ([`mark_key`]) and `ARGV[1]` the
-/// token ([`fence_token`]). A stale token ends the script with the error `LEASEHOLDSTALE`, before anything is written.
+/// The start of a script that rejects stale writers: `KEYS[1]` is the high-water mark ([`mark_key`]) and
+/// `ARGV[1]` the token ([`fence_token`]). A stale token ends the script with the error `LEASEHOLDSTALE`,
+/// before anything is written.
 pub const FENCE_PRELUDE: &str = include_str!("lease/lua/fence_prelude.lua");
 
 /// [`FENCE_PRELUDE`], then `body`.
@@ -45,16 +46,16 @@ pub fn fence_script(body: &str) -> String {
     format!("{FENCE_PRELUDE}{body}")
 }
 
-/// The key of a name's mark, for `KEYS[1]`. Any other key will do as well, if every writer uses the same one; on a
-/// cluster it has to be in the slot of the script's other keys.
+/// The key of a name's high-water mark, for `KEYS[1]`. Any other key works too, if every writer uses the same
+/// one; on a cluster it must be in the slot of the script's other keys.
 ///
 /// # Errors
-/// [`NameError`] when the namespace is none.
+/// [`NameError`] if the namespace is invalid.
 pub fn mark_key(namespace: &str, name: &LeaseName) -> Result<String, NameError> {
     Ok(Keys::new(&namespace.parse()?).of(name).key(What::Mark))
 }
 
-/// The text of a token for `ARGV[1]`: digits that order as the tokens do.
+/// Encodes a token for `ARGV[1]`, as digits that sort in token order.
 pub fn fence_token(token: Token) -> String {
     digits(token)
 }

@@ -1,4 +1,4 @@
-//! Redis and Valkey backend of leasehold: leases among all who reach one server.
+//! Redis and Valkey backend of leasehold: leases shared by all clients of one server.
 //!
 #![doc = include_str!("../docs.md")]
 

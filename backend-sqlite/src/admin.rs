@@ -34,10 +34,10 @@ const NOTE_BYTES_MAX: usize = 1024;
 
 #[async_trait]
 impl LeaseAdmin for SqliteBackend {
-    /// A row that leasehold did not write is in the list too, as a name that nobody holds and that stays taken for
-    /// [`Duration::MAX`](std::time::Duration::MAX): nothing is granted under it, and
-    /// [`inspect`](leasehold_core::LeaseBackend::inspect) tells what is wrong with it. A row whose very name is no
-    /// lease name is nobody's lease, and an error only where there is nothing else.
+    /// A row that leasehold did not write is listed too, as a name without a holder that stays unavailable
+    /// for [`Duration::MAX`](std::time::Duration::MAX): it is never granted, and
+    /// [`inspect`](leasehold_core::LeaseBackend::inspect) reports what is wrong with it. A row whose name is
+    /// not a valid lease name is skipped, and is an error only if there is nothing else to list.
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         const OP: &str = "list";
         let store = &self.store;

@@ -29,8 +29,7 @@ const OWN_LOOK_GOOD_FOR: Duration = Duration::from_millis(20);
 /// # Contract
 /// * An uncontended acquire and a release are one statement each, and so is a batch of renewals.
 /// * A grant is on the disk when it is returned.
-/// * A future that is dropped leaves at most one statement under way, and whatever is asked next stands behind
-///   it.
+/// * A dropped future leaves at most one statement in flight, and later calls queue behind it.
 #[derive(Clone, Debug)]
 pub struct SqliteBackend {
     pub(crate) store: Arc<Store>,
@@ -51,7 +50,7 @@ impl SqliteBackend {
         .with_order(Order::Fifo)
         .with_durability(Durability::Disk);
 
-    /// Opens the file, and makes or migrates its tables where the configuration allows.
+    /// Opens the file, and creates or migrates its tables if the configuration allows.
     ///
     /// # Errors
     /// | kind | when |
@@ -85,8 +84,7 @@ impl SqliteBackend {
         self.store.counters()
     }
 
-    /// Walks over the next piece of the names and collects what nobody holds, as grants do now and then when it
-    /// is much.
+    /// Scans the next batch of names and deletes rows that are not held, as grants do periodically.
     #[doc(hidden)]
     pub async fn collect(&self) -> Result<(), BackendError> {
         let file = self.store.file("collect").await?;

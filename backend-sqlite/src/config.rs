@@ -14,16 +14,16 @@ pub struct SqliteConfig {
     /// The database file. It may hold other tables: leasehold's begin with `leasehold_`. A relative path
     /// counts from the current directory at the time of connecting.
     pub path: PathBuf,
-    /// How long a call waits for others to finish writing; an acquire or a renewal at most four fifths of its
-    /// ttl. Shorter than the operation timeout of the client, so that "busy" is told before "no answer", whose
-    /// outcome is unknown. Default 4 s.
+    /// How long a call waits for other writers; an acquire or a renewal waits at most four fifths of its ttl.
+    /// Keep it shorter than the client's operation timeout, so that the caller gets "busy" instead of a
+    /// timeout, whose outcome is unknown. Default 4 s.
     pub busy_timeout: Duration,
-    /// Whether tables may be made or migrated. Default: they may.
+    /// Whether tables may be created or migrated. Default: they may.
     pub schema: SchemaMode,
-    /// Accepts file systems whose locks and shared memory are not known to work. **Gives every guarantee
-    /// up**: on a network file system two machines may hold one lease. Default: no.
+    /// Accepts file systems whose locks and shared memory are not known to work. **This voids every
+    /// guarantee**: on a network file system two machines may hold one lease. Default: no.
     pub allow_network_fs: bool,
-    /// What the file system is taken for, for tests.
+    /// Overrides the detected file system type, for tests.
     #[doc(hidden)]
     pub fs_magic: Option<u64>,
     /// Bounds the database's size, for tests of a full disk.
@@ -35,10 +35,10 @@ pub struct SqliteConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SchemaMode {
-    /// Make and migrate them, and the file and its directory too.
+    /// Create and migrate them, and create the file and its directory too.
     #[default]
     Auto,
-    /// Refuse; an operator makes them with `leasehold init`.
+    /// Fail; an operator creates them with `leasehold init`.
     Refuse,
 }
 
@@ -48,7 +48,7 @@ const PARAMS: Params = Params::new(SCHEME, SqliteConfig::PARAMS);
 impl SqliteConfig {
     /// Default of [`SqliteConfig::busy_timeout`].
     pub const BUSY_TIMEOUT: Duration = Duration::from_secs(4);
-    /// Longest busy timeout: beyond it a caller is better off asking again.
+    /// Maximum busy timeout: beyond it, a caller should retry instead.
     pub const BUSY_TIMEOUT_MAX: Duration = timeout::MAX;
     /// The parameters that [`SqliteConfig::from_params`] knows.
     pub const PARAMS: &'static [&'static str] =
@@ -66,7 +66,7 @@ impl SqliteConfig {
         }
     }
 
-    /// The configuration that the path and the parameters of a URL ask for.
+    /// Builds the configuration from a URL's path and parameters.
     ///
     /// | parameter | values | default |
     /// |---|---|---|
@@ -109,7 +109,7 @@ impl SqliteConfig {
         Ok(())
     }
 
-    /// Refuses what cannot work, before any I/O.
+    /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].

@@ -57,7 +57,7 @@ const OPENINGS_MAX: usize = 8;
 pub struct Counters {
     /// For calls of the backend's traits.
     pub calls: u64,
-    /// For the collection of rows that nobody holds.
+    /// For the cleanup of rows that are not held.
     pub upkeep: u64,
 }
 

@@ -36,7 +36,7 @@ const PURGE: &str = "DELETE FROM leasehold_fence_values WHERE name = ?1";
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceError {
-    /// Somebody with a larger token was here. Roll the transaction back.
+    /// A larger token was already seen. Roll the transaction back.
     #[error(transparent)]
     Stale(#[from] Stale),
     /// A table of the fence is missing: call [`prepare_fence`] once.
@@ -44,7 +44,7 @@ pub enum FenceError {
         "the table leasehold_fence or leasehold_fence_values is missing in this file: call prepare_fence once, before the first transaction"
     )]
     NotPrepared,
-    /// The mark of this name is no token: something else wrote it.
+    /// The high-water mark of this name is not a valid token: another program wrote it.
     #[error(
         "the high-water mark of this name in leasehold_fence was not written by leasehold: nothing was \
          accepted"
@@ -55,7 +55,7 @@ pub enum FenceError {
         "the fence tables have version {0}, which this leasehold does not know: upgrade it. Nothing was accepted"
     )]
     NewerVersion(i64),
-    /// SQLite could not answer. Roll the transaction back.
+    /// The query failed. Roll the transaction back.
     #[error("the fence check failed: {0}")]
     Sqlx(#[from] sqlx::Error),
 }
@@ -69,19 +69,19 @@ fn missing(error: sqlx::Error) -> FenceError {
     if is_missing { FenceError::NotPrepared } else { FenceError::Sqlx(error) }
 }
 
-/// Makes the tables of marks where they are missing. Call it once, outside of transactions that matter: it
-/// takes the write lock for a moment.
+/// Creates the fence tables if they are missing. Call it once, outside your own transactions: it briefly
+/// takes the write lock.
 ///
 /// # Errors
-/// What SQLite answers.
+/// The error that SQLite returns.
 pub async fn prepare_fence(connection: &mut SqliteConnection) -> Result<(), sqlx::Error> {
     sqlx::raw_sql(TABLES).execute(connection).await.map(drop)
 }
 
-/// Accepts `token` for `name` inside the caller's transaction, and remembers it there.
+/// Checks `token` for `name` inside the caller's transaction, and records it as the high-water mark.
 ///
-/// Call it first in the transaction: it takes the write lock, so that nothing that is read after it can be
-/// older than the mark. Give the transaction up when it fails.
+/// Call it first in the transaction: it takes the write lock, so nothing read after it can be older than the
+/// mark. Roll back if it fails.
 ///
 /// ```
 /// # use leasehold_core::{LeaseName, Token};
@@ -107,7 +107,7 @@ pub async fn prepare_fence(connection: &mut SqliteConnection) -> Result<(), sqlx
 /// [`FenceError`]; the mark is unchanged then.
 ///
 /// # Cancel safety
-/// The mark is the transaction's: rolled back with it.
+/// The mark is part of the transaction and is rolled back with it.
 pub async fn fence(
     transaction: &mut SqliteConnection,
     name: &LeaseName,
@@ -149,8 +149,8 @@ async fn advance(
     }
 }
 
-/// As [`fence`], and keeps a value that `FencedStore` reads, in the caller's transaction: the record of a step beside its
-/// effect.
+/// Like [`fence`], and also stores a value that `FencedStore` reads, in the caller's transaction, such as the
+/// record of a step together with its effect.
 ///
 /// ```no_run
 /// # use leasehold_core::Lease;
@@ -172,7 +172,7 @@ async fn advance(
 /// [`FenceError`]; nothing was written then.
 ///
 /// # Cancel safety
-/// Mark and value are the transaction's: rolled back with it.
+/// The mark and the value are part of the transaction and are rolled back with it.
 pub async fn fenced_put(
     transaction: &mut SqliteConnection,
     name: &LeaseName,

@@ -18,16 +18,16 @@ use crate::{SCHEME, ZkConfig};
 /// # Contract
 /// * An uncontended acquire and a release are one replicated write each, and one round trip.
 /// * All names of one ttl share a session; a renewal of all of them is one heartbeat.
-/// * A grant's deadline is counted from the last write over its session that was answered.
-/// * A future that is dropped leaves at most one request under way.
+/// * A grant's deadline is counted from the last acknowledged write on its session.
+/// * A dropped future leaves at most one request in flight.
 #[derive(Clone, Debug)]
 pub struct ZkBackend {
     pub(crate) store: Arc<Store>,
 }
 
 impl ZkBackend {
-    /// The profile of every ZooKeeper backend, with the ttls of servers that nobody configured; those of a connection
-    /// are what its servers have sessions for.
+    /// The profile of every ZooKeeper backend, with the ttl range of servers with default settings. A
+    /// connected backend has the range that its servers' session timeouts allow.
     pub const PROFILE: Profile = {
         let mut profile = Profile::new(SCHEME)
             .with_ttl_range(Duration::from_secs(4), Duration::from_secs(40), Duration::from_millis(1))
@@ -46,7 +46,8 @@ impl ZkBackend {
         profile
     };
 
-    /// Connects to the ensemble, learns which sessions it gives, and makes the store's nodes where they are missing.
+    /// Connects to the ensemble, learns its session timeout bounds, and creates the store's nodes if they are
+    /// missing.
     ///
     /// # Errors
     /// | kind | when |
@@ -58,7 +59,7 @@ impl ZkBackend {
     /// | [`Closed`](leasehold_core::ErrorKind::Closed) | the watchdog behind `context` has stopped |
     ///
     /// # Cancel safety
-    /// At most the store's own nodes are made.
+    /// At most the store's own nodes are created.
     pub async fn connect(config: ZkConfig, context: BackendContext) -> Result<Self, BackendError> {
         Ok(ZkBackend { store: Store::connect(config, context, Self::PROFILE).await? })
     }
@@ -69,7 +70,7 @@ impl ZkBackend {
         self.store.link.counters()
     }
 
-    /// With `true`, nodes whose time is over stay, as if every delete failed. For tests.
+    /// For tests: with `true`, expired nodes stay, as if every delete failed.
     #[doc(hidden)]
     pub fn keep_ends(&self, keeps: bool) {
         self.store.keeps_ends.store(keeps, std::sync::atomic::Ordering::Relaxed);

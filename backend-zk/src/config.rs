@@ -10,7 +10,8 @@ use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, ti
 use self::foreign::Foreign;
 use crate::SCHEME;
 
-/// How to reach the servers. Made by [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no secret.
+/// Connection settings. Create them with [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no
+/// secret.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct ZkConfig {
@@ -18,22 +19,23 @@ pub struct ZkConfig {
     pub endpoints: Vec<Endpoint>,
     /// Whether connections are encrypted.
     pub encrypted: bool,
-    /// The user (digest authentication). With a login everything that is made belongs to it; without one, to everybody.
+    /// The user (digest authentication). With a login, new nodes belong to that user; without one, they are
+    /// open to all clients.
     pub user: Option<String>,
     /// The user's password.
     pub password: Option<Secret>,
-    /// The node below which everything is, made on first use. Leases of different roots do not know each other.
+    /// The parent node of all data, created on first use. Leases under different roots are independent.
     /// Default `/leasehold`.
     pub root: String,
-    /// The servers' `tickTime`. On an ensemble a session is longer than its ttl by so much, and by the time that its client
-    /// may be silent (2 s at most). Default 2 s.
+    /// The servers' `tickTime`. On an ensemble, a session timeout is the ttl plus one tick plus the time that
+    /// the client may be silent (2 s at most). Default 2 s.
     pub tick: Duration,
     /// The servers' `maxClientCnxns`, or 0 for no limit. Waiters give up their connection when other processes of this host
     /// use two thirds of it. Default 60.
     pub max_client_cnxns: u32,
-    /// How long one try to connect may take. Default 2 s.
+    /// Timeout of one connection attempt. Default 2 s.
     pub connect_timeout: Duration,
-    /// How long one call may take; an acquire at most its ttl. Default 2 s.
+    /// Timeout of one call; an acquire is also limited to its ttl. Default 2 s.
     pub op_timeout: Duration,
     /// For encrypted connections.
     pub tls: TlsConfig,
@@ -44,7 +46,7 @@ pub struct ZkConfig {
 pub struct Endpoint {
     /// Name or address of the host; an IPv6 address without brackets.
     pub host: String,
-    /// The port; 2181 by habit.
+    /// The port, usually 2181.
     pub port: u16,
 }
 
@@ -64,13 +66,13 @@ impl ZkConfig {
     pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
     /// Default of [`ZkConfig::op_timeout`].
     pub const OP_TIMEOUT: Duration = timeout::OP;
-    /// Longest timeout: beyond it a caller is better off asking again.
+    /// Maximum timeout: beyond it, a caller should retry instead.
     pub const TIMEOUT_MAX: Duration = timeout::MAX;
-    /// Shortest timeout: below it an ordinary network looks dead.
+    /// Minimum timeout: below it, a healthy network appears to be down.
     pub const TIMEOUT_MIN: Duration = timeout::MIN;
     /// Longest root, in bytes.
     pub const ROOT_BYTES_MAX: usize = 256;
-    /// Most endpoints: larger ensembles than this vote slowly, and nobody runs them.
+    /// Maximum number of endpoints, well above any practical ensemble size.
     pub const ENDPOINTS_MAX: usize = 32;
     /// Default of [`ZkConfig::root`].
     pub const ROOT: &'static str = "/leasehold";
@@ -110,7 +112,7 @@ impl ZkConfig {
         }
     }
 
-    /// The configuration that scheme, hosts, path, user information and parameters of a URL ask for:
+    /// Builds the configuration from a URL's scheme, hosts, path, user information and parameters:
     /// `zk://user:password@h1:2181,h2:2181/root?op_timeout=1s` (or `zookeeper:`), and `zks:` with TLS. Reads
     /// `password_file`.
     ///
@@ -185,7 +187,7 @@ impl ZkConfig {
         Ok(())
     }
 
-    /// Refuses what cannot work, before any I/O.
+    /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].

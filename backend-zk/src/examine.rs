@@ -1,4 +1,4 @@
-//! What is wrong with an ensemble: how many servers it has, and which sessions they give.
+//! Diagnostics for an ensemble: the number of servers and their session timeout bounds.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::error::{Does, Failure};
 
 const OP: &str = "examine";
 
-/// Everything that can be found here.
+/// All diagnoses that this backend can report.
 pub const DIAGNOSES: &[&Diagnosis] = &[&ALONE, &EVEN, &SHORT_SESSIONS];
 
 const ALONE: Diagnosis = Diagnosis::new(

@@ -1,4 +1,4 @@
-//! ZooKeeper backend of leasehold: leases among all who reach one ensemble.
+//! ZooKeeper backend of leasehold: leases shared by all clients of one ensemble.
 //!
 #![doc = include_str!("../docs.md")]
 

@@ -12,22 +12,22 @@ use crate::lease::record::{digits, undigits};
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceError {
-    /// Somebody with a larger token was here.
+    /// A larger token was already seen.
     #[error(transparent)]
     Stale(#[from] Stale),
-    /// The mark is no token, or the answer belongs to another transaction.
+    /// The high-water mark is not a valid token, or the response belongs to another transaction.
     #[error("the fencing mark of this name was not written by leasehold: nothing was written")]
     Corrupt,
 }
 
 leasehold_core::debug_as_display!(FenceError);
 
-/// A transaction that carries out `writes` if no larger token than `token` was seen under the name, and raises the mark
-/// in the same step; in the store of this prefix (`leasehold`, unless the URL has a path).
+/// A transaction that applies `writes` if no token larger than `token` was seen for the name, and raises the
+/// high-water mark atomically. The prefix is the store's (`leasehold`, unless the URL has a path).
 ///
-/// Whether it did, [`fence_answer`] reads from the response. The writes are sent twice, since a name that nobody has
-/// presented a token for takes another comparison; they are carried out once. So a stock server takes up to 63 writes
-/// (`--max-txn-ops`) and about 750 KiB (`--max-request-bytes`), and refuses a larger transaction as a whole.
+/// [`fence_answer`] reads the outcome from the response. The writes are sent twice, since a name without a
+/// mark needs a different comparison, but are applied once. A stock server therefore accepts up to 63 writes
+/// (`--max-txn-ops`) and about 750 KiB (`--max-request-bytes`), and rejects a larger transaction as a whole.
 ///
 /// ```no_run
 /// # use leasehold_core::{LeaseName, Token};

@@ -66,8 +66,8 @@ impl Member for RedisBackend {
         self.highest("highest_token").await
     }
 
-    /// The namespace's floor first, in one step with the look at the grant. The floors of names follow it: none is raised
-    /// above it.
+    /// Raises the namespace's floor first, atomically with the check of the grant. The floors of individual
+    /// names follow, and none is raised above it.
     async fn raise_floor_while(
         &self,
         name: &LeaseName,

@@ -14,34 +14,35 @@ use crate::lease::record::{digits, undigits};
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceError {
-    /// Somebody with a larger token was here: nothing was written.
+    /// A larger token was already seen: nothing was written.
     #[error(transparent)]
     Stale(#[from] Stale),
     /// The nodes of the store are missing below this root.
     #[error("there is no node {0}: connect to the store once, or run `leasehold init`; nothing was written")]
     NotPrepared(String),
-    /// The mark is no token: something else wrote it.
+    /// The high-water mark is not a valid token: another program wrote it.
     #[error("the high-water mark below {0} was not written by leasehold: nothing was written")]
     Corrupt(String),
-    /// Others wrote under the same name again and again in between.
+    /// The transaction kept conflicting with concurrent writes to the same name.
     #[error(
         "the transaction conflicted with concurrent writes to this name {TRIES_MAX} times: nothing was \
          written, try again"
     )]
     Busy,
-    /// What ZooKeeper answers. An error of the connection leaves open whether the transaction was committed.
+    /// An error from ZooKeeper. After a connection error it is unknown whether the transaction was committed.
     #[error("the fenced transaction failed: {0}")]
     Client(#[from] Error),
 }
 
 leasehold_core::debug_as_display!(FenceError);
 
-/// Commits what `write` adds to a transaction, if `token` is not smaller than the highest one seen under `name`; the
-/// mark is raised in the same transaction.
+/// Commits what `write` adds to a transaction, if `token` is not smaller than the highest one seen under
+/// `name`; the high-water mark is raised in the same transaction.
 ///
-/// `client` is one of your own, without a chroot, and `root` is the path of the store's URL (`/leasehold`). `write` is
-/// called again when somebody else wrote in between. A fenced write costs one read of the mark beside the transaction.
-/// The servers close the connection on a transaction above `jute.maxbuffer` (1 MiB), and write nothing.
+/// `client` is your own, without a chroot, and `root` is the path of the store's URL (`/leasehold`). `write`
+/// is called again after a concurrent write. A fenced write costs one read of the mark in addition to the
+/// transaction. The servers close the connection on a transaction above `jute.maxbuffer` (1 MiB), and write
+/// nothing.
 ///
 /// ```no_run
 /// # use leasehold_core::{LeaseName, Token};
@@ -62,7 +63,7 @@ leasehold_core::debug_as_display!(FenceError);
 /// [`FenceError`]. An operation of `write` that fails undoes all of them, and the mark.
 ///
 /// # Cancel safety
-/// Dropped, the transaction may have been committed, whole or not at all.
+/// If the future is dropped, the transaction is either committed in full or not at all.
 pub async fn fenced_multi(
     client: &Client,
     root: &str,
