@@ -34,7 +34,7 @@ pub enum Need {
     KeepFor,
     /// Tokens are values that the backend makes: floors can be imposed.
     ValueTokens,
-    /// The ttl of a held grant can be changed.
+    /// The TTL of a held grant can be changed.
     TtlChange,
     /// Time is virtual: a clock can be stepped.
     ContextClock,

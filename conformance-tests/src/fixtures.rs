@@ -35,7 +35,7 @@ pub use line::{
     line_closes_a_gap, line_is_served_in_order, line_passes_over_the_dead, stand_in_line, wait_in_line,
 };
 
-/// A ttl that no test waits for.
+/// A TTL that no test waits for.
 pub const TTL: Duration = Duration::from_secs(30);
 
 /// How long [`until`] pauses between two looks.
@@ -105,7 +105,7 @@ pub async fn release(backend: &dyn LeaseBackend, grant: &Grant) -> Released {
     backend.release(&ReleaseRequest::new(grant.claim(), now())).await.expect("release answers")
 }
 
-/// One renewal of one lease, for its own ttl, sent now.
+/// One renewal of one lease, for its own TTL, sent now.
 ///
 /// # Errors
 /// What the backend answers.

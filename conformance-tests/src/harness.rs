@@ -40,8 +40,9 @@ pub trait Harness: Send + Sync + 'static {
         false
     }
 
-    /// How many cases run at once in real time, unless `--test-threads` says so. They sleep most of the time, so the
-    /// default is more than there are processors. Fewer for a server that new connections slow down by a part of a ttl.
+    /// How many cases run at once in real time, unless `--test-threads` says so. They sleep most of the time,
+    /// so the default is more than there are processors. Fewer for a server that new connections slow down by
+    /// a part of a TTL.
     fn cases_at_once(&self) -> usize {
         8
     }

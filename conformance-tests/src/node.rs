@@ -48,13 +48,13 @@ impl Node {
         self.store.profile()
     }
 
-    /// The ttl of leases that are to run out in a case: some 9 s of virtual time, 1 s of real time, or
-    /// the shortest that the store takes.
+    /// The TTL of leases that are to run out in a case: some 9 s of virtual time, 1 s of real time, or the
+    /// shortest that the store takes.
     pub fn ttl(&self) -> Duration {
         self.ttl.max(self.profile().ttl_min)
     }
 
-    /// A ttl that outlives the case.
+    /// A TTL that outlives the case.
     pub fn long_ttl(&self) -> Duration {
         Duration::from_secs(300).min(self.profile().ttl_max)
     }

@@ -16,11 +16,11 @@ pub struct Least {
     pub durability: Durability,
     /// How waiters learn.
     pub wait: WaitMode,
-    /// Whether the ttl of a held grant can change.
+    /// Whether the TTL of a held grant can change.
     pub ttl_change: TtlChange,
-    /// The shortest ttl is at most this.
+    /// The shortest TTL is at most this.
     pub ttl_min: Duration,
-    /// The longest ttl is at least this.
+    /// The longest TTL is at least this.
     pub ttl_max: Duration,
     /// At least so many renewals a call.
     pub batch_max: usize,

@@ -1,34 +1,36 @@
-//! A tower layer by which an HTTP service refuses writes that come after their lease.
+//! A tower layer that makes an HTTP service reject writes with a stale fencing token.
 //!
-//! Whoever writes presents the token of its lease in a header:
+//! A client sends its lease's token in a header with each write:
 //!
 //! ```sh
 //! make-report | leasehold run reports/nightly -- sh -c \
 //!     'curl --fail-with-body -T - -H "Lease-Fencing-Token: $LEASEHOLD_TOKEN" http://reports.internal/report'
 //! ```
 //!
-//! 1. The layer asks the store for the mark of the resource: a token below the highest one seen is answered with
-//!    409 Conflict, and with the highest one in `Lease-Fencing-Highest`. The mark is raised before the service is called,
-//!    and outlives a restart as the store does.
-//! 2. A request with a larger token stops those with smaller ones that are still under way: their futures are dropped
-//!    where they wait, and answered with 409. Only then the newer one is passed on. So no older write comes after it.
-//! 3. The service finds the [`Token`] among the request's extensions, for a database that compares it once more.
+//! 1. The layer checks the token against the resource's high-water mark in the store. A lower token gets 409
+//!    Conflict, with the highest token in `Lease-Fencing-Highest`. The mark is raised before the service is
+//!    called, and is as durable as the store.
+//! 2. A request with a larger token cancels the requests in flight that have smaller ones: their futures are
+//!    dropped at their current await, and they get 409. Only then does the newer request reach the service,
+//!    so no older write can follow it.
+//! 3. The service can read the [`Token`] from the request's extensions, and pass it to a database that checks
+//!    it again.
 //!
-//! | request | answer |
+//! | Request | Response |
 //! |---|---|
-//! | GET, HEAD, OPTIONS, TRACE | the service's own: they write nothing |
+//! | GET, HEAD, OPTIONS, TRACE | the service's response: these methods do not write |
 //! | without `Lease-Fencing-Token` | 428 Precondition Required |
-//! | with a token that is none, with two, or with a `Lease-Name` that is not the resource's | 400 Bad Request |
-//! | with a token that is too small | 409 Conflict |
-//! | while the store of the marks does not answer | 503 Service Unavailable |
+//! | with a malformed token, two tokens, or another resource's `Lease-Name` | 400 Bad Request |
+//! | with a stale token | 409 Conflict |
+//! | while the store of the high-water mark does not respond | 503 Service Unavailable |
 //!
-//! # What can go wrong, and where it is handled
-//! * The writer is frozen in the middle of its upload: it keeps nobody from writing, see 2.
-//! * The service goes on although its future was dropped (a task that it spawned, a thread): the layer cannot stop that.
-//!   Nor does it see requests that another instance of the service is handling. Compare the token in the transaction
-//!   that writes.
-//! * The writer's connection breaks before the answer: it does not know whether it has written. Asking again under the
-//!   same token is right.
+//! # Failure modes
+//! * A client stalls during its upload: it does not block later holders, because of step 2.
+//! * The service keeps working after its future is dropped, in a spawned task or a thread: the layer cannot
+//!   stop that. It also does not see requests that other instances of the service handle. Check the token in
+//!   the transaction that writes.
+//! * A client's connection breaks before the response, so it does not know whether the write happened: it can
+//!   retry with the same token.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,14 +48,14 @@ use tokio::sync::watch;
 use tower_layer::Layer;
 use tower_service::Service;
 
-/// The header with the token under which a request writes, in decimal digits.
+/// The request header that carries the fencing token, in decimal.
 pub const TOKEN_HEADER: HeaderName = HeaderName::from_static("lease-fencing-token");
-/// The header with the name of the lease, percent-encoded; a request may leave it away.
+/// The optional request header that carries the percent-encoded lease name.
 pub const NAME_HEADER: HeaderName = HeaderName::from_static("lease-name");
-/// The header of an answer that tells the highest token seen.
+/// The response header that carries the highest token accepted so far.
 pub const HIGHEST_HEADER: HeaderName = HeaderName::from_static("lease-fencing-highest");
 
-/// Puts the fence of one lease name before a service. Clones share what they know.
+/// A layer that fences a service for one lease name. Clones share their state.
 ///
 /// ```no_run
 /// use axum::{Router, routing::put};
@@ -102,11 +104,12 @@ enum Refusal {
 }
 
 impl FenceLayer {
-    /// The fence of the lease `name`, with its mark in the store `marks`: one of the resource's own, which lives as long
-    /// as what it guards. Each write costs one operation of it.
+    /// Creates a fence for the lease `name`, with its high-water mark in the store `marks`. That store should
+    /// belong to the resource and last as long as the data that it protects. Each write costs one store
+    /// operation.
     ///
     /// # Errors
-    /// `Unsupported` (effect none) when that store keeps no fenced values.
+    /// `Unsupported` (effect none) if the store does not support fenced values.
     pub fn new(marks: Arc<dyn LeaseBackend>, name: LeaseName) -> Result<Self, BackendError> {
         if marks.facets().fenced.is_none() {
             return Err(unsupported(&*marks));

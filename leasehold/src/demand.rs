@@ -15,29 +15,30 @@ use crate::url::{StoreUrl, is_plain};
 /// The parameter of URLs.
 pub(crate) const PARAM: &str = "demand";
 
-/// A property that a program cannot do without.
+/// A property that a program requires of its store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Demand {
-    /// `fenced`: the store keeps values that refuse a late writer ([`FencedStore`](crate::FencedStore)).
+    /// `fenced`: the store supports values that reject writes with a stale token
+    /// ([`FencedStore`](crate::FencedStore)).
     Fenced,
-    /// `fifo`: whoever waits first is granted first, across processes.
+    /// `fifo`: waiters are served first come, first served, across processes.
     Fifo,
-    /// `notified`: waiters are told when a name is free, and do not poll.
+    /// `notified`: waiters are notified when a name is free, and do not poll.
     Notified,
-    /// `survives_restart`: what was granted stands after a crash of the store.
+    /// `survives_restart`: grants survive a crash of the store.
     SurvivesRestart,
-    /// `survives_failover`: what was granted stands after the loss of a minority of machines. The members of etcd and
-    /// ZooKeeper are not counted: a single one never fails over.
+    /// `survives_failover`: grants survive the loss of a minority of machines. The size of an etcd or
+    /// ZooKeeper cluster is not checked, although a single member cannot fail over.
     SurvivesFailover,
 }
 
 impl Demand {
-    /// Every demand, in the order of their words.
+    /// All demands.
     pub const ALL: [Demand; 5] =
         [Demand::Fenced, Demand::Fifo, Demand::Notified, Demand::SurvivesFailover, Demand::SurvivesRestart];
 
-    /// As it is written in a URL.
+    /// The demand's name in a URL.
     pub const fn word(self) -> &'static str {
         match self {
             Demand::Fenced => "fenced",
@@ -48,7 +49,8 @@ impl Demand {
         }
     }
 
-    /// What `backend` does instead, which completes "this store …"; none where it meets the demand.
+    /// Returns `None` if `backend` meets the demand. Otherwise returns what it does instead, as a phrase that
+    /// completes "this store …".
     pub fn unmet_by(self, backend: &dyn LeaseBackend) -> Option<&'static str> {
         let profile = backend.profile();
         let (is_met, instead) = match self {

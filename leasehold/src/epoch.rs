@@ -16,10 +16,10 @@ use crate::{StoreUrl, UrlError};
 pub(crate) const PARAM: &str = "min_epoch";
 
 impl StoreUrl {
-    /// The parameter `min_epoch`: no token is granted in an earlier epoch. 0 if it is not given.
+    /// The `min_epoch` parameter, or 0 if it is absent. No token is granted in an earlier epoch.
     ///
     /// # Errors
-    /// [`UrlError::Shape`] if it is no epoch.
+    /// [`UrlError::Shape`] if the value is not a valid epoch.
     pub fn min_epoch(&self) -> Result<u64, UrlError> {
         let epoch = self.param(PARAM).map_or(Some(0), |text| text.parse().ok());
         epoch.filter(|epoch| *epoch <= Token::EPOCH_MAX).ok_or(UrlError::Shape(
@@ -34,10 +34,11 @@ impl StoreUrl {
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] if a migration has sealed the store, which a later epoch would reopen;
-/// [`ErrorKind::TokenRegression`] if no epoch is left; else as [`LeaseAdmin::raise_epoch`](crate::LeaseAdmin::raise_epoch).
+/// [`ErrorKind::TokenRegression`] if no epoch is left; otherwise as
+/// [`LeaseAdmin::raise_epoch`](crate::LeaseAdmin::raise_epoch).
 ///
 /// # Cancel safety
-/// Dropped, the epoch may have been raised, but not far enough: call it again.
+/// If the future is dropped, the epoch may have been raised, but not far enough: retry the call.
 pub async fn raise_epoch(store: &dyn LeaseBackend, above: Option<Token>) -> Result<u64, BackendError> {
     // why: used before anything is written.
     let refused =

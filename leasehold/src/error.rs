@@ -4,11 +4,11 @@ use leasehold_core::{BackendError, ErrorKind, WatchdogError};
 
 use crate::{Demand, UrlError};
 
-/// Why a URL gave no backend. No lease was touched. Never holds a secret of the URL.
+/// An error from connecting to a store URL. No lease was affected. It never contains secrets from the URL.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
-    /// The text is no store URL.
+    /// The string is not a valid store URL.
     #[error(transparent)]
     Url(#[from] UrlError),
     /// No backend is registered for the scheme.
@@ -16,42 +16,43 @@ pub enum ConnectError {
     UnknownScheme {
         /// The scheme as given, or a dash where it might be a secret.
         scheme: String,
-        /// What may have been meant.
+        /// The closest known scheme, if any.
         suggestion: Option<String>,
         /// The schemes that are registered.
         known: Vec<String>,
     },
-    /// The scheme is known, and its feature is off in this build.
+    /// The scheme is known, but its Cargo feature is disabled in this build.
     #[error("{scheme:?} stores are not included in this build: enable the Cargo feature {feature:?}")]
     FeatureMissing {
         /// The scheme.
         scheme: String,
-        /// The feature that brings it.
+        /// The feature that enables it.
         feature: &'static str,
     },
-    /// The store does not know a parameter. A typing error in a safety tool must not be ignored.
+    /// The URL has an unknown parameter. It is rejected because an ignored typo could disable a safety
+    /// setting.
     #[error("a {scheme:?} store has no parameter {}{}: remove it. The store knows {}", quoted(.parameter), meant(.suggestion), listed(.known))]
     UnknownParameter {
         /// The scheme.
         scheme: String,
         /// The parameter's name, or a dash where it might be a secret.
         parameter: String,
-        /// What may have been meant.
+        /// The closest known parameter, if any.
         suggestion: Option<String>,
-        /// The parameters that exist.
+        /// The supported parameters.
         known: Vec<String>,
     },
-    /// A word in `?demand=` is no demand.
+    /// `?demand=` contains an unknown value.
     #[error("unknown demand {}{}: there are {}", quoted(.demand), meant(.suggestion), .known.join(", "))]
     UnknownDemand {
-        /// The word, or a dash where it might be a secret.
+        /// The value, or a dash if it might be a secret.
         demand: String,
-        /// What may have been meant.
+        /// The closest known demand, if any.
         suggestion: Option<String>,
-        /// Every demand.
+        /// The supported demands.
         known: Vec<String>,
     },
-    /// The store lacks what was demanded. The connection was closed again; nothing was granted.
+    /// The store does not meet a demand. The connection was closed and nothing was granted.
     #[error("{:?} is demanded, and a {store:?} store {instead}: nothing was granted. Choose another store, or drop the demand if you can do without", .demand.word())]
     Demand {
         /// The store's name, as in its profile.
@@ -61,7 +62,7 @@ pub enum ConnectError {
         /// What it does instead.
         instead: &'static str,
     },
-    /// The store refused, could not be reached, or does not like a value.
+    /// The store refused the connection, was unreachable, or rejected a value.
     #[error(transparent)]
     Backend(#[from] BackendError),
 }
@@ -69,8 +70,7 @@ pub enum ConnectError {
 leasehold_core::debug_as_display!(ConnectError);
 
 impl ConnectError {
-    /// The kind of trouble, in the words of backends: everything about the URL is
-    /// [`ErrorKind::ConfigInvalid`].
+    /// The equivalent backend error kind. All URL errors are [`ErrorKind::ConfigInvalid`].
     pub fn kind(&self) -> ErrorKind {
         match self {
             ConnectError::Backend(e) => e.kind(),
@@ -83,16 +83,16 @@ impl ConnectError {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RegistryError {
-    /// The text is no scheme.
+    /// The string is not a valid scheme.
     #[error(
         "{scheme:?} is not a valid URL scheme: use a lower-case letter, then lower-case letters, digits, \
          '+', '-' and '.'"
     )]
     IllegalScheme {
-        /// The text.
+        /// The invalid string.
         scheme: String,
     },
-    /// Two factories for one scheme.
+    /// Two factories were registered for one scheme.
     #[error("the scheme {scheme:?} is registered twice: register each scheme once")]
     Twice {
         /// The scheme.
@@ -102,14 +102,14 @@ pub enum RegistryError {
 
 leasehold_core::debug_as_display!(RegistryError);
 
-/// Why [`crate::client`] gave no client.
+/// An error from [`crate::client`].
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The watchdog could not start.
     #[error(transparent)]
     Watchdog(#[from] WatchdogError),
-    /// The store could not be connected to.
+    /// Connecting to the store failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
 }

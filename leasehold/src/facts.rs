@@ -3,23 +3,23 @@
 
 use leasehold_core::{Diagnosis, MemoryBackend, Profile};
 
-/// A kind of store.
+/// A description of one kind of store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StoreFacts {
-    /// Its name for people.
+    /// Its display name.
     pub title: &'static str,
     /// The schemes of its URLs, the usual one first.
     pub schemes: &'static [&'static str],
-    /// The parameters of its URLs, beside `demand`.
+    /// Its URL parameters, other than `demand`.
     pub params: &'static [&'static str],
-    /// What it promises. Servers may narrow the range of ttls.
+    /// Its guarantees and limits. A server may narrow the TTL range.
     pub profile: Profile,
-    /// What `leasehold doctor` can find on it alone.
+    /// The `leasehold doctor` diagnoses that are specific to this store.
     pub diagnoses: &'static [&'static Diagnosis],
 }
 
-/// The stores of this build.
+/// The stores that are enabled in this build.
 pub fn stores() -> Vec<StoreFacts> {
     vec![
         StoreFacts {
@@ -72,7 +72,7 @@ pub fn stores() -> Vec<StoreFacts> {
     ]
 }
 
-/// Everything that stores of this build can find wrong with their set-up.
+/// All configuration problems that the stores in this build can detect.
 pub fn diagnoses() -> Vec<&'static Diagnosis> {
     let common = [&leasehold_backend_common::examine::CLOCK_OFFSET];
     common

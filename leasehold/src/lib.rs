@@ -1,8 +1,8 @@
-//! Leases with fencing tokens that mean the same on every store.
+//! Distributed locks with fencing tokens, with the same semantics on every store.
 //!
-//! A **lease** is a name that one owner holds until a deadline, unless it is renewed. One watchdog
-//! keeps it alive, the holder stops *before* the store can give the name away, and every grant has a
-//! **fencing token** by which the resource itself refuses whoever comes late.
+//! A **lease** is a named lock that expires unless its holder renews it. A watchdog renews it in the
+//! background, and ends it for the holder *before* the store can grant the name again. Every grant has a
+//! **fencing token**, which lets the protected resource reject writes from a former holder.
 //!
 //! ```
 //! #[tokio::main]
@@ -17,32 +17,32 @@
 //!
 //! | URL | store | feature |
 //! |---|---|---|
-//! | `memory://name` | this process, for all who name it | always there |
+//! | `memory://name` | in memory, shared within the process by name | always available |
 //! | `sqlite:///abs/path.db`, `sqlite://rel.db`, `sqlite:rel.db` | a local file | `sqlite` (on by default) |
-//! | `postgres://role@host:5432/database`, `postgresql://`, several hosts with commas between | a PostgreSQL database | `postgres` |
+//! | `postgres://role@host:5432/database`, `postgresql://`, optionally with comma-separated hosts | a PostgreSQL database | `postgres` |
 //! | `redis://host:6379/0`, `rediss://host` (TLS), `redis+unix:///run/redis.sock`, `valkey://`, `valkeys://` | a Redis or Valkey server | `redis` |
 //! | `redis+sentinel://h1,h2,h3/primary/0`, `rediss+sentinel:` (TLS) | the Redis or Valkey primary that Sentinels watch | `redis` |
 //! | `redis+cluster://h1,h2,h3`, `rediss+cluster:` (TLS) | a Redis or Valkey cluster | `redis` |
 //! | `etcd://h1:2379,h2:2379/prefix`, `etcds://` (TLS) | an etcd cluster | `etcd` (needs `protoc` to build) |
 //! | `zk://h1:2181,h2:2181/root`, `zookeeper://`, `zks://` (TLS) | a ZooKeeper ensemble | `zk` |
-//! | `migrate:?id=ID&from=URL&to=URL` | clients that [move](migrate) from one store to another | always there |
-//! | `redis+quorum://a,b,c`, `quorum:?node=URL&node=URL&node=URL` (each percent-encoded) | a [quorum](QuorumBackend) of independent stores | always there |
+//! | `migrate:?id=ID&from=URL&to=URL` | clients that [move](migrate) from one store to another | always available |
+//! | `redis+quorum://a,b,c`, `quorum:?node=URL&node=URL&node=URL` (each percent-encoded) | a [quorum](QuorumBackend) of independent stores | always available |
 //!
 //! Connection strings of other clients (libpq, JDBC, Npgsql, StackExchange.Redis, …) are
 //! [converted](StoreUrl::canonical).
 //!
-//! `?demand=fifo,survives_failover` refuses a store that lacks what the program needs ([`Demand`]).
-//! `?min_epoch=N` keeps tokens rising when a store loses its data after its epoch was raised ([`raise_epoch`]).
+//! `?demand=fifo,survives_failover` rejects a store that lacks a required property ([`Demand`]).
+//! `?min_epoch=N` keeps tokens increasing when a store loses its data after its epoch was raised
+//! ([`raise_epoch`]).
 //!
-//! Everything of [`leasehold_core`] is re-exported here. Stores of third parties join through
-//! [`Registry::builder`].
+//! This crate re-exports all of [`leasehold_core`]. Register third-party backends with [`Registry::builder`].
 //!
-//! # What can go wrong, and where it is handled
-//! * A typing error in scheme or parameter: a typed error with "did you mean", before any I/O.
-//! * The URL holds a password: [`StoreUrl`] shows only what is on an allow-list, and no error
-//!   repeats the text of a URL.
-//! * The watchdog cannot start: [`OpenError::Watchdog`]; without it nothing can be held safely, so
-//!   nothing is acquired.
+//! # Failure modes
+//! * A typo in the scheme or a parameter gives a typed error with a suggestion, before any I/O.
+//! * A password in the URL is not printed: [`StoreUrl`] displays only allow-listed parts, and no error quotes
+//!   the URL.
+//! * If the watchdog cannot start, the call fails with [`OpenError::Watchdog`], because no lease is safe
+//!   without it.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -86,7 +86,7 @@ pub use migrating::MigrationUrl;
 pub use registry::{Connecting, Registry, RegistryBuilder};
 pub use url::{StoreUrl, UrlError};
 
-/// Connects to the store that `url` names, for the leases that `watchdog` keeps.
+/// Connects to the store at `url`, for use with `watchdog`.
 ///
 /// # Errors
 /// [`ConnectError`]: a wrong URL before any I/O, or what the backend answers.
@@ -97,7 +97,7 @@ pub async fn connect(url: &str, watchdog: &Watchdog) -> Result<Arc<dyn LeaseBack
     Registry::default().connect(url, watchdog).await
 }
 
-/// A client of the store that `url` names, on the process-wide watchdog.
+/// Creates a client for the store at `url`, using the process-wide watchdog.
 ///
 /// # Errors
 /// [`OpenError`].

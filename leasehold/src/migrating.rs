@@ -16,7 +16,7 @@ pub(crate) const SCHEME: &str = "migrate";
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MigrationUrl {
-    /// What `leasehold migrate prepare` recorded in both stores; none in a URL that was written by hand.
+    /// The ID that `leasehold migrate prepare` recorded in both stores; `None` in a hand-written URL.
     pub id: Option<String>,
     /// The source.
     pub from: StoreUrl,

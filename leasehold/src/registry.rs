@@ -13,12 +13,12 @@ use crate::error::{ConnectError, RegistryError};
 use crate::{StoreUrl, UrlError, did_you_mean};
 use crate::{epoch, migrating, pasted, stores, voting};
 
-/// What a factory gives.
+/// The future that a backend factory returns.
 pub type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, ConnectError>> + Send>>;
 
 type Factory = Arc<dyn Fn(StoreUrl, BackendContext) -> Connecting + Send + Sync>;
 
-/// Schemes and the factories of their backends: the stores of this build, and third parties'.
+/// Maps URL schemes to backend factories, both built-in and third-party.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -60,14 +60,14 @@ impl Default for Registry {
 }
 
 impl Registry {
-    /// A builder that knows the stores of this build already.
+    /// Returns a builder with this build's stores already registered.
     pub fn builder() -> RegistryBuilder {
         let mut builder = RegistryBuilder::default();
         stores::register(&mut builder);
         builder
     }
 
-    /// The same, refusing every store that lacks one of these properties, whatever its URL says.
+    /// Makes the registry reject any store that lacks one of these properties, regardless of its URL.
     ///
     /// ```
     /// use leasehold::{ConnectError, Demand, Registry, Watchdog};
@@ -91,8 +91,8 @@ impl Registry {
         self.factories.keys().map(String::as_str)
     }
 
-    /// Connects to the store that `url` names, for the leases that `watchdog` keeps. The target of an unfinished
-    /// migration [refuses to acquire](guard_target).
+    /// Connects to the store at `url`, for use with `watchdog`. The target of an unfinished migration
+    /// [refuses to acquire](guard_target).
     ///
     /// # Errors
     /// [`ConnectError`]: a wrong URL before any I/O, or the backend's error.
@@ -111,7 +111,7 @@ impl Registry {
         self.connect_url(registered.map_or_else(|| url.parse(), Ok)?, watchdog).await
     }
 
-    /// As [`Registry::connect`], for a URL that was split already.
+    /// As [`Registry::connect`], for a parsed URL.
     ///
     /// # Errors
     /// As [`Registry::connect`].
@@ -124,8 +124,8 @@ impl Registry {
         Ok(guard_target(self.connect_in(url, context.clone()).await?, &context).await)
     }
 
-    /// As [`Registry::connect_url`], for a context that was handed out before: a combinator's, or the
-    /// conformance suite's. It does not check for an unfinished migration.
+    /// As [`Registry::connect_url`], with an existing context, such as that of a wrapping backend or the
+    /// conformance suite. It does not check for an unfinished migration.
     ///
     /// # Errors
     /// As [`Registry::connect`].
@@ -176,8 +176,8 @@ fn without_details(error: ConnectError) -> ConnectError {
 }
 
 impl RegistryBuilder {
-    /// Adds the factory of a scheme. It gets the URL, with all its parameters for it to check, and
-    /// the context that its connections live on.
+    /// Registers the factory for a scheme. The factory receives the URL, whose parameters it must validate,
+    /// and the context that its connections run on.
     pub fn register<F, Fut>(mut self, scheme: &str, factory: F) -> Self
     where
         F: Fn(StoreUrl, BackendContext) -> Fut + Send + Sync + 'static,
@@ -205,10 +205,10 @@ impl RegistryBuilder {
         self.error.get_or_insert(error);
     }
 
-    /// The registry.
+    /// Builds the registry.
     ///
     /// # Errors
-    /// [`RegistryError`], the first one.
+    /// The first [`RegistryError`] that occurred.
     pub fn build(self) -> Result<Registry, RegistryError> {
         match self.error {
             Some(error) => Err(error),

@@ -20,7 +20,7 @@ impl<'de> Deserialize<'de> for StoreUrl {
 }
 
 impl StoreUrl {
-    /// A client of this store, as [`crate::client`] creates it.
+    /// Creates a client for this store, as [`crate::client`] does.
     ///
     /// # Errors
     /// [`OpenError`].

@@ -74,44 +74,43 @@ const REPEATED: &str = "node";
 /// Longest URL, in bytes.
 const URL_BYTES_MAX: usize = 8192;
 
-/// Why a text is no store URL. Nothing was connected to. Never repeats the text: it may hold a
-/// secret.
+/// An invalid store URL. No connection was made. The error never quotes the URL, which may contain a secret.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum UrlError {
     /// There is no scheme.
     #[error("a store URL begins with a scheme and a colon, as sqlite:///var/lib/leases.db does")]
     NoScheme,
-    /// The text is too long.
+    /// The URL is too long.
     #[error("a store URL has at most {URL_BYTES_MAX} bytes and this one has {bytes}")]
     TooLong {
         /// Its length.
         bytes: usize,
     },
-    /// The text holds a control character or a blank.
+    /// The URL contains a control character or a space.
     #[error(
         "a store URL must not contain spaces or control characters: percent-encode them (a space is %20)"
     )]
     ControlCharacter,
-    /// The text holds a `#`.
+    /// The URL contains a `#`.
     #[error("a store URL has no fragment: write a '#' that belongs to a name or password as %23")]
     Fragment,
-    /// A `%` is not followed by two hexadecimal digits, or the bytes are no UTF-8.
+    /// A `%` is not followed by two hexadecimal digits, or the bytes are not valid UTF-8.
     #[error("the {part} of the store URL is not percent-encoded UTF-8: write a '%' as %25")]
     Encoding {
-        /// Which part.
+        /// The affected part of the URL.
         part: &'static str,
     },
     /// A parameter has no value.
     #[error("a parameter of the store URL has no value: write name=value, and an '&' inside a value as %26")]
     NoValue,
-    /// A parameter is there twice.
+    /// A parameter is repeated.
     #[error("the parameter {name:?} is given twice in the store URL: keep one")]
     Twice {
         /// Its name.
         name: String,
     },
-    /// A host or port is wrong.
+    /// A host or port is invalid.
     #[error(
         "a host of the store URL is wrong ({reason}): write host, host:port or [v6]:port, with commas between"
     )]
@@ -129,14 +128,14 @@ pub enum UrlError {
         /// An example of a URL for this store.
         form: &'static str,
     },
-    /// The path is missing, or there is something where nothing belongs.
+    /// The path is missing, or the URL has an unexpected part.
     #[error("{0}")]
     Shape(&'static str),
 }
 
 leasehold_core::debug_as_display!(UrlError);
 
-/// A store URL, split. `Display` and `Debug` show no secret.
+/// A parsed store URL. `Display` and `Debug` redact secrets.
 ///
 /// ```
 /// use leasehold::StoreUrl;
@@ -315,7 +314,7 @@ impl StoreUrl {
         &self.scheme
     }
 
-    /// The same URL, with parameter `key` set to `value` whether or not it was there.
+    /// Sets parameter `key` to `value`, replacing any existing value.
     #[must_use]
     pub fn with_param(mut self, key: &str, value: &str) -> Self {
         self.params.retain(|(name, _)| name != key);
@@ -323,7 +322,7 @@ impl StoreUrl {
         self
     }
 
-    /// The same URL, without parameter `key`.
+    /// Removes parameter `key`.
     #[must_use]
     pub fn without_param(mut self, key: &str) -> Self {
         self.params.retain(|(name, _)| name != key);
@@ -340,7 +339,7 @@ impl StoreUrl {
         self.params.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
-    /// User and password, decoded once. Secret.
+    /// The user name and password, percent-decoded once. Treat them as secret.
     ///
     /// # Errors
     /// [`UrlError::Encoding`].
@@ -354,7 +353,8 @@ impl StoreUrl {
         Ok(Some((decode(user, "user name")?, password)))
     }
 
-    /// The hosts, with ports where given; none of them for a URL without an authority. An IPv6 address has no brackets.
+    /// The hosts, with their ports if given. Empty for a URL without an authority. IPv6 addresses have no
+    /// brackets.
     ///
     /// # Errors
     /// [`UrlError::Host`].
@@ -367,8 +367,8 @@ impl StoreUrl {
         hosts.split(',').map(single_host).collect()
     }
 
-    /// The server, where this URL names one that is reached over TCP: host and port, which may be the usual one of the
-    /// scheme. None for files and sockets, for lists of hosts, and for hosts that only tell where the server is.
+    /// The host and port, if this URL names a single TCP server. The port may be the scheme's default. `None`
+    /// for files, Unix sockets, host lists, and hosts that are only used to discover the server.
     ///
     /// ```
     /// use leasehold::StoreUrl;
@@ -386,7 +386,7 @@ impl StoreUrl {
         Some((host.clone(), port))
     }
 
-    /// The same URL with this address instead of its hosts: a proxy's, or a tunnel's.
+    /// Replaces the URL's hosts with `addr`, such as the address of a proxy or tunnel.
     #[must_use]
     pub fn at(mut self, addr: SocketAddr) -> Self {
         let user_info = self.split_authority().map(|(user_info, _)| format!("{user_info}@"));
@@ -414,11 +414,11 @@ impl StoreUrl {
         &self.path
     }
 
-    /// Authority and path together, decoded, as schemes that name a file use them:
-    /// `sqlite:///abs.db`, `sqlite://rel.db` and `sqlite:rel.db`.
+    /// The decoded authority and path together, for schemes that name a file: `sqlite:///abs.db`,
+    /// `sqlite://rel.db` and `sqlite:rel.db`.
     ///
     /// # Errors
-    /// [`UrlError::Encoding`]; [`UrlError::Shape`] when there is no path, or a NUL in it.
+    /// [`UrlError::Encoding`]; [`UrlError::Shape`] if the path is missing or contains a NUL.
     pub fn file_path(&self) -> Result<PathBuf, UrlError> {
         if self.split_authority().is_some() {
             return Err(UrlError::Shape(
@@ -444,7 +444,7 @@ impl StoreUrl {
     /// The path, decoded, of schemes that name a socket: `redis+unix:///run/redis.sock`.
     ///
     /// # Errors
-    /// [`UrlError::Encoding`]; [`UrlError::Shape`] when there is no path, or a NUL in it.
+    /// [`UrlError::Encoding`]; [`UrlError::Shape`] if the path is missing or contains a NUL.
     pub fn socket_path(&self) -> Result<PathBuf, UrlError> {
         let text = decode(&self.path, "path")?;
         if text.len() < 2 {

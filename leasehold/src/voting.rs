@@ -40,14 +40,15 @@ pub(crate) fn is_quorum(scheme: &str) -> bool {
 }
 
 impl Registry {
-    /// The ID of the quorum that `url` names, which is founded if its nodes are empty. None if `url` names no quorum, or has an
-    /// ID already. Give clients the URL with `quorum_id=ID`: they then never found a second quorum.
+    /// Returns the ID of the quorum at `url`, and initialises the quorum if its nodes are empty. Returns
+    /// `None` if `url` is not a quorum URL, or already has an ID. Give clients the URL with `quorum_id=ID`,
+    /// so that they never initialise a second quorum.
     ///
     /// # Errors
     /// As [`Registry::connect`] and [`QuorumBackend::id`].
     ///
     /// # Cancel safety
-    /// Dropped, the quorum may have been founded.
+    /// If the future is dropped, the quorum may have been initialised.
     pub async fn quorum_id(
         &self,
         url: &StoreUrl,

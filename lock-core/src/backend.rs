@@ -11,143 +11,147 @@ use crate::{
     ReleaseRequest, Released, RenewAnswer, Renewal, Token,
 };
 
-/// A store of leases: the least that an implementor must write. All sugar is on
-/// [`crate::LeaseClient`]; no method has a default body, because a default would be a promise made
-/// for someone else's store.
+/// The trait that a lease store implements. Convenience methods are on [`crate::LeaseClient`]. No method has
+/// a default body, so a backend cannot inherit a guarantee by accident.
 ///
 /// # Contract
 /// * At most one unexpired exclusive grant per name (I1, `mutex/second_holder_is_refused`).
-/// * Every grant's token is larger than all before it (I2, `fence/token_strictly_increases`).
+/// * Every grant's token is larger than all earlier tokens of its name (I2,
+///   `fence/token_strictly_increases`).
 /// * Every renewal and release compares the owner in the same atomic step (I4).
-/// * Every future may be dropped at any await. What then happens in the store is unknown, and is
-///   settled by asking again, or releasing, with the same owner (I7).
+/// * Any future may be dropped at any await. The effect on the store is then unknown, and the caller resolves
+///   it by retrying or releasing with the same owner (I7).
 /// * Every call is bounded in time by the backend's own operation timeout.
-/// * [`Effect::None`](crate::Effect::None) is claimed only where the store provably did not change.
+/// * An error reports [`Effect::None`](crate::Effect::None) only if the store provably did not change.
 ///
 /// # Errors
-/// Contention and loss are values. An error means that the question was not answered, and says by its effect
-/// whether the store may have changed:
+/// Contention and loss are ordinary results. An error means that the operation did not produce a result, and
+/// its effect says whether the store may have changed:
 ///
 /// | [`ErrorKind`](crate::ErrorKind) | effect | when |
 /// |---|---|---|
-/// | `Unsupported`, `ConfigInvalid` | none | refused by profile or bounds, before anything was sent |
+/// | `Unsupported`, `ConfigInvalid` | none | the profile or a limit rejected the request before it was sent |
 /// | `Closed` | none | after [`LeaseBackend::close`] |
-/// | `Corrupt` | none | the record was not written by leasehold, or by a newer version; it is left alone |
-/// | `TokenRegression` | none | no larger token can be given |
-/// | `PermissionDenied` | none, or unknown after a first step was done | the store refuses credentials or a right |
-/// | `Unavailable` | none if the request provably did not take place, else unknown | no connection, or the store is loading, busy or full |
-/// | `Timeout` | unknown, or none if the request never left | the backend's own time limit |
+/// | `Corrupt` | none | another program or a newer leasehold wrote the record; it is not modified |
+/// | `TokenRegression` | none | the store cannot issue a larger token |
+/// | `PermissionDenied` | none, or unknown if an earlier step succeeded | the credentials are rejected or lack a permission |
+/// | `Unavailable` | none if the request provably was not applied, otherwise unknown | no connection, or the store is loading, busy or full |
+/// | `Timeout` | unknown, or none if the request was never sent | the backend's own timeout elapsed |
 /// | `Other` | unknown, unless proven otherwise | anything else |
 #[async_trait]
 pub trait LeaseBackend: Debug + Send + Sync + 'static {
-    /// What this store promises. Constant for the life of the value.
+    /// Returns the store's guarantees and limits. They never change for a given backend value.
     fn profile(&self) -> &Profile;
 
-    /// One attempt at a name, in one atomic step of the store.
+    /// Tries once to acquire a name, in one atomic store operation.
     ///
     /// # Behaviour
-    /// * Idempotent per owner: the same owner asking again gets the same token, and its expiry is
-    ///   set anew in the same step. What has run out is granted anew, with a larger token, to its
-    ///   former owner too: somebody may have been there meanwhile.
-    /// * A refused [`Admission::Try`](crate::Admission::Try) leaves nothing behind.
+    /// * Idempotent per owner: a retry by the same owner returns the same token and resets the expiry in the
+    ///   same step. After a grant has expired, even its former owner gets a new grant with a larger token,
+    ///   because another owner may have held the name in between.
+    /// * A refused [`Admission::Try`](crate::Admission::Try) leaves no state in the store.
     /// * The grant's token is larger than `token_floor`.
-    /// * What [`Profile::refuse`] refuses never reaches the store.
+    /// * A request that [`Profile::refuse`] rejects never reaches the store.
     ///
     /// # Errors
-    /// Every kind of the [table](LeaseBackend#errors). With an unknown effect the owner may have been granted the
-    /// name, or may still be.
+    /// Any kind in the [table](LeaseBackend#errors). If the effect is unknown, the name may have been
+    /// granted, or may be granted later.
     ///
     /// # Cancel safety
-    /// Dropped, the attempt may or may not be applied, now or a little later: a grant can remain until its ttl is
-    /// over. Ask again, or release, with the same owner.
+    /// If the future is dropped, the attempt may still be applied, now or slightly later, and the grant can
+    /// remain until its TTL expires. Retry or release with the same owner.
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError>;
 
-    /// Renews a batch of at most [`Profile::batch_max`] grants. Answers have the same length and
-    /// order as `renewals`.
+    /// Renews a batch of at most [`Profile::batch_max`] grants. Returns one result per renewal, in the order
+    /// of `renewals`.
     ///
     /// # Behaviour
-    /// * Never creates a grant, and never extends one that has run out by the store's own time.
-    /// * A larger `token_floor` is written to record and floor in the same step (value stores).
+    /// * Never creates a grant, and never extends one that has expired by the store's clock.
+    /// * A store with value tokens writes a larger `token_floor` to the record and the floor in the same
+    ///   step.
     ///
     /// # Errors
-    /// One answer for each renewal, also when one call carried them all and failed: each then has its own error, of
-    /// any kind of the [table](LeaseBackend#errors). With an unknown effect the grant may have been extended; it is
-    /// never a loss, which is a value.
+    /// Each renewal has its own result, even if all were sent in one call that failed. An error can be of any
+    /// kind in the [table](LeaseBackend#errors). If the effect is unknown, the grant may have been extended.
+    /// A loss is reported as a result, never as an error.
     ///
     /// # Cancel safety
-    /// Dropped, each of the grants may have been extended or not. None is ended or made by it.
+    /// If the future is dropped, each grant may or may not have been extended. No grant is ended or created.
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>>;
 
-    /// Ends the grant of one owner, whatever its state, and touches no other owner's.
+    /// Ends one owner's grant, whatever its state. Never affects another owner's grant.
     ///
     /// # Behaviour
-    /// * A claim that was never granted, or not any more, is answered by a value.
-    /// * With `keep_for` the name stays taken that long, without an owner.
+    /// * Releasing a claim that was never granted, or is no longer held, is not an error.
+    /// * With `keep_for`, the name stays unavailable for that long, without an owner.
     ///
     /// # Errors
-    /// Every kind of the [table](LeaseBackend#errors) but `TokenRegression`; `Unsupported` for a `keep_for` that the
-    /// profile does not declare. With an unknown effect the grant may have been ended.
+    /// Any kind in the [table](LeaseBackend#errors) except `TokenRegression`; `Unsupported` if `keep_for` is
+    /// set and the profile does not declare it. If the effect is unknown, the grant may have been ended.
     ///
     /// # Cancel safety
-    /// Dropped, the grant may remain until its ttl is over. Releasing again is right in every case.
+    /// If the future is dropped, the grant may remain until its TTL expires. Releasing again is always safe.
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError>;
 
-    /// The name as the store holds it now. Changes nothing.
+    /// Reads the current state of a name, without changing it.
     ///
     /// # Errors
-    /// Every kind of the [table](LeaseBackend#errors) but `Unsupported` and `TokenRegression`; the effect is always
-    /// none.
+    /// Any kind in the [table](LeaseBackend#errors) except `Unsupported` and `TokenRegression`. The effect is
+    /// always none.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError>;
 
-    /// A waiter for a refused attempt: subscribed, when it is returned, to whatever tells that the
-    /// name of `request` may be free.
+    /// Creates a waiter after a refused attempt. When this returns, the waiter is subscribed to notifications
+    /// that the name of `request` may be free.
     ///
-    /// Whoever waits has been refused once more before each wait, by an attempt made after the waiter was: a store may
-    /// tell of the end of a grant only where somebody was refused meanwhile. Those attempts are the same owner's: a store
-    /// with a line keeps the waiter's place for them, until the waiter is dropped or its owner is granted the name.
+    /// Before each wait, the caller makes another attempt, after the waiter was created, and is refused. A
+    /// store therefore needs to announce the end of a grant only if it refused an attempt in the meantime.
+    /// These attempts all use the same owner. A store with a queue keeps the waiter's entry across them,
+    /// until the waiter is dropped or its owner is granted the name.
     ///
     /// # Errors
-    /// As [`LeaseBackend::acquire`], but for `TokenRegression`; no grant is made, so that the effect is none.
+    /// As [`LeaseBackend::acquire`], except for `TokenRegression`. No grant is made, so the effect is none.
     ///
     /// # Cancel safety
-    /// Dropped, as when the waiter is: only a subscription, or a place in a line, is given up.
+    /// Dropping the future is like dropping the waiter: it only cancels a subscription or a queue entry.
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError>;
 
-    /// What this store can do beyond leases.
+    /// Returns the store's optional capabilities.
     fn facets(&self) -> Facets<'_>;
 
-    /// Ends connections and background work in order. Idempotent; later calls answer
-    /// [`ErrorKind::Closed`](crate::ErrorKind::Closed). Grants stay as they are. Has no errors: what cannot be ended
-    /// in order is dropped.
+    /// Shuts down connections and background tasks gracefully. Idempotent; later calls fail with
+    /// [`ErrorKind::Closed`](crate::ErrorKind::Closed). Grants are not released. Never fails: anything that
+    /// cannot be shut down gracefully is dropped.
     ///
     /// # Cancel safety
-    /// Dropped, no new calls are taken all the same; connections may end a little later. May be called again.
+    /// If the future is dropped, the backend still rejects new calls, and connections may close slightly
+    /// later. It is safe to call again.
     async fn close(&self);
 }
 
 const _: fn(&dyn LeaseBackend) = |_| {};
 
-/// Tells when trying again makes sense. Made once per waiting acquire.
+/// Signals when to retry an acquire. One waiter is created for each acquire that waits.
 ///
 /// # Contract
-/// * Latching: a wake-up since the waiter was made, or since `wait` last returned, makes the next
+/// * Latching: a notification since the waiter was created, or since `wait` last returned, makes the next
 ///   `wait` return at once (I9, `wait/wake_between_attempt_and_wait_is_kept`).
-/// * `wait` returns at the latest when `seen.remaining` is over, and may return early.
+/// * `wait` returns no later than after `seen.remaining`, and may return early.
 /// * Dropping it unsubscribes, and removes its queue entry in the background.
 #[async_trait]
 pub trait Waiter: Debug + Send {
-    /// Waits until trying again makes sense. Has no errors: when the store cannot tell any more, it returns
-    /// early, and the next attempt learns why.
+    /// Waits until a retry may succeed. Never fails: if the store can no longer send notifications, it
+    /// returns early and the next attempt reports the error.
     ///
     /// # Cancel safety
-    /// Dropped, no wake-up is lost: the next `wait` returns at once.
+    /// Dropping the future loses no notification: the next `wait` returns at once.
     async fn wait(&mut self, seen: &Contention);
 
-    /// How late the last `wait` can have returned after the name became free: zero if the store notified it. None where
-    /// it ended by its own timer, which stands for all of its length. For `leasehold_watch_lag_seconds`.
+    /// The longest possible delay between the name becoming free and the last `wait` returning: zero if the
+    /// store sent a notification. `None` if the wait ended on its own timer, in which case its whole duration
+    /// counts. Used for `leasehold_watch_lag_seconds`.
     fn lag(&self) -> Option<std::time::Duration> {
         None
     }
@@ -156,106 +160,109 @@ pub trait Waiter: Debug + Send {
     async fn leave(&mut self) {}
 }
 
-/// What a store can do beyond leases. Non-exhaustive: fields will be added.
+/// A store's optional capabilities. Non-exhaustive: fields will be added.
 #[derive(Clone, Copy, Default, Debug)]
 #[non_exhaustive]
 pub struct Facets<'a> {
-    /// Operations for people.
+    /// Administrative operations.
     pub admin: Option<&'a dyn LeaseAdmin>,
-    /// Values that refuse a late writer.
+    /// Fenced values, which reject writes with a stale token.
     pub fenced: Option<&'a dyn FencedStore>,
-    /// A look at the store's own settings.
+    /// Checks of the store's configuration.
     pub examine: Option<&'a dyn Examine>,
-    /// What a migration asks of a store.
+    /// Operations that a migration needs.
     pub movable: Option<&'a dyn crate::migrate::Movable>,
-    /// What a quorum asks of a node that has lost its data.
+    /// Operations that a quorum needs to restore a node that has lost its data.
     pub member: Option<&'a dyn crate::quorum::Member>,
     /// A table for the audit trail.
     pub audit: Option<&'a dyn crate::AuditLog>,
-    /// Of a migration: the store that clients rely on at present. For inspection only.
+    /// For a migration, the store that clients currently rely on. For inspection only.
     pub serving: Option<&'a dyn LeaseBackend>,
 }
 
-/// Operations for people who look after leases. They never touch a grant without comparing it.
+/// Administrative operations. None of them changes a grant without comparing it first.
 ///
 /// Errors are those of the [table](LeaseBackend#errors).
 #[async_trait]
 pub trait LeaseAdmin: Debug + Send + Sync {
-    /// Names that are taken and start with `prefix`, sorted, from after `page.after`.
+    /// Returns one page of the taken names that start with `prefix`, sorted, beginning after `page.after`.
     ///
     /// # Errors
     /// As [`LeaseBackend::inspect`]; the effect is always none.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError>;
 
-    /// Ends the grant of `request.name` if its token is still `request.token`, raises the name's
-    /// floor above it, and records by whom and why, so that the old holder is told at its next
+    /// Ends the grant of `request.name` if its token is still `request.token`, and raises the name's floor
+    /// above that token. Records the operator and the reason, which the old holder receives at its next
     /// renewal.
     ///
     /// # Errors
-    /// As [`LeaseBackend::release`]. With an unknown effect look at the name, or ask again: another token is left
-    /// alone.
+    /// As [`LeaseBackend::release`]. If the effect is unknown, inspect the name or retry: a grant with
+    /// another token is not affected.
     ///
     /// # Cancel safety
-    /// Dropped, the grant may have been ended or not; the record and the floor change with it or not at all.
+    /// If the future is dropped, the grant may or may not have been ended. The record and the floor change
+    /// atomically with it.
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError>;
 
-    /// Raises the floor of one name, or of all when `name` is none: later tokens are larger than
-    /// `token`. A smaller `token` changes nothing. A migration seals and reopens a store by this
+    /// Raises the floor of one name, or of all names if `name` is `None`, so that later tokens are larger
+    /// than `token`. A smaller `token` has no effect. A migration uses this to seal and reopen a store
     /// ([`Movable`](crate::migrate::Movable)).
     ///
     /// # Errors
-    /// `Unsupported` (effect none) where tokens are the store's own and the floor cannot be imposed; else any kind.
-    /// With an unknown effect the floor may have been raised: asking again is right.
+    /// `Unsupported` (effect none) if the store has native tokens and cannot enforce a floor; otherwise any
+    /// kind. If the effect is unknown, the floor may have been raised. Safe to retry.
     ///
     /// # Cancel safety
-    /// Dropped, the floor may have been raised. It is never lowered.
+    /// If the future is dropped, the floor may have been raised. It is never lowered.
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError>;
 
-    /// Raises the epoch by one, above everything this store has granted; for use after the store
-    /// was restored from a copy. Returns the new epoch.
+    /// Raises the epoch by one, above every token that this store has granted, and returns the new epoch. Use
+    /// it after restoring the store from a backup.
     ///
     /// # Errors
-    /// `TokenRegression` (effect none) when no epoch is left; else any kind. With an unknown effect the epoch may have
-    /// been raised: asking again raises it once more, which does no harm.
+    /// `TokenRegression` (effect none) if the epochs are exhausted; otherwise any kind. If the effect is
+    /// unknown, the epoch may have been raised. A retry raises it again, which is harmless.
     ///
     /// # Cancel safety
-    /// Dropped, the epoch may have been raised.
+    /// If the future is dropped, the epoch may have been raised.
     async fn raise_epoch(&self) -> Result<u64, BackendError>;
 
-    /// Removes the records that free names have left behind, and returns their number. The floor of all names is
-    /// raised to a record's token in the step that removes it, so no token can fall. Taken names and fenced values stay.
+    /// Removes the leftover records of free names, and returns their number. The step that removes a record
+    /// also raises the floor of all names to its token, so tokens never decrease. Taken names and fenced
+    /// values are kept.
     ///
     /// The default removes nothing: it suits a store whose records are deleted on release, or expire.
     ///
     /// # Errors
-    /// Any kind. With an unknown effect some records may be gone: a retry removes the rest.
+    /// Any kind. If the effect is unknown, some records may be gone: a retry removes the rest.
     ///
     /// # Cancel safety
-    /// Dropped, some records may be gone. No lease is touched.
+    /// If the future is dropped, some records may be gone. No lease is touched.
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         Ok(0)
     }
 
-    /// Makes schema, directory or prefix where they are missing.
+    /// Creates the schema, directory or prefix if it is missing.
     ///
     /// # Errors
-    /// `PermissionDenied` where these credentials may not make them, `ConfigInvalid` where something else is in their
-    /// place; else any kind. With an unknown effect a part may have been made: asking again makes the rest.
+    /// `PermissionDenied` if the credentials may not create it, `ConfigInvalid` if something else is in its
+    /// place; otherwise any kind. If the effect is unknown, part of it may exist, and a retry creates the
+    /// rest.
     ///
     /// # Cancel safety
-    /// Dropped, a part may have been made. No lease is touched.
+    /// If the future is dropped, part of it may have been created. No lease is affected.
     async fn prepare(&self) -> Result<(), BackendError>;
 
-    /// Asks the store for a sign of life.
+    /// Checks that the store responds.
     ///
     /// # Errors
-    /// What keeps it from answering; the effect is always none.
+    /// The reason why the store did not respond. The effect is always none.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn probe(&self) -> Result<(), BackendError>;
 }
 
@@ -265,13 +272,13 @@ pub trait LeaseAdmin: Debug + Send + Sync {
 pub struct ForceRelease {
     /// The name.
     pub name: LeaseName,
-    /// The token that the caller saw: another one is left alone.
+    /// The token that the caller saw. A grant with another token is not affected.
     pub token: Token,
-    /// How long the name stays taken all the same.
+    /// How long the name stays unavailable after the release.
     pub keep_for: Duration,
-    /// Who does it.
+    /// The operator who forces the release.
     pub by: String,
-    /// Why.
+    /// The reason for the release.
     pub reason: String,
     /// The boot clock just before the call.
     pub sent_at: crate::BootTime,
@@ -290,58 +297,60 @@ impl ForceRelease {
     }
 }
 
-/// A piece of a sorted list.
+/// Selects one page of a sorted list.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Page {
-    /// Only what sorts after this name.
+    /// The page starts after this name.
     pub after: Option<LeaseName>,
-    /// At most so many.
+    /// The maximum number of entries.
     pub limit: usize,
 }
 
 impl Page {
-    /// Largest piece.
+    /// The largest page size.
     pub const LIMIT_MAX: usize = 1000;
 
-    /// The first piece.
+    /// The first page.
     pub fn first() -> Self {
         Page { after: None, limit: Self::LIMIT_MAX }
     }
 
-    /// The piece after `name`.
+    /// The page after `name`.
     pub fn after(name: LeaseName) -> Self {
         Page { after: Some(name), limit: Self::LIMIT_MAX }
     }
 }
 
-/// Values that refuse a late writer: the resource side of a lease, kept by the store itself, in
-/// places of their own beside the leases.
+/// Values that reject writes with a stale token. The store acts as the protected resource, and keeps these
+/// values separately from the leases.
 ///
-/// A token is accepted when it is not smaller than the highest one seen under the name; the mark
-/// moves in the same atomic step as the write.
+/// A token is accepted if it is at least the name's high-water mark, the highest token accepted so far. The
+/// mark is updated atomically with the write.
 ///
-/// A late token is a value ([`Fenced::Stale`]); errors are those of the [table](LeaseBackend#errors).
+/// A stale token is a result ([`Fenced::Stale`]), not an error. Errors are those of the
+/// [table](LeaseBackend#errors).
 #[async_trait]
 pub trait FencedStore: Debug + Send + Sync {
-    /// Records `token` as the highest seen.
+    /// Raises the name's high-water mark to `token`.
     ///
     /// # Errors
-    /// Any kind but `Unsupported` and `TokenRegression`. With an unknown effect the mark may have moved: asking again
-    /// is right.
+    /// Any kind except `Unsupported` and `TokenRegression`. If the effect is unknown, the high-water mark may
+    /// have been raised. Safe to retry.
     ///
     /// # Cancel safety
-    /// Dropped, the mark may have moved.
+    /// If the future is dropped, the high-water mark may have been raised.
     async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError>;
 
     /// Writes a value under the token. Keys have 1 to 512 bytes, values at most 64 KiB.
     ///
     /// # Errors
-    /// `ConfigInvalid` (effect none) for a key or value out of bounds; else as [`FencedStore::advance`]. With an
-    /// unknown effect mark and value may have been written, both or none.
+    /// `ConfigInvalid` (effect none) for a key or value of invalid size; otherwise as
+    /// [`FencedStore::advance`]. If the effect is unknown, either both the high-water mark and the value were
+    /// written, or neither.
     ///
     /// # Cancel safety
-    /// Dropped, mark and value may have been written, both or none.
+    /// If the future is dropped, either both the high-water mark and the value were written, or neither.
     async fn put(
         &self,
         name: &LeaseName,
@@ -356,38 +365,38 @@ pub trait FencedStore: Debug + Send + Sync {
     /// As [`LeaseBackend::inspect`]; the effect is always none.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError>;
 
-    /// The keys that start with `prefix`, sorted.
+    /// Lists the keys that start with `prefix`, sorted.
     ///
     /// # Errors
     /// As [`FencedStore::get`].
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError>;
 
-    /// Deletes all values under the name; the mark stays.
+    /// Deletes all values under the name, and keeps its high-water mark.
     ///
     /// # Errors
-    /// As [`FencedStore::advance`]. With an unknown effect the values may be gone.
+    /// As [`FencedStore::advance`]. If the effect is unknown, the values may be gone.
     ///
     /// # Cancel safety
-    /// Dropped, the values may be gone. The mark is never lowered.
+    /// If the future is dropped, the values may be gone. The high-water mark is never lowered.
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError>;
 }
 
-/// The answer of a resource to a presented token.
+/// The result of a fencing check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fenced {
-    /// Not smaller than any seen before; done.
+    /// The token is at least the high-water mark, and the operation was applied.
     Accepted,
-    /// Smaller: nothing was done.
+    /// The token is below the high-water mark, and nothing was changed.
     Stale(Stale),
 }
 
-/// A token that came too late: somebody with a larger one was here.
+/// A stale token: the resource has already accepted a larger one.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "stale fencing token {presented}: the resource has seen {highest}; the lease has a newer holder, and \
@@ -405,9 +414,9 @@ crate::debug_as_display!(Stale);
 /// A value of a [`FencedStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FencedValue {
-    /// What was written.
+    /// The stored bytes.
     pub value: Vec<u8>,
-    /// Under which token.
+    /// The token that wrote the value.
     pub token: Token,
 }
 
@@ -416,7 +425,7 @@ pub const FENCED_KEY_BYTES_MAX: usize = 512;
 /// Largest value of a [`FencedStore`], in bytes.
 pub const FENCED_VALUE_BYTES_MAX: usize = 64 * 1024;
 
-/// Refuses a key or value out of bounds, for implementors of [`FencedStore`].
+/// Checks the size of a key and a value, for implementors of [`FencedStore`].
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`](crate::ErrorKind::ConfigInvalid) with

@@ -26,7 +26,7 @@ use crate::{BackendContext, BackendError, Effect, ErrorKind, TokenError};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A line of blocking calls. Clones share it.
+/// A queue of blocking calls. Clones share it.
 #[derive(Clone)]
 pub struct Blocking {
     backend: &'static str,
@@ -48,26 +48,26 @@ fn locked(line: &Mutex<CallQueue>) -> MutexGuard<'_, CallQueue> {
 }
 
 impl Blocking {
-    /// How many calls may stand in line: more than a store that is alive ever has.
+    /// The maximum number of queued calls. A responsive store never reaches it.
     pub const CALLS_MAX: usize = 4096;
 
-    /// A line for the backend of this name, each call of which is waited for `limit` at most.
+    /// Creates a queue for the named backend. Each call times out after `limit`.
     pub fn new(backend: &'static str, context: BackendContext, limit: Duration) -> Self {
         Blocking { backend, context, limit, line: Arc::default() }
     }
 
-    /// Runs `work` when its turn has come.
+    /// Queues `work`, and returns its result once it has run.
     ///
     /// # Errors
-    /// [`ErrorKind::Closed`] and [`ErrorKind::Unavailable`] with [`Effect::None`] when it was not put
-    /// into the line; [`ErrorKind::Timeout`] after the limit. What `work` returns becomes, by its kind:
-    /// `InvalidData` [`ErrorKind::Corrupt`] and [`TokenError`] [`ErrorKind::TokenRegression`], both
-    /// with [`Effect::None`], so return them before anything is written; permissions and read-only
-    /// media [`ErrorKind::PermissionDenied`]; the rest [`ErrorKind::Unavailable`]; with
+    /// [`ErrorKind::Closed`] or [`ErrorKind::Unavailable`], with [`Effect::None`], if the call was not
+    /// queued; [`ErrorKind::Timeout`] after the timeout. Errors from `work` are mapped by kind. `InvalidData`
+    /// becomes [`ErrorKind::Corrupt`] and a [`TokenError`] becomes [`ErrorKind::TokenRegression`], both with
+    /// [`Effect::None`], so return them before writing anything. Permission errors and read-only media become
+    /// [`ErrorKind::PermissionDenied`], and all others [`ErrorKind::Unavailable`], both with
     /// [`Effect::Unknown`].
     ///
     /// # Cancel safety
-    /// Dropped, the call runs all the same.
+    /// If the future is dropped, the call still runs.
     pub async fn call<T: Send + 'static>(
         &self,
         op: &'static str,
@@ -95,7 +95,7 @@ impl Blocking {
         }
     }
 
-    /// Takes no more calls; those in line run to their end. Idempotent.
+    /// Rejects new calls. Queued calls run to completion. Idempotent.
     pub fn close(&self) {
         locked(&self.line).closed = true;
     }
@@ -148,7 +148,7 @@ impl Blocking {
     }
 }
 
-/// So that a call may say `?`; [`Blocking::call`] knows it again.
+/// Lets a blocking call use `?` on a token error, which [`Blocking::call`] then recognises.
 impl From<TokenError> for io::Error {
     fn from(error: TokenError) -> Self {
         io::Error::other(error)

@@ -8,8 +8,8 @@ use crate::{BootTime, Clock, OwnerId};
 
 /// The clock, the timers and the I/O runtime of a watchdog, for backends, waiters and combinators.
 ///
-/// Weak: holding it keeps no thread alive. Once the watchdog has stopped, sleeps end at once and
-/// tasks are no longer run.
+/// This is a weak handle that keeps no thread alive. After the watchdog stops, sleeps complete at once and
+/// tasks no longer run.
 #[derive(Clone)]
 pub struct BackendContext {
     pub(crate) clock: Arc<dyn Clock>,
@@ -18,33 +18,34 @@ pub struct BackendContext {
 }
 
 impl BackendContext {
-    /// The clock that deadlines are counted on.
+    /// The clock that deadlines use.
     pub fn clock(&self) -> &Arc<dyn Clock> {
         &self.clock
     }
 
-    /// The boot clock now.
+    /// The current time on the boot clock.
     pub fn now(&self) -> BootTime {
         self.clock.now()
     }
 
-    /// Completes when the boot clock has reached `at`. Follows a manual clock, and counts suspend,
-    /// which the timers of the runtime do not.
+    /// Completes when the boot clock reaches `at`. Unlike the runtime's timers, it follows a manual clock and
+    /// counts time spent in suspend.
     pub fn sleep_until(&self, at: BootTime) -> Sleep {
         self.timers.sleep_until(at)
     }
 
-    /// The runtime of the I/O thread: connections that renewals use are opened and driven here, so
-    /// that blocking every worker of the user's runtime does not cut them off.
+    /// The I/O thread's runtime. Open and drive the connections for renewals here, so that they keep working
+    /// when every worker of the application's runtime is blocked.
     pub fn io(&self) -> &tokio::runtime::Handle {
         &self.io
     }
 
-    /// Has the lease of `owner` renewed at once instead of at its turn: for a backend that has learned by itself that a grant
-    /// may be gone, since its session ended or its record was deleted. It says nothing of the lease: that does the answer to
-    /// the renewal, so that a mistake costs one call.
+    /// Requests an immediate renewal of the lease of `owner`. A backend calls this when it suspects that a
+    /// grant is gone, because its session ended or its record was deleted. Only the renewal's result changes
+    /// the lease's state, so a false alarm costs one call.
     ///
-    /// Nothing happens where a renewal is under way, the watchdog renews no such lease, or has stopped.
+    /// Does nothing if a renewal is in flight, the watchdog does not renew this lease, or the watchdog has
+    /// stopped.
     pub fn renew_soon(&self, owner: OwnerId) {
         if let Some(watchdog) = self.timers.0.upgrade() {
             watchdog.renew_soon(owner);

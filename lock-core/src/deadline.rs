@@ -1,14 +1,14 @@
-//! The deadline rule: until when a holder may believe.
+//! The deadline rule: how long a holder may rely on a grant.
 //!
 //! ```text
 //! valid_until = anchor + min(ttl, granted − drift − margin)        (I3)
 //! ```
 //!
-//! * `anchor` is the holder's boot clock *before* the request that last started the store's
-//!   countdown: never the time of the reply, which may have waited in a buffer.
-//! * `granted` is the store's countdown, a lock delay included; `ttl` is what the holder asked for.
-//! * `drift` is `granted/100 + 2 ms`: fifty times what a crystal does, and the allowance that the
-//!   RedLock page uses. `margin` is the store's granularity of time, from its profile.
+//! * `anchor` is the holder's boot clock *before* the request that last started the store's countdown. It is
+//!   never the time of the response, which may have been delayed in a buffer.
+//! * `granted` is the store's countdown, including any lock delay; `ttl` is what the holder requested.
+//! * `drift` is `granted/100 + 2 ms`: fifty times the drift of a crystal oscillator, and the allowance that
+//!   the RedLock page uses. `margin` is the store's time granularity, from its profile.
 //!
 //! Sources: Gray & Cheriton, "Leases", SOSP 1989 (the client stops at ttl·(1−ρ)); Redis
 //! documentation, "Distributed locks" (the drift term).
@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use crate::BootTime;
 
-/// One part in this many of a ttl is allowed for clocks that run at different rates.
+/// The allowance for clocks that run at different rates is the TTL divided by this number.
 pub const DRIFT_DIVISOR: u32 = 100;
-/// And so much for reading them.
+/// A fixed allowance for the precision of clock readings.
 pub const DRIFT_FIXED: Duration = Duration::from_millis(2);
 
 /// How far the clocks of holder and store may drift apart within `granted`.
@@ -27,9 +27,9 @@ pub fn drift(granted: Duration) -> Duration {
     granted / DRIFT_DIVISOR + DRIFT_FIXED
 }
 
-/// The moment from which on a holder no longer believes.
+/// The time at which the holder must stop relying on the grant.
 ///
-/// Saturates: a grant too short for drift and margin is over at its anchor.
+/// Saturates: a grant that is shorter than drift plus margin ends at its anchor.
 pub fn valid_until(anchor: BootTime, ttl: Duration, granted: Duration, margin: Duration) -> BootTime {
     anchor + ttl.min(granted.saturating_sub(drift(granted)).saturating_sub(margin))
 }

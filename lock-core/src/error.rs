@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use crate::LeaseName;
 
-/// Makes `{:?}` of an error the sentence of its `Display`. A `main` that returns
-/// `Result<(), Box<dyn Error>>`, `unwrap` and `expect` print `Debug`: their reader is a person.
+/// Implements `Debug` for an error as its `Display` message. Users see `Debug` output from `unwrap`, `expect`
+/// and a `main` that returns `Result<(), Box<dyn Error>>`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! debug_as_display {
@@ -24,23 +24,23 @@ macro_rules! debug_as_display {
     };
 }
 
-/// What kind of trouble kept a backend from answering.
+/// The category of a backend error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The store cannot be reached, or refuses service for now (down, loading, busy, full).
+    /// The store is unreachable or temporarily refuses service (down, loading, busy, full).
     Unavailable,
-    /// No answer came within the operation's time limit.
+    /// No response arrived within the operation timeout.
     Timeout,
-    /// The store cannot do what was asked; refused before any I/O.
+    /// The store does not support the request, which was rejected before any I/O.
     Unsupported,
-    /// URL, settings or schema are wrong; nothing will change until someone mends them.
+    /// The URL, settings or schema are invalid. Retrying does not help until they are fixed.
     ConfigInvalid,
-    /// The store refuses these credentials, or they lack a right.
+    /// The store rejects the credentials, or they lack a permission.
     PermissionDenied,
     /// The store issued, or would have to issue, a token that is not larger than one seen before.
     TokenRegression,
-    /// What the store holds under this name was not written by leasehold, or by a newer version.
+    /// Another program, or a newer version of leasehold, wrote the record under this name.
     Corrupt,
     /// The backend or its client was closed.
     Closed,
@@ -48,19 +48,19 @@ pub enum ErrorKind {
     Other,
 }
 
-/// Whether the store may have changed although an error came back.
+/// Whether the store may have changed despite the error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Effect {
-    /// Provably not applied.
+    /// The operation was provably not applied.
     None,
-    /// May have been applied, now or later: ask again with the same owner, or release by owner.
+    /// The operation may have been applied, or may be applied later. Retry or release with the same owner.
     Unknown,
 }
 
-/// The error of every backend. Cheap to clone.
+/// The error type of all backends. Cheap to clone.
 ///
-/// `Display` is one line for a person and names no secret (I12): sources are for programs, and a
-/// backend puts no credentials into them.
+/// `Display` prints one human-readable line without secrets (I12). The error's source is for programmatic
+/// use, and a backend must keep credentials out of it too.
 #[derive(Clone)]
 pub struct BackendError(Box<Inner>);
 
@@ -90,10 +90,11 @@ impl BackendError {
         self
     }
 
-    /// An error of `backend` (its profile's name) in `op` (`acquire`, `renew`, `connect`, …).
+    /// Creates an error for operation `op` (`acquire`, `renew`, `connect`, …) of `backend`, the name in its
+    /// profile.
     ///
-    /// `message` says what happened and what to do, in words, without secrets. Beside an
-    /// [`Effect::None`] the code says why the store cannot have changed.
+    /// `message` says what happened and what to do, without secrets. When you pass [`Effect::None`], explain
+    /// in a comment why the store cannot have changed.
     pub fn new(
         kind: ErrorKind,
         effect: Effect,
@@ -113,28 +114,28 @@ impl BackendError {
         }))
     }
 
-    /// The same error, naming the lease it is about.
+    /// Adds the name of the affected lease.
     #[must_use]
     pub fn with_name(mut self, name: &LeaseName) -> Self {
         self.0.name = Some(name.clone());
         self
     }
 
-    /// The same error, after an earlier step of the same call may have changed the store.
+    /// Sets the effect to unknown, for when an earlier step of the same call may have changed the store.
     #[must_use]
     pub fn with_unknown_effect(mut self) -> Self {
         self.0.effect = Effect::Unknown;
         self
     }
 
-    /// The same error with its cause, kept for programs and never printed.
+    /// Adds the underlying cause, which is available to programs and never printed.
     #[must_use]
     pub fn with_source(mut self, source: impl StdError + Send + Sync + 'static) -> Self {
         self.0.source = Some(Arc::new(source));
         self
     }
 
-    /// The same error, marked as caused by the server's connection limit.
+    /// Marks the error as caused by the server's connection limit.
     #[must_use]
     pub fn with_connection_limit(mut self) -> Self {
         self.0.is_connection_limit = true;
@@ -146,7 +147,7 @@ impl BackendError {
         self.0.is_connection_limit
     }
 
-    /// What kind of trouble it is.
+    /// The category of the error.
     pub fn kind(&self) -> ErrorKind {
         self.0.kind
     }
@@ -166,18 +167,18 @@ impl BackendError {
         self.0.backend
     }
 
-    /// The lease it is about, where one was named.
+    /// The name of the affected lease, if any.
     pub fn name(&self) -> Option<&LeaseName> {
         self.0.name.as_ref()
     }
 
-    /// What happened and what to do, without backend, operation and name around it.
+    /// What happened and what to do, without the backend, operation and lease name.
     pub fn message(&self) -> &str {
         &self.0.message
     }
 
-    /// Whether asking again, with the same owner, makes sense. Every operation compares or carries
-    /// the owner and is idempotent by it, so only the kind decides.
+    /// Whether a retry with the same owner may succeed. Every operation is idempotent per owner, so this
+    /// depends only on the kind.
     pub fn is_retryable(&self) -> bool {
         matches!(self.0.kind, ErrorKind::Unavailable | ErrorKind::Timeout)
             || (self.0.kind == ErrorKind::Other && self.0.effect == Effect::Unknown)
@@ -199,8 +200,7 @@ impl fmt::Display for BackendError {
     }
 }
 
-/// The sentence of `Display` for `{:?}`, which is what `main`, `unwrap` and `expect` print, and the
-/// fields for `{:#?}`.
+/// `{:?}`, which `main`, `unwrap` and `expect` use, prints the `Display` message. `{:#?}` prints the fields.
 impl fmt::Debug for BackendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !f.alternate() {

@@ -9,19 +9,19 @@ use async_trait::async_trait;
 
 use crate::BackendError;
 
-/// How much a diagnosis matters.
+/// The severity of a diagnosis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Severity {
-    /// Worth knowing; right for many.
+    /// Informational: acceptable for many deployments.
     Note,
-    /// Leases work, and something that is promised elsewhere does not hold here.
+    /// Leases work, but one of the usual guarantees does not hold.
     Warning,
-    /// Leases cannot be held, or exclude nobody.
+    /// The store cannot grant leases, or cannot guarantee mutual exclusion.
     Error,
 }
 
 impl Severity {
-    /// As it is shown: `note`, `warning`, `error`.
+    /// The display name: `note`, `warning` or `error`.
     pub const fn word(self) -> &'static str {
         match self {
             Severity::Note => "note",
@@ -31,23 +31,23 @@ impl Severity {
     }
 }
 
-/// Something that can be wrong with a set-up.
+/// A problem that a deployment can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Diagnosis {
-    /// `LH` and three digits for the stores of leasehold; others choose letters of their own. Never used again for
-    /// something else.
+    /// `LH` and three digits for the built-in stores; other backends choose their own prefix. An ID is never
+    /// reused.
     pub id: &'static str,
-    /// How much it matters.
+    /// The severity.
     pub severity: Severity,
-    /// What it means for leases, in a sentence.
+    /// The effect on leases, in one sentence.
     pub meaning: &'static str,
-    /// What to do, in a sentence.
+    /// The remedy, in one sentence.
     pub advice: &'static str,
 }
 
 impl Diagnosis {
-    /// A diagnosis.
+    /// Creates a diagnosis.
     pub const fn new(
         id: &'static str,
         severity: Severity,
@@ -57,38 +57,38 @@ impl Diagnosis {
         Diagnosis { id, severity, meaning, advice }
     }
 
-    /// It was met: `detail` says what was seen, without secrets.
+    /// Creates a finding of this diagnosis. `detail` says what was observed, without secrets.
     pub fn found(&'static self, detail: impl Into<String>) -> Finding {
         Finding { diagnosis: self, detail: detail.into() }
     }
 }
 
-/// A diagnosis that was met.
+/// A problem that was detected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// What it is.
+    /// The kind of problem.
     pub diagnosis: &'static Diagnosis,
-    /// What was seen, such as the name and value of a setting.
+    /// What was observed, such as the name and value of a setting.
     pub detail: String,
 }
 
-/// A store that can tell what is wrong with its settings.
+/// A store that can check its own configuration.
 #[async_trait]
 pub trait Examine: Debug + Send + Sync {
-    /// Looks at the settings that matter to leases. Changes nothing.
+    /// Checks the settings that affect leases, without changing anything.
     ///
-    /// A setting that these credentials may not read is no finding.
+    /// A setting that the credentials may not read produces no finding.
     ///
     /// # Errors
-    /// Any kind, with [`Effect::None`](crate::Effect::None): the store did not answer.
+    /// Any kind, with [`Effect::None`](crate::Effect::None), if the store did not respond.
     ///
     /// # Cancel safety
-    /// Nothing remains when the future is dropped.
+    /// Dropping the future has no side effects.
     async fn examine(&self) -> Result<Vec<Finding>, BackendError>;
 
-    /// What connecting found wrong, and could work around. Asks nothing of the store, so a program can report it at
-    /// every start.
+    /// Problems that the backend detected and worked around while connecting. Sends no request, so a program
+    /// can report them at every start.
     fn found_at_connect(&self) -> &[Finding] {
         &[]
     }

@@ -5,7 +5,7 @@ use std::fmt;
 use crate::sync::{AtomicU64, Ordering};
 use crate::{Stale, Token};
 
-/// The highest token that a resource in this process has seen.
+/// A fence for a resource in this process. It keeps the highest token that the resource has accepted.
 ///
 /// ```
 /// use leasehold_core::{FencePost, Token};
@@ -20,18 +20,18 @@ use crate::{Stale, Token};
 pub struct FencePost(AtomicU64);
 
 impl FencePost {
-    /// A post that has seen nothing.
+    /// Creates a fence that has accepted no token yet.
     pub fn new() -> Self {
         FencePost(AtomicU64::new(0))
     }
 
-    /// Accepts `token` if none larger was seen, and remembers it.
+    /// Accepts and records `token`, unless a larger one was already accepted.
     ///
-    /// The check and the write that it guards must be one step for the resource: call it under the
-    /// lock that protects the resource.
+    /// The check and the write that it guards must be atomic, so call this under the lock that protects the
+    /// resource.
     ///
     /// # Errors
-    /// [`Stale`] when a larger token was seen.
+    /// [`Stale`] if a larger token was already accepted.
     pub fn accept(&self, token: Token) -> Result<(), Stale> {
         let highest = self.0.fetch_max(token.get(), Ordering::AcqRel);
         match Token::new(highest) {
@@ -40,7 +40,7 @@ impl FencePost {
         }
     }
 
-    /// The highest token seen.
+    /// The highest token accepted so far.
     pub fn highest(&self) -> Option<Token> {
         Token::new(self.0.load(Ordering::Acquire)).ok()
     }

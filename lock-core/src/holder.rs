@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Who holds a lease, for people: kept in the store beside the grant, shown by `inspect` and to
-/// waiters. At most [`HolderInfo::BYTES_MAX`] bytes encoded; never compared, never trusted.
+/// A human-readable description of a lease's holder. It is stored with the grant, and shown by `inspect` and
+/// to waiters. Its encoded size is at most [`HolderInfo::BYTES_MAX`] bytes. leasehold never compares or
+/// trusts it.
 ///
-/// Cloning shares the text. What it holds is readable by everyone who can read the store: put no
-/// secret into it.
+/// Clones share the text. Any client that can read the store can read it, so do not include secrets.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct HolderInfo(Option<Arc<Fields>>);
 
@@ -22,7 +22,7 @@ struct Fields {
     meta: BTreeMap<String, String>,
 }
 
-/// Why holder information is refused. Nothing was sent to any store.
+/// Invalid holder information. Nothing was sent to the store.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HolderInfoError {
@@ -35,7 +35,7 @@ pub enum HolderInfoError {
         /// Encoded size, in bytes.
         bytes: usize,
     },
-    /// A label, key or value holds a control character, which could forge lines of a log.
+    /// A label, key or value contains a control character, which could be used to forge log lines.
     #[error("holder label and metadata must not contain control characters ({0:?} does): remove them")]
     ControlCharacter(String),
     /// A metadata key is empty.
@@ -49,10 +49,10 @@ impl HolderInfo {
     /// Largest encoded size: 4 KiB.
     pub const BYTES_MAX: usize = 4096;
 
-    /// Information with a label (who) and metadata (why, where, what).
+    /// Creates holder information from a label, which identifies the holder, and key-value metadata.
     ///
     /// # Errors
-    /// [`HolderInfoError`] when it is too large or holds control characters.
+    /// [`HolderInfoError`] if it is too large or contains control characters.
     pub fn new<K, V>(
         label: impl Into<String>,
         meta: impl IntoIterator<Item = (K, V)>,
@@ -84,7 +84,7 @@ impl HolderInfo {
         }
     }
 
-    /// The label, or an empty text.
+    /// The label, or an empty string.
     pub fn label(&self) -> &str {
         self.0.as_ref().map_or("", |f| &f.label)
     }
@@ -111,12 +111,12 @@ impl HolderInfo {
         Some(note)
     }
 
-    /// Whether nothing was said.
+    /// Whether there is no label and no metadata.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The form that stores keep: JSON, or an empty text when nothing was said.
+    /// The stored form: JSON, or an empty string if there is no label and no metadata.
     pub fn to_json(&self) -> String {
         match &self.0 {
             None => String::new(),
@@ -124,8 +124,8 @@ impl HolderInfo {
         }
     }
 
-    /// Reads what a store holds. Text that is no holder information (another tool's, a newer
-    /// version's) is shown as nothing rather than refused: it decides about no lease.
+    /// Parses the stored form. Unrecognised text, from another tool or a newer version, gives an empty value
+    /// instead of an error, because no lease depends on it.
     pub fn from_json(text: &str) -> Self {
         if text.is_empty() || text.len() > Self::BYTES_MAX {
             return HolderInfo::default();

@@ -21,13 +21,13 @@ use crate::{
 
 /// A held lease.
 ///
-/// The watchdog renews it until it is released or dropped, and ends it on time when it cannot.
-/// Whoever works under it calls [`Lease::check`] before each step, or works inside [`Lease::run`],
-/// and hands [`Lease::token`] to the resource: a process that was frozen between a check and a write
-/// can only be stopped there.
+/// The watchdog renews the lease until it is released or dropped, and ends it at its deadline if renewals
+/// fail. Call [`Lease::check`] before each step of the work, or run the work in [`Lease::run`]. Also pass
+/// [`Lease::token`] to the resource: only the resource can stop a process that was frozen between a check and
+/// a write.
 ///
-/// Dropping it never blocks and never fails: the watchdog releases it in the background. Use
-/// [`Lease::release`] to learn the outcome. Only `std::mem::forget` keeps a lease that nobody uses.
+/// Dropping the lease never blocks or fails: the watchdog releases it in the background. Use
+/// [`Lease::release`] to get the outcome. Only `std::mem::forget` leaks a lease.
 #[must_use = "a lease is released when it is dropped"]
 pub struct Lease {
     pub(crate) cell: Arc<LeaseCell>,
@@ -43,18 +43,18 @@ pub struct Lease {
     late_until: Option<BootTime>,
 }
 
-/// Why a renewal by hand, or a change of the ttl, did not succeed.
+/// An error from a manual renewal or a TTL change.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum RenewError {
-    /// The lease is over.
+    /// The lease has ended.
     #[error(transparent)]
     Over(#[from] LeaseOver),
-    /// The store did not answer or refused; the lease is valid until its deadline, which did not
-    /// move. With [`Effect::Unknown`] the store may have renewed all the same.
+    /// The store did not respond, or rejected the request. The lease stays valid until its unchanged
+    /// deadline. With [`Effect::Unknown`], the store may still have renewed it.
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// The new ttl contradicts the settings of the lease: nothing changed.
+    /// The new TTL conflicts with the lease's settings. Nothing changed.
     #[error(transparent)]
     Settings(#[from] SettingsError),
 }
@@ -80,44 +80,45 @@ impl Lease {
         }
     }
 
-    /// Its name.
+    /// The lease's name.
     pub fn name(&self) -> &LeaseName {
         &self.cell.name
     }
 
-    /// The fencing token of this grant: larger than every one before, the same until the end.
+    /// The fencing token of this grant. It is larger than the name's earlier tokens, and does not change
+    /// while the lease is held.
     pub fn token(&self) -> Token {
         self.cell.token
     }
 
-    /// Eight digits that tell this grant's owner from others in a log.
+    /// An eight-digit fingerprint that identifies this grant's owner in logs.
     pub fn fingerprint(&self) -> String {
         self.cell.owner.fingerprint()
     }
 
-    /// The ttl in force.
+    /// The current TTL.
     pub fn ttl(&self) -> Duration {
         self.cell.ttl()
     }
 
-    /// Until when the lease is valid unless it is renewed; none when it is over.
+    /// The time until which the lease is valid without another renewal; `None` if it has ended.
     pub fn valid_until(&self) -> Option<BootTime> {
         self.cell.deadline().filter(|_| self.is_valid())
     }
 
-    /// The moment at which the lease ends whatever anybody does, and which limit that is; none without
-    /// a limit.
+    /// The time at which a limit ends the lease regardless of renewals, and which limit it is; `None` if no
+    /// limit is set.
     pub fn limit(&self) -> Option<(BootTime, EndReason)> {
         (self.cell.hard_end < BootTime::MAX).then_some((self.cell.hard_end, self.cell.hard_reason))
     }
 
-    /// How long the lease is valid unless it is renewed; zero when it is over.
+    /// How long the lease stays valid without another renewal; zero if it has ended.
     pub fn remaining(&self) -> Duration {
         self.valid_until().map_or(Duration::ZERO, |until| until.since(self.client.now()))
     }
 
-    /// Whether the lease is valid now. Reads the clock itself: it is right even if the watchdog did
-    /// not run, and one failure is final (I6).
+    /// Checks that the lease is valid now. It reads the clock directly, so it is correct even if the watchdog
+    /// has not run. Once it fails, it always fails (I6).
     ///
     /// # Errors
     /// [`LeaseOver`]: stop the work.
@@ -125,7 +126,8 @@ impl Lease {
         if self.is_valid() { Ok(()) } else { Err(self.over()) }
     }
 
-    /// How it is renewed now. Adapts while the lease is held: slow calls are waited for longer, and sent earlier.
+    /// The current renewal schedule. It adapts while the lease is held: if the store is slow, renewals start
+    /// earlier and have a longer timeout.
     pub fn plan(&self) -> Plan {
         let (round_trip, lag) =
             (self.client.0.lanes.trips.p99(), self.client.0.watchdog.shared().lag().p99());
@@ -140,19 +142,19 @@ impl Lease {
         plan
     }
 
-    /// Why the lease is at risk: the last error of the watchdog's renewals since one was answered. None when all is
-    /// well, and when the store is only silent.
+    /// Why the lease is at risk: the last error of a background renewal since the store last responded to
+    /// one. `None` if renewals succeed, or if the store has not responded yet.
     pub fn renewal_error(&self) -> Option<BackendError> {
         self.cell.renewal_error()
     }
 
-    /// Where the lease stands.
+    /// The lease's current state.
     pub fn state(&self) -> LeaseState {
         self.is_valid();
         self.cell.state(self.client.now())
     }
 
-    /// The states as they come. The last one is seen by everybody who subscribed.
+    /// Subscribes to state changes. Every subscriber sees the final state.
     pub fn states(&self) -> watch::Receiver<LeaseState> {
         self.cell.states()
     }
@@ -163,19 +165,21 @@ impl Lease {
         self.cell.cancelled()
     }
 
-    /// Notes that work under the lease was ended by force, and may still have something on its way: however the lease
-    /// ends from now on, its name stays taken for the [lock delay](crate::Settings::lock_delay), as after a loss.
+    /// Records that work under the lease was stopped by force and may still have requests in flight. However
+    /// the lease ends from now on, its name stays unavailable for the
+    /// [lock delay](crate::Settings::lock_delay), as after a loss.
     ///
-    /// For whoever kills what works under a lease that is still valid. The lease itself goes on, and is renewed.
+    /// Call this when you kill work while its lease is still valid. The lease remains valid and is still
+    /// renewed.
     pub fn mark_cut_off(&self) {
         self.cell.mark_cut_off();
     }
 
-    /// Completes when the lease is lost or reaches a limit: no later than its deadline, whether or
-    /// not the store answers.
+    /// Completes when the lease is lost or reaches a limit: no later than its deadline, whether or not the
+    /// store responds.
     ///
     /// # Cancel safety
-    /// May be dropped and called again.
+    /// It is safe to drop the future and call this again.
     pub async fn lost(&self) -> LeaseOver {
         let mut states = self.cell.states();
         let lost = states.wait_for(LeaseState::is_loss).await.is_ok();
@@ -186,32 +190,34 @@ impl Lease {
         self.over()
     }
 
-    /// Renews now, whatever the watchdog does: for a [fixed](crate::Settings::fixed) lease.
+    /// Renews the lease now, independently of the watchdog. Use it for a [fixed](crate::Settings::fixed)
+    /// lease.
     ///
     /// # Errors
-    /// [`RenewError::Over`] when the store says that the lease is gone, or its time ran out before
-    /// the answer; [`RenewError::Backend`] when nobody knows.
+    /// [`RenewError::Over`] if the store reports that the lease is gone, or the lease expired before the
+    /// response arrived; [`RenewError::Backend`] if the outcome is unknown.
     ///
     /// # Cancel safety
-    /// Dropped, the store may have renewed; the deadline did not move.
+    /// If the future is dropped, the store may have renewed the lease, but the local deadline is unchanged.
     pub async fn renew(&self) -> Result<(), RenewError> {
         self.renew_once(|| {}).await
     }
 
-    /// Changes the ttl: a shorter one takes effect here first, a longer one in the store first.
-    /// Changes of one lease are made one after another, in the order in which they were asked for.
+    /// Changes the TTL. A shorter TTL takes effect locally first, and a longer one in the store first.
+    /// Changes to one lease are applied one at a time, in the order of the calls.
     ///
-    /// A longer one is believed when the store has acknowledged it and no renewal with the shorter one
-    /// can reach the store any more. When one was given up shortly before, that takes up to the
+    /// The holder relies on a longer TTL only after the store has acknowledged it and no renewal with the
+    /// shorter TTL can still reach the store. If a renewal was abandoned just before, this takes up to the
     /// operation timeout.
     ///
     /// # Errors
-    /// As [`Lease::renew`]; [`ErrorKind::Unsupported`] or [`ErrorKind::ConfigInvalid`] when the store
-    /// cannot do it, with nothing changed; [`RenewError::Settings`] when it is so short that [`Lease::run`] would
-    /// stop work by its [`Settings::stop_margin`] although the lease is renewed in time.
+    /// As [`Lease::renew`]; [`ErrorKind::Unsupported`] or [`ErrorKind::ConfigInvalid`], with nothing changed,
+    /// if the store does not support the change; [`RenewError::Settings`] if the TTL is so short that
+    /// [`Settings::stop_margin`] would make [`Lease::run`] stop the work even when renewals are on time.
     ///
     /// # Cancel safety
-    /// Dropped, a longer ttl is not believed; the store may keep it for one renewal.
+    /// If the future is dropped, the holder does not rely on a longer TTL. The store may keep it for one
+    /// renewal.
     pub async fn set_ttl(&self, ttl: Duration) -> Result<(), RenewError> {
         let profile = self.client.profile();
         let refused = match self.cell.plan.auto_renew {
@@ -311,17 +317,17 @@ impl Lease {
         }
     }
 
-    /// Gives the lease back and tells the outcome.
+    /// Releases the lease and returns the outcome.
     ///
-    /// From the call on the lease is over here and nothing renews it; then the store ends the grant
-    /// if it is still this owner's. Releasing what was lost meanwhile is no error, and says so.
+    /// The lease first ends locally and renewals stop. The store then deletes the grant if this owner still
+    /// has it. Releasing a lease that was already lost is not an error: the outcome reports it.
     ///
     /// # Errors
-    /// The store did not answer: the release goes on in the background, until the store answers or
-    /// has let the grant run out. With [`Effect::Unknown`] it may have been released already.
+    /// Fails if the store does not respond. The release then continues in the background, until the store
+    /// responds or the grant expires. With [`Effect::Unknown`], the lease may already be released.
     ///
     /// # Cancel safety
-    /// Dropped at any await, the release goes on in the background.
+    /// If the future is dropped at any await, the release continues in the background.
     pub async fn release(mut self) -> Result<Released, BackendError> {
         // One reading serves the whole release.
         let now = self.client.now();

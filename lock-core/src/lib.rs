@@ -1,9 +1,9 @@
-//! The core of leasehold: what a lease is, on every store.
+//! The store-independent core of leasehold.
 //!
-//! A **lease** is a name that one owner holds until a deadline, unless it is renewed. This crate has
-//! the [`LeaseBackend`] trait that stores implement, the [`Watchdog`] that renews and ends leases,
-//! the [`LeaseClient`] and [`Lease`] guard that programs use, and a backend in memory. It knows no
-//! store client and starts no thread but the watchdog's two.
+//! A **lease** is a named lock that expires unless its holder renews it. This crate contains the
+//! [`LeaseBackend`] trait that stores implement, the [`Watchdog`] that renews and ends leases, the
+//! [`LeaseClient`] and [`Lease`] guard that applications use, and an in-memory backend. It depends on no
+//! store client, and starts only the watchdog's two threads.
 //!
 //! ```
 //! use leasehold_core::{LeaseClient, MemoryBackend, Settings, TryAcquire, Watchdog};
@@ -26,21 +26,20 @@
 //! # }
 //! ```
 //!
-//! | word | meaning |
+//! | Term | Meaning |
 //! |---|---|
-//! | lease | a name held until a deadline unless renewed |
-//! | holder, owner id | who holds it; 128 random bits per acquisition |
-//! | grant | the store's answer that gives a name to an owner, with a token |
-//! | ttl | how long the store keeps a grant without a renewal |
-//! | renew | start the store's countdown anew |
-//! | release | give a lease back; revoke: have it ended by somebody else; expire: by the store's time |
-//! | fencing token | a number that grows with every grant, for the resource to compare |
+//! | lease | a named lock that expires unless it is renewed |
+//! | holder, owner ID | the client that has the lease; 128 random bits that identify one acquisition |
+//! | grant | one successful acquisition of a name, with an owner and a token |
+//! | TTL | how long the store keeps a grant without a renewal |
+//! | renew | reset a grant's expiry in the store |
+//! | release, revoke, expire | a lease is released by its holder, revoked by another client, or expires by the store's clock |
+//! | fencing token | a number that increases with every grant, so that a resource can reject stale writes |
 //! | lost | the lease ended against its holder's will: stop the work |
 //!
-//! The promises have ids, in [`invariants`].
+//! [`invariants`] lists the guarantees by ID.
 
-/// Whether a defect of [`mutant::Mutant`] is planted: the constant `false` without
-/// `--cfg leasehold_mutants`.
+/// Whether a [`mutant::Mutant`] is active. Without `--cfg leasehold_mutants`, this is the constant `false`.
 #[cfg(leasehold_mutants)]
 #[doc(hidden)]
 #[macro_export]
@@ -50,7 +49,7 @@ macro_rules! mutant {
     };
 }
 
-/// The constant `false`: this build has no planted defects.
+/// The constant `false`: this build has no mutants.
 #[cfg(not(leasehold_mutants))]
 #[doc(hidden)]
 #[macro_export]

@@ -1,7 +1,7 @@
-//! What leases do, in figures: one table, from which recording, documentation and exporters come.
+//! Lease metrics. One table defines them for recording, documentation and exporters.
 //!
-//! With the feature `metrics` they go to the recorder of the [`metrics`](https://docs.rs/metrics) crate that the program
-//! has installed:
+//! With the `metrics` feature, they are sent to the recorder that the application has installed for the
+//! [`metrics`](https://docs.rs/metrics) crate:
 //!
 //! ```ignore
 //! let recorder = PrometheusBuilder::new().install_recorder()?; // metrics-exporter-prometheus, or any other
@@ -11,23 +11,23 @@
 //! let page = recorder.render();
 //! ```
 //!
-//! Nothing is measured before [`enable`] is called. Names of leases are no labels: they are unbounded. A name that elects a
-//! leader becomes one by [`election`].
+//! Nothing is recorded until [`enable`] is called. Lease names are not used as labels, because their
+//! cardinality is unbounded. [`election`] opts in the name of a leader election.
 
-/// What a metric is.
+/// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
-    /// Only ever grows.
+    /// A value that only increases.
     Counter,
     /// Goes up and down; written by [`Watchdog::publish_metrics`](crate::Watchdog::publish_metrics).
     Gauge,
-    /// Counts values by their size.
+    /// Counts observations in buckets.
     Histogram,
 }
 
 impl Kind {
-    /// As Prometheus calls it.
+    /// The type's name in Prometheus.
     pub const fn word(self) -> &'static str {
         match self {
             Kind::Counter => "counter",
@@ -37,17 +37,17 @@ impl Kind {
     }
 }
 
-/// A row of the table.
+/// The definition of a metric.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Metric {
     /// Its name. Times are in seconds.
     pub name: &'static str,
-    /// What it is.
+    /// Its type.
     pub kind: Kind,
-    /// Its labels, with the values that each may have; `backend` has any store's.
+    /// Its labels, with the possible values of each. `backend` can be the name of any store.
     pub labels: &'static [(&'static str, &'static [&'static str])],
-    /// What it tells, in one sentence.
+    /// A one-sentence description.
     pub help: &'static str,
     /// The upper bounds of a histogram's buckets, in seconds.
     pub buckets: &'static [f64],
@@ -159,7 +159,8 @@ pub(crate) use live::{Meters, elections, publish};
 #[cfg(feature = "metrics")]
 pub use live::{election, enable};
 
-/// Counts a write that was refused because of a stale token: for resources. `site` says where, in a word.
+/// Counts a write that a resource rejected because of a stale token. `site` is a one-word label for the
+/// resource.
 pub fn fencing_rejected(site: &'static str) {
     #[cfg(feature = "metrics")]
     live::fencing_rejected(site);
@@ -167,15 +168,16 @@ pub fn fencing_rejected(site: &'static str) {
     let _ = site;
 }
 
-/// Notes a reading of the store's wall clock, in microseconds since 1970, that has just arrived: for backends.
+/// Records a reading of the store's wall clock, in microseconds since the Unix epoch. A backend calls this as
+/// soon as the reading arrives.
 pub fn store_clock(backend: &'static str, store_us: u64, context: &crate::BackendContext) {
     if let Some(meters) = Meters::of(backend) {
         meters.clock_offset((store_us as f64 - context.clock().unix_micros() as f64) / 1e6);
     }
 }
 
-/// Counts the loss, or the limit, before which the work under `lease` was stopped: given back then, the lease itself
-/// never comes to it. For programs that stop their work in time.
+/// Counts a loss or limit that was imminent when the work under `lease` was stopped. A program that stops its
+/// work early and releases the lease calls this, because the lease itself never reaches that state.
 pub fn stopped(lease: &crate::Lease, end: &crate::LeaseState) {
     if let Some(meters) = Meters::of(lease.cell.backend) {
         meters.over(end);

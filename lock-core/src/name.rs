@@ -8,8 +8,8 @@ use std::sync::Arc;
 /// The name of a lease: UTF-8, 1 to 512 bytes, no control characters.
 ///
 /// # Contract
-/// * Every legal name works on every store, and two different names are two different leases; no
-///   normalisation takes place (`name/distinct_names_are_independent`).
+/// * Every valid name works on every store, and two different names are two different leases; names are not
+///   normalised (`name/distinct_names_are_independent`).
 /// * Cloning shares the text: a clone allocates nothing.
 ///
 /// ```
@@ -22,14 +22,14 @@ use std::sync::Arc;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseName(Arc<str>);
 
-/// Why a text is no lease name. Nothing was sent to any store.
+/// An invalid lease name. Nothing was sent to the store.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
-    /// The text is empty.
+    /// The name is empty.
     #[error("a lease name must not be empty: give it a name of 1 to {} bytes", LeaseName::BYTES_MAX)]
     Empty,
-    /// The text is longer than [`LeaseName::BYTES_MAX`].
+    /// The name is longer than [`LeaseName::BYTES_MAX`].
     #[error(
         "a lease name may have at most {} bytes and this one has {bytes}: shorten it, or use a hash of it",
         LeaseName::BYTES_MAX
@@ -38,7 +38,7 @@ pub enum NameError {
         /// The length that was given, in bytes.
         bytes: usize,
     },
-    /// The text holds a control character (U+0000–U+001F, U+007F–U+009F).
+    /// The name contains a control character (U+0000–U+001F, U+007F–U+009F).
     #[error(
         "a lease name must not contain control characters, and byte {at} is U+{code:04X}: remove or \
          replace it"
@@ -49,7 +49,7 @@ pub enum NameError {
         /// Its code point.
         code: u32,
     },
-    /// A stored name does not decode: the store was written by something else.
+    /// A stored name cannot be decoded, so another program wrote it.
     #[error("this is not an encoded lease name: it was not written by leasehold")]
     BadEncoding,
 }
@@ -57,18 +57,18 @@ pub enum NameError {
 crate::debug_as_display!(NameError);
 
 impl LeaseName {
-    /// Longest legal name, in bytes. Encoded by [`LeaseName::percent_encoded`] it grows to three
-    /// times that at most, which stays below the limit that stores have for a key. It may be longer
-    /// than the 255 bytes that Linux allows for one file name: [`LeaseName::file_path`] splits it.
+    /// The maximum length of a name, in bytes. [`LeaseName::percent_encoded`] at most triples it, which is
+    /// within the stores' key limits. The result can exceed Linux's limit of 255 bytes for a file name, so
+    /// [`LeaseName::file_path`] splits it.
     pub const BYTES_MAX: usize = 512;
 
     /// Prefix of the names under which migrations, quorums and supervisors keep their own records. Do not use it.
     pub const RESERVED: &str = "leasehold:";
 
-    /// Checks `text` and makes a name of it.
+    /// Validates `text` as a lease name.
     ///
     /// # Errors
-    /// [`NameError`] when the text is empty, too long, or holds a control character.
+    /// [`NameError`] if `text` is empty, too long, or contains a control character.
     pub fn new(text: impl AsRef<str>) -> Result<Self, NameError> {
         let text = text.as_ref();
         if crate::mutant!(IllegalNamesTaken) {
@@ -93,9 +93,9 @@ impl LeaseName {
 
     /// The name with every byte outside `A–Z a–z 0–9 - _` written as `%XX`.
     ///
-    /// Injective and reversible, and free of `/ . { } *` and blanks, so that it can be one segment
-    /// of a key, a path or a channel. A store that puts it last in a key ends it with a terminator
-    /// that the encoding never produces (`/`, `.`): then no key is a prefix of another.
+    /// The encoding is reversible and contains no `/ . { } *` or spaces, so it can be one segment of a key,
+    /// path or channel. A store that puts it last in a key appends a terminator that the encoding never
+    /// produces (`/`, `.`), so that no key is a prefix of another.
     pub fn percent_encoded(&self) -> String {
         let mut out = String::with_capacity(self.0.len() + 8);
         for &b in self.0.as_bytes() {
@@ -111,10 +111,10 @@ impl LeaseName {
         out
     }
 
-    /// A relative path that is this name's alone: the encoded name, in directories where it is too long
-    /// for one file name. No part of it is longer than 255 bytes with an extension of up to 54, none
-    /// is a directory for one name and a file for another, and none begins with a dot, so that a store
-    /// may keep files of its own (`.lock`) beside.
+    /// A relative path that is unique to this name: the encoded name, split into directories if it is too
+    /// long for one file name. No component exceeds 255 bytes, given an extension of up to 54. No component
+    /// is a directory for one name and a file for another. None begins with a dot, so a store can keep its
+    /// own files (`.lock`) in the same directory.
     ///
     /// ```
     /// use leasehold_core::LeaseName;
@@ -138,11 +138,11 @@ impl LeaseName {
         path
     }
 
-    /// Reverses [`LeaseName::percent_encoded`], strictly: only what that function writes is taken.
+    /// Reverses [`LeaseName::percent_encoded`]. Accepts only the exact output of that function.
     ///
     /// # Errors
-    /// [`NameError::BadEncoding`] for anything else; the other kinds when the text behind it is no
-    /// legal name. Never panics: what a store holds is untrusted input.
+    /// [`NameError::BadEncoding`] for any other input; the other variants if the decoded text is not a valid
+    /// name. Never panics, because stored data is untrusted.
     pub fn from_percent_encoded(text: &str) -> Result<Self, NameError> {
         let hex = |b: u8| match b {
             b'0'..=b'9' => Ok(b - b'0'),

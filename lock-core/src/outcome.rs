@@ -4,47 +4,47 @@ use std::time::Duration;
 
 use crate::{BackendError, Contention, Lease, LeaseName, SettingsError, Token};
 
-/// What one try gives. Being refused is a value, not an error.
+/// The result of one attempt. Contention is not an error.
 #[derive(Debug)]
 #[must_use = "a granted lease is released when it is dropped"]
 pub enum TryAcquire {
     /// The lease.
     Granted(Lease),
-    /// Somebody else has it.
+    /// Another owner holds the name.
     Held(Contention),
 }
 
-/// How long to wait for a name that somebody else holds.
+/// How long to wait for a held name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Until it is granted, through outages of the store too: it is asked again until it answers, or for
-    /// [`Settings::outage_limit`](crate::Settings::outage_limit).
+    /// Wait until the name is granted. During a store outage, retry until the store responds or
+    /// [`Settings::outage_limit`](crate::Settings::outage_limit) is reached.
     Forever,
-    /// So long, and not independent of the store's answer: up to the operation timeout more.
+    /// Wait for this long. A slow response from the store can add up to the operation timeout.
     AtMost(Duration),
 }
 
-/// Why nothing was acquired. Whatever the store may have granted is being taken back.
+/// An error from acquiring a lease. Any grant that the store may have made is released in the background.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
-    /// The settings contradict themselves; nothing was sent.
+    /// The settings conflict with each other. Nothing was sent.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The store did not answer, or refused the question.
+    /// The store did not respond, or rejected the request.
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// The wait is over.
+    /// The wait timed out.
     #[error("{name:?} is {} after {waited:?}: nothing was acquired", .seen.describe())]
     TimedOut {
         /// The name.
         name: LeaseName,
-        /// How long was waited.
+        /// How long the call waited.
         waited: Duration,
-        /// Who was seen holding it last.
+        /// The holder that was seen last.
         seen: Box<Contention>,
     },
-    /// The grant came so late that its time was over. It is being taken back.
+    /// The grant had expired by the time it arrived. It is released in the background.
     #[error(
         "{name:?} was granted, but the store took {took:?} of its ttl of {ttl:?} to respond, so it is \
          released. Use a longer ttl or a faster store"
@@ -52,21 +52,21 @@ pub enum AcquireError {
     GrantedTooLate {
         /// The name.
         name: LeaseName,
-        /// How long the answer took.
+        /// How long the response took.
         took: Duration,
-        /// The granted ttl.
+        /// The granted TTL.
         ttl: Duration,
     },
-    /// The store granted a token that is not larger than one seen before, twice: it has lost data.
+    /// The store twice granted a token that is not larger than an earlier one, so it has lost data.
     #[error(
         "{name:?} was granted with fencing token {granted}, but {seen} was seen before: the store has lost data (restored, wiped, failed over?). Nothing was acquired; raise its epoch (leasehold epoch raise)"
     )]
     TokenRegression {
         /// The name.
         name: LeaseName,
-        /// The token that came.
+        /// The granted token.
         granted: Token,
-        /// The larger or equal one seen before.
+        /// The earlier token, which is larger or equal.
         seen: Token,
     },
     /// The client was shut down.
@@ -77,7 +77,7 @@ pub enum AcquireError {
 crate::debug_as_display!(AcquireError);
 
 impl AcquireError {
-    /// The backend's error, where there is one.
+    /// The backend's error, if any.
     pub fn backend(&self) -> Option<&BackendError> {
         match self {
             AcquireError::Backend(e) => Some(e),

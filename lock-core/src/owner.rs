@@ -3,11 +3,11 @@
 use std::cell::RefCell;
 use std::fmt;
 
-/// 128 random bits that name one acquisition, made by the client before anything is sent.
+/// 128 random bits that identify one acquisition. The client generates them before it sends a request.
 ///
-/// An owner id is a capability: whoever knows it can renew and release the grant. Neither `Debug`
-/// nor `Display` shows more than an eight-digit fingerprint of it (I12); stores get it through
-/// [`OwnerId::to_hex`]. It is never used again after a release.
+/// An owner ID is a capability: any client that knows it can renew and release the grant. `Debug` and
+/// `Display` show only an eight-digit fingerprint (I12); backends get the full ID from [`OwnerId::to_hex`].
+/// An ID is never reused after a release.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OwnerId([u8; 16]);
 
@@ -26,12 +26,12 @@ thread_local! {
 }
 
 impl OwnerId {
-    /// A fresh id from the operating system's random number generator.
+    /// Generates an ID with the operating system's random number generator.
     ///
-    /// May be called from anywhere, from the drop of a thread-local value too.
+    /// Safe to call from any context, including the destructor of a thread-local value.
     ///
     /// # Panics
-    /// When the operating system has no randomness at all: then nothing can be held safely.
+    /// Panics if the operating system provides no randomness, because no lease is safe without it.
     pub fn random() -> Self {
         // At the end of a thread its page is gone before what may still ask for an id.
         PAGE.try_with(|slot| Self::from_page(&mut slot.borrow_mut())).unwrap_or_else(|_| {
@@ -60,7 +60,7 @@ impl OwnerId {
         OwnerId(id)
     }
 
-    /// An id from its 16 bytes, as a store kept them.
+    /// Creates an ID from its 16 stored bytes.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         OwnerId(bytes)
     }
@@ -83,8 +83,8 @@ impl OwnerId {
         u128::from_str_radix(text, 16).ok().map(|n| OwnerId(n.to_be_bytes()))
     }
 
-    /// Eight hexadecimal digits that tell two owners apart in a log without giving the id away:
-    /// an FNV-1a hash of it, folded to 32 bits, from which the 128 bits cannot be recovered.
+    /// Eight hexadecimal digits that distinguish owners in logs without revealing the ID. They are an FNV-1a
+    /// hash folded to 32 bits, from which the 128 bits cannot be recovered.
     pub fn fingerprint(&self) -> String {
         self.lazy_fingerprint().to_string()
     }

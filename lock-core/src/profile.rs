@@ -8,18 +8,19 @@ use std::time::Duration;
 
 use crate::{AcquireRequest, Admission, BackendError, Effect, ErrorKind, Mode};
 
-/// How a grant runs out.
+/// How a grant expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Expiry {
-    /// A time to live in the grant's own record.
+    /// Each grant's record has its own TTL.
     Ttl,
-    /// With a session that many grants share and that heartbeats keep alive.
+    /// The grant ends with a session that many grants share and that heartbeats keep alive.
     Session,
-    /// With the connection that took it.
+    /// The grant ends with the connection that acquired it.
     Connection,
-    /// By a time to live, with a session or connection, or both: a migration between stores that differ in it. Only the
-    /// client that acquired a grant can renew it for certain, and closing that client need not free the name.
+    /// The grant ends by a TTL, with a session or connection, or both. This applies to a migration between
+    /// stores that expire grants differently. Only the client that acquired a grant is certain to be able to
+    /// renew it, and closing that client may not free the name.
     Mixed,
 }
 
@@ -27,13 +28,13 @@ pub enum Expiry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TokenSource {
-    /// `max(last + 1, store clock, floor + 1)`, written with the grant: floors can be imposed.
+    /// `max(last + 1, store clock, floor + 1)`, written with the grant. The store can enforce a floor.
     Value,
     /// The store's own revision or transaction number.
     Native,
 }
 
-/// In which order waiters are granted.
+/// The order in which waiters are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Order {
@@ -43,22 +44,22 @@ pub enum Order {
     Fifo,
 }
 
-/// How a waiter learns that trying again makes sense.
+/// How a waiter learns when to retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum WaitMode {
-    /// The store, or the operating system, tells it.
+    /// The store or the operating system notifies it.
     Notify,
-    /// It looks again and again.
+    /// It polls the store.
     Poll,
 }
 
-/// What a granted token survives. The suite reports it as declared and not tested: that takes a loss of power, or of
-/// machines, and is for the store's own tests.
+/// The failures that a granted token survives. The conformance suite reports this as declared but not tested:
+/// testing it requires a loss of power or machines, which is left to the store's own tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Durability {
-    /// Ends with the process that holds the store.
+    /// Lost when the process that contains the store exits.
     Process,
     /// Survives a crash of processes and a loss of power.
     Disk,
@@ -66,75 +67,76 @@ pub enum Durability {
     Replicated,
 }
 
-/// Whether the ttl of a held grant can be changed.
+/// Whether the TTL of a held grant can be changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum TtlChange {
-    /// By the next renewal.
+    /// The next renewal applies the new TTL.
     InPlace,
-    /// By moving the grant.
+    /// The grant is moved in order to change its TTL.
     Move,
-    /// Not at all.
+    /// The TTL cannot be changed.
     Refused,
 }
 
-/// What a store promises. Build it with [`Profile::new`] and the `with_` functions; all are `const`.
+/// A store's guarantees and limits. Build it with [`Profile::new`] and the `with_` methods, which are all
+/// `const`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Profile {
     /// The backend's name, as in its URL scheme.
     pub name: &'static str,
-    /// Most renewals in one call of `renew`.
+    /// The maximum number of renewals in one call of `renew`.
     pub batch_max: usize,
-    /// Taken off every grant beside the drift: the store's granularity of time.
+    /// The store's time granularity, which is subtracted from every grant in addition to the drift.
     pub margin: Duration,
-    /// Shortest ttl.
+    /// Shortest TTL.
     pub ttl_min: Duration,
-    /// Longest ttl.
+    /// Longest TTL.
     pub ttl_max: Duration,
-    /// A ttl is a multiple of this; others are rounded up by the store, never down.
+    /// The store rounds each TTL up to a multiple of this.
     pub ttl_granularity: Duration,
-    /// Whether the ttl of a held grant can change.
+    /// Whether the TTL of a held grant can change.
     pub ttl_change: TtlChange,
-    /// How a grant runs out.
+    /// How a grant expires.
     pub expiry: Expiry,
     /// Where tokens come from.
     pub token: TokenSource,
-    /// In which order waiters are granted.
+    /// The order in which waiters are served.
     pub order: Order,
     /// Whether some clients may wait outside the store's queue, such as those of an earlier release. A client that keeps
     /// reacquiring a name then pauses now and then, so that they get a turn.
     pub has_unqueued_waiters: bool,
-    /// How waiters learn.
+    /// How waiters learn when to retry.
     pub wait: WaitMode,
-    /// What a token survives.
+    /// The failures that a token survives.
     pub durability: Durability,
-    /// Whether [`Mode::Shared`] is possible.
+    /// Whether [`Mode::Shared`] is supported.
     pub shared: Declared,
-    /// Whether [`Mode::Permit`] is possible.
+    /// Whether [`Mode::Permit`] is supported.
     pub permits: Declared,
     /// Whether several clients can renew and release a grant that was acquired with [`AcquireRequest::is_joint`], given its
     /// owner ID. The grant must not depend on any of their connections, and a renewal with the same TTL must never shorten
     /// it. [`Lock::shared`](crate::Lock::shared) needs this or [`Profile::shared`].
     pub joint_renewal: Declared,
-    /// Whether [`Admission::Queue`] is possible.
+    /// Whether [`Admission::Queue`] is supported.
     pub queue: Declared,
     /// Whether `keep_for` of a release is honoured.
     pub keep_for: Declared,
 }
 
-/// Whether a store declares an ability.
+/// Whether a store declares a capability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Declared {
-    /// Declared, hence tested.
+    /// Declared. The conformance suite tests the capability.
     Yes,
-    /// Not declared, hence tested to be refused.
+    /// Not declared. The conformance suite tests that the store rejects it.
     No,
 }
 
 impl Profile {
-    /// The profile of a store that grants exclusive leases with a ttl in each record and polls:
-    /// value tokens, no queue, batches of 512, ttl from 100 ms to 366 days, nothing durable.
+    /// The default profile: exclusive leases with a TTL in each record, polling waiters, value tokens, no
+    /// queue, batches of 512, TTLs from 100 ms to 366 days, and no durability.
     pub const fn new(name: &'static str) -> Self {
         Profile {
             name,
@@ -158,7 +160,7 @@ impl Profile {
         }
     }
 
-    /// The same with another range of ttls.
+    /// Sets the range and granularity of TTLs.
     #[must_use]
     pub const fn with_ttl_range(mut self, min: Duration, max: Duration, granularity: Duration) -> Self {
         self.ttl_min = min;
@@ -167,64 +169,64 @@ impl Profile {
         self
     }
 
-    /// The same with or without [`Profile::joint_renewal`].
+    /// Sets [`Profile::joint_renewal`].
     #[must_use]
     pub const fn with_joint_renewal(mut self, joint_renewal: Declared) -> Self {
         self.joint_renewal = joint_renewal;
         self
     }
 
-    /// The same with another margin.
+    /// Sets the margin.
     #[must_use]
     pub const fn with_margin(mut self, margin: Duration) -> Self {
         self.margin = margin;
         self
     }
 
-    /// The same with another largest batch.
+    /// Sets the maximum batch size.
     #[must_use]
     pub const fn with_batch_max(mut self, batch_max: usize) -> Self {
         self.batch_max = batch_max;
         self
     }
 
-    /// The same with another way of waiting.
+    /// Sets the wait mode.
     #[must_use]
     pub const fn with_wait(mut self, wait: WaitMode) -> Self {
         self.wait = wait;
         self
     }
 
-    /// The same with another order of waiters.
+    /// Sets the order of waiters.
     #[must_use]
     pub const fn with_order(mut self, order: Order) -> Self {
         self.order = order;
         self
     }
 
-    /// The same for a store whose waiters all stand in one first-come, first-served queue.
+    /// Declares that all waiters join one first-come, first-served queue.
     #[must_use]
     pub const fn with_strict_queue(mut self) -> Self {
         self.has_unqueued_waiters = false;
         self.with_order(Order::Fifo)
     }
 
-    /// The same with another durability.
+    /// Sets the durability.
     #[must_use]
     pub const fn with_durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
         self
     }
 
-    /// The same with or without `keep_for`.
+    /// Sets whether `keep_for` is supported.
     #[must_use]
     pub const fn with_keep_for(mut self, keep_for: Declared) -> Self {
         self.keep_for = keep_for;
         self
     }
 
-    /// Refuses what this store did not declare. Every backend calls it first in `acquire` and
-    /// `waiter`, so that an undeclared wish never reaches the store.
+    /// Rejects a request that needs something this profile does not declare. Every backend calls it first in
+    /// `acquire` and `waiter`, so that an unsupported request never reaches the store.
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] or [`ErrorKind::ConfigInvalid`] (ttl out of range), always with
@@ -254,10 +256,10 @@ impl Profile {
         }
     }
 
-    /// Refuses a ttl outside this store's range.
+    /// Rejects a TTL outside this store's range.
     ///
     /// # Errors
-    /// [`ErrorKind::ConfigInvalid`] with both numbers, [`Effect::None`].
+    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`]. The message gives the supported range.
     pub fn refuse_ttl(&self, ttl: Duration) -> Result<(), BackendError> {
         let (word, bound, limit) = if ttl < self.ttl_min {
             ("short", "minimum", self.ttl_min)

@@ -18,35 +18,35 @@ use crate::{
     LostCause, OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenError,
 };
 
-/// Who holds a name, under which token, and until when.
+/// A stored lease record: the holder, token and expiry of a name.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
-    /// None when the name is kept taken without an owner.
+    /// `None` if the name is kept unavailable without an owner.
     pub owner: Option<OwnerId>,
     /// The token of the grant.
     pub token: Token,
-    /// When it runs out, by the store's own time.
+    /// When the grant expires, by the store's clock.
     pub expires: BootTime,
-    /// When it was granted, in milliseconds since 1970, for people.
+    /// When it was granted, in milliseconds since the Unix epoch. For display only.
     pub acquired_unix_ms: u64,
-    /// What the holder says about itself.
+    /// The holder's label and metadata.
     pub info: HolderInfo,
 }
 
-/// What has to become of a record, in the same atomic step in which it was read.
+/// The change to apply to a record, in the same atomic step that read it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "the answer is true only when this is done"]
 pub enum Write {
-    /// It stays as it is.
+    /// Leave the record unchanged.
     Nothing,
-    /// It is replaced.
+    /// Replace the record.
     Put(Record),
-    /// It is removed. A later grant of the name has to exceed this token: keep a floor of it, or keep
-    /// the highest token of all grants.
+    /// Remove the record. Later grants of the name must exceed this token, so keep it as a floor, or keep the
+    /// highest token of all grants.
     Remove(Token),
 }
 
-/// Why a text is no record.
+/// An error from parsing a record.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not a lease record (its {part} is invalid): it was not written by leasehold, or was written \
@@ -68,16 +68,17 @@ impl Record {
     /// First line of the text form: what it is, and its version.
     const FORMAT: &'static str = "lease 1";
 
-    /// Whether it has not run out.
+    /// Whether the record has not expired.
     pub fn is_live(&self, now: BootTime) -> bool {
         now < self.expires
     }
 
-    /// One attempt at the name of `found`. `clock_us` is the store's wall clock in microseconds since
-    /// 1970, `floor` the highest token that the store has granted or promised beside this record.
+    /// Decides an acquire attempt, given the name's current record `found`. `clock_us` is the store's wall
+    /// clock in microseconds since the Unix epoch. `floor` is the highest token that the store has granted or
+    /// reserved outside this record.
     ///
     /// # Errors
-    /// [`TokenError`] when no larger token exists: nothing is to be written.
+    /// [`TokenError`] if no larger token exists. Write nothing in that case.
     pub fn acquire(
         found: Option<Record>,
         request: &AcquireRequest,
@@ -110,7 +111,7 @@ impl Record {
         Ok((Attempt::Granted(Grant::of(request, record.token)), Write::Put(record)))
     }
 
-    /// One renewal.
+    /// Decides a renewal.
     ///
     /// # Errors
     /// As [`Record::acquire`].
@@ -137,7 +138,7 @@ impl Record {
         }
     }
 
-    /// One release.
+    /// Decides a release.
     pub fn release(found: Option<Record>, request: &ReleaseRequest, now: BootTime) -> (Released, Write) {
         match found {
             Some(record) if record.owner == Some(request.claim.owner) => {
@@ -150,7 +151,8 @@ impl Record {
         }
     }
 
-    /// Ends this grant, whoever asks: the name stays taken for `keep_for`, by nobody.
+    /// Ends this grant without comparing the owner. The name stays unavailable for `keep_for`, with no
+    /// holder.
     pub fn end(self, keep_for: Duration, now: BootTime) -> Write {
         if keep_for.is_zero() {
             return Write::Remove(self.token);
@@ -159,7 +161,7 @@ impl Record {
         Write::Put(Record { owner: None, expires, info, ..self })
     }
 
-    /// A look at the name.
+    /// Returns the state of the name.
     pub fn inspect(
         found: Option<&Record>,
         name: &LeaseName,
@@ -175,7 +177,7 @@ impl Record {
         inspection
     }
 
-    /// The holder as others may see it; none for a kept name.
+    /// The holder as other clients see it; `None` for a kept name.
     pub fn view(&self, now: BootTime) -> Option<HolderView> {
         let mut view = HolderView::new(&self.owner?, self.token);
         view.info = self.info.clone();
@@ -184,8 +186,8 @@ impl Record {
         Some(view)
     }
 
-    /// The record as text of six lines, for stores that keep text. It holds the owner id: whoever can
-    /// read it can renew and release.
+    /// Encodes the record as six lines of text. The text contains the owner ID, so any client that can read
+    /// it can renew and release the grant.
     pub fn to_text(&self) -> String {
         let owner = self.owner.map_or_else(|| "-".to_owned(), |owner| owner.to_hex());
         let Record { token, acquired_unix_ms, .. } = self;
@@ -196,8 +198,8 @@ impl Record {
     /// Reverses [`Record::to_text`].
     ///
     /// # Errors
-    /// [`NoRecord`] for anything else: what a store holds is untrusted input. As an
-    /// [`io::Error`](std::io::Error) it is `InvalidData`.
+    /// [`NoRecord`] for any other input, because stored data is untrusted. It converts to an
+    /// [`io::Error`](std::io::Error) of kind `InvalidData`.
     pub fn from_text(text: &str) -> Result<Self, NoRecord> {
         let wrong = |part| NoRecord { part };
         let lines: Vec<&str> = text.strip_suffix('\n').ok_or(wrong("end"))?.split('\n').collect();

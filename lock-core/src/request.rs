@@ -11,51 +11,54 @@ pub enum Mode {
     /// One holder.
     #[default]
     Exclusive,
-    /// Any number of shared holders, and no exclusive one beside them.
+    /// Any number of shared holders, and no exclusive holder at the same time.
     Shared,
     /// At most `of` holders.
     Permit {
-        /// How many may hold at once; the same for everyone who asks for this name.
+        /// The maximum number of concurrent holders. All clients of this name must use the same value.
         of: u32,
     },
 }
 
-/// What becomes of a refused attempt.
+/// What the store does with a refused attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 #[non_exhaustive]
 pub enum Admission {
-    /// Nothing is left behind.
+    /// It keeps no state for the attempt.
     #[default]
     Try,
-    /// A leased place in the name's queue is taken; asking again with the same owner renews it.
+    /// It adds an entry with its own TTL to the name's queue. A retry with the same owner renews the entry.
     Queue,
 }
 
-/// One attempt at a name.
+/// A request to acquire a name.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct AcquireRequest {
     /// The name.
     pub name: LeaseName,
-    /// Who asks; idempotent: the same owner asking again gets the same token and a fresh expiry.
+    /// The requesting owner. The request is idempotent: a retry by the same owner gets the same token and a
+    /// new expiry.
     pub owner: OwnerId,
     /// How the name is shared.
     pub mode: Mode,
-    /// How long the store keeps the name for this owner unless it is renewed: ttl + lock_delay.
+    /// How long the store keeps the name for this owner unless it is renewed: TTL + lock_delay.
     pub store_ttl: Duration,
-    /// How much of `store_ttl` is grace for others after an unclean end. Session stores use it.
+    /// The part of `store_ttl` that delays the next holder after an unclean end. Session-based stores use it.
     pub lock_delay: Duration,
-    /// What a refused attempt leaves behind.
+    /// Whether a refused attempt joins the queue.
     pub admission: Admission,
     /// The grant's token must be larger than this.
     pub token_floor: Option<Token>,
-    /// What to tell others about the holder.
+    /// The holder's label and metadata, which other clients can read.
     pub holder_info: HolderInfo,
-    /// The token is made of what the store itself remembers. A client that remembers an epoch for its store, so that
-    /// tokens go on rising when that has lost its data, leaves it away. So a quorum finds out which node has forgotten.
+    /// Derive the token only from the store's own data. A backend may cache its store's epoch so that tokens
+    /// keep increasing after a data loss; with this flag, it must ignore that cache. A quorum uses this to
+    /// detect which node has lost its data.
     pub unaided: bool,
-    /// The token is made as if the store's clock showed this, in µs since 1970, where that clock is behind it by no more than
-    /// [`AcquireRequest::TOKEN_TIME_AHEAD_US`]. So the nodes of a quorum issue one token. A store may leave it away.
+    /// Compute the token as if the store's clock showed this time, in µs since the Unix epoch, provided that
+    /// the clock is behind it by at most [`AcquireRequest::TOKEN_TIME_AHEAD_US`]. This lets the nodes of a
+    /// quorum issue the same token. A store may ignore it.
     pub token_time_us: u64,
     /// Several clients will renew this grant. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
     pub is_joint: bool,
@@ -64,7 +67,7 @@ pub struct AcquireRequest {
 }
 
 impl AcquireRequest {
-    /// An exclusive attempt that leaves nothing behind, with no floor and no holder information.
+    /// Creates an exclusive request that does not queue, with no floor and no holder information.
     pub fn new(name: LeaseName, owner: OwnerId, store_ttl: Duration, sent_at: BootTime) -> Self {
         AcquireRequest {
             name,
@@ -82,31 +85,31 @@ impl AcquireRequest {
         }
     }
 
-    /// How far ahead of a store's clock a token may be made.
+    /// How far a token's time may be ahead of the store's clock.
     pub const TOKEN_TIME_AHEAD_US: u64 = 10_000_000;
 
-    /// The time that the token is made of where the store's clock shows `clock_us`.
+    /// The time to compute the token from, given that the store's clock shows `clock_us`.
     pub fn token_time(&self, clock_us: u64) -> u64 {
         let is_near = self.token_time_us <= clock_us.saturating_add(Self::TOKEN_TIME_AHEAD_US);
         if is_near { clock_us.max(self.token_time_us) } else { clock_us }
     }
 
-    /// The claim that a release of this attempt needs, whether or not it was granted.
+    /// The claim that releases this attempt, whether or not it was granted.
     pub fn claim(&self) -> Claim {
         Claim { name: self.name.clone(), owner: self.owner, token: None }
     }
 }
 
-/// The store's answer to an attempt: being refused is a value, not an error.
+/// The store's response to an attempt. Contention is not an error.
 #[derive(Clone, Debug)]
 pub enum Attempt {
-    /// The name is this owner's.
+    /// The name was granted to this owner.
     Granted(Grant),
-    /// Somebody else's.
+    /// The name is not available.
     Held(Contention),
 }
 
-/// A grant.
+/// One successful acquisition of a name.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Grant {
@@ -116,14 +119,14 @@ pub struct Grant {
     pub owner: OwnerId,
     /// The fencing token.
     pub token: Token,
-    /// How long the store keeps the name, counted from its own start of the countdown.
+    /// How long the store keeps the name, from when it started the countdown.
     pub ttl: Duration,
     /// The holder's boot clock before the request that last started the store's countdown.
     pub anchor: BootTime,
 }
 
 impl Grant {
-    /// The grant of a value store: the countdown began with this very request.
+    /// Creates the grant for a store with value tokens, whose countdown started with `request`.
     pub fn of(request: &AcquireRequest, token: Token) -> Self {
         Grant {
             name: request.name.clone(),
@@ -140,18 +143,18 @@ impl Grant {
     }
 }
 
-/// Why an attempt was refused, as far as the store tells.
+/// Why an attempt was refused, as far as the store reports it.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Contention {
-    /// Who holds the name; none when it is reserved without a holder (min_hold, lock_delay), or when it
-    /// was freed while the store looked.
+    /// The current holder. `None` if the name is kept without a holder (`min_hold`, `lock_delay`), or was
+    /// freed while the store read it.
     pub holder: Option<HolderView>,
-    /// How long until the name is free if nobody renews; none when the store cannot tell.
+    /// How long until the name is free if it is not renewed; `None` if the store does not know.
     pub remaining: Option<Duration>,
-    /// How many wait before this owner, where there is a queue.
+    /// The number of waiters ahead of this owner, if the store has a queue.
     pub ahead: Option<u64>,
-    /// How long this owner's queue place lives unless asked for again.
+    /// How long this owner's queue entry lasts unless a retry renews it.
     pub place: Option<Duration>,
     /// No name is granted: the store is sealed for the last step of a [migration](crate::migrate). `remaining` is then the
     /// pause before the next attempt.
@@ -161,31 +164,31 @@ pub struct Contention {
 }
 
 impl Contention {
-    /// A refusal by `holder`, whose time is over in `remaining`.
+    /// Creates a refusal caused by `holder`, whose grant expires in `remaining`.
     pub fn new(holder: Option<HolderView>, remaining: Option<Duration>) -> Self {
         Contention { holder, remaining, ahead: None, place: None, is_sealed: false, is_own: false }
     }
 }
 
-/// A holder as others see it.
+/// A holder as other clients see it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HolderView {
-    /// Eight digits that tell owners apart; the owner id itself is a capability and stays hidden.
+    /// An eight-digit fingerprint of the owner. The owner ID itself is a capability and is not exposed.
     pub fingerprint: String,
     /// The holder's token.
     pub token: Token,
-    /// What it tells about itself.
+    /// The holder's label and metadata.
     pub info: HolderInfo,
-    /// Since when it holds, as the store's wall clock saw it, in milliseconds since 1970. For
-    /// people only.
+    /// When the lease was acquired, by the store's wall clock, in milliseconds since the Unix epoch. For
+    /// display only.
     pub acquired_unix_ms: Option<u64>,
-    /// How long until its grant runs out unless renewed.
+    /// How long until the grant expires unless it is renewed.
     pub remaining: Option<Duration>,
 }
 
 impl HolderView {
-    /// A view of `owner` under `token`, with nothing else known.
+    /// Creates a view with only an owner and a token.
     pub fn new(owner: &OwnerId, token: Token) -> Self {
         HolderView {
             fingerprint: owner.fingerprint(),
@@ -197,15 +200,15 @@ impl HolderView {
     }
 }
 
-/// What is needed to end a grant: an attempt that was cancelled has a claim and no grant.
+/// Identifies a grant to end. A cancelled attempt has a claim even though it received no grant.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Claim {
     /// The name.
     pub name: LeaseName,
-    /// The owner that asked.
+    /// The requesting owner.
     pub owner: OwnerId,
-    /// The token, when a grant was seen.
+    /// The token, if a grant was received.
     pub token: Option<Token>,
 }
 
@@ -216,13 +219,14 @@ impl Claim {
     }
 }
 
-/// Ends a grant, or whatever an attempt left.
+/// A request to end a grant, or to clean up after an attempt.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ReleaseRequest {
-    /// Whose grant.
+    /// The grant to release.
     pub claim: Claim,
-    /// How long the name stays taken all the same (min_hold, lock_delay). A kept name has no owner.
+    /// How long the name stays unavailable after the release (`min_hold`, `lock_delay`). A kept name has no
+    /// owner.
     pub keep_for: Duration,
     /// The boot clock just before the call.
     pub sent_at: BootTime,
@@ -235,29 +239,30 @@ impl ReleaseRequest {
     }
 }
 
-/// The store's answer to a release. Releasing again is safe and says so.
+/// The store's response to a release. A repeated release is safe, and is reported as such.
 #[derive(Clone, Debug)]
 pub enum Released {
-    /// The grant was this owner's and is gone now.
+    /// This owner held the grant, and it is now released.
     Released,
-    /// This owner holds nothing, and neither does anybody else.
+    /// Neither this owner nor any other holds the name.
     AlreadyReleased,
-    /// This owner holds nothing; somebody else does, untouched.
+    /// Another owner holds the name, and its grant was not changed.
     NotHeld {
-        /// Who, where the store tells.
+        /// The other holder, if the store reports it.
         by: Option<HolderView>,
     },
 }
 
-/// One renewal of a batch. The owner alone is compared.
+/// One renewal in a batch. The store compares only the owner.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Renewal {
-    /// Whose grant.
+    /// The grant to renew.
     pub claim: Claim,
-    /// The store's new countdown: ttl + lock_delay.
+    /// The store's new countdown: TTL + lock_delay.
     pub store_ttl: Duration,
-    /// Value stores write a floor above the record's token into record and floor in the same step.
+    /// If this is above the record's token, a store with value tokens writes it to the record and the floor
+    /// in the same step.
     pub token_floor: Option<Token>,
     /// The grant was acquired with [`AcquireRequest::is_joint`], perhaps by another client.
     pub is_joint: bool,
@@ -272,83 +277,85 @@ impl Renewal {
     }
 }
 
-/// The store's answer to one renewal. An unknown outcome is an error, never one of these (I5).
+/// The store's response to one renewal. An unknown outcome is always an error instead (I5).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum RenewAnswer {
-    /// The countdown was started anew.
+    /// The store restarted the countdown.
     Renewed {
         /// The holder's boot clock before the request that started it.
         anchor: BootTime,
-        /// Its length.
+        /// The length of the countdown.
         ttl: Duration,
-        /// Somebody asks the holder to give the lease back.
+        /// A pending request that the holder release the lease.
         revoke: Option<Revoke>,
     },
-    /// The grant is gone for good.
+    /// The grant is permanently lost.
     Lost(LostCause),
 }
 
 impl RenewAnswer {
-    /// The answer of a value store to `renewal`: its countdown began with this very request.
+    /// Creates the response for a store with value tokens, whose countdown started with `renewal`.
     pub fn renewed(renewal: &Renewal) -> Self {
         RenewAnswer::Renewed { anchor: renewal.sent_at, ttl: renewal.store_ttl, revoke: None }
     }
 }
 
-/// A request to give a lease back.
+/// A request that the holder release its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Revoke {
-    /// Who asks.
+    /// The requester.
     pub by: String,
-    /// Why.
+    /// The reason for the request.
     pub reason: String,
 }
 
-/// Why a lease was lost: one enumeration for states, errors and exit messages.
+/// Why a lease was lost. States, errors and exit messages all use this type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LostCause {
-    /// Its time ran out by the holder's own clock: no renewal was acknowledged in time.
+    /// The lease expired by the holder's clock, because no renewal was acknowledged in time.
     #[error("no renewal was acknowledged in time")]
     Expired,
-    /// The store has it no more, and nobody else has the name: it ran out there, or somebody deleted it.
+    /// The store no longer has the grant, and the name has no other holder: the grant expired there or was
+    /// deleted.
     #[error("the store no longer has it: it expired, or was deleted or revoked")]
     ExpiredInStore,
-    /// Somebody else holds the name now.
+    /// Another owner now holds the name.
     #[error("the name belongs to another holder now (token {})", .by.token)]
     Taken {
-        /// Who.
+        /// The new holder.
         by: Box<OtherHolder>,
     },
     /// An operator ended it.
     #[error("it was revoked by {by}: {reason}")]
     Revoked {
-        /// Who ended it.
+        /// The operator who ended it.
         by: String,
-        /// Why.
+        /// The reason that the operator gave.
         reason: String,
     },
-    /// The store no longer knows the grant, or is another store now (removed, wiped, restored).
+    /// The store has lost the grant or was replaced (removed, wiped or restored).
     #[error("the store no longer knows it: {detail}")]
     StoreForgot {
-        /// What was seen.
+        /// What the backend observed.
         detail: String,
     },
-    /// The session that carried it has ended.
+    /// The session that the grant belonged to has ended.
     #[error("the session that carried it has ended")]
     SessionEnded,
     /// The process did not run (frozen, suspended) until after the deadline.
     #[error("the process was paused for {paused:?}, longer than the lease had left")]
     Paused {
-        /// How long nothing ran: all of a suspend, and of a standstill what came after the moment at which the watchdog
-        /// was to run next. It may have begun before; for a lease that is not renewed that moment may be its end.
+        /// The length of the pause. A suspend counts in full. A stall counts from when the watchdog was next
+        /// due to run, so it may have begun earlier. For a lease that is not renewed, that time may be the
+        /// end of the lease.
         paused: Duration,
     },
 }
 
-/// The other holder, as a cause keeps it: the comparable part of a [`HolderView`].
+/// The other holder in a loss cause: the comparable part of a [`HolderView`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OtherHolder {
@@ -372,7 +379,7 @@ impl LostCause {
         }
     }
 
-    /// A short stable word for metrics and JSON.
+    /// A short, stable identifier for metrics and JSON.
     pub fn word(&self) -> &'static str {
         match self {
             LostCause::Expired => "expired",
@@ -386,7 +393,7 @@ impl LostCause {
     }
 }
 
-/// A name as the store holds it now.
+/// The current state of a name in the store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Inspection {
@@ -394,17 +401,17 @@ pub struct Inspection {
     pub name: LeaseName,
     /// All unexpired holders.
     pub holders: Vec<HolderView>,
-    /// How many wait, where the store knows.
+    /// The number of waiters, if the store knows it.
     pub waiting: Option<u64>,
-    /// How long until the name is free unless somebody renews: the holders' time, or the rest of a
-    /// min_hold or lock_delay. None when it is free.
+    /// How long until the name is free if it is not renewed: the holders' remaining time, or the rest of a
+    /// `min_hold` or `lock_delay`. `None` if it is free.
     pub free_in: Option<Duration>,
-    /// The highest token that this store is known to have granted or promised for the name.
+    /// The highest token that this store is known to have granted or reserved for the name.
     pub token_floor: Option<Token>,
 }
 
 impl Inspection {
-    /// A name that nobody holds.
+    /// The state of a name that has no holder.
     pub fn free(name: LeaseName) -> Self {
         Inspection { name, holders: Vec::new(), waiting: None, free_in: None, token_floor: None }
     }

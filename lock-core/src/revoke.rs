@@ -203,11 +203,11 @@ impl LeaseClient {
     /// than at its next renewal. Nothing is forced: see [`PendingRevoke::force`].
     ///
     /// # Errors
-    /// [`RevokeError`]; [`ErrorKind::Unsupported`] where the store keeps no fenced values. With an unknown effect the
-    /// holder may have been asked: asking again asks once more.
+    /// [`RevokeError`]; [`ErrorKind::Unsupported`] where the store keeps no fenced values. If the effect is
+    /// unknown, the holder may have been asked: asking again asks once more.
     ///
     /// # Cancel safety
-    /// Dropped, the holder may have been asked.
+    /// If the future is dropped, the holder may have been asked.
     pub async fn request_revoke(&self, request: &RevokeRequest) -> Result<PendingRevoke, RevokeError> {
         let RevokeRequest { name, token, within, by, reason } = request;
         check_text(by)?;
@@ -364,7 +364,7 @@ impl PendingRevoke {
     /// The backend's, or a timeout; nothing changed.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     pub async fn look(&self) -> Result<RevokeStanding, BackendError> {
         let RevokeRequest { name, token, .. } = &self.request;
         let seen = self.client.inspect(name).await?;
@@ -411,7 +411,7 @@ impl PendingRevoke {
     /// As [`PendingRevoke::force`].
     ///
     /// # Cancel safety
-    /// Dropped, the grant may have been ended.
+    /// If the future is dropped, the grant may have been ended.
     pub async fn force_until_deadline(&self) -> Result<(Released, Duration), BackendError> {
         let (profile, mut keep_for) = (self.client.profile(), Duration::ZERO);
         if profile.keep_for == Declared::Yes {
@@ -431,7 +431,7 @@ impl PendingRevoke {
     /// As [`LeaseAdmin::force_release`](crate::LeaseAdmin::force_release).
     ///
     /// # Cancel safety
-    /// Dropped, the grant may have been ended.
+    /// If the future is dropped, the grant may have been ended.
     pub async fn force(&self, keep_for: Duration) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
         let Facets { admin, fenced, .. } = self.client.backend().facets();
@@ -531,7 +531,7 @@ impl Revokes {
     /// on a store that keeps no fenced values or refuses to show them.
     ///
     /// # Cancel safety
-    /// Dropped, no request is missed: the next call returns it.
+    /// If the future is dropped, no request is missed: the next call returns it.
     pub async fn next(&mut self) -> RevokeRequested {
         loop {
             self.client.0.watchdog.sleep_until(self.due).await;
@@ -575,10 +575,10 @@ impl Revokes {
     /// Reports to the requester that the holder continues, and why. It may be forced out all the same.
     ///
     /// # Errors
-    /// [`RevokeError`]. With an unknown effect the answer may have been given.
+    /// [`RevokeError`]. If the effect is unknown, the answer may have been given.
     ///
     /// # Cancel safety
-    /// Dropped, the answer may have been given.
+    /// If the future is dropped, the answer may have been given.
     pub async fn refuse(&self, request: &RevokeRequested, why: &str) -> Result<(), RevokeError> {
         check_text(why)?;
         let answer = Refusal { id: request.id.clone(), why: why.to_owned() };

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::{HolderInfo, LeaseOver};
 
-/// How a lease is held: one set of wishes for every store.
+/// The settings of a lease. The same settings apply to every store.
 ///
 /// ```
 /// use std::time::Duration;
@@ -16,15 +16,15 @@ use crate::{HolderInfo, LeaseOver};
 ///
 /// | setting | default | too small | too large |
 /// |---|---|---|---|
-/// | `ttl` | 30 s | lost by a hiccup of store or network | a crashed holder blocks others that long |
-/// | `renew_every` | ttl/3 | more store operations | fewer tries before the lease is lost |
-/// | `attempt_timeout` | ttl/6, at most 10 s | slow answers are thrown away | one hung call eats the tries of others |
-/// | `retry_budget` | all the time that is left | given up early | none |
-/// | `max_hold` | none | work is cut off | a job that hangs holds for ever |
-/// | `progress_every` | none | slow steps are taken for a hang | a hang is noticed late |
-/// | `lock_delay` | none | the next holder meets what a lost one left on its way | it waits that long after a crash |
-/// | `stop_margin` | none | work is stopped while it still writes | less time for the work |
-/// | `outage_limit` | none | a restart of the store ends the wait | who waits for ever is not told of a store that is gone |
+/// | `ttl` | 30 s | a brief store or network outage loses the lease | a crashed holder blocks others for that long |
+/// | `renew_every` | ttl/3 | more store operations | fewer attempts before the lease is lost |
+/// | `attempt_timeout` | ttl/6, at most 10 s | slow responses are discarded | one hung call uses up the time for retries |
+/// | `retry_budget` | all remaining time | retries stop early | no drawback |
+/// | `max_hold` | none | work is interrupted | a hung job holds the lease indefinitely |
+/// | `progress_every` | none | a slow step is mistaken for a hang | a hang is detected late |
+/// | `lock_delay` | none | the next holder overlaps with the previous one's requests in flight | the next holder waits that long after a crash |
+/// | `stop_margin` | none | writes are still in flight when the lease ends | less time for the work |
+/// | `outage_limit` | none | a store restart ends the wait | a waiter without a timeout does not learn that the store is gone |
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub(crate) ttl: Duration,
@@ -43,76 +43,76 @@ pub struct Settings {
     pub(crate) holder: HolderInfo,
 }
 
-/// Settings that contradict each other. Nothing was sent to any store.
+/// Invalid or conflicting settings. Nothing was sent to the store.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SettingsError {
-    /// Renewals so far apart that one failure loses the lease.
+    /// The renewal interval is so long that one failure loses the lease.
     #[error("renewals every {every:?} leave no time for a retry within a ttl of {ttl:?}: renew at least every \
          {:?}", *.ttl / 2)]
     RenewTooRare {
-        /// The interval asked for.
+        /// The requested interval.
         every: Duration,
-        /// The ttl it does not fit.
+        /// The lease's TTL.
         ttl: Duration,
     },
-    /// A duration that must not be zero is.
+    /// A duration that must be positive is zero.
     #[error("{what} must be longer than zero")]
     Zero {
-        /// Which setting.
+        /// The name of the setting.
         what: &'static str,
     },
-    /// The attempt timeout is not shorter than the ttl.
+    /// The attempt timeout is not shorter than the TTL.
     #[error(
         "an attempt timeout of {timeout:?} does not fit into a ttl of {ttl:?}: a hung call would outlive the lease"
     )]
     AttemptTooLong {
-        /// The timeout asked for.
+        /// The requested timeout.
         timeout: Duration,
-        /// The ttl it does not fit.
+        /// The lease's TTL.
         ttl: Duration,
     },
-    /// The interval and the attempt timeout together leave less than a tenth of the ttl: one call that hangs loses the
-    /// lease.
+    /// The interval and the attempt timeout together leave less than a tenth of the TTL, so one hung call
+    /// loses the lease.
     #[error("renewals every {every:?} that may take {timeout:?} leave no time for a retry within a ttl of \
          {ttl:?}: their sum must not exceed {:?}", *.ttl / 10 * 9)]
     NoSecondTry {
-        /// The interval asked for.
+        /// The requested interval.
         every: Duration,
-        /// The timeout asked for.
+        /// The requested timeout.
         timeout: Duration,
-        /// The ttl that they do not fit together.
+        /// The lease's TTL.
         ttl: Duration,
     },
-    /// Work would be stopped although its lease is renewed in time.
+    /// The stop margin is so long that work would be stopped even when renewals are on time.
     #[error(
         "a stop_margin of {margin:?} would stop work whose lease is renewed in time: it has to be shorter than half of the ttl of {ttl:?}"
     )]
     MarginTooLong {
-        /// The margin asked for.
+        /// The requested margin.
         margin: Duration,
-        /// The ttl it does not fit.
+        /// The lease's TTL.
         ttl: Duration,
     },
-    /// The lease would have to end before it may.
+    /// The minimum hold exceeds the maximum hold.
     #[error("min_hold {min_hold:?} is longer than max_hold {max_hold:?}")]
     HoldsContradict {
-        /// Shortest hold.
+        /// The minimum hold.
         min_hold: Duration,
-        /// Longest hold.
+        /// The maximum hold.
         max_hold: Duration,
     },
-    /// A hold beyond what a store can keep.
+    /// A duration is longer than a store can keep a name.
     #[error("{what} of {given:?} is beyond the limit of {limit:?}")]
     TooLong {
-        /// Which setting.
+        /// The name of the setting.
         what: &'static str,
-        /// What was given.
+        /// The requested value.
         given: Duration,
         /// The largest value.
         limit: Duration,
     },
-    /// The business deadline is over already.
+    /// The business deadline has already passed.
     #[error("the deadline is in the past: nothing was acquired")]
     DeadlinePassed,
 }
@@ -126,12 +126,12 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Default ttl.
+    /// Default TTL.
     pub const TTL: Duration = Duration::from_secs(30);
-    /// Longest min_hold, max_hold and lock_delay: ten years.
+    /// The largest `min_hold`, `max_hold` and `lock_delay`: ten years.
     pub const HOLD_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
 
-    /// A ttl of 30 s, renewed every third of it, without limits on the hold.
+    /// The defaults: a TTL of 30 s, renewed every third of the TTL, with no minimum or maximum hold.
     pub fn new() -> Self {
         Settings {
             ttl: Self::TTL,
@@ -158,107 +158,109 @@ impl Settings {
         self
     }
 
-    /// A lease that the watchdog does not renew: it ends after one ttl, or is renewed by
-    /// [`crate::Lease::renew`].
+    /// Disables automatic renewal. The lease ends after one TTL unless you call [`crate::Lease::renew`].
     #[must_use]
     pub fn fixed(mut self) -> Self {
         self.auto_renew = false;
         self
     }
 
-    /// How often the watchdog renews: at most half a ttl apart. Jitter only shortens it.
+    /// The renewal interval, at most half the TTL. Jitter only shortens it.
     #[must_use]
     pub fn renew_every(mut self, every: Duration) -> Self {
         self.renew_every = Some(every);
         self
     }
 
-    /// How long one renewal call may take before it is given up and tried again. Together with `renew_every` at most
-    /// nine tenths of the ttl: a call that hangs leaves time for another one.
+    /// The timeout of one renewal call, after which it is retried. This plus `renew_every` must not exceed
+    /// nine tenths of the TTL, so that a hung call leaves time for a retry.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = Some(timeout);
         self
     }
 
-    /// How long after a first failed renewal the watchdog goes on trying: once more, however short it is. Then the
-    /// lease runs out.
+    /// How long the watchdog keeps retrying after a renewal first fails. It always retries at least once.
+    /// When the budget is spent, the lease expires.
     #[must_use]
     pub fn retry_budget(mut self, budget: Duration) -> Self {
         self.retry_budget = Some(budget);
         self
     }
 
-    /// The longest hold: after it the lease ends, whatever its holder does.
+    /// The maximum hold. After this time the lease ends, even if the work has not finished.
     #[must_use]
     pub fn max_hold(mut self, max_hold: Duration) -> Self {
         self.max_hold = Some(max_hold);
         self
     }
 
-    /// A point in time at which the lease ends, by this machine's wall clock when it is granted.
+    /// A time at which the lease ends. It is compared with this machine's wall clock when the lease is
+    /// granted.
     #[must_use]
     pub fn deadline(mut self, deadline: SystemTime) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// Renews only while the work goes on: when [`Lease::report_progress`](crate::Lease::report_progress) was not
-    /// called for so long, the lease ends with [`EndReason::NoProgress`](crate::EndReason::NoProgress), and its
-    /// name is free when the store has let it run out. For work that may hang while its process is healthy.
+    /// Renews only while the work makes progress. If
+    /// [`Lease::report_progress`](crate::Lease::report_progress) is not called for this long, the lease ends
+    /// with [`EndReason::NoProgress`](crate::EndReason::NoProgress), and the name becomes free when the grant
+    /// expires in the store. Use it for work that can hang in a healthy process.
     #[must_use]
     pub fn progress_every(mut self, every: Duration) -> Self {
         self.progress_every = Some(every);
         self
     }
 
-    /// How long the name stays taken, counted from the grant, even if it is released earlier: keeps
-    /// hosts whose schedules differ a little from doing the same work twice.
+    /// The minimum time for which the name stays taken after the grant, even if it is released earlier. This
+    /// keeps hosts with slightly different schedules from doing the same work twice.
     #[must_use]
     pub fn min_hold(mut self, min_hold: Duration) -> Self {
         self.min_hold = min_hold;
         self
     }
 
-    /// How long before the end of the lease [`Lease::run`](crate::Lease::run) stops its work, so that what it had
-    /// on its way has arrived by then. Less than half a ttl: a healthy lease is renewed by then.
+    /// How long before the end of the lease [`Lease::run`](crate::Lease::run) stops its work, so that
+    /// requests in flight can finish in time. It must be less than half the TTL, because a healthy lease is
+    /// renewed by then.
     #[must_use]
     pub fn stop_margin(mut self, margin: Duration) -> Self {
         self.stop_margin = margin;
         self
     }
 
-    /// What to do when `max_hold`, `deadline` or a lack of progress ends the lease: tell people, start a
-    /// compensation. Called once, on a thread where it may block; the name is free when the store has let it run
-    /// out, whatever is done here.
+    /// Sets a callback for when `max_hold`, `deadline` or a lack of progress ends the lease, for example to
+    /// send an alert or start a compensating action. It is called once, on a thread where it may block.
+    /// Regardless of the callback, the name becomes free when the grant expires in the store.
     #[must_use]
     pub fn on_overrun(mut self, call: impl Fn(&LeaseOver) + Send + Sync + 'static) -> Self {
         self.on_overrun = Some(Overrun(Arc::new(call)));
         self
     }
 
-    /// How long the name stays taken after an end that was not clean: the lease was lost or reached a limit, its
-    /// process died, its guard was dropped by a panic, or its work was stopped by [`Lease::run`](crate::Lease::run).
-    /// What the former holder still had on its way has arrived by then. Only a release, or a drop, of a lease that is
-    /// still valid and whose work was not cut off frees the name at once.
+    /// How long the name stays unavailable after an unclean end, so that the former holder's requests in
+    /// flight can finish. An end is unclean if the lease was lost or reached a limit, its process died, a
+    /// panic dropped its guard, or [`Lease::run`](crate::Lease::run) stopped its work. The name is freed at
+    /// once only if the lease is released or dropped while it is valid, and its work was not interrupted.
     ///
-    /// The store keeps the name for ttl + `lock_delay`; the holder's own deadline stays where it was. A store whose
-    /// grants end with a session refuses it.
+    /// The store keeps the name for the TTL plus `lock_delay`; the holder's own deadline is unchanged. A
+    /// store whose grants end with a session rejects this setting.
     #[must_use]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
         self.lock_delay = delay;
         self
     }
 
-    /// How long a waiting acquire goes on asking a store that does not answer, counted from its last
-    /// answer; it then ends with the store's error. Without a limit the wait goes on through every outage.
+    /// How long a waiting acquire retries an unresponsive store, counted from the store's last response. The
+    /// acquire then fails with the store's error. By default it waits through every outage.
     #[must_use]
     pub fn outage_limit(mut self, limit: Duration) -> Self {
         self.outage_limit = Some(limit);
         self
     }
 
-    /// What to tell others about the holder.
+    /// The holder's label and metadata, which other clients can read.
     #[must_use]
     pub fn holder(mut self, holder: HolderInfo) -> Self {
         self.holder = holder;
@@ -358,28 +360,28 @@ pub(crate) struct RenewalPlan {
     retry_budget: Option<Duration>,
 }
 
-/// How a lease is renewed: derived from its settings, its ttl, and what was measured lately. See
+/// A lease's renewal schedule, derived from its settings, its TTL and recent latency measurements. See
 /// [`Lease::plan`](crate::Lease::plan).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Plan {
-    /// From one renewal to the next, at most.
+    /// The maximum time between renewals.
     pub interval: Duration,
-    /// How long one renewal may take before it is tried again.
+    /// The timeout of one renewal, after which it is retried.
     pub attempt_timeout: Duration,
-    /// For how long failed renewals are tried again, at most: then the lease runs out.
+    /// The maximum time spent retrying failed renewals, after which the lease expires.
     pub retry_budget: Duration,
-    /// How long the holder may believe after a renewal.
+    /// How long the holder may rely on the lease after a renewal.
     pub validity: Duration,
-    /// What all but the slowest hundredth of this client's calls took lately.
+    /// The 99th percentile of this client's recent call latency.
     pub round_trip: Duration,
-    /// How late all but the slowest hundredth of the watchdog's wake-ups were lately.
+    /// The 99th percentile of the watchdog's recent wake-up delay.
     pub lag: Duration,
 }
 
 impl Plan {
-    /// Whether a renewal that fails leaves time for another one. Where it does not, each failure brings the lease
-    /// near its end: use a longer ttl, or a store that is nearer.
+    /// Whether there is time to retry a failed renewal. If not, any failure puts the lease close to expiry:
+    /// use a longer TTL or a store with lower latency.
     pub fn has_room(&self) -> bool {
         // What is given up before its answer can be there fails always.
         self.round_trip <= self.attempt_timeout

@@ -4,7 +4,7 @@ use crate::{BootTime, LeaseName, LostCause, Token};
 use std::fmt;
 use std::time::Duration;
 
-/// Where a held lease stands.
+/// The state of an acquired lease.
 ///
 /// ```text
 /// Held ⇄ NearLimit ⇄ AtRisk ──► Lost(cause)
@@ -15,21 +15,22 @@ use std::time::Duration;
 pub enum LeaseState {
     /// Held, and its renewals are on time.
     Held,
-    /// Held, with a fifth of its time left until a limit of the holder's own ends it. Renewals change nothing.
+    /// Held, with a fifth of its time left before one of the holder's own limits ends it. Renewals do not
+    /// extend the limit.
     NearLimit {
         /// When it ends.
         ends_at: BootTime,
-        /// By which limit.
+        /// The limit that ends it.
         limit: EndReason,
     },
     /// Still held, but a renewal failed or is late: it is lost in `remaining` unless one succeeds.
     AtRisk {
-        /// Time left when this was written.
+        /// The time that was left when this state was published.
         remaining: Duration,
     },
-    /// Over against the holder's will.
+    /// Ended against the holder's will.
     Lost(LostCause),
-    /// Over by the holder's own doing or settings.
+    /// Ended by the holder or by its settings.
     Ended(EndReason),
 }
 
@@ -37,13 +38,13 @@ pub enum LeaseState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EndReason {
-    /// The holder gave it back.
+    /// The holder released it.
     Released,
     /// It reached its `max_hold`.
     MaxHold,
     /// It reached its business deadline.
     Deadline,
-    /// Its holder reported no progress for as long as the settings allow.
+    /// The holder reported no progress within the configured interval.
     NoProgress,
 }
 
@@ -59,17 +60,17 @@ impl EndReason {
 }
 
 impl LeaseState {
-    /// Whether the lease is over.
+    /// Whether the lease has ended.
     pub fn is_over(&self) -> bool {
         matches!(self, LeaseState::Lost(_) | LeaseState::Ended(_))
     }
 
-    /// Whether the holder must stop: over, and not by its own release.
+    /// Whether the holder must stop: the lease has ended for a reason other than its own release.
     pub fn is_loss(&self) -> bool {
         self.is_over() && *self != LeaseState::Ended(EndReason::Released)
     }
 
-    /// A short stable word for metrics and JSON.
+    /// A short, stable identifier for metrics and JSON.
     pub fn word(&self) -> &'static str {
         match self {
             LeaseState::Held => "held",
@@ -105,7 +106,7 @@ impl fmt::Display for LeaseState {
     }
 }
 
-/// The lease is over: stop what it protects.
+/// The lease has ended. Stop the work that it protects.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the lease {name:?} (token {token}) is over ({state}): stop the work it protects; another holder may \
@@ -114,7 +115,7 @@ impl fmt::Display for LeaseState {
 pub struct LeaseOver {
     /// Its name.
     pub name: LeaseName,
-    /// Its token, which the resource will refuse once a newer holder was there.
+    /// Its token, which the resource rejects once it has seen a newer one.
     pub token: Token,
     /// How it ended.
     pub state: LeaseState,

@@ -135,7 +135,7 @@ impl StepLog {
     /// [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no fenced values.
     ///
     /// # Cancel safety
-    /// Dropped, an empty log may have been begun.
+    /// If the future is dropped, an empty log may have been begun.
     pub async fn open(
         client: &LeaseClient,
         name: &LeaseName,
@@ -157,7 +157,7 @@ impl StepLog {
     /// As [`StepLog::open`].
     ///
     /// # Cancel safety
-    /// Dropped, former holders may have been fenced out.
+    /// If the future is dropped, former holders may have been fenced out.
     pub async fn verify(
         client: &LeaseClient,
         name: &LeaseName,
@@ -175,7 +175,8 @@ impl StepLog {
     /// As [`StepLog::open`].
     ///
     /// # Cancel safety
-    /// Dropped, the log may have been deleted, in part too: what is left of it counts no more.
+    /// If the future is dropped, the log may have been deleted, in part too: what is left of it counts no
+    /// more.
     pub async fn delete(
         client: &LeaseClient,
         name: &LeaseName,
@@ -241,7 +242,7 @@ impl StepLog {
     /// [`StepError::BadKey`], [`StepError::Unreadable`], [`StepError::Backend`].
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     pub async fn result(&self, key: &str) -> Result<Option<(Vec<u8>, Token)>, StepError> {
         check(key)?;
         if mutant!(StepForgotten) {
@@ -264,7 +265,7 @@ impl StepLog {
     /// [`StepError::Stale`], [`StepError::TooLarge`], [`StepError::BadKey`], [`StepError::Backend`].
     ///
     /// # Cancel safety
-    /// Dropped, the step may have been recorded.
+    /// If the future is dropped, the step may have been recorded.
     pub async fn record(&self, key: &str, result: &[u8]) -> Result<(), StepError> {
         let (key, value) = self.entry(key, result)?;
         self.write(Change::Put(&key, &value)).await
@@ -436,7 +437,7 @@ impl Steps<'_> {
     /// That of `work`, or a [`StepError`].
     ///
     /// # Cancel safety
-    /// Dropped, the step may have had its effect, and may have been recorded.
+    /// If the future is dropped, the step may have had its effect, and may have been recorded.
     #[allow(clippy::future_not_send)] // Send whenever `work` and its output are
     pub async fn step<T, E, W>(&mut self, key: &str, work: impl FnOnce(Token) -> W) -> Result<T, E>
     where
@@ -467,7 +468,7 @@ impl Steps<'_> {
     /// [`StepError`]: the step is not to be run.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     pub async fn begin<T: DeserializeOwned>(&mut self, key: &str) -> Result<Option<T>, StepError> {
         let recorded = self.log.result(key).await?;
         // Without a record the earlier step has failed, and this is its retry.
@@ -488,7 +489,7 @@ impl Steps<'_> {
     /// As [`StepLog::record`], and [`StepError::Over`].
     ///
     /// # Cancel safety
-    /// Dropped, the step may have been recorded.
+    /// If the future is dropped, the step may have been recorded.
     #[allow(clippy::future_not_send)] // Send whenever `output` may be shared
     pub async fn done<T: Serialize>(&self, key: &str, output: &T) -> Result<(), StepError> {
         self.lease.check()?;

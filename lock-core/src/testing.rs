@@ -1,9 +1,9 @@
-//! For tests of programs that work under leases: a store in memory that misbehaves on command, on a clock that only the
-//! test moves.
+//! Test support for code that uses leases: an in-memory store with fault injection and a clock that the test
+//! controls.
 //!
-//! The lease under test is the product's own, watchdog and all: what a test shows here holds for every store. An hour
-//! passes in milliseconds ([`TestStore::pass`]), a process stands still ([`TestStore::pause`]), and a chosen call goes
-//! wrong ([`TestStore::on`]).
+//! Tests use the real client and watchdog, so their results apply to every store. A test can advance the
+//! clock by an hour in milliseconds ([`TestStore::pass`]), simulate a stalled process ([`TestStore::pause`]),
+//! and make a chosen call fail ([`TestStore::on`]).
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,29 +22,30 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Call {
-    /// A try to acquire a name.
+    /// An attempt to acquire a name.
     Acquire,
-    /// One renewal; the watchdog makes three in a ttl.
+    /// One renewal. By default the watchdog sends three per TTL.
     Renew,
     /// A release.
     Release,
 }
 
-/// What goes wrong with a call.
+/// A fault to inject into a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Trouble {
-    /// The store has lost the lease when the call arrives: a renewal says so, and the lease is lost.
+    /// The store has lost the lease when the call arrives. A renewal reports this, and the lease is lost.
     LeaseLost,
-    /// The call never arrives. The caller is told that nobody knows.
+    /// The request never arrives. The caller gets an error with an unknown effect.
     RequestLost,
-    /// The store does what was asked, and its answer is lost. The caller is told that nobody knows.
+    /// The store applies the request, but the response is lost. The caller gets an error with an unknown
+    /// effect.
     ReplyLost,
-    /// The process stands still for so long before the call is made.
+    /// The process stalls for this long before it makes the call.
     Paused(Duration),
 }
 
-/// A store for tests. Clones share everything.
+/// A store for tests. Clones share all state.
 ///
 /// ```
 /// use std::time::Duration;
@@ -110,7 +111,7 @@ impl Script {
 }
 
 impl TestStore {
-    /// An empty store.
+    /// Creates an empty store.
     ///
     /// # Errors
     /// As [`Watchdog::start`].
@@ -124,7 +125,7 @@ impl TestStore {
     /// are renewed and expire while the code under test sleeps, and no real time passes. It starts no threads.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn on_tokio_clock() -> Self {
         let clock = ManualClock::new();
         let tokio = TokioClock::new(clock.clone());
@@ -156,7 +157,8 @@ impl TestStore {
         self.0.client.clone()
     }
 
-    /// A client as another process has it: on the same store and clock, and never in trouble.
+    /// Creates a client that simulates another process. It uses the same store and clock, and injected faults
+    /// do not affect it.
     ///
     /// # Errors
     /// As [`Watchdog::start`].
@@ -175,13 +177,13 @@ impl TestStore {
         &self.0.clock
     }
 
-    /// Plans a trouble for the `nth` call of this kind from now on; 1 is the next one.
+    /// Injects `trouble` into the `nth` call of this kind from now on; 1 is the next call.
     pub fn on(&self, call: Call, nth: usize, trouble: Trouble) -> &Self {
         locked(&self.0.script.0).troubles.push((call, nth.saturating_sub(1), trouble));
         self
     }
 
-    /// Lets `d` pass, with every renewal that is due meanwhile.
+    /// Advances the clock by `d`, and performs every renewal that falls due in that time.
     pub async fn pass(&self, d: Duration) {
         if self.0.tokio.is_some() {
             tokio::time::sleep(d).await;
@@ -200,7 +202,7 @@ impl TestStore {
         }
     }
 
-    /// The program does not run for `d`, as if it was stopped or its machine was suspended.
+    /// Advances the clock by `d` without running the program, as if it were stopped or its machine suspended.
     pub async fn pause(&self, d: Duration) {
         // What was due before is no part of the pause.
         self.settle().await;

@@ -15,7 +15,7 @@ pub struct BootTime(u64);
 impl BootTime {
     /// The moment of boot; earlier than every reading of a running clock.
     pub const ZERO: BootTime = BootTime(0);
-    /// The end of time (584 years after boot): arithmetic saturates here.
+    /// The latest representable time, 584 years after boot. Arithmetic saturates here.
     pub const MAX: BootTime = BootTime(u64::MAX);
 
     /// A reading from nanoseconds since boot.

@@ -67,7 +67,7 @@ impl TimerHandle {
     }
 }
 
-/// The future of [`crate::BackendContext::sleep_until`]. Cancel-safe: dropping it forgets the sleep.
+/// The future of [`crate::BackendContext::sleep_until`]. Cancel-safe: dropping it cancels the timer.
 #[must_use = "a sleep does nothing unless awaited"]
 pub struct Sleep {
     shared: Weak<WatchdogShared>,

@@ -16,12 +16,12 @@ use std::str::FromStr;
 
 /// A fencing token: never zero, below 2^63, ordered.
 ///
-/// JSON and text show it as a decimal number; JSON as a string, since a reader's double would round
+/// It is displayed in decimal. JSON encodes it as a string, because a parser that uses doubles would round
 /// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(NonZeroU64);
 
-/// Why a number is no token, or why no larger token can be made.
+/// A number is not a valid token, or no larger token exists.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenError {
@@ -34,7 +34,7 @@ pub enum TokenError {
         /// The epoch that was given.
         epoch: u64,
     },
-    /// The native part reached 2^52: refused rather than truncated.
+    /// The native part reached 2^52. It is rejected rather than truncated.
     #[error(
         "no larger fencing token exists here; nothing was granted. Either the leases were moved to another store and this one was sealed (use that one), or this epoch is used up (raise it)"
     )]
@@ -50,9 +50,9 @@ impl Token {
     pub const NATIVE_MAX: u64 = (1 << Self::NATIVE_BITS) - 1;
     /// Largest epoch: 2^11 − 1, so that a token fits a signed 64-bit column.
     pub const EPOCH_MAX: u64 = (1 << 11) - 1;
-    /// The smallest token there is.
+    /// The smallest token.
     pub const FIRST: Token = Token(NonZeroU64::MIN);
-    /// The last token there is. A store whose floor it is grants nothing more.
+    /// The largest token. A store with this floor can make no more grants.
     pub const LAST: Token = Token(NonZeroU64::MIN.saturating_add(i64::MAX as u64 - 1));
 
     /// A token from its number.
@@ -85,7 +85,7 @@ impl Token {
         self.0.get()
     }
 
-    /// The number as a signed 64-bit column holds it.
+    /// The number as an `i64`, for a signed 64-bit column.
     pub const fn as_i64(self) -> i64 {
         // Below 2^63 by construction.
         self.0.get() as i64
@@ -101,8 +101,8 @@ impl Token {
         self.0.get() & Self::NATIVE_MAX
     }
 
-    /// The token of the next grant on a value store: larger than `last` and `floor`, and not below
-    /// the store's clock in the epoch of the larger of the two.
+    /// Computes the next token for a store with value tokens. It is larger than `last` and `floor`, uses the
+    /// epoch of the larger of the two, and its native part is at least the store's clock.
     ///
     /// `clock_us` is the store's wall clock in microseconds since 1970, read in the same atomic step
     /// as the grant.

@@ -82,7 +82,7 @@ impl QueueEntries {
     /// Joins the queue of the request's name. Subscribe to notifications first.
     ///
     /// # Cancel safety
-    /// Dropped, the entry is removed in the background.
+    /// If the future is dropped, the entry is removed in the background.
     pub async fn join(
         self: &Arc<Self>,
         queue: Arc<dyn WaitQueue>,
@@ -199,7 +199,7 @@ impl QueueEntry {
     /// Removes the entry now.
     ///
     /// # Cancel safety
-    /// Dropped, the removal goes on in the background.
+    /// If the future is dropped, the removal goes on in the background.
     pub async fn leave(&mut self) {
         if let Some(removal) = self.remove_in_background() {
             // An error means that the watchdog has stopped.

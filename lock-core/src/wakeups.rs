@@ -90,7 +90,7 @@ impl Wakeup {
     /// Completes when it was woken since the subscription, or since this last completed.
     ///
     /// # Cancel safety
-    /// Dropped, no wake-up is lost.
+    /// If the future is dropped, no wake-up is lost.
     pub async fn woken(&mut self) {
         self.subscriber.bell.notified().await;
     }

@@ -168,7 +168,7 @@ pub struct Event {
     pub owner: String,
     /// When, on the boot clock, in nanoseconds.
     pub at_ns: u64,
-    /// Orders the events of one time, where one recorder saw them all; else 0.
+    /// Orders the events of one time, where one recorder saw them all; otherwise 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub seq: u64,
     /// The token; text, since a reader's double would round it.

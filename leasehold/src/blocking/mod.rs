@@ -8,15 +8,16 @@
 //! # }
 //! ```
 //!
-//! It is the same client on the same watchdog, which renews on threads of its own: a program that computes for minutes loses
-//! no lease. Nobody can stop a thread from outside, so the work looks at its lease between its steps
-//! ([`check`](crate::Lease::check), [`permit`](crate::Lease::permit)), or has itself told by
-//! [`Settings::on_overrun`](crate::Settings::on_overrun) and [`Lease::wait_lost`].
+//! This module wraps the async client and uses the same watchdog. The watchdog renews on its own threads, so
+//! a program that computes for minutes keeps its leases. A thread cannot be stopped from outside: the work
+//! must test its lease between steps ([`check`](crate::Lease::check), [`permit`](crate::Lease::permit)), or
+//! get a notification from [`Settings::on_overrun`](crate::Settings::on_overrun) or [`Lease::wait_lost`].
 //!
-//! # What can go wrong, and where it is handled
-//! * A call is made from inside an async runtime: it would block everybody there, and panics. Use
-//!   [`leasehold::LeaseClient`](crate::LeaseClient).
-//! * The calling thread is blocked, or does not call for hours: connections are driven by the watchdog's I/O thread.
+//! # Failure modes
+//! * A call from inside an async runtime panics, because it would block the runtime's other tasks. Use
+//!   [`leasehold::LeaseClient`](crate::LeaseClient) there.
+//! * The calling thread may block, or make no call for hours: the watchdog's I/O thread drives the
+//!   connections.
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -35,13 +36,13 @@ mod lock;
 
 pub use lock::Lock;
 
-/// A client of the store that `url` names, on the process-wide watchdog.
+/// Creates a client for the store at `url`, using the process-wide watchdog.
 ///
 /// # Errors
 /// [`OpenError`].
 ///
 /// # Panics
-/// Inside an async runtime, as every call of this module.
+/// Panics inside an async runtime, like every call in this module.
 pub fn client(url: &str) -> Result<LeaseClient, OpenError> {
     let watchdog = Watchdog::global()?;
     let io = watchdog.context().io().clone();
@@ -49,30 +50,30 @@ pub fn client(url: &str) -> Result<LeaseClient, OpenError> {
     Ok(LeaseClient::new(crate::LeaseClient::with_backend(backend, &watchdog), &watchdog))
 }
 
-/// Acquires leases from one store. Clones share everything.
+/// Acquires leases from one store. Clones share all state.
 #[derive(Clone, Debug)]
 pub struct LeaseClient {
     client: crate::LeaseClient,
     io: Handle,
 }
 
-/// What one try gives. Being refused is a value, not an error.
+/// The result of one attempt. Contention is not an error.
 #[derive(Debug)]
 #[must_use = "a granted lease is released when it is dropped"]
 pub enum TryAcquire {
     /// The lease.
     Granted(Lease),
-    /// Somebody else has it.
+    /// Another owner holds the name.
     Held(Contention),
 }
 
 impl LeaseClient {
-    /// A blocking client beside an async one; `watchdog` is the one that `client` was made with.
+    /// Wraps an async client. `watchdog` must be the one that `client` was created with.
     pub fn new(client: crate::LeaseClient, watchdog: &Watchdog) -> Self {
         LeaseClient { client, io: watchdog.context().io().clone() }
     }
 
-    /// One try, without waiting: at most the operation timeout.
+    /// Tries once to acquire the name, without waiting. Takes at most the operation timeout.
     ///
     /// # Errors
     /// As [`leasehold::LeaseClient::try_acquire`](crate::LeaseClient::try_acquire).
@@ -83,7 +84,7 @@ impl LeaseClient {
         })
     }
 
-    /// Waits until the name is granted, or the wait is over.
+    /// Waits until the name is granted or the wait times out.
     ///
     /// # Errors
     /// As [`leasehold::LeaseClient::acquire`](crate::LeaseClient::acquire).
@@ -91,17 +92,17 @@ impl LeaseClient {
         self.io.block_on(self.client.acquire(name, settings, wait)).map(|lease| self.guard(lease))
     }
 
-    /// The name as the store holds it now.
+    /// Reads the current state of a name.
     ///
     /// # Errors
-    /// The backend's, or a timeout.
+    /// The backend's error, or a timeout.
     pub fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         self.io.block_on(self.client.inspect(name))
     }
 
-    /// Takes no more acquires, waits at most `limit` for the clean-ups under way, and closes the store. Returns how many
-    /// clean-ups were left. A program that drops a lease just before it ends calls this, or the name stays taken for its
-    /// ttl.
+    /// Rejects new acquires, waits at most `limit` for pending cleanups, and closes the store. Returns the
+    /// number of unfinished cleanups. Call this if the program drops a lease just before it exits; otherwise
+    /// the name stays taken until its TTL expires.
     pub fn shutdown(&self, limit: Duration) -> usize {
         self.io.block_on(self.client.shutdown(limit))
     }
@@ -111,8 +112,9 @@ impl LeaseClient {
     }
 }
 
-/// A held lease. Everything that needs no answer of the store is that of [`leasehold::Lease`](crate::Lease):
-/// [`check`](crate::Lease::check), [`permit`](crate::Lease::permit), [`token`](crate::Lease::token) and more.
+/// A held lease. Methods that do not contact the store come from [`leasehold::Lease`](crate::Lease):
+/// [`check`](crate::Lease::check), [`permit`](crate::Lease::permit), [`token`](crate::Lease::token) and
+/// others.
 #[derive(Debug)]
 #[must_use = "a lease is released when it is dropped"]
 pub struct Lease {
@@ -129,7 +131,7 @@ impl Deref for Lease {
 }
 
 impl Lease {
-    /// Gives the lease back and tells the outcome.
+    /// Releases the lease and returns the outcome.
     ///
     /// # Errors
     /// As [`leasehold::Lease::release`](crate::Lease::release).
@@ -137,7 +139,7 @@ impl Lease {
         self.io.block_on(self.lease.release())
     }
 
-    /// Renews now, whatever the watchdog does.
+    /// Renews the lease now, independently of the watchdog.
     ///
     /// # Errors
     /// As [`leasehold::Lease::renew`](crate::Lease::renew).
@@ -145,7 +147,7 @@ impl Lease {
         self.io.block_on(self.lease.renew())
     }
 
-    /// Changes the ttl.
+    /// Changes the TTL.
     ///
     /// # Errors
     /// As [`leasehold::Lease::set_ttl`](crate::Lease::set_ttl).
@@ -153,13 +155,13 @@ impl Lease {
         self.io.block_on(self.lease.set_ttl(ttl))
     }
 
-    /// Blocks until the lease is lost or reaches a limit: for a thread that stops the work of others. None when it is
-    /// still held after `limit`.
+    /// Blocks until the lease is lost or reaches a limit, for example in a thread that stops the workers.
+    /// Returns `None` if the lease is still held after `limit`.
     pub fn wait_lost(&self, limit: Duration) -> Option<LeaseOver> {
         self.io.block_on(async { tokio::time::timeout(limit, self.lease.lost()).await.ok() })
     }
 
-    /// Opens the log of `job`, to do it in steps that the next holder of this name does not do again.
+    /// Opens the step log of `job`. The next holder of this name skips the steps that it records as done.
     ///
     /// # Errors
     /// As [`leasehold::Lease::steps`](crate::Lease::steps).
@@ -176,8 +178,9 @@ pub struct Steps<'a> {
 }
 
 impl Steps<'_> {
-    /// Does the step `key` by `work`, or hands out its result if it is done already. `work` gets the fencing token for the
-    /// resource; nobody stops it when the lease is over, and its result is not recorded then.
+    /// Runs `work` as step `key`, or returns the recorded result if the step is already done. `work` receives
+    /// the fencing token for the resource. If the lease ends, `work` is not interrupted, but its result is
+    /// not recorded.
     ///
     /// # Errors
     /// As [`leasehold::Steps::step`](crate::Steps::step).
@@ -195,7 +198,7 @@ impl Steps<'_> {
         Ok(output)
     }
 
-    /// Ends the job: its log is deleted.
+    /// Finishes the job and deletes its log.
     ///
     /// # Errors
     /// As [`leasehold::Steps::finish`](crate::Steps::finish).

@@ -36,13 +36,13 @@ const OUTAGE_PAUSE_DIVISOR: u32 = 8;
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
 
 impl LeaseClient {
-    /// One try, without waiting: at most the operation timeout.
+    /// Tries once to acquire the name, without waiting. Takes at most the operation timeout.
     ///
-    /// A name that is held is `Ok` too, so match on the result. [`Lock::try_acquire`](crate::Lock::try_acquire) returns
-    /// an error instead.
+    /// A held name also returns `Ok`, so match on the result. [`Lock::try_acquire`](crate::Lock::try_acquire)
+    /// returns an error instead.
     ///
     /// # Errors
-    /// [`AcquireError`]. Whatever the store may have granted all the same is taken back within the
+    /// [`AcquireError`]. If the store granted the name despite the error, the grant is released within the
     /// operation timeout.
     ///
     /// # Cancel safety
@@ -64,7 +64,7 @@ impl LeaseClient {
         answer
     }
 
-    /// Waits until the name is granted, or the wait is over.
+    /// Waits until the name is granted or the wait times out.
     ///
     /// ```
     /// use std::time::Duration;
@@ -92,17 +92,16 @@ impl LeaseClient {
     /// that is polled: 10%, and 250 ms).
     ///
     /// # Outages
-    /// A store that does not answer is asked again, with
-    /// the same owner, until the wait is over or the outage has lasted for [`Settings::outage_limit`]; the
-    /// pauses between two tries grow to 5 s. What asking again cannot mend (a missing right, a wrong
-    /// setting, a corrupt record) ends the wait at once.
+    /// If the store does not respond, the client retries with the same owner until the wait times out or the
+    /// outage has lasted for [`Settings::outage_limit`]. The backoff grows to 5 s. An error that a retry
+    /// cannot fix (a missing permission, an invalid setting, a corrupt record) ends the wait at once.
     ///
     /// # Errors
-    /// [`AcquireError`]; [`AcquireError::TimedOut`] when the wait is over while somebody holds the name, the
-    /// store's own error when it is over during an outage.
+    /// [`AcquireError`]. A wait that times out returns [`AcquireError::TimedOut`] if the name is held, and
+    /// the store's error during an outage.
     ///
     /// # Cancel safety
-    /// As [`LeaseClient::try_acquire`]; the place in line is lost.
+    /// As [`LeaseClient::try_acquire`]. The caller loses its position in the queue.
     pub async fn acquire(
         &self,
         name: &LeaseName,
@@ -112,8 +111,8 @@ impl LeaseClient {
         self.acquire_exclusive(name, settings, wait, |_| {}).await
     }
 
-    /// As [`LeaseClient::acquire`], telling `observe` about every refusal, so that a person can be
-    /// told who holds the name.
+    /// As [`LeaseClient::acquire`], and calls `observe` after every refusal, for example to show the user who
+    /// holds the name.
     ///
     /// # Errors
     /// As [`LeaseClient::acquire`].

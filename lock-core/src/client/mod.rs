@@ -25,7 +25,7 @@ use crate::{
     Watchdog,
 };
 
-/// Acquires leases from one store. Clones share everything.
+/// Acquires leases from one store. Clones share all state.
 ///
 /// See [`LeaseClient::acquire`] for an example.
 #[derive(Clone)]
@@ -49,20 +49,20 @@ pub(crate) struct ClientInner {
 }
 
 impl LeaseClient {
-    /// Default time limit of one store operation.
+    /// The default timeout of one store operation.
     pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// A client of `backend` whose leases `watchdog` keeps.
+    /// Creates a client for `backend`. `watchdog` renews its leases.
     pub fn new(backend: impl LeaseBackend, watchdog: &Watchdog) -> Self {
         Self::with_backend(Arc::new(backend), watchdog)
     }
 
-    /// As [`LeaseClient::new`], for a backend that is shared.
+    /// As [`LeaseClient::new`], for a shared backend.
     pub fn with_backend(backend: Arc<dyn LeaseBackend>, watchdog: &Watchdog) -> Self {
         Self::with_operation_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
     }
 
-    /// As [`LeaseClient::with_backend`], with another time limit for one store operation.
+    /// As [`LeaseClient::with_backend`], with a custom timeout for each store operation.
     pub fn with_operation_timeout(
         backend: Arc<dyn LeaseBackend>,
         watchdog: &Watchdog,
@@ -98,31 +98,31 @@ impl LeaseClient {
         client
     }
 
-    /// What the store promises.
+    /// The store's guarantees and limits.
     pub fn profile(&self) -> &Profile {
         self.0.backend.profile()
     }
 
-    /// The backend, for its facets.
+    /// The backend, which gives access to its facets.
     pub fn backend(&self) -> &Arc<dyn LeaseBackend> {
         &self.0.backend
     }
 
-    /// The name as the store holds it now.
+    /// Reads the current state of a name.
     ///
     /// # Errors
-    /// The backend's, or a timeout.
+    /// The backend's error, or a timeout.
     pub async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         self.bounded("inspect", Effect::None, self.0.backend.inspect(name)).await
     }
 
-    /// All names that are taken and begin with `prefix`, sorted: as many questions as the store has pages.
+    /// Lists all taken names that start with `prefix`, sorted. Sends one request per page.
     ///
     /// # Errors
-    /// The backend's; [`ErrorKind::Unsupported`] where it has no admin operations.
+    /// The backend's error; [`ErrorKind::Unsupported`] if it has no admin operations.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
         let Some(admin) = self.0.backend.facets().admin else {
             let message = "this store has no admin operations, so it cannot list leases";
@@ -142,13 +142,13 @@ impl LeaseClient {
         }
     }
 
-    /// Takes no more acquires, waits at most `limit` for the clean-ups under way (dropped guards,
-    /// abandoned attempts), and closes the backend. Returns how many clean-ups were left.
+    /// Rejects new acquires, waits at most `limit` for pending cleanups (dropped guards, abandoned attempts),
+    /// and closes the backend. Returns the number of unfinished cleanups.
     ///
-    /// Release your leases first: what is still held is no longer renewed and runs out.
+    /// Release your leases first: any that are still held are no longer renewed, and expire.
     ///
     /// # Cancel safety
-    /// May be called again.
+    /// It is safe to drop the future and call this again.
     pub async fn shutdown(&self, limit: Duration) -> usize {
         self.0.closed.store(true, Ordering::Release);
         if !mutant!(ShutdownDoesNotWait) {

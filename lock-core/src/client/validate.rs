@@ -17,15 +17,16 @@ const HANDSHAKE_TRIES: u32 = 3;
 const ROUND_TRIPS_MIN: u32 = 4;
 
 impl LeaseClient {
-    /// Measures how fast the store answers: the shortest of a few looks at a name that nobody uses. From then on a ttl
-    /// is refused that leaves no time to repeat a renewal ([`LeaseClient::refuse_ttl`]), and the first lease is
-    /// [planned](crate::Lease::plan) by it. For after connecting. What grows later is told as a warning, and refuses nothing.
+    /// Measures the store's latency, as the fastest of a few reads of an unused name. Call it after
+    /// connecting. From then on, the client rejects a TTL that leaves no time to retry a renewal
+    /// ([`LeaseClient::refuse_ttl`]), and uses the result to [plan](crate::Lease::plan) the first lease. A
+    /// later increase in latency only causes a warning.
     ///
     /// # Errors
-    /// The backend's, or a timeout; nothing changed then.
+    /// The backend's error, or a timeout. The client is then unchanged.
     ///
     /// # Cancel safety
-    /// Dropped, nothing changed.
+    /// If the future is dropped, the client is unchanged.
     pub async fn handshake(&self) -> Result<Duration, BackendError> {
         let name = LeaseName::new("leasehold-handshake").expect("legal");
         let mut round_trip = Duration::MAX;
@@ -45,11 +46,11 @@ impl LeaseClient {
         Ok(round_trip)
     }
 
-    /// Refuses a ttl that the store does not take, or that is too short to be renewed in time, as far as the
-    /// [handshake](LeaseClient::handshake) tells.
+    /// Rejects a TTL that the store does not support, or that is too short to renew in time at the latency
+    /// that the [handshake](LeaseClient::handshake) measured.
     ///
     /// # Errors
-    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`], and the ttl that would do.
+    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`]. The message suggests a valid TTL.
     pub fn refuse_ttl(&self, ttl: Duration) -> Result<(), BackendError> {
         let profile = self.profile();
         profile.refuse_ttl(ttl)?;

@@ -12,7 +12,7 @@ use crate::{
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The lock is taken, and the wait is over.
+    /// The lock is taken, and the wait timed out.
     #[error("{name:?} is {}{}: nothing was acquired", .seen.describe(), after(.waited))]
     #[non_exhaustive]
     Held {
@@ -26,7 +26,7 @@ pub enum Error {
     /// The lease ended before the work did.
     #[error(transparent)]
     Lost(#[from] LeaseOver),
-    /// The store did not answer, or refused the request.
+    /// The store did not respond, or refused the request.
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// The name is invalid.
@@ -49,7 +49,7 @@ pub enum Error {
     LimitMismatch {
         /// The semaphore's name.
         name: LeaseName,
-        /// The limit that this client asked for.
+        /// The limit that this client requested.
         requested: u32,
         /// The limit of the current holders.
         in_use: u32,

@@ -56,13 +56,13 @@ impl LeaseClient {
 }
 
 impl Lock {
-    /// The largest [limit](Lock::limit). A client that finds a semaphore full has asked for every permit.
+    /// The largest [limit](Lock::limit). A client that finds a semaphore full has tried every permit.
     pub const LIMIT_MAX: u32 = 1_000;
 
     option_methods!();
 
-    /// Takes the name as a reader: beside other readers, and never beside an exclusive holder. A waiting exclusive
-    /// acquire stops new readers from joining.
+    /// Takes the name as a reader: concurrently with other readers, but never with an exclusive holder. A
+    /// waiting exclusive acquire stops new readers from joining.
     ///
     /// A reader's token is larger than the previous exclusive holder's and smaller than the next one's. It does not order
     /// readers that overlap. `min_hold` and [`Lease::set_ttl`] are not supported.
@@ -167,8 +167,9 @@ async fn run_and_release<T>(lease: Lease, work: impl AsyncFnOnce(&Lease) -> T) -
 }
 
 impl Lease {
-    /// Ends the work under this lease: fires [`Lease::cancelled`], releases, and reports whether the lease lasted.
-    /// A release that the store does not answer is not an error. It continues in the background.
+    /// Ends the work under this lease: fires [`Lease::cancelled`], releases, and reports whether the lease
+    /// lasted. It is not an error if the store does not respond: the release then continues in the
+    /// background.
     ///
     /// # Errors
     /// [`LeaseOver`] if the lease had ended, here or in the store.

@@ -74,7 +74,8 @@ impl OncePer {
         run_and_release(self.lock.acquire().await?, job).await.map_err(Error::from)?
     }
 
-    /// Whether the period is recorded as done. Only an answer that is read under the lock stays true.
+    /// Whether the period is recorded as done. The result can become outdated unless it is read under the
+    /// lock.
     ///
     /// # Errors
     /// [`Error::Invalid`], [`Error::Backend`], or [`Error::ClockSkew`] if the record is more than one period and more

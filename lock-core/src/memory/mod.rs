@@ -38,10 +38,10 @@ use crate::{
 
 pub(crate) use contents::Contents;
 
-/// Leases in this process's memory. Clones share them.
+/// An in-memory backend for a single process. Clones share their leases.
 ///
-/// Tokens are larger than all before them as long as the process lives; across restarts the wall
-/// clock is their floor. Nothing else survives the process.
+/// Tokens strictly increase for the lifetime of the process. Across restarts, the wall clock is their floor.
+/// No other state survives the process.
 #[derive(Clone)]
 pub struct MemoryBackend {
     store: Arc<Store>,
@@ -72,27 +72,27 @@ impl MemoryBackend {
         .with_strict_queue()
         .with_durability(Durability::Process);
 
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new(context: BackendContext) -> Self {
         Self::declaring(Self::PROFILE, context)
     }
 
-    /// An empty store that declares another profile, and refuses what that does not declare. For tests
-    /// of this and other crates.
+    /// Creates an empty store with a custom profile, which rejects whatever that profile does not declare.
+    /// For tests.
     #[doc(hidden)]
     pub fn declaring(profile: Profile, context: BackendContext) -> Self {
         MemoryBackend { store: Arc::default(), context, profile, closed: Arc::default() }
     }
 
-    /// The same store for another watchdog: what a second process would see.
+    /// Returns a handle to the same store for another watchdog, to simulate a second process.
     #[must_use]
     pub fn shared_with(&self, context: BackendContext) -> Self {
         let (store, profile) = (Arc::clone(&self.store), self.profile.clone());
         MemoryBackend { store, context, profile, closed: Arc::default() }
     }
 
-    /// Loses the record of a name, as a store that was restored or tampered with would: neither the
-    /// holder nor the floor is told. For tests of this and other crates.
+    /// Deletes the record of a name without notifying the holder or raising the floor, to simulate a restore
+    /// or tampering. For tests.
     #[doc(hidden)]
     pub fn lose_record(&self, name: &LeaseName) {
         self.contents().records.remove(name);

@@ -87,7 +87,7 @@ impl MigratingBackend {
     /// [`MigratingBackend::new`].
     ///
     /// # Cancel safety
-    /// Dropped, no lease exists yet. Attempts to connect end in the background.
+    /// If the future is dropped, no lease exists yet. Attempts to connect end in the background.
     pub async fn connect(
         source: Connector,
         target: Connector,

@@ -34,7 +34,7 @@ const MARKER_OWNER: OwnerId = OwnerId::from_bytes(*b"migration-target");
 /// Costs one read. A store that was not such a target is not checked again.
 ///
 /// # Cancel safety
-/// Dropped, nothing remains.
+/// Dropping the future has no side effects.
 pub async fn guard_target(store: Arc<dyn LeaseBackend>, context: &BackendContext) -> Arc<dyn LeaseBackend> {
     let is_clear = {
         let (check, timeout) =

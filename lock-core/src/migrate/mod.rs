@@ -17,7 +17,7 @@
 //!   locked in the target alone ([`Stage::Draining`]). Only a finish over unmigrated clients seals first, which pauses all
 //!   grants ([`Stage::Sealed`]).
 //!
-//! # What can go wrong, and where it is handled
+//! # Failure modes
 //! * The coordinator dies: every step is idempotent, and all but the last can be aborted.
 //! * Two coordinators: the record is changed by compare-and-set on its version (`record.rs`).
 //! * A client stalls between reading the phase and acting in it: it reads again once it is registered (`presence.rs`).

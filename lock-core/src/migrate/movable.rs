@@ -35,7 +35,7 @@ pub trait Movable: Debug + Send + Sync {
     /// As [`LeaseBackend::inspect`]; the effect is always none.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn epoch(&self) -> Result<u64, BackendError>;
 
     /// The names under which a fencing mark or fenced values are kept, in any order. A name that is there from the first
@@ -45,7 +45,7 @@ pub trait Movable: Debug + Send + Sync {
     /// As [`LeaseBackend::inspect`]; the effect is always none.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     fn fenced_names(&self) -> NameStream<'_>;
 
     /// The store behind the check that [`guard_target`](super::guard_target) adds. Backends do not implement this.
@@ -82,7 +82,7 @@ where
 /// As [`LeaseBackend::inspect`]; the effect is always none.
 ///
 /// # Cancel safety
-/// Dropped, nothing remains.
+/// Dropping the future has no side effects.
 pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
     let stage = record_in(store, Part::Out).await?.map(|record| record.stage);
     Ok(matches!(stage, Some(Stage::Sealed | Stage::Draining | Stage::Target)))
@@ -95,7 +95,7 @@ pub async fn is_sealed(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
 /// As [`LeaseBackend::inspect`]; the effect is always none.
 ///
 /// # Cancel safety
-/// Dropped, nothing remains.
+/// Dropping the future has no side effects.
 pub async fn is_unfinished_target(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
     Ok(record_in(store, Part::In).await?.is_some_and(|record| record.is_unfinished()))
 }

@@ -60,7 +60,7 @@ impl QuorumBackend {
     /// * `Unavailable`, or the nodes' own kind, when no majority responds or a majority is in quarantine.
     ///
     /// # Cancel safety
-    /// Dropped, a quorum may have been founded. No lease is touched.
+    /// If the future is dropped, a quorum may have been founded. No lease is touched.
     pub async fn connect(
         stores: Vec<Arc<dyn LeaseBackend>>,
         max_ttl: Duration,
@@ -77,7 +77,7 @@ impl QuorumBackend {
     /// nodes are empty.
     ///
     /// # Cancel safety
-    /// Dropped, no lease is touched.
+    /// If the future is dropped, no lease is touched.
     pub async fn connect_pinned(
         stores: Vec<Arc<dyn LeaseBackend>>,
         id: &str,
@@ -101,7 +101,7 @@ impl QuorumBackend {
     /// `Unavailable`, or the nodes' own kind, when no majority responds; `Unsupported` if the nodes keep no fenced values.
     ///
     /// # Cancel safety
-    /// Dropped, some nodes may have received the ID.
+    /// If the future is dropped, some nodes may have received the ID.
     pub async fn id(&self) -> Result<String, BackendError> {
         const OP: &str = "id";
         self.refuse_closed(OP)?;

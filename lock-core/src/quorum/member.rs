@@ -36,7 +36,7 @@ pub trait Member: Debug + Send + Sync {
     /// As [`LeaseBackend::inspect`](crate::LeaseBackend::inspect).
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     async fn highest_token(&self) -> Result<Option<Token>, BackendError>;
 
     /// Raises the floor of all names to `floor`, in the atomic step in which it finds that `name` is still held under
@@ -47,7 +47,7 @@ pub trait Member: Debug + Send + Sync {
     /// As [`LeaseAdmin::raise_floor`](crate::LeaseAdmin::raise_floor). Safe to retry.
     ///
     /// # Cancel safety
-    /// Dropped, the floor may have been raised. It is never lowered.
+    /// If the future is dropped, the floor may have been raised. It is never lowered.
     async fn raise_floor_while(
         &self,
         name: &LeaseName,
@@ -68,7 +68,7 @@ pub trait Member: Debug + Send + Sync {
     /// Any kind. Safe to retry.
     ///
     /// # Cancel safety
-    /// Dropped, the first process may have been admitted.
+    /// If the future is dropped, the first process may have been admitted.
     async fn restart(&self) -> Result<Option<Restart>, BackendError> {
         Ok(None)
     }
@@ -79,7 +79,7 @@ pub trait Member: Debug + Send + Sync {
     /// Any kind. Safe to retry.
     ///
     /// # Cancel safety
-    /// Dropped, the process may have been admitted.
+    /// If the future is dropped, the process may have been admitted.
     async fn admit(&self, restart: &Restart) -> Result<(), BackendError> {
         let _ = restart;
         Ok(())

@@ -242,7 +242,8 @@ impl Supervisor {
     /// The store did not list its names. What concerns one name alone is a [`Notice`].
     ///
     /// # Cancel safety
-    /// Dropped, a holder may have been asked or forced out, and nobody is told. Of one name all may be forgotten.
+    /// If the future is dropped, a holder may have been asked or forced out, and nobody is told. Of one name
+    /// all may be forgotten.
     pub async fn look(&mut self) -> Result<Vec<Notice>, BackendError> {
         let rules = Arc::clone(&self.rules);
         let (began, mut taken) = (self.client.now(), Vec::new());
@@ -455,7 +456,7 @@ impl Lease {
     /// values.
     ///
     /// # Cancel safety
-    /// Dropped, it may have been written.
+    /// If the future is dropped, it may have been written.
     pub async fn publish_progress(&self, said: &str) -> Result<(), StepError> {
         const OP: &str = "progress";
         let Some(values) = self.client.backend().facets().fenced else {

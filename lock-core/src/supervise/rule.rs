@@ -137,8 +137,8 @@ impl Rule {
         }
     }
 
-    /// A lease is renewed within this time. For long ttls: a lease that is not renewed ends by itself. A store whose
-    /// grants end with a session does not show renewals.
+    /// A lease is renewed within this time. For long TTLs: a lease that is not renewed ends by itself. A
+    /// store whose grants end with a session does not show renewals.
     #[must_use]
     pub fn renewed_within(mut self, limit: Duration) -> Self {
         self.renewed = Some(limit);

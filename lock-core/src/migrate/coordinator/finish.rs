@@ -77,7 +77,7 @@ impl Migration {
     /// [`MigrationError::AnotherMigration`] if the source is the target of one, and a store's error.
     ///
     /// # Cancel safety
-    /// Dropped, clients may have been switched or not. Repeat the call, which waits again.
+    /// If the future is dropped, clients may have been switched or not. Repeat the call, which waits again.
     pub async fn finish_without_source(
         &self,
         longest_ttl: Duration,

@@ -19,7 +19,7 @@ impl Migration {
     /// [`MigrationError::ClocksApart`]; a missing permission.
     ///
     /// # Cancel safety
-    /// Dropped, the target may be reserved: repeat the call, or abort.
+    /// If the future is dropped, the target may be reserved: repeat the call, or abort.
     pub async fn prepare(&self, allow_unused_source: bool) -> Result<String, MigrationError> {
         let (here, there) =
             (self.place(Side::Source)?.read().await?, self.place(Side::Target)?.read().await?);

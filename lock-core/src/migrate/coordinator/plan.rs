@@ -18,11 +18,11 @@ const NAMES_AT_ONCE: usize = 32;
 pub enum Property {
     /// What a granted token survives.
     Durability,
-    /// The shortest ttl.
+    /// The shortest TTL.
     ShortTtl,
-    /// The longest ttl.
+    /// The longest TTL.
     LongTtl,
-    /// A held lease can change its ttl.
+    /// A held lease can change its TTL.
     TtlChange,
     /// A name stays taken for a while after a release (`min_hold`).
     MinHold,
@@ -147,7 +147,7 @@ impl Migration {
     /// store's error, such as a name that is not legal in the target.
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     pub async fn plan(&self) -> Result<DryRun, MigrationError> {
         let here = self.place(Side::Source)?.read().await?;
         self.refuse_wrong_id(Side::Source, here.as_ref())?;

@@ -47,7 +47,7 @@ impl Migration {
     /// [`MigrationError::WrongId`]; [`MigrationError::Exchanged`].
     ///
     /// # Cancel safety
-    /// Dropped, nothing remains.
+    /// Dropping the future has no side effects.
     pub async fn status(&self) -> Result<MigrationStatus, MigrationError> {
         let mut status = MigrationStatus {
             stage: Stage::Source,
