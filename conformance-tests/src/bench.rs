@@ -35,7 +35,7 @@ const STEPS_PER_TTL: u32 = 60;
 /// Rounds of one settling before the bench gives up on calls that do not end: then they hang.
 const SETTLE_ROUNDS_MAX: u32 = 2_000;
 
-/// The tools of one case. Clones share everything.
+/// The test environment of one case. Clones share all state.
 #[derive(Clone)]
 pub struct Bench(Arc<Inner>);
 
@@ -77,18 +77,18 @@ impl Bench {
         }))
     }
 
-    /// Another process.
+    /// Creates another simulated process.
     ///
     /// # Errors
-    /// [`Failed`] when the store cannot be reached.
+    /// [`Failed`] if the store is unreachable.
     pub async fn node(&self) -> Result<Node, Failed> {
         self.node_with(|profile| profile).await
     }
 
-    /// Another process, whose core believes in another profile of the store.
+    /// Creates another simulated process, whose client sees a modified profile of the store.
     ///
     /// # Errors
-    /// [`Failed`] when the store cannot be reached.
+    /// [`Failed`] if the store is unreachable.
     pub async fn node_with(&self, change: impl FnOnce(Profile) -> Profile) -> Result<Node, Failed> {
         self.go_on()?;
         let watchdog = match &self.0.clock {
@@ -125,10 +125,10 @@ impl Bench {
         Ok((node, stand_still))
     }
 
-    /// Another process, and the proxy through which it reaches the store.
+    /// Creates another simulated process, and the proxy through which it reaches the store.
     ///
     /// # Errors
-    /// [`Failed`] when the store cannot be reached, or not at another address.
+    /// [`Failed`] if the store is unreachable, or cannot be reached through a proxy.
     pub async fn linked_node(&self) -> Result<(Node, Proxy), Failed> {
         self.go_on()?;
         let over_tcp = self.0.harness.over_tcp().map_err(Failed::new)?;
@@ -155,7 +155,7 @@ impl Bench {
         node
     }
 
-    /// Two processes.
+    /// Creates two simulated processes.
     ///
     /// # Errors
     /// As [`Bench::node`].
@@ -163,29 +163,29 @@ impl Bench {
         Ok((self.node().await?, self.node().await?))
     }
 
-    /// Time limit of one store operation in every client here.
+    /// The timeout of one store operation, for every client in the suite.
     pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(2);
 
     /// How long a waiter may sleep beside a name that the store says is free: a wake-up, and what a
     /// holder that just stopped gave away of its countdown.
     pub(crate) const WOKEN_WITHIN: Duration = Duration::from_secs(2);
 
-    /// A name that nobody has used.
+    /// Returns an unused lease name.
     pub fn name(&self) -> LeaseName {
         self.named("")
     }
 
-    /// A fresh name that ends with `tail`.
+    /// Returns an unused lease name that ends with `tail`.
     pub fn named(&self, tail: &str) -> LeaseName {
         let n = self.0.names.fetch_add(1, Ordering::Relaxed);
         let text = format!("{}-{n}{tail}", self.0.prefix);
         LeaseName::new(text).expect("the suite's names are legal")
     }
 
-    /// Brings a fault about.
+    /// Injects a fault.
     ///
     /// # Errors
-    /// The injector's.
+    /// The injector's error.
     pub async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), Failed> {
         let Some(injector) = self.0.harness.fault() else {
             return Err(Failed::new("the harness has no fault hooks"));
@@ -202,8 +202,8 @@ impl Bench {
         Ok(())
     }
 
-    /// From now on the history of this case is not judged by this property: the case breaks what it
-    /// rests on.
+    /// Exempts this case's history from the check of `property`, because the case violates its assumptions on
+    /// purpose.
     pub fn excuse(&self, property: Property) {
         self.0.excused.lock().unwrap_or_else(PoisonError::into_inner).push(property);
     }
@@ -297,17 +297,17 @@ impl Bench {
         self.0.harness.is_shared()
     }
 
-    /// The manual clock, where time is virtual.
+    /// The manual clock, if time is virtual.
     pub fn manual(&self) -> Option<&ManualClock> {
         self.0.clock.as_ref()
     }
 
-    /// Now, on the clock of the watchdogs.
+    /// The current time on the watchdogs' clock.
     pub fn now(&self) -> BootTime {
         self.0.clock.as_ref().map_or_else(|| SystemClock.now(), Clock::now)
     }
 
-    /// Lets `d` pass, and everything happen that is due meanwhile.
+    /// Lets `d` elapse, and runs everything that falls due in that time.
     pub async fn pass(&self, d: Duration) {
         let Some(clock) = &self.0.clock else {
             // The suite's only wait without an event: it is the store's time that must pass.
@@ -321,7 +321,7 @@ impl Bench {
         }
     }
 
-    /// Lets `d` pass at once, as a process sees it that did not run meanwhile.
+    /// Lets `d` elapse in one step, as a paused process would see it.
     pub async fn jump(&self, d: Duration) {
         match &self.0.clock {
             Some(clock) => clock.suspend(d),
@@ -329,9 +329,8 @@ impl Bench {
         }
     }
 
-    /// Waits until everything that is due has been done: the clock threads sleep, no call is under
-    /// way but those held on purpose, and no task of the case is ready. In real time there is
-    /// nothing to wait for.
+    /// Waits until all due work is done: the clock threads are asleep, no call is in flight except those held
+    /// on purpose, and no task of the case is ready. Returns at once in real time.
     pub async fn settle(&self) {
         let Some(clock) = &self.0.clock else { return tokio::task::yield_now().await };
         let nodes = self.nodes().clone();
@@ -359,11 +358,11 @@ impl Bench {
         }
     }
 
-    /// Lets time pass until `look` finds something, for `within` at most; returns it and the time
-    /// it took. After `within` time stands, and what is on its way has the patience left.
+    /// Lets time elapse until `look` returns a value, for at most `within`. Returns the value and the elapsed
+    /// time. After `within`, time stops advancing, and calls in flight get the run's `patience` to finish.
     ///
     /// # Errors
-    /// [`Failed`] when nothing was found, or by `look` itself.
+    /// [`Failed`] on a timeout, or the error of `look`.
     #[allow(clippy::manual_async_fn)] // `track_caller` does not reach into an async fn
     #[track_caller]
     pub fn until<T>(
@@ -402,7 +401,7 @@ impl Bench {
     /// As [`Bench::until`], for a condition.
     ///
     /// # Errors
-    /// [`Failed`] when it did not come.
+    /// [`Failed`] if the condition did not become true.
     #[track_caller]
     pub fn until_true(
         &self,

@@ -15,15 +15,15 @@ pub type CaseFuture = Pin<Box<dyn Future<Output = Result<(), Failed>>>>;
 pub struct Case {
     /// `area/sentence_in_present_tense`.
     pub name: &'static str,
-    /// Without these the case is ignored, with the reason printed.
+    /// The case's requirements. If one is not met, the case is ignored and the reason is printed.
     pub needs: &'static [Need],
-    /// Planted defects that fail this case, by name: without one it does not count.
+    /// The names of the mutants that this case detects. Every case needs at least one.
     pub proven_by: &'static [&'static str],
     /// The body.
     pub run: fn(Bench) -> CaseFuture,
 }
 
-/// What a case needs of a store beyond the least.
+/// An optional capability that a case requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// [`leasehold_core::LeaseAdmin`].
@@ -32,13 +32,13 @@ pub enum Need {
     Fenced,
     /// `keep_for` of a release is honoured.
     KeepFor,
-    /// Tokens are values that the backend makes: floors can be imposed.
+    /// The backend computes its own tokens, so it can enforce a floor.
     ValueTokens,
     /// The TTL of a held grant can be changed.
     TtlChange,
     /// Time is virtual: a clock can be stepped.
     ContextClock,
-    /// Nobody else uses the store: what holds for all its names can be changed.
+    /// The store is not shared, so a case may change state that applies to all names.
     OwnStore,
     /// A proxy can be put between a client and the store.
     Link,
@@ -47,10 +47,10 @@ pub enum Need {
 }
 
 impl Need {
-    /// Whether the store offers it, or why not.
+    /// Checks whether the store meets this requirement.
     ///
     /// # Errors
-    /// The reason to print.
+    /// The reason why it does not, for the report.
     pub fn met(self, harness: &dyn Harness, backend: &dyn LeaseBackend) -> Result<(), String> {
         let profile: &Profile = backend.profile();
         let declared = |met: bool, why: &str| if met { Ok(()) } else { Err(why.to_owned()) };

@@ -19,7 +19,8 @@ struct Property {
     cases: &'static [&'static str],
 }
 
-/// What a store declares, one property a line. Says nothing of whether it is true: see [`crate::Suite::declares`].
+/// Lists the properties that a store declares, one per line, without verifying them. See
+/// [`crate::Suite::declares`].
 pub fn words(backend: &dyn LeaseBackend) -> Vec<String> {
     let facets = backend.facets();
     let properties = properties(backend.profile(), facets.admin.is_some(), facets.fenced.is_some());

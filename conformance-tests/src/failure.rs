@@ -21,7 +21,7 @@ const LINES_SHOWN: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailureKind {
-    /// A wrong result, and any failure that is not known to be one of timing. Never retried.
+    /// A wrong result, or any failure that is not known to be a timing failure. Never retried.
     Safety,
     /// An upper time bound was missed, or a call timed out. Retried if the process stalled meanwhile.
     Timing,
@@ -112,14 +112,14 @@ pub struct Failed {
 }
 
 impl Failed {
-    /// A safety failure at the caller's place.
+    /// Creates a safety failure at the caller's source location.
     #[track_caller]
     pub fn new(message: impl Into<String>) -> Self {
         let (message, at) = (message.into(), Location::caller());
         Failed { message, kind: FailureKind::Safety, at, second_grant: None, history: None }
     }
 
-    /// A timing failure at the caller's place: an upper time bound was missed.
+    /// Creates a timing failure, a missed upper time bound, at the caller's source location.
     #[track_caller]
     pub fn timing(message: impl Into<String>) -> Self {
         Failed::new(message).of_kind(FailureKind::Timing)

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use crate::history::Recorder;
 use crate::recorded::Recorded;
 
-/// What is asked of a backend.
+/// A backend operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// [`LeaseBackend::acquire`].
@@ -33,38 +33,38 @@ pub enum Op {
     Release,
 }
 
-/// What becomes of a request and its reply.
+/// What happens to a request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Fate {
-    /// Nothing happens to them.
+    /// Both pass through unchanged.
     #[default]
     Pass,
-    /// The request is lost, and no reply ever comes.
+    /// The request is dropped, and no response arrives.
     DropRequest,
-    /// The request is applied, and no reply ever comes.
+    /// The request is applied, and no response arrives.
     LoseReply,
-    /// The request is applied, and the caller is told that nobody knows.
+    /// The request is applied, and the caller gets an error with an unknown effect.
     BreakReply,
-    /// The request is refused on its way: the store provably never saw it.
+    /// The request is rejected before it reaches the store, so it provably has no effect.
     Refuse,
     /// The request waits until [`Faulty::open`], then it is applied.
     HoldRequest,
-    /// The reply waits until [`Faulty::open`].
+    /// The response waits until [`Faulty::open`].
     HoldReply,
-    /// The reply takes so much longer, by the clock of the watchdogs.
+    /// The response is delayed by this long, on the watchdogs' clock.
     LateReply(Duration),
-    /// Request and reply take so many polls each.
+    /// The request and the response each take this many polls.
     Slow(u32),
 }
 
-/// One request that came by.
+/// A logged request.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// What was asked.
+    /// The operation.
     pub op: Op,
-    /// For which name; one entry for each renewal of a batch.
+    /// The lease name. Each renewal of a batch has its own entry.
     pub name: LeaseName,
-    /// When.
+    /// The time of the request.
     pub at: BootTime,
 }
 
@@ -86,7 +86,7 @@ struct FaultState {
     opened: watch::Sender<u64>,
 }
 
-/// Any backend, with its requests counted and its faults on order. Clones share everything.
+/// Wraps any backend to count its requests and inject faults. Clones share all state.
 #[derive(Clone)]
 pub struct Faulty {
     inner: Recorded,
@@ -96,7 +96,7 @@ pub struct Faulty {
 }
 
 impl Faulty {
-    /// Wraps a backend; `context` is the one that it was made with.
+    /// Wraps a backend; `context` is the one that it was created with.
     pub fn new(inner: Arc<dyn LeaseBackend>, context: BackendContext) -> Self {
         let shared = FaultState { control: Mutex::default(), opened: watch::Sender::new(0) };
         let profile = inner.profile().clone();
@@ -104,14 +104,14 @@ impl Faulty {
         Faulty { inner, profile, context, shared: Arc::new(shared) }
     }
 
-    /// The same, recording what the store is asked and answers together with others.
+    /// Records requests and responses in `recorder`, which other wrappers can share.
     #[must_use]
     pub fn recording(mut self, recorder: Recorder) -> Self {
         self.inner = self.inner.with_recorder(recorder);
         self
     }
 
-    /// The same, declaring another profile.
+    /// Overrides the backend's profile.
     #[must_use]
     pub fn with_profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
@@ -128,49 +128,50 @@ impl Faulty {
         self.inner.profile().margin
     }
 
-    /// From now on every `op` meets this fate.
+    /// Applies `fate` to every later call of `op`.
     pub fn set(&self, op: Op, fate: Fate) {
         self.set_times(op, fate, u32::MAX);
     }
 
-    /// The next `times` calls of `op` meet this fate, later ones pass.
+    /// Applies `fate` to the next `times` calls of `op`. Later calls pass through.
     pub fn set_times(&self, op: Op, fate: Fate, times: u32) {
         self.control().fates.insert(op, VecDeque::from([(fate, times)]));
     }
 
-    /// When what was ordered before is used up, every later `op` meets this fate.
+    /// Applies `fate` to every call of `op` after the faults that are already scheduled.
     pub fn then(&self, op: Op, fate: Fate) {
         self.control().fates.entry(op).or_default().push_back((fate, u32::MAX));
     }
 
-    /// Lets through what is held, and everything after it.
+    /// Lets the held requests and responses through, and clears all scheduled faults.
     pub fn open(&self) {
         self.control().fates.clear();
         self.shared.opened.send_modify(|n| *n += 1);
     }
 
-    /// From now on no waiter is woken but by the time that its holder has left.
+    /// Drops all later notifications, so that a waiter wakes only when the holder's remaining time has
+    /// elapsed.
     pub fn lose_wakes(&self) {
         self.control().wakes_lost = true;
     }
 
-    /// From now on every grant shows this token, as a store that lost data might grant; none shows
-    /// the store's own again.
+    /// Makes every later grant report this token, as a store that lost data might. `None` restores the
+    /// store's own tokens.
     pub fn fake_tokens(&self, token: Option<Token>) {
         self.control().token = token;
     }
 
-    /// How many calls of `op` came by; renewals are counted one by one, however they are batched.
+    /// The number of calls of `op`. Renewals are counted individually, however they are batched.
     pub fn count(&self, op: Op) -> usize {
         self.control().log.iter().filter(|seen| seen.op == op).count()
     }
 
-    /// How many requests came by, of all kinds.
+    /// The number of requests of all kinds.
     pub fn calls(&self) -> usize {
         self.control().log.len()
     }
 
-    /// What came by, in order.
+    /// The logged requests, in order.
     pub fn log(&self) -> Vec<LogEntry> {
         self.control().log.clone()
     }
@@ -180,7 +181,7 @@ impl Faulty {
         self.control().batches.clone()
     }
 
-    /// Whether no call is under way but those that are held.
+    /// Whether no call is in flight, other than held ones.
     pub fn is_idle(&self) -> bool {
         self.control().running == 0
     }

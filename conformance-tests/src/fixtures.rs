@@ -1,7 +1,8 @@
-//! The calls that every store's own tests make: acquire, renew and release under fresh owners, on any backend.
+//! Helpers for a backend's own tests: acquire, renew and release with fresh owners, on any backend.
 //!
-//! The suite judges what all stores promise. What one store alone does (its keys, its reconnects, its errors) is tested
-//! in its own crate, with these. They panic where the store does not answer as the name of the function says.
+//! The suite checks the guarantees that all stores share. Use these helpers in a backend's crate to test what
+//! is specific to its store, such as keys, reconnects and errors. A helper panics if the store does not
+//! respond as the helper's name implies.
 //!
 //! ```
 //! use std::time::Duration;
@@ -35,23 +36,23 @@ pub use line::{
     line_closes_a_gap, line_is_served_in_order, line_passes_over_the_dead, stand_in_line, wait_in_line,
 };
 
-/// A TTL that no test waits for.
+/// A TTL that is longer than any test waits.
 pub const TTL: Duration = Duration::from_secs(30);
 
 /// How long [`until`] pauses between two looks.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A legal name.
+/// Creates a name from valid input.
 pub fn name(text: &str) -> LeaseName {
     text.parse().expect("a legal name")
 }
 
-/// A legal token.
+/// Creates a token from valid input.
 pub fn token(n: u64) -> Token {
     Token::new(n).expect("a legal token")
 }
 
-/// The boot clock now.
+/// The current time on the boot clock.
 pub fn now() -> BootTime {
     SystemClock.now()
 }
@@ -61,10 +62,10 @@ pub fn request(text: &str, ttl: Duration) -> AcquireRequest {
     AcquireRequest::new(name(text), OwnerId::random(), ttl, now())
 }
 
-/// One attempt, sent now.
+/// Sends one attempt.
 ///
 /// # Errors
-/// What the backend answers.
+/// The backend's error.
 pub async fn try_attempt(
     backend: &dyn LeaseBackend,
     request: &AcquireRequest,
@@ -74,12 +75,12 @@ pub async fn try_attempt(
     backend.acquire(&request).await
 }
 
-/// One attempt, sent now, that the store answers.
+/// Sends one attempt, and panics on an error.
 pub async fn attempt(backend: &dyn LeaseBackend, request: &AcquireRequest) -> Attempt {
     try_attempt(backend, request).await.expect("acquire answers")
 }
 
-/// The grant of a request that nobody stands in the way of.
+/// Sends a request that must be granted.
 pub async fn granted(backend: &dyn LeaseBackend, request: &AcquireRequest) -> Grant {
     match attempt(backend, request).await {
         Attempt::Granted(grant) => grant,
@@ -87,12 +88,12 @@ pub async fn granted(backend: &dyn LeaseBackend, request: &AcquireRequest) -> Gr
     }
 }
 
-/// The grant of a free name to a new owner.
+/// Acquires a free name for a new owner.
 pub async fn grant(backend: &dyn LeaseBackend, text: &str, ttl: Duration) -> Grant {
     granted(backend, &request(text, ttl)).await
 }
 
-/// What a new owner is told of a name that is held.
+/// Tries to acquire a held name for a new owner, and returns the refusal.
 pub async fn refusal(backend: &dyn LeaseBackend, text: &str, ttl: Duration) -> Contention {
     match attempt(backend, &request(text, ttl)).await {
         Attempt::Held(seen) => seen,
@@ -100,22 +101,22 @@ pub async fn refusal(backend: &dyn LeaseBackend, text: &str, ttl: Duration) -> C
     }
 }
 
-/// A release that the store answers.
+/// Releases a grant, and panics on an error.
 pub async fn release(backend: &dyn LeaseBackend, grant: &Grant) -> Released {
     backend.release(&ReleaseRequest::new(grant.claim(), now())).await.expect("release answers")
 }
 
-/// One renewal of one lease, for its own TTL, sent now.
+/// Renews one grant for its own TTL.
 ///
 /// # Errors
-/// What the backend answers.
+/// The backend's error.
 pub async fn try_renew(backend: &dyn LeaseBackend, grant: &Grant) -> Result<RenewAnswer, BackendError> {
     let mut answers = backend.renew(&[Renewal::new(grant.claim(), grant.ttl, now())]).await;
     assert_eq!(answers.len(), 1, "one answer for one renewal");
     answers.remove(0)
 }
 
-/// A renewal that the store answers.
+/// Renews one grant, and panics on an error.
 pub async fn renew(backend: &dyn LeaseBackend, grant: &Grant) -> RenewAnswer {
     try_renew(backend, grant).await.expect("renew answers")
 }
@@ -128,8 +129,8 @@ pub fn anchor(answer: &RenewAnswer) -> BootTime {
     }
 }
 
-/// Does what a quorum asks of its nodes: the store knows its largest token, and raises the floor of all names only while
-/// the grant stands that it is told.
+/// Checks what a quorum requires of its nodes: the store reports its highest token, and raises the floor of
+/// all names only while the given grant is still held.
 pub async fn serve_a_quorum(backend: &dyn LeaseBackend) {
     let member = backend.facets().member.expect("it can be a node");
     let (held, other) = (grant(backend, "held", TTL).await, grant(backend, "other", TTL).await);
@@ -158,8 +159,8 @@ pub async fn serve_a_quorum(backend: &dyn LeaseBackend) {
     assert!(!raise(&held.name, held.token).await, "it was released");
 }
 
-/// Asks again and again until there is an answer, which is returned with the time it took. `bound` is far above what is
-/// expected, for slow machines.
+/// Polls until there is a result, and returns it with the elapsed time. Set `bound` far above the expected
+/// time, to allow for slow machines.
 pub async fn until<T>(
     what: &str,
     bound: Duration,
@@ -175,11 +176,11 @@ pub async fn until<T>(
     }
 }
 
-/// Shows "safe with fencing" on a store that has forgotten `old`: the name is granted again with a larger token, the fence
-/// refuses the old one, and the old holder learns of the loss by its next renewal.
+/// Asserts that a store that has lost `old` is still safe with fencing: the name is granted again with a
+/// larger token, the fence rejects the old token, and the old holder's next renewal reports the loss.
 ///
 /// # Panics
-/// When any of this is not so.
+/// Panics if any of these does not hold.
 pub async fn assert_fenced_out(backend: &dyn LeaseBackend, old: &Grant) {
     let next = grant(backend, old.name.as_str(), TTL).await;
     assert!(next.token > old.token, "token {} after {}", next.token, old.token);

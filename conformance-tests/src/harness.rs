@@ -5,71 +5,71 @@ use std::sync::Arc;
 
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 
-/// A store to be judged. A value of it is made for every case, so that a store in memory or in a
-/// file of its own is empty then; a shared server is not, and names are fresh for every case.
+/// A store under test. The suite creates a new harness for every case, so an in-memory store or a private
+/// file starts empty. A shared server does not, so every case uses fresh names.
 #[async_trait]
 pub trait Harness: Send + Sync + 'static {
     /// The first part of every case's name: `memory`, `redis-cluster`, …
     fn name(&self) -> &'static str;
 
-    /// A client of the store. Two calls give independent clients of one store, as two processes
-    /// would have.
+    /// Connects to the store. Two calls return independent clients of the same store, like two processes.
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError>;
 
-    /// Why the store is not there, with the command or variable that gives it: every case is then
-    /// ignored for this reason, unless the store [is required](Harness::is_required) or
-    /// `LEASEHOLD_REQUIRE` names the harness.
+    /// Why the store is unavailable, with the command or variable that provides it. Every case is then
+    /// ignored with this reason, unless the store [is required](Harness::is_required) or `LEASEHOLD_REQUIRE`
+    /// names the harness.
     fn unavailable(&self) -> Option<String> {
         None
     }
 
-    /// Whether an [unavailable](Harness::unavailable) store fails the run. Say so where the harness starts its own server.
+    /// Whether an [unavailable](Harness::unavailable) store fails the run. Return true if the harness starts
+    /// its own server.
     fn is_required(&self) -> bool {
         false
     }
 
-    /// Whether every expiry of the store follows [`BackendContext::now`]. Then time is virtual: the
-    /// suite moves a manual clock instead of waiting.
+    /// Whether all expiry in the store follows [`BackendContext::now`]. If so, time is virtual: the suite
+    /// advances a manual clock instead of waiting.
     fn on_context_clock(&self) -> bool {
         false
     }
 
-    /// Whether others use the store too. Then cases keep to names of their own, and those that change
-    /// what holds for all names are ignored.
+    /// Whether other clients use the store too. If so, cases use only their own names, and cases that change
+    /// state for all names are ignored.
     fn is_shared(&self) -> bool {
         false
     }
 
-    /// How many cases run at once in real time, unless `--test-threads` says so. They sleep most of the time,
-    /// so the default is more than there are processors. Fewer for a server that new connections slow down by
-    /// a part of a TTL.
+    /// How many cases run concurrently in real time, unless `--test-threads` overrides it. Cases mostly
+    /// sleep, so the default exceeds the number of processors. Lower it if new connections delay the server
+    /// by a noticeable part of a TTL.
     fn cases_at_once(&self) -> usize {
         8
     }
 
-    /// How to break the store; without it the cases that need a fault are ignored.
+    /// The store's fault injector. Without one, the cases that need a fault are ignored.
     fn fault(&self) -> Option<&dyn FaultInjector> {
         None
     }
 
-    /// How to reach the store at another address, or why that cannot be done. Then the suite puts a proxy
-    /// between a client and the store, which cuts, hangs, delays and loses what passes; without it the
-    /// cases under `link/` are ignored. It needs nothing of the store but that it is reached over TCP.
+    /// How to reach the store through another address. The suite uses this to put a proxy between client and
+    /// store, which cuts, stalls, delays and drops traffic. Without it, the `link/` cases are ignored. Any
+    /// store that is reached over TCP can support it.
     ///
     /// # Errors
-    /// The reason, for the list of ignored cases.
+    /// Why a proxy cannot be used, for the list of ignored cases.
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Err("the harness does not say how to reach the store at another address")
     }
 
-    /// The checked-in list of cases that are ignored here, one `area/case` a line, `#` for comments.
-    /// A case that is skipped and not listed fails, and so does a listed one that is not skipped.
+    /// The checked-in list of ignored cases: one `area/case` per line, with `#` for comments. A skipped case
+    /// that is not listed fails, and so does a listed case that is not skipped.
     fn ignored(&self) -> &'static str {
         ""
     }
 }
 
-/// A store that is reached over TCP, at any address that leads to it.
+/// A store that is reached over TCP, directly or through a proxy.
 #[async_trait]
 pub trait OverTcp: Send + Sync {
     /// Where its server listens.
@@ -82,43 +82,44 @@ pub trait OverTcp: Send + Sync {
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError>;
 
-    /// Whether a lease goes on when the connection that took it has ended. Where it does not, its holder has to be told.
+    /// Whether a lease survives the end of the connection that acquired it. If not, the holder must be
+    /// notified of the loss.
     fn leases_outlive_connections(&self) -> bool {
         true
     }
 
-    /// Whether a call that changes something is one request, which may be applied although its reply is lost. Where it is
-    /// several, each after the reply to the one before, a call is applied by the last one.
+    /// Whether each call that changes state is a single request, which may be applied even if its response is
+    /// lost. If a call is a sequence of requests, it takes effect with the last one.
     fn calls_are_one_request(&self) -> bool {
         true
     }
 }
 
-/// A fault that a store may know how to have.
+/// A fault that a harness may be able to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Fault {
-    /// The record of one name is gone, behind the backend's back.
+    /// The record of one name is deleted without the backend's knowledge.
     LoseRecord,
-    /// The record of one name holds something that leasehold did not write.
+    /// The record of one name contains data that leasehold did not write.
     CorruptRecord,
-    /// The next acquire, renewal or release that has to do with one name is applied by the store, and
-    /// its reply never reaches the backend: a connection that broke in between.
+    /// The store applies the next acquire, renewal or release of one name, but the response never reaches the
+    /// backend, as if the connection broke.
     LoseNextReply,
 }
 
-/// Breaks a store on purpose.
+/// Injects faults into a store.
 #[async_trait]
 pub trait FaultInjector: Send + Sync {
-    /// Whether this fault can be had, or why not.
+    /// Checks whether this fault is supported.
     ///
     /// # Errors
-    /// The reason, for the list of ignored cases.
+    /// Why it is not, for the list of ignored cases.
     fn offers(&self, fault: Fault) -> Result<(), &'static str>;
 
-    /// Brings the fault about, for one name. Only called for what is offered.
+    /// Injects the fault for one name. Called only for supported faults.
     ///
     /// # Errors
-    /// What went wrong: the case fails by it.
+    /// What went wrong. The case then fails.
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String>;
 }

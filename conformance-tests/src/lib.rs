@@ -50,7 +50,7 @@ pub use table::CASES;
 #[deprecated(note = "renamed to `LogEntry`")]
 pub type Seen = LogEntry;
 
-/// The `main` of a store's conformance test: takes a function that makes its [`Harness`].
+/// Defines the `main` of a store's conformance test. Takes a function that creates the [`Harness`].
 ///
 /// The test needs `harness = false` in its `[[test]]` section.
 #[macro_export]
@@ -62,9 +62,10 @@ macro_rules! conformance_main {
     };
 }
 
-/// As [`conformance_main!`], for a set-up that costs too much for every run: a cluster, replicas, a secured server. The
-/// table is run when ignored tests are asked for (`cargo test --test setup_cluster -- --ignored`); otherwise the test
-/// shows one ignored line, and the harness is not made.
+/// As [`conformance_main!`], for a deployment that is too expensive for every run, such as a cluster,
+/// replicas or a secured server. The cases run only when ignored tests are requested
+/// (`cargo test --test setup_cluster -- --ignored`). Otherwise the test prints one ignored line and creates
+/// no harness.
 ///
 /// The test needs `harness = false` in its `[[test]]` section.
 #[macro_export]
@@ -76,9 +77,9 @@ macro_rules! setup_main {
     };
 }
 
-/// The `main` of a test about the defects planted in one store's own code: the package that the test is in, and the
-/// function that proves them and returns the exit code. Defects are compiled only with `--cfg leasehold_mutants`;
-/// without it the test says how to run it.
+/// Defines the `main` of a test of one backend's mutants. Takes the test's package, and a function that runs
+/// the mutants and returns the exit code. Mutants are compiled only with `--cfg leasehold_mutants`; without
+/// it, the test prints how to run it.
 ///
 /// The test needs `harness = false` in its `[[test]]` section.
 #[macro_export]

@@ -17,11 +17,10 @@ const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// answer. The same owner then asks again, which the contract allows.
 const SHORT_RETRIES: u32 = 5;
 
-/// A process as the store sees it: a watchdog, a connection, and a client over it. Clones share
-/// everything.
+/// A simulated process: a watchdog, a connection and a client. Clones share all state.
 #[derive(Clone)]
 pub struct Node {
-    /// Keeps the leases of `client`.
+    /// Renews the leases of `client`.
     pub watchdog: Watchdog,
     /// The connection; every call of `client` passes through it.
     pub store: Faulty,
@@ -38,18 +37,18 @@ impl Node {
         (self.store.calls(), self.watchdog.stats())
     }
 
-    /// What the backend was made with.
+    /// The context that the backend was created with.
     pub fn context(&self) -> BackendContext {
         self.watchdog.context()
     }
 
-    /// What the store promises.
+    /// The store's guarantees and limits.
     pub fn profile(&self) -> &Profile {
         self.store.profile()
     }
 
-    /// The TTL of leases that are to run out in a case: some 9 s of virtual time, 1 s of real time, or the
-    /// shortest that the store takes.
+    /// The TTL for leases that should expire during a case: about 9 s in virtual time, 1 s in real time, or
+    /// the store's minimum.
     pub fn ttl(&self) -> Duration {
         self.ttl.max(self.profile().ttl_min)
     }
@@ -67,7 +66,7 @@ impl Node {
     /// One attempt.
     ///
     /// # Errors
-    /// The backend's.
+    /// The backend's error.
     pub async fn attempt(&self, request: &AcquireRequest) -> Result<Attempt, Failed> {
         let mut request = request.clone();
         let started = Instant::now();
@@ -120,10 +119,10 @@ impl Node {
         }
     }
 
-    /// Whether `name` is free: takes it and gives it back.
+    /// Checks whether `name` is free, by acquiring and releasing it.
     ///
     /// # Errors
-    /// The backend's.
+    /// The backend's error.
     pub async fn is_free(&self, name: &LeaseName) -> Result<Option<Token>, Failed> {
         match self.attempt(&self.request(name, self.long_ttl())).await? {
             Attempt::Held(_) => Ok(None),
@@ -137,7 +136,7 @@ impl Node {
     /// One release.
     ///
     /// # Errors
-    /// The backend's.
+    /// The backend's error.
     pub async fn release(&self, claim: &Claim) -> Result<Released, Failed> {
         self.release_keeping(claim, Duration::ZERO).await
     }
@@ -145,7 +144,7 @@ impl Node {
     /// One release that keeps the name taken for `keep_for`.
     ///
     /// # Errors
-    /// The backend's.
+    /// The backend's error.
     pub async fn release_keeping(&self, claim: &Claim, keep_for: Duration) -> Result<Released, Failed> {
         let started = Instant::now();
         loop {
@@ -168,7 +167,7 @@ impl Node {
     /// One renewal alone in its batch.
     ///
     /// # Errors
-    /// The backend's, and [`Failed`] for anything but one answer.
+    /// The backend's error, or [`Failed`] unless there is exactly one result.
     pub async fn renew(&self, claim: &Claim, ttl: Duration) -> Result<RenewAnswer, Failed> {
         let renewal = [Renewal::new(claim.clone(), ttl, self.context().now())];
         let mut answers = self.store.renew(&renewal).await;
@@ -176,10 +175,10 @@ impl Node {
         Ok(answers.remove(0)?)
     }
 
-    /// The name as the store holds it.
+    /// The current state of a name in the store.
     ///
     /// # Errors
-    /// The backend's.
+    /// The backend's error.
     pub async fn store_inspect(&self, name: &LeaseName) -> Result<Inspection, Failed> {
         let started = Instant::now();
         loop {
@@ -217,7 +216,7 @@ impl Node {
         Settings::new().ttl(self.ttl())
     }
 
-    /// A lease by one try that must be granted.
+    /// Acquires a lease with one attempt, which must be granted.
     ///
     /// # Errors
     /// [`Failed`] when it is refused.

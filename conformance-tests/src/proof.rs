@@ -24,7 +24,7 @@ const RUNS_MAX: usize = 3;
 /// For mutants and controls alike. Shorter than a normal run's: many mutants are found by what never comes.
 const LIMITS: Limits = Limits { case: Duration::from_secs(30), patience: Duration::from_millis(300) };
 
-/// The proof of one store: which defects were planted, and what was found.
+/// A mutation test of one backend. It tracks which mutants were run and which were detected.
 pub struct Proof {
     factory: Factory,
     defects: usize,
@@ -32,7 +32,7 @@ pub struct Proof {
 }
 
 impl Proof {
-    /// Nothing proven yet, for the store of this harness.
+    /// Starts a mutation test of this harness's store.
     pub fn new(factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> Self {
         // A planted defect may well panic somewhere: the failure that it causes is what counts.
         std::panic::set_hook(Box::new(|_| {}));
@@ -40,7 +40,7 @@ impl Proof {
         Proof { factory: Arc::new(factory), defects: 0, errors: Vec::new() }
     }
 
-    /// Runs a case with whatever defect is planted, or with none: mutants and controls take this one path. A timing
+    /// Runs a case with the active mutant, or with none as a control. Both use the same code path. A timing
     /// failure during a stall is retried for both, so load neither kills a mutant nor fails a control.
     ///
     /// # Errors
@@ -51,7 +51,7 @@ impl Proof {
         Retries::default().run(case.name, run).map_err(|stop| stop.why)
     }
 
-    /// `defect` fails each of these cases.
+    /// Checks that each of these cases detects `defect`.
     pub fn found_by(&mut self, defect: Mutant, cases: &[&str]) {
         self.defects += 1;
         for name in cases {
@@ -62,7 +62,8 @@ impl Proof {
         }
     }
 
-    /// `defect` fails every case that is proven by the defect `like` of another store, but for `except`.
+    /// Checks that `defect` is detected by every case that detects `like`, a mutant of another store, apart
+    /// from those that `except` selects.
     pub fn found_like(&mut self, defect: Mutant, like: &str, except: impl Fn(&Case) -> bool) {
         self.defects += 1;
         let cases: Vec<&'static Case> =
@@ -75,8 +76,8 @@ impl Proof {
         }
     }
 
-    /// `defect` breaks what `breaks` looks at and says so; the healthy build does not. For what one store alone can
-    /// have.
+    /// Checks that `breaks` returns true with `defect` and false without it. For mutants that are specific to
+    /// one store.
     pub fn found_natively(&mut self, defect: Mutant, what: &str, breaks: impl Fn() -> bool) {
         self.defects += 1;
         let broken = || match catch_unwind(AssertUnwindSafe(&breaks)) {
@@ -130,7 +131,7 @@ impl Proof {
         self.errors.push(format!("{name} is not found by {by}"));
     }
 
-    /// Checks that every defect whose name begins with `store` was planted, and prints the verdict.
+    /// Checks that every mutant whose name starts with `store` was run, and prints the verdict.
     pub fn conclude(mut self, store: &str) -> ExitCode {
         let known = Mutant::ALL.iter().filter(|defect| defect.name().starts_with(store)).count();
         if known != self.defects {

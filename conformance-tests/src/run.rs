@@ -25,15 +25,15 @@ pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 /// When so many cases in a row hang, so will the others.
 pub(crate) const HUNG_IN_A_ROW_MAX: u32 = 5;
 
-/// Makes the harness of one case.
+/// Creates the harness for one case.
 pub type Factory = Arc<dyn Fn() -> Box<dyn Harness> + Send + Sync>;
 
-/// How patient a run is.
+/// The timeouts of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// A case that takes longer has failed.
+    /// The timeout of one case.
     pub case: Duration,
-    /// What is added to every bound from above, in real time.
+    /// The tolerance that is added to every upper time bound, in real time.
     pub patience: Duration,
 }
 
@@ -43,10 +43,10 @@ impl Default for Limits {
     }
 }
 
-/// Runs one case to its end, or to the limit.
+/// Runs one case until it completes or times out.
 ///
 /// # Errors
-/// What the case says, what it panicked with, or that it took too long.
+/// The case's failure, its panic message, or a timeout.
 pub fn run_case(case: &'static Case, factory: &Factory, limits: Limits) -> Result<(), String> {
     run_limited(case, factory, limits, &fresh_prefix(), |_| {}).map_err(|stop| stop.why)
 }
@@ -92,14 +92,14 @@ fn on_this_thread(case: &'static Case, bench: Bench) -> Result<(), Failed> {
     result
 }
 
-/// The `main` of [`crate::conformance_main!`]: runs the whole table under the command line of
-/// libtest (`--list`, filters, `--test-threads`, `--format json`).
+/// The `main` of [`crate::conformance_main!`]: runs all cases with libtest's command line (`--list`, filters,
+/// `--test-threads`, `--format json`).
 pub fn main(factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> ExitCode {
     table(Arguments::from_args(), Arc::new(factory))
 }
 
-/// The `main` of [`crate::setup_main!`]: the whole table where the command line asks for ignored tests, and otherwise one
-/// ignored line under the name of the test program.
+/// The `main` of [`crate::setup_main!`]: runs all cases if the command line requests ignored tests, and
+/// otherwise prints one ignored line with the test program's name.
 pub fn setup_main(program: &str, factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> ExitCode {
     let mut arguments = Arguments::from_args();
     if asks_for_setups(&mut arguments) {

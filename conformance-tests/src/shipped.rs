@@ -3,18 +3,18 @@
 use leasehold_core::{Declared, Durability, Expiry, Profile, TokenSource, TtlChange, WaitMode};
 use std::time::Duration;
 
-/// The least of one store. `Declared::No` asks for nothing.
+/// The minimum that a built-in store must declare. `Declared::No` requires nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct Least {
     /// The profile's name.
     pub name: &'static str,
-    /// How grants run out.
+    /// How grants expire.
     pub expiry: Expiry,
     /// Where tokens come from.
     pub token: TokenSource,
-    /// What tokens survive, at least.
+    /// The minimum durability.
     pub durability: Durability,
-    /// How waiters learn.
+    /// How waiters learn when to retry.
     pub wait: WaitMode,
     /// Whether the TTL of a held grant can change.
     pub ttl_change: TtlChange,
@@ -22,7 +22,7 @@ pub struct Least {
     pub ttl_min: Duration,
     /// The longest TTL is at least this.
     pub ttl_max: Duration,
-    /// At least so many renewals a call.
+    /// The maximum batch size is at least this.
     pub batch_max: usize,
     /// `keep_for` is honoured.
     pub keep_for: Declared,
@@ -34,7 +34,7 @@ pub struct Least {
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// The shipped stores.
+/// The requirements for the built-in stores.
 pub const LEAST: &[Least] = &[
     Least {
         name: "memory",
@@ -152,7 +152,7 @@ pub const LEAST: &[Least] = &[
 ];
 
 impl Least {
-    /// What `profile` and facets lack of it.
+    /// Lists the requirements that `profile` and the facets do not meet.
     pub fn lacks(&self, profile: &Profile, admin: bool, fenced: bool) -> Vec<&'static str> {
         let checks = [
             ("expiry", profile.expiry == self.expiry),

@@ -13,8 +13,7 @@ use crate::{Harness, OverTcp};
 type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send>>;
 type Connect = Box<dyn Fn(BackendContext) -> Connecting + Send + Sync>;
 
-/// A store to be judged, by the function that connects to it. Stores that can be broken on purpose
-/// implement [`Harness`] themselves.
+/// A harness built from a connect function. To inject faults into a store, implement [`Harness`] directly.
 ///
 /// ```
 /// use leasehold_conformance::Store;
@@ -67,7 +66,7 @@ impl OverTcp for AtAddress {
 }
 
 impl Store {
-    /// The store that `connect` gives a client of: each call another one, of the same store.
+    /// Creates a harness. Each call of `connect` must return a new client of the same store.
     pub fn new<C, F, B>(name: &'static str, connect: C) -> Self
     where
         C: Fn(BackendContext) -> F + Send + Sync + 'static,
@@ -80,7 +79,7 @@ impl Store {
         })
     }
 
-    /// As [`Store::new`], for a function that gives any backend.
+    /// As [`Store::new`], for a function that returns a `dyn` backend.
     pub fn of_any<C, F>(name: &'static str, connect: C) -> Self
     where
         C: Fn(BackendContext) -> F + Send + Sync + 'static,
@@ -91,8 +90,8 @@ impl Store {
         Store { name, connect, ignored: "", on_context_clock: false, shared: false, over_tcp }
     }
 
-    /// The same, whose server listens at `server` and is reached by `connect` at whatever address it is given:
-    /// see [`Harness::over_tcp`].
+    /// Declares that the server listens at `server`, and that `connect` reaches it through any given address.
+    /// See [`Harness::over_tcp`].
     #[must_use]
     pub fn over_tcp<C, F>(mut self, server: SocketAddr, connect: C) -> Self
     where
@@ -105,7 +104,7 @@ impl Store {
         self
     }
 
-    /// The same as [`Store::over_tcp`] made it, whose leases end with the connection that took them: see
+    /// After [`Store::over_tcp`], declares that a lease ends with the connection that acquired it. See
     /// [`OverTcp::leases_outlive_connections`].
     #[must_use]
     pub fn ending_with_connections(mut self) -> Self {
@@ -115,7 +114,7 @@ impl Store {
         self
     }
 
-    /// The same as [`Store::over_tcp`] made it, each call of which takes several requests: see
+    /// After [`Store::over_tcp`], declares that each call takes several requests. See
     /// [`OverTcp::calls_are_one_request`].
     #[must_use]
     pub fn in_several_requests(mut self) -> Self {
@@ -125,29 +124,28 @@ impl Store {
         self
     }
 
-    /// The same, with the reason why no proxy can stand in front of its server.
+    /// Sets the reason why the server cannot be reached through a proxy.
     #[must_use]
     pub fn without_a_link(mut self, why: &'static str) -> Self {
         self.over_tcp = Err(why);
         self
     }
 
-    /// The same with a list of cases that are ignored: see [`Harness::ignored`].
+    /// Sets the list of ignored cases. See [`Harness::ignored`].
     #[must_use]
     pub fn ignoring(mut self, list: &'static str) -> Self {
         self.ignored = list;
         self
     }
 
-    /// The same, every expiry of which follows the clock of the context: see
-    /// [`Harness::on_context_clock`].
+    /// Declares that all expiry follows the context's clock. See [`Harness::on_context_clock`].
     #[must_use]
     pub fn on_context_clock(mut self) -> Self {
         self.on_context_clock = true;
         self
     }
 
-    /// The same, which others use too: see [`Harness::is_shared`].
+    /// Declares that other clients use the store too. See [`Harness::is_shared`].
     #[must_use]
     pub fn shared(mut self) -> Self {
         self.shared = true;

@@ -41,7 +41,7 @@ const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 /// After an interruption so long for the cases under way, which give back what they hold.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// One run of the table on a store that is there.
+/// One run of the conformance cases against a live store.
 pub struct Suite {
     factory: Factory,
     presence: Presence,
@@ -51,24 +51,24 @@ pub struct Suite {
     retries: Arc<Retries>,
 }
 
-/// What one case came to.
+/// The outcome of one case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It holds.
+    /// The case passed.
     Passed,
-    /// It was not run, for this reason.
+    /// The case was skipped, for this reason.
     Ignored(String),
-    /// It does not hold, or could not be run to its end.
+    /// The case failed or could not finish.
     Failed(String),
 }
 
-/// A line of the result.
+/// The result of one case.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Row {
     /// The case.
     pub case: &'static Case,
-    /// What it came to.
+    /// Its outcome.
     pub outcome: Outcome,
     /// How long it took.
     pub took: Duration,
@@ -78,7 +78,7 @@ pub struct Row {
     pub flaky: Option<String>,
 }
 
-/// What the clean-up did.
+/// The result of the cleanup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cleaned {
@@ -86,17 +86,17 @@ pub struct Cleaned {
     pub freed: usize,
     /// Names whose fenced values were removed.
     pub purged: usize,
-    /// Names for which the store keeps the highest token that was presented: a fence never forgets.
+    /// Names whose high-water mark remains in the store. High-water marks are never deleted.
     pub marks: usize,
-    /// What is left beside that, in words: names that stay taken, and until when; errors.
+    /// Descriptions of anything else that remains: names that stay taken and until when, and errors.
     pub left: Vec<String>,
 }
 
 impl Suite {
-    /// Connects once, and learns what the store declares.
+    /// Connects once and reads what the store declares.
     ///
     /// # Errors
-    /// Why nothing could be connected to, or that it took too long.
+    /// The connection error, or a timeout.
     pub fn new(harness: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> Result<Self, String> {
         let factory: Factory = Arc::new(harness);
         let presence = Presence::of(Arc::from(factory()), CONNECT_LIMIT);
@@ -105,30 +105,31 @@ impl Suite {
         Ok(Suite { factory, presence, prefix, limits, made, retries: Arc::default() })
     }
 
-    /// The same, with another limit for each case than a minute.
+    /// Sets the timeout of each case. The default is one minute.
     #[must_use]
     pub fn limited_to(mut self, limit: Duration) -> Self {
         self.limits.case = limit;
         self
     }
 
-    /// The beginning of every name that this run makes.
+    /// The prefix of every name that this run creates.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// What the store declares, one property a line, each with those of `cases` that look whether it is true.
+    /// Lists the properties that the store declares, one per line, each with those of `cases` that test it.
     pub fn declares(&self, cases: &[&'static Case]) -> Vec<String> {
         declared::lines(&self.presence, |case| cases.iter().any(|chosen| chosen.name == case.name))
     }
 
-    /// Which cases passed only on a retry, in a sentence; nothing when none did. See [`Row::flaky`].
+    /// A sentence that names the cases that passed only on a retry; `None` if there are none. See
+    /// [`Row::flaky`].
     pub fn run_again(&self) -> Option<String> {
         let names: Vec<_> = self.retries.flaky().into_iter().map(|(name, _)| name).collect();
         (!names.is_empty()).then(|| format!("passed only on a retry after a stall: {}", names.join(", ")))
     }
 
-    /// The seed of the random cases, which `LEASEHOLD_TEST_SEED` sets; none if that is no number.
+    /// The seed of the random cases, which `LEASEHOLD_TEST_SEED` sets; `None` if that is not a number.
     pub fn seed(&self) -> Option<u64> {
         crate::seed::seed().ok()
     }
@@ -138,8 +139,8 @@ impl Suite {
         CASES.iter().filter(|case| case.name.contains(filter)).collect()
     }
 
-    /// Runs cases, `threads` at a time as far as the connection budget allows, and hands each row over as it comes. When `stop` is set no
-    /// other case begins, and those under way have a few seconds left.
+    /// Runs cases, `threads` at a time as far as the connection budget allows, and reports each row as it
+    /// completes. Once `stop` is set, no new case starts, and running cases get a few seconds to finish.
     pub fn run(
         &self,
         cases: &[&'static Case],
@@ -189,7 +190,7 @@ impl Suite {
         }
     }
 
-    /// Removes what the run made, as far as the store lets it, within `limit`.
+    /// Removes what the run created, as far as the store allows, within `limit`.
     pub fn clean_up(&self, limit: Duration) -> Cleaned {
         let Ok(backend) = &self.presence.backend else { return Cleaned::default() };
         let (backend, prefix) = (Arc::clone(backend), self.prefix.clone());

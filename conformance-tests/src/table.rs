@@ -10,7 +10,7 @@ use crate::cases::{
 };
 use crate::{Case, Fault};
 
-/// Every case, with what it needs and the planted defects that prove it.
+/// All cases, with their requirements and the mutants that they detect.
 #[rustfmt::skip]
 pub const CASES: &[Case] = cases! {
     "mutex/second_holder_is_refused" needs [] proven_by [GrantsTwice]

@@ -259,7 +259,8 @@ impl Profile {
     /// Rejects a TTL outside this store's range.
     ///
     /// # Errors
-    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`]. The message gives the supported range.
+    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`]. The message gives the TTL and the bound that it
+    /// violates.
     pub fn refuse_ttl(&self, ttl: Duration) -> Result<(), BackendError> {
         let (word, bound, limit) = if ttl < self.ttl_min {
             ("short", "minimum", self.ttl_min)

@@ -65,7 +65,7 @@ pub struct RevokeRequest {
     pub within: Duration,
     /// The requester.
     pub by: String,
-    /// Why.
+    /// The reason for the request.
     pub reason: String,
 }
 
@@ -91,12 +91,12 @@ pub enum RevokeError {
     NotHeld {
         /// The name.
         name: LeaseName,
-        /// The token that was asked for.
+        /// The requested token.
         token: Token,
         /// Who holds the name instead.
         by: Option<Box<HolderView>>,
     },
-    /// The requester or the reason is not fit for a log.
+    /// The requester or the reason is not safe to write to a log.
     #[error(
         "requester and reason must have 1 to {max} bytes without control characters: nothing was written",
         max = TEXT_BYTES_MAX
@@ -113,8 +113,8 @@ pub enum RevokeError {
 crate::debug_as_display!(RevokeError);
 
 impl RevokeError {
-    /// Whether no request can reach the holder: the store keeps no fenced values, or refuses the
-    /// holder's token there. Its release can be forced: see [`LeaseClient::untold_revoke`].
+    /// Whether the holder cannot be notified, because the store has no fenced values or rejects the holder's
+    /// token for them. The release can still be forced: see [`LeaseClient::untold_revoke`].
     pub fn is_untold(&self) -> bool {
         match self {
             RevokeError::Stale(_) => true,
@@ -199,15 +199,16 @@ fn bell() -> LeaseName {
 }
 
 impl LeaseClient {
-    /// Requests that a holder release its lease in time. A holder that [listens](Lease::revokes) receives this no later
-    /// than at its next renewal. Nothing is forced: see [`PendingRevoke::force`].
+    /// Requests that a holder release its lease within a grace period. A holder that
+    /// [listens](Lease::revokes) receives this no later than at its next renewal. Nothing is forced: see
+    /// [`PendingRevoke::force`].
     ///
     /// # Errors
-    /// [`RevokeError`]; [`ErrorKind::Unsupported`] where the store keeps no fenced values. If the effect is
-    /// unknown, the holder may have been asked: asking again asks once more.
+    /// [`RevokeError`]; [`ErrorKind::Unsupported`] if the store has no fenced values. If the effect is
+    /// unknown, the request may have been written, and a retry sends a second one.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the holder may have been asked.
+    /// If the future is dropped, the request may have been written.
     pub async fn request_revoke(&self, request: &RevokeRequest) -> Result<PendingRevoke, RevokeError> {
         let RevokeRequest { name, token, within, by, reason } = request;
         check_text(by)?;
@@ -243,8 +244,8 @@ impl LeaseClient {
         Ok(PendingRevoke { client: self.clone(), request, granted, id, until })
     }
 
-    /// The same where the holder [cannot be told](RevokeError::is_untold): its time runs all the same, and nothing is
-    /// asked of the store yet.
+    /// Starts a revocation for a holder that [cannot be told](RevokeError::is_untold). The grace period still
+    /// applies, and no request is sent to the store yet.
     pub fn untold_revoke(&self, request: RevokeRequest) -> PendingRevoke {
         let until = self.now() + request.within;
         PendingRevoke { client: self.clone(), granted: request.token, request, id: String::new(), until }
@@ -335,25 +336,25 @@ pub struct PendingRevoke {
     until: BootTime,
 }
 
-/// What has become of a request.
+/// The state of a revocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RevokeStanding {
-    /// The holder has time left, and has not answered.
+    /// The grace period is running, and the holder has not responded.
     Waiting,
-    /// The holder works on, and says why.
+    /// The holder has refused, and continues its work.
     Refused {
-        /// Its words.
+        /// The holder's reason.
         why: String,
     },
-    /// The time is over, and the name is still held with this token.
+    /// The grace period has ended, and the name is still held with this token.
     Overdue,
     /// The grant has ended.
     Ended,
 }
 
 impl PendingRevoke {
-    /// When the time of the holder is over.
+    /// When the grace period ends.
     pub fn until(&self) -> BootTime {
         self.until
     }
@@ -361,7 +362,7 @@ impl PendingRevoke {
     /// Polls the store once.
     ///
     /// # Errors
-    /// The backend's, or a timeout; nothing changed.
+    /// The backend's error, or a timeout. Nothing changed.
     ///
     /// # Cancel safety
     /// Dropping the future has no side effects.
@@ -383,13 +384,13 @@ impl PendingRevoke {
         Ok(if is_over { RevokeStanding::Overdue } else { RevokeStanding::Waiting })
     }
 
-    /// Waits until the holder has released or refused, or its time is over.
+    /// Waits until the holder has released or refused, or the grace period has ended.
     ///
     /// # Errors
-    /// As [`PendingRevoke::look`]; an unavailable store is polled until the time is over.
+    /// As [`PendingRevoke::look`]; an unavailable store is polled until the grace period ends.
     ///
     /// # Cancel safety
-    /// May be called again.
+    /// It is safe to drop the future and call this again.
     pub async fn wait(&self) -> Result<RevokeStanding, BackendError> {
         let pause = (self.request.within / 20).clamp(WAIT_PAUSE_MIN, WAIT_PAUSE_MAX);
         loop {
@@ -423,9 +424,9 @@ impl PendingRevoke {
         Ok((self.force(keep_for).await?, keep_for))
     }
 
-    /// Ends the grant, whether or not the time is over, if its token is still the one that was asked for. The name
-    /// stays taken for `keep_for`. The old holder is told by whom and why, and the store's fenced values refuse it
-    /// from now on.
+    /// Ends the grant if it still has the requested token, whether or not the grace period has ended. The
+    /// name stays unavailable for `keep_for`. The old holder is notified of the requester and the reason, and
+    /// the store's fenced values reject its token from now on.
     ///
     /// # Errors
     /// As [`LeaseAdmin::force_release`](crate::LeaseAdmin::force_release).
@@ -461,10 +462,10 @@ impl PendingRevoke {
 pub struct RevokeRequested {
     /// The requester.
     pub by: String,
-    /// Why.
+    /// The reason for the request.
     pub reason: String,
-    /// Until when the holder has time, by its own clock: no later than the moment from which on it may be forced out,
-    /// and earlier by up to one interval of [`Lease::plan`].
+    /// The end of the grace period on the holder's clock. It is never later than the time at which the
+    /// release may be forced, and can be earlier by up to one interval of [`Lease::plan`].
     pub until: BootTime,
     id: String,
 }
@@ -512,8 +513,8 @@ impl Lease {
     /// # }
     /// ```
     ///
-    /// Make it when the lease is acquired: the time of a request is counted from the last look before it, and for the
-    /// first one from the grant.
+    /// Call this right after acquiring the lease. A request's grace period is counted from the last poll
+    /// before it, or from the grant if the first poll finds it.
     pub fn revokes(&self) -> Revokes {
         let (cell, since) = (Arc::clone(&self.cell), self.cell.since);
         let due = since + interval(&cell);
@@ -527,8 +528,8 @@ fn interval(cell: &LeaseCell) -> Duration {
 }
 
 impl Revokes {
-    /// Returns the next request; each is returned once. Never, once the lease is over, and
-    /// on a store that keeps no fenced values or refuses to show them.
+    /// Waits for the next request. Each is returned once. Never completes after the lease has ended, or if
+    /// the store has no fenced values or denies access to them.
     ///
     /// # Cancel safety
     /// If the future is dropped, no request is missed: the next call returns it.
@@ -572,13 +573,13 @@ impl Revokes {
         Ok(Some(RevokeRequested { by, reason, until: clear_at + Duration::from_millis(within_ms), id }))
     }
 
-    /// Reports to the requester that the holder continues, and why. It may be forced out all the same.
+    /// Reports to the requester that the holder continues, and why. The release may still be forced.
     ///
     /// # Errors
-    /// [`RevokeError`]. If the effect is unknown, the answer may have been given.
+    /// [`RevokeError`]. If the effect is unknown, the refusal may have been written.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the answer may have been given.
+    /// If the future is dropped, the refusal may have been written.
     pub async fn refuse(&self, request: &RevokeRequested, why: &str) -> Result<(), RevokeError> {
         check_text(why)?;
         let answer = Refusal { id: request.id.clone(), why: why.to_owned() };

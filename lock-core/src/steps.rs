@@ -46,7 +46,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum StepError {
-    /// The lease is over: the step was not started, was stopped where it waited, or ended too late to be recorded.
+    /// The lease has ended. The step was not started, was cancelled at an await, or finished too late to be
+    /// recorded.
     #[error("{0}; the next holder continues with this step")]
     Over(#[from] LeaseOver),
     /// A newer holder has taken over the job: nothing was recorded.
@@ -59,17 +60,17 @@ pub enum StepError {
     OtherJob {
         /// The lease.
         name: LeaseName,
-        /// The job whose log is there.
+        /// The job that the existing log belongs to.
         found: String,
         /// The requested job.
         wanted: String,
     },
-    /// Two steps of one job have the same key: the second would be taken for done.
+    /// Two steps of one job have the same key, so the second would be mistaken for done.
     #[error(
         "the key {0:?} was used for another step of this job: it was not run. Give each step a key of its own"
     )]
     KeyTaken(String),
-    /// The key of a step, or the name of a job, is out of bounds.
+    /// A step key or job name is empty, too long, or contains a control character.
     #[error(
         "the key of a step, and the name of a job, have 1 to {max} bytes and no control characters, and {0:?} does not: nothing was written",
         max = StepLog::KEY_BYTES_MAX
@@ -86,7 +87,8 @@ pub enum StepError {
         /// The size of its result.
         bytes: usize,
     },
-    /// A record cannot be read: a newer leasehold wrote it, the type of a result was changed, or it is none.
+    /// A record cannot be read: a newer leasehold wrote it, the result type has changed, or it is not a step
+    /// record.
     #[error("the record {key:?} in the log of {name:?} cannot be read ({why}): nothing was run")]
     Unreadable {
         /// The lease.
@@ -124,18 +126,18 @@ enum Change<'a> {
 impl StepLog {
     /// Longest key of a step, and longest name of a job, in bytes.
     pub const KEY_BYTES_MAX: usize = FENCED_KEY_BYTES_MAX - STEP.len();
-    /// Largest result of a step, in bytes: 64 KiB with the number of the run.
+    /// The maximum size of a step's result, in bytes: 64 KiB less the run number.
     pub const RESULT_BYTES_MAX: usize = FENCED_VALUE_BYTES_MAX - RUN_BYTES;
 
-    /// Opens the log of `job` under the lease `name`, which is held with `token`; begins it where there is none. Former
-    /// holders record nothing more.
+    /// Opens the log of `job` under the lease `name`, which is held with `token`, and creates it if it is
+    /// missing. Former holders can no longer record steps.
     ///
     /// # Errors
     /// [`StepError::Stale`], [`StepError::OtherJob`], [`StepError::BadKey`], [`StepError::Unreadable`], and
     /// [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no fenced values.
     ///
     /// # Cancel safety
-    /// If the future is dropped, an empty log may have been begun.
+    /// If the future is dropped, an empty log may have been created.
     pub async fn open(
         client: &LeaseClient,
         name: &LeaseName,
@@ -175,8 +177,7 @@ impl StepLog {
     /// As [`StepLog::open`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, the log may have been deleted, in part too: what is left of it counts no
-    /// more.
+    /// If the future is dropped, the log may have been deleted in whole or in part. Any remainder is ignored.
     pub async fn delete(
         client: &LeaseClient,
         name: &LeaseName,
@@ -271,9 +272,9 @@ impl StepLog {
         self.write(Change::Put(&key, &value)).await
     }
 
-    /// Key and value by which the fenced store has this step recorded, for a resource in the same database: written in
-    /// the transaction of the step's effect (`leasehold_sqlite::fenced_put`, `leasehold_postgres::Fence::put`), the two
-    /// happen together or not at all.
+    /// The key and value that record this step in the fenced store, for a resource in the same database.
+    /// Write them in the transaction of the step's effect (`leasehold_sqlite::fenced_put`,
+    /// `leasehold_postgres::Fence::put`), so that the effect and the record commit atomically.
     ///
     /// # Errors
     /// [`StepError::TooLarge`], [`StepError::BadKey`].
@@ -393,7 +394,7 @@ pub struct Steps<'a> {
 }
 
 impl Lease {
-    /// Opens the log of `job`, to do it in steps that the next holder of this name does not do again.
+    /// Opens the step log of `job`. The next holder of this name skips the steps that it records as done.
     ///
     /// ```
     /// # use leasehold_core::{Lease, LeaseClient, MemoryBackend, Settings, TryAcquire, Wait, Watchdog};
@@ -427,14 +428,14 @@ impl Lease {
 }
 
 impl Steps<'_> {
-    /// Does the step `key` by `work`, or returns its result if it is done already.
+    /// Runs `work` as step `key`, or returns the recorded result if the step is already done.
     ///
-    /// `work` gets the fencing token for the resource. It is dropped where it waits when the lease is over
-    /// ([`Lease::run`]). Its result is kept as JSON, of up to [`StepLog::RESULT_BYTES_MAX`] bytes. An error of `work` is
-    /// returned and not recorded: the step is not done, and can be retried with the same key.
+    /// `work` gets the fencing token for the resource. If the lease ends, it is dropped at its current await
+    /// ([`Lease::run`]). Its result is kept as JSON, of up to [`StepLog::RESULT_BYTES_MAX`] bytes. An error
+    /// of `work` is returned and not recorded: the step is not done, and can be retried with the same key.
     ///
     /// # Errors
-    /// That of `work`, or a [`StepError`].
+    /// The error of `work`, or a [`StepError`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the step may have had its effect, and may have been recorded.
@@ -462,7 +463,8 @@ impl Steps<'_> {
         Ok(output)
     }
 
-    /// The first half of [`Steps::step`], for work that is no future: the result of the step if it is done already.
+    /// The first half of [`Steps::step`], for work that is not a future. Returns the recorded result if the
+    /// step is already done.
     ///
     /// # Errors
     /// [`StepError`]: the step is not to be run.
@@ -507,10 +509,10 @@ impl Steps<'_> {
         &self.log
     }
 
-    /// Ends the job: its log is deleted, so that its next run begins with the first step.
+    /// Finishes the job and deletes its log, so that its next run starts with the first step.
     ///
     /// # Errors
-    /// As [`StepLog::delete`]. The log is still there then, and the job counts as not finished.
+    /// As [`StepLog::delete`]. The log then remains, and the job counts as unfinished.
     ///
     /// # Cancel safety
     /// As [`StepLog::delete`].

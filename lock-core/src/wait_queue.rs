@@ -41,13 +41,13 @@ pub trait WaitQueue: Send + Sync + 'static {
     /// Returns how long the holder or an earlier waiter blocks the name unless it renews: zero if it is this owner's turn.
     ///
     /// # Errors
-    /// The store's. The waiter then polls.
+    /// The store's error. The waiter then polls.
     async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError>;
 
     /// Removes the owner's entry. If the name is free, notifies the next waiter.
     ///
     /// # Errors
-    /// The store's. The entry then expires.
+    /// The store's error. The entry then expires.
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError>;
 }
 
@@ -199,7 +199,7 @@ impl QueueEntry {
     /// Removes the entry now.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the removal goes on in the background.
+    /// If the future is dropped, the removal continues in the background.
     pub async fn leave(&mut self) {
         if let Some(removal) = self.remove_in_background() {
             // An error means that the watchdog has stopped.

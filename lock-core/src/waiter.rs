@@ -7,10 +7,10 @@ use async_trait::async_trait;
 use crate::rng::Jitter;
 use crate::{BackendContext, Contention, Waiter};
 
-/// A waiter that lets some time pass: first little, then more, never beyond the holder's end.
+/// A waiter that polls with exponential backoff, and never sleeps past the holder's expiry.
 ///
-/// The pauses grow from 5 ms by half each time up to 250 ms, each shortened at random by up to a
-/// half, so that waiters do not march in step.
+/// The delay starts at 5 ms and grows by 50% each time, up to 250 ms. Jitter shortens each delay by up to
+/// half, so that waiters do not retry in lockstep.
 #[derive(Debug)]
 pub struct PollWaiter {
     context: BackendContext,
@@ -19,9 +19,9 @@ pub struct PollWaiter {
 }
 
 impl PollWaiter {
-    /// First pause.
+    /// The initial delay.
     pub const PAUSE_MIN: Duration = Duration::from_millis(5);
-    /// Longest pause: the price of a missed release.
+    /// The maximum delay, and so the longest time for which a release can go unnoticed.
     pub const PAUSE_MAX: Duration = Duration::from_millis(250);
 
     /// A waiter that has not waited yet.
@@ -29,8 +29,8 @@ impl PollWaiter {
         PollWaiter { context, pause: Self::PAUSE_MIN, jitter: Jitter::seeded() }
     }
 
-    /// The next pause: grown, shortened at random, and cut at the holder's end. For waiters that
-    /// combine a look with a notification.
+    /// Returns the next delay, with backoff and jitter applied, and capped at the holder's expiry. For
+    /// waiters that combine polling with notifications.
     pub fn next_pause(&mut self, seen: &Contention) -> Duration {
         let pause = self.jitter.shorten(self.pause, 50);
         self.pause = (self.pause + self.pause / 2).min(Self::PAUSE_MAX);

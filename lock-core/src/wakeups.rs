@@ -87,7 +87,7 @@ fn ring(subscribers: Vec<Arc<Subscriber>>) {
 }
 
 impl Wakeup {
-    /// Completes when it was woken since the subscription, or since this last completed.
+    /// Completes once there has been a wake-up since the subscription, or since this last completed.
     ///
     /// # Cancel safety
     /// If the future is dropped, no wake-up is lost.

@@ -15,20 +15,20 @@ use futures_util::future::{Either, select};
 use crate::events;
 use crate::{BootTime, Lease, LeaseName, LeaseOver, LeaseState, Token};
 
-/// The lease was over before the work was.
+/// The lease ended before the work did.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError<T> {
-    /// The work was stopped where it waited.
+    /// The work was cancelled at an await.
     #[error("{0}")]
     Stopped(LeaseOver),
-    /// The work came to its end, but only after the lease had: the resource may have seen a newer
-    /// holder meanwhile.
+    /// The work finished after the lease had ended, so the resource may have seen a newer holder in the
+    /// meantime.
     #[error("the work ended after its lease did: {over}")]
     Late {
         /// How the lease ended.
         over: LeaseOver,
-        /// What the work gave, its own error included.
+        /// The work's output, which may be its own error.
         output: T,
     },
 }
@@ -48,7 +48,7 @@ impl<T> RunError<T> {
     }
 }
 
-/// A step may be taken: the lease lasts for as long as was asked for. See [`Lease::permit`].
+/// Proof that the lease is valid for the requested time. See [`Lease::permit`].
 #[derive(Clone, Copy, Debug)]
 pub struct Permit<'a> {
     lease: &'a Lease,
@@ -66,7 +66,7 @@ impl Permit<'_> {
         self.lease.name()
     }
 
-    /// What is left of the time that was asked for; zero when it or the lease is over.
+    /// The remainder of the requested time; zero if it has elapsed or the lease has ended.
     pub fn remaining(&self) -> Duration {
         match self.lease.valid_until() {
             Some(until) => self.until.min(until).since(self.lease.client.now()),
@@ -74,11 +74,11 @@ impl Permit<'_> {
         }
     }
 
-    /// Whether the step may still go on.
+    /// Checks that the step may continue.
     ///
     /// # Errors
-    /// [`LeaseOver`]; its state is [`LeaseState::AtRisk`] when the lease is valid and the time that was asked for is
-    /// over: ask for another permit.
+    /// [`LeaseOver`]. Its state is [`LeaseState::AtRisk`] if the lease is valid but the requested time has
+    /// elapsed; request another permit in that case.
     pub fn check(&self) -> Result<(), LeaseOver> {
         self.lease.check()?;
         if self.lease.client.now() < self.until || mutant!(PermitOutlivesItsTime) {
@@ -92,7 +92,7 @@ impl Permit<'_> {
 }
 
 impl Lease {
-    /// Whether at least `needed` is left, for a step that must not be cut off in the middle.
+    /// Checks that the lease is valid for at least `needed`, before a step that must not be interrupted.
     ///
     /// # Errors
     /// [`LeaseOver`]; its state is [`LeaseState::AtRisk`] when the lease is valid but not for long
@@ -105,8 +105,8 @@ impl Lease {
         }
     }
 
-    /// Permits a step that takes `needed`, and hands out the token for it, so that neither the look at the lease nor
-    /// the token is forgotten.
+    /// Checks that the lease is valid for a step that takes `needed`, and returns a permit with the token.
+    /// Getting both from one call makes it hard to forget either.
     ///
     /// ```
     /// # use leasehold_core::{LeaseClient, MemoryBackend, Settings, TryAcquire, Watchdog};
@@ -134,17 +134,17 @@ impl Lease {
         Ok(Permit { lease: self, until })
     }
 
-    /// Runs `work` while the lease is valid. When the lease is over first, or within
-    /// [`Settings::stop_margin`](crate::Settings::stop_margin) of its end, `work` is dropped where it waits, and then
-    /// the error returned.
+    /// Runs `work` while the lease is valid. If the lease ends first, or comes within
+    /// [`Settings::stop_margin`](crate::Settings::stop_margin) of its end, `work` is dropped at its current
+    /// await, and then an error is returned.
     ///
-    /// Dropping a future stops neither a blocking task that it started nor a request that is under
-    /// way: that is what the token is for. So the name then stays taken for the
-    /// [lock delay](crate::Settings::lock_delay), also when the lease is released while it is still valid.
+    /// Dropping a future does not stop a blocking task that it started or a request in flight; the fencing
+    /// token protects against those. The name therefore stays unavailable for the
+    /// [lock delay](crate::Settings::lock_delay), even if the lease is released while it is still valid.
     ///
     /// # Errors
-    /// [`RunError`] when the lease was, or came to be, over before `work` ended. Work that ended late
-    /// keeps its output.
+    /// [`RunError`] if the lease had already ended, or ended before `work` did. If the work finished late,
+    /// the error contains its output.
     #[allow(clippy::future_not_send)] // Send whenever `work` is
     pub async fn run<F: Future>(&self, work: F) -> Result<F::Output, RunError<F::Output>> {
         self.check().map_err(RunError::Stopped)?;
@@ -166,23 +166,26 @@ impl Lease {
         }
     }
 
-    /// Tells that the work goes on, for a lease with [`Settings::progress_every`](crate::Settings::progress_every).
-    /// Costs one reading of the clock; it revives nothing.
+    /// Reports that the work is making progress, for a lease with
+    /// [`Settings::progress_every`](crate::Settings::progress_every). Costs one clock read. It does not
+    /// revive a lease that has ended.
     pub fn report_progress(&self) {
         self.cell.progressed(self.client.now());
     }
 
-    /// Runs blocking `work` on a thread of the runtime, and gives the lease back with what came of it.
+    /// Runs blocking `work` on one of the runtime's threads, and returns the lease together with the result.
     ///
-    /// The lease goes with the work: it is renewed until the work has ended, also when this future is dropped, and
-    /// then released. Nobody can stop a thread from outside: `work` looks at the lease between its steps
-    /// ([`Lease::permit`], [`Lease::check`]). Work that goes on after the loss of its lease is reported as an event.
+    /// The lease moves with the work: if this future is dropped, the lease is still renewed until the work
+    /// ends, and is then released. A thread cannot be stopped from outside, so `work` must test the lease
+    /// between steps ([`Lease::permit`], [`Lease::check`]). Work that continues after the lease is lost is
+    /// reported as an event.
     ///
     /// # Errors
-    /// [`RunError`], as of [`Lease::run`]; [`RunError::Stopped`] only when the lease was over before.
+    /// [`RunError`], as for [`Lease::run`]. It is [`RunError::Stopped`] only if the lease had ended before
+    /// the work started.
     ///
     /// # Panics
-    /// With the panic of `work`, and outside a tokio runtime or in one that is shut down.
+    /// Panics if `work` panics, outside a tokio runtime, or in a runtime that is shut down.
     pub async fn run_blocking<T: Send + 'static>(
         self,
         work: impl FnOnce(&Lease) -> T + Send + 'static,

@@ -1,46 +1,46 @@
-//! Judging recorded histories, in the time that sorting them takes.
+//! Checks recorded histories for violations, in O(n log n) time.
 //!
-//! Tokens give the order of the grants, so that no search is needed:
+//! Tokens give the order of the grants, so the checker needs no search:
 //!
 //! | | property |
 //! |---|---|
-//! | H1 | no two owners are granted one token of one name |
-//! | H2 | a grant that was answered before another was asked for has the smaller token |
-//! | H3 | a resource accepts tokens that never go back, refuses none but for a larger one, and no accepted write overwrites one that its writer had not read |
-//! | H4 | no two holders of one name believe at once |
-//! | H5 | no check succeeds, and no loss is told too late, after the deadline; a loss is told once, and never after a release began |
-//! | H6 | a renewal or a release acts for the owner alone: nothing is renewed or released for one that was never granted, or after a later grant |
-//! | H7 | a grant that was released or revoked, or that the store told its owner is over, has ended: it is not renewed, released again or shown as the holder's any more |
-//! | H8 | an acquire that waits is granted soon after nobody believes any more |
-//! | H9 | nobody waits for long beside a name that is free and that nobody asks for |
-//! | H10 | of those who wait in one line, whoever came first is granted first |
-//! | H11 | what was given up is gone after the clean-up time: an acquire, and a place among those that wait |
-//! | H14 | a store that a fleet has left grants nothing any more: what it granted has the smaller tokens |
-//! | H17 | as the store answered it, a name is one owner's at a time, or kept for nobody: grants, renewals and kept time are disjoint |
-//! | H18 | whoever is shown as the holder was granted the name, and is shown under its live token |
+//! | H1 | no token of a name is granted to two owners |
+//! | H2 | a grant that completed before another was requested has the smaller token |
+//! | H3 | the tokens that a resource accepts never decrease, it rejects a token only after seeing a larger one, and no accepted write overwrites one that its writer had not read |
+//! | H4 | no two holders of a name consider their leases valid at the same time |
+//! | H5 | no check succeeds after the deadline, and a loss is reported soon after it; a loss is reported once, and never after a release began |
+//! | H6 | renewals and releases apply only to the owner: none succeeds for an owner that was never granted the name, or after a later grant |
+//! | H7 | a grant that was released, revoked or reported lost by the store has ended: it is not renewed, released again or shown as the holder's |
+//! | H8 | a waiting acquire is granted soon after the last holder stops relying on its lease |
+//! | H9 | no waiter sleeps for long while the name is free and no attempt is in flight |
+//! | H10 | waiters in one queue are served in arrival order |
+//! | H11 | an abandoned acquire or queue entry is gone after the cleanup time |
+//! | H14 | after a migration the old store grants nothing, and its grants have the smaller tokens |
+//! | H17 | according to the store's responses, a name has one owner at a time or is kept without one: grants, renewals and kept periods do not overlap |
+//! | H18 | the holder that the store shows was granted the name, and is shown with its current token |
 //!
-//! The gaps in the numbers are properties that are not judged from histories of exclusive leases.
+//! The missing numbers are properties that cannot be checked from histories of exclusive leases.
 //!
-//! A holder believes from the answer to its acquire until the earliest of: its last deadline, its
-//! loss, a check that fails, the start of its release, and the start of somebody's revoke (which is
-//! for the resource to survive, not for beliefs). An operation whose reply was never received
-//! returned at +∞: it comes before nothing, and nobody believes by it. A renewal that was answered
-//! after the deadline extends nothing.
+//! A holder relies on its lease from the response to its acquire until the earliest of: its last deadline,
+//! its loss, a failed check, the start of its release, and the start of a revoke (after which fencing must
+//! protect the resource). An operation whose response never arrived is treated as returning at +∞: it
+//! precedes no other operation, and no holder relies on it. A renewal that is acknowledged after the deadline
+//! does not extend the lease.
 //!
-//! H4 holds while clocks and pauses keep within their bounds. In a run that breaks them on purpose
-//! overlaps are to be expected, and the resource's own log decides (H3).
+//! H4 holds as long as clocks and pauses stay within their bounds. A run that exceeds them on purpose can
+//! have overlaps, and the resource's own log then decides (H3).
 //!
-//! H17 is about the store and not about beliefs: a renewal that was acknowledged too late to be believed
-//! holds the name all the same. An overlap that H4 or H6 finds is not told a second time.
+//! H17 concerns the store's view, not the holders': a renewal that is acknowledged too late for the holder
+//! still holds the name in the store. An overlap that H4 or H6 finds is not reported again.
 //!
-//! H14 is judged where a history says in which store a grant was made. It sees what H2 does not: the old store grants a
-//! name while the new one does, or after it, under a token that happens to be larger.
+//! H14 is checked if the history records which store made each grant. It catches a case that H2 misses: the
+//! old store grants a name concurrently with the new one or after it, with a token that happens to be larger.
 //!
-//! H8 and H10 are judged where a history says who waits in which line: that is known where holders are recorded, and not
-//! where stores are.
+//! H8 and H10 are checked if the history records the queue of each waiter. Histories recorded at the holders
+//! have this information; those recorded at the store do not.
 //!
-//! What is not certain is no violation: a name that an unanswered call may have taken is not called
-//! free, and a history that leaves out what happened proves less.
+//! Only certain violations are reported. A name that a call without a response may have acquired does not
+//! count as free, so an incomplete history proves less.
 
 use std::fmt;
 use std::time::Duration;
@@ -53,28 +53,28 @@ mod names;
 mod sightings;
 mod witness;
 
-/// What a run promises.
+/// The time bounds that a run must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// How long after the deadline a loss may be told (H5).
+    /// The longest delay between the deadline and the loss notification (H5).
     pub loss_told_within: Duration,
-    /// How long somebody may wait beside a free name (H8, H9). A name whose holder just stopped counts as
-    /// free from the deadline that the holder believed in, so this is longer than what the holder
-    /// gives away: drift, margin and lock delay.
+    /// The longest time that a waiter may wait while the name is free (H8, H9). If a holder just stops, the
+    /// name counts as free from the holder's own deadline, so this must exceed the drift, margin and lock
+    /// delay together.
     pub woken_within: Duration,
-    /// How long what was given up may live (H11).
+    /// How long an abandoned acquire or queue entry may remain (H11).
     pub cleaned_up_within: Duration,
-    /// How much earlier than it promised a store may let a grant end (H17): the granularity of its
-    /// expiry, and the drift of its clock. Nothing where a history has the deadlines of holders, which
-    /// have both taken off.
+    /// How much earlier than stated a store may expire a grant (H17), because of its expiry granularity and
+    /// clock drift. Use zero if the history has the holders' deadlines, which already allow for both.
     pub store_slack: Duration,
-    /// Whether the store keeps a line, and shows who is first in it: that is the holder, as the store sees it, though
-    /// its owner may not have been told yet, or has left the line a moment ago (H18).
+    /// Whether the store has a queue and shows the first waiter as the holder. That waiter may not have been
+    /// notified yet, or may have just left the queue (H18).
     pub shows_first_in_line: bool,
 }
 
 impl Default for Bounds {
-    /// 10 ms for the signal, 1 s for a wake-up, 5 s for a clean-up, no slack for the store, and no line.
+    /// 10 ms for a loss notification, 1 s for a wake-up, 5 s for a cleanup, no slack for the store, and no
+    /// queue.
     fn default() -> Self {
         Bounds {
             loss_told_within: Duration::from_millis(10),
@@ -91,16 +91,16 @@ fn nanos(bound: Duration) -> u64 {
     u64::try_from(bound.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A property that does not hold.
+/// A property that the checker verifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Property {
     /// Uniqueness of tokens.
     H1,
-    /// Tokens rise in real time.
+    /// Tokens increase in real time.
     H2,
-    /// The resource's own order.
+    /// The order of writes at the resource.
     H3,
-    /// Beliefs are disjoint.
+    /// Holders do not overlap.
     H4,
     /// Checks and loss signals.
     H5,
@@ -108,28 +108,28 @@ pub enum Property {
     H6,
     /// Ends of grants.
     H7,
-    /// Grants to those who wait.
+    /// Waiters are granted the name.
     H8,
     /// Wake-ups.
     H9,
-    /// Order of those who wait.
+    /// The order of waiters.
     H10,
-    /// Clean-ups.
+    /// Cleanups.
     H11,
-    /// Moves to another store.
+    /// Migration to another store.
     H14,
-    /// Holds are disjoint, as the store answered them.
+    /// Grants do not overlap, according to the store's responses.
     H17,
-    /// Who is shown as the holder.
+    /// The holder that the store shows.
     H18,
 }
 
 /// One violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Which property.
+    /// The violated property.
     pub property: Property,
-    /// Of which name.
+    /// The lease name.
     pub name: String,
     /// What happened, with owners, tokens and times.
     pub what: String,
@@ -141,23 +141,23 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What a history shows. A run without violations proves nothing unless the danger was there: look
-/// at the counts too.
+/// The result of checking a history. A run without violations proves little unless it had contention and
+/// faults, so check the counts too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// What does not hold.
+    /// The violations that were found.
     pub violations: Vec<Violation>,
-    /// Grants that were answered.
+    /// Grants that were acknowledged.
     pub grants: usize,
     /// Attempts that were refused.
     pub refusals: usize,
-    /// Operations of unknown outcome, those without a reply among them.
+    /// Operations with an unknown outcome, including those without a response.
     pub unknown: usize,
-    /// Acquires whose caller went away.
+    /// Acquires that the caller cancelled.
     pub cancelled: usize,
-    /// Losses that were told.
+    /// Losses that were reported.
     pub losses: usize,
-    /// Grants after a holder of the same name did not release: it was lost, or its process was.
+    /// Grants whose previous holder did not release, because it lost the lease or its process died.
     pub takeovers: usize,
     /// Writes that a resource refused as stale.
     pub stale: usize,
@@ -182,7 +182,7 @@ impl Verdict {
     }
 }
 
-/// Judges a history.
+/// Checks a history.
 pub fn judge(history: &History, bounds: Bounds) -> Verdict {
     let mut verdict = Verdict::default();
     verdict.count(history);

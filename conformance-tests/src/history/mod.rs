@@ -1,15 +1,14 @@
-//! Histories: what processes did with leases and when, one JSON line an event.
+//! Recorded histories of lease operations, with one JSON line per event.
 //!
-//! An operation is an [`Kind::Invoke`] and at most one end: [`Kind::Ok`] when it succeeded,
-//! [`Kind::Fail`] when it provably had no effect, [`Kind::Info`] when nobody knows, [`Kind::Cancel`]
-//! when whoever asked went away. An operation without an end is still under way for ever: its reply
-//! was never received, and it returned at +∞. Losses and checks are moments: one event, without an
-//! invocation.
+//! An operation is a [`Kind::Invoke`] and at most one completion: [`Kind::Ok`] if it succeeded,
+//! [`Kind::Fail`] if it provably had no effect, [`Kind::Info`] if the outcome is unknown, [`Kind::Cancel`] if
+//! the caller cancelled it. An operation without a completion never received its response, and is treated as
+//! returning at +∞. Losses and checks are instantaneous: each is one event, without an invocation.
 //!
-//! All times are readings of one machine's boot clock, in nanoseconds: a history holds the processes
-//! of one machine. Owners are fingerprints; an owner makes one acquisition, whose attempts may be
-//! many. Histories are of exclusive leases. A release that failed and that goes on in the background has
-//! not failed: nobody knows when it is done ([`Kind::Info`]).
+//! All times are readings of one machine's boot clock, in nanoseconds, so a history covers the processes of
+//! one machine. Owners appear as fingerprints. Each owner makes one acquisition, which may take many
+//! attempts. Histories cover exclusive leases only. A release that returns an error and continues in the
+//! background has an unknown outcome ([`Kind::Info`]).
 //!
 //! ```
 //! use leasehold_conformance::{checker, history::History};
@@ -26,23 +25,23 @@
 //!
 //! | field | where | meaning |
 //! |---|---|---|
-//! | `op` | always | joins an end to its invocation |
+//! | `op` | always | links a completion to its invocation |
 //! | `kind` | always | `invoke`, `ok`, `fail`, `info`, `cancel` |
 //! | `action` | always | `acquire`, `renew`, `release`, `revoke`, `wait`, `write`, `look`, `check`, `lost` |
-//! | `name`, `owner` | always | the lease's name; who acts, by fingerprint (empty for nobody in particular) |
+//! | `name`, `owner` | always | the lease's name; the acting owner's fingerprint (empty if there is none) |
 //! | `at_ns` | always | when, on the boot clock |
-//! | `seq` | where one recorder saw all processes | orders what has one `at_ns` |
+//! | `seq` | if one recorder saw all processes | orders events with the same `at_ns` |
 //! | `token` | a grant; a write; a revoke; a look or a refusal; the invocation of a renewal | the token granted, presented, revoked, or shown as the holder's; the floor that the renewal imposes; decimal text. A write that failed without one was refused for another reason |
-//! | `until_ns` | a grant or a renewal; the invocation of one; a release or a revoke | until when the holder believes; until when it would, if the store did at once what is asked; until when the name stays taken all the same |
-//! | `over` | a renewal that failed | the store says that the grant is over; without it the renewal was refused for another reason, or never sent |
-//! | `released` | a release or a revoke that succeeded | whether the store says that it ended a grant |
+//! | `until_ns` | a grant or a renewal; the invocation of one; a release or a revoke | the holder's deadline; the deadline that it would have if the store applied the request at once; the time until which the name stays unavailable |
+//! | `over` | a renewal that failed | the store reported that the grant has ended; without it the renewal was refused for another reason, or never sent |
+//! | `released` | a release or a revoke that succeeded | whether the store reported that it ended a grant |
 //! | `holder` | a look; a refusal | the fingerprint of the holder that was shown |
-//! | `waiting` | a look | how many wait, as the store says |
+//! | `waiting` | a look | the number of waiters that the store reported |
 //! | `version` | an accepted write | one more than the version that the writer had read |
-//! | `line` | an acquire that waits until it is granted | the line in which it stands: within one, first come, first served |
-//! | `moves` | a grant | how often the fleet had moved to another store before: 0 in the store that it began with |
+//! | `line` | an acquire that waits until it is granted | the queue that it waits in; each queue is first come, first served |
+//! | `moves` | a grant | the number of migrations before this grant: 0 in the original store |
 //!
-//! The same as text, one line an operation, is made for people: see [`History::from_text`].
+//! There is also a human-readable form with one line per operation: see [`History::from_text`].
 
 use std::collections::HashMap;
 use std::fmt;
@@ -56,45 +55,45 @@ mod text;
 pub use recorder::{Open, Recorder};
 pub use text::excerpt;
 
-/// Where in an operation an event stands.
+/// The role of an event in its operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// The operation begins.
     Invoke,
-    /// It succeeded. For a check: the lease was said to be valid.
+    /// It succeeded. For a check: the lease was valid.
     Ok,
-    /// It provably had no effect: refused, or never sent. For a check: the lease was said to be over.
-    /// For a write with its token: the resource refused it as stale.
+    /// It provably had no effect: refused, or never sent. For a check: the lease had ended. For a write with
+    /// its token: the resource refused it as stale.
     Fail,
-    /// It ended and nobody knows how.
+    /// It ended with an unknown outcome.
     Info,
-    /// Whoever asked went away before the answer. What an acquire may have got is then to be taken
-    /// back within the clean-up time.
+    /// The caller cancelled it before the response. Any grant that an acquire obtained must be released
+    /// within the cleanup time.
     Cancel,
 }
 
-/// What is done.
+/// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// An attempt at a name.
+    /// An attempt to acquire a name.
     Acquire,
     /// A renewal.
     Renew,
     /// A release.
     Release,
-    /// Somebody else ends a grant: a forced release, or a fault that lost the record.
+    /// A grant is ended from outside: by a forced release, or by a fault that loses the record.
     Revoke,
     /// A waiter's life, from its subscription to its end.
     Wait,
     /// A write to a resource that compares tokens.
     Write,
-    /// A look at a name.
+    /// A read of a name's state.
     Look,
-    /// The holder asks whether the lease is valid. A moment.
+    /// The holder checks whether the lease is valid. Instantaneous.
     Check,
-    /// The holder is told that the lease is lost. A moment.
+    /// The holder is notified that the lease is lost. Instantaneous.
     Lost,
 }
 
@@ -117,7 +116,7 @@ impl Action {
         matches!(self, Action::Check | Action::Lost)
     }
 
-    /// The word that stands for it in lines and text.
+    /// The action's name in JSON and text.
     pub fn word(self) -> &'static str {
         match self {
             Action::Acquire => "acquire",
@@ -133,17 +132,17 @@ impl Action {
     }
 }
 
-/// A place in time. What has one time and no sequence has no order.
+/// A point in a history. Events with the same time and no sequence number are unordered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct At {
     /// On the boot clock, in nanoseconds.
     pub ns: u64,
-    /// Among what has one time.
+    /// Orders events with the same time.
     pub seq: u64,
 }
 
 impl At {
-    /// The beginning of a nanosecond: before everything that has its time.
+    /// The start of a nanosecond, before every event with that time.
     pub const fn start_of(ns: u64) -> Self {
         At { ns, seq: 0 }
     }
@@ -152,52 +151,53 @@ impl At {
     pub const NEVER: At = At { ns: u64::MAX, seq: u64::MAX };
 }
 
-/// One event. Make it with [`Event::new`]: fields are added as the checker learns more.
+/// One event. Create it with [`Event::new`], because fields may be added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Event {
-    /// Joins an end to its invocation; the same in both and in no other operation.
+    /// The operation's unique ID, which links its completion to its invocation.
     pub op: u64,
-    /// Where in the operation it stands.
+    /// The event's role in the operation.
     pub kind: Kind,
-    /// What is done.
+    /// The type of the operation.
     pub action: Action,
     /// The lease's name.
     pub name: String,
-    /// The owner's fingerprint; empty for nobody in particular.
+    /// The owner's fingerprint; empty if there is no owner.
     pub owner: String,
     /// When, on the boot clock, in nanoseconds.
     pub at_ns: u64,
-    /// Orders the events of one time, where one recorder saw them all; otherwise 0.
+    /// Orders events with the same time, if one recorder saw them all; otherwise 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub seq: u64,
-    /// The token; text, since a reader's double would round it.
+    /// The token. JSON encodes it as a string, because a parser that uses doubles would round it.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "digits")]
     pub token: Option<u64>,
-    /// Until when the holder believes from now on: after an acquire or a renewal that succeeded, and, if
-    /// the store did it at once, at the invocation of one. Until when the name stays taken all the same,
-    /// counted from the invocation: after a release or a revoke.
+    /// For a successful acquire or renewal, the holder's new deadline. For the invocation of one, the
+    /// deadline if the store applied it at once. For a release or revoke, the time until which the name stays
+    /// unavailable, counted from the invocation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until_ns: Option<u64>,
-    /// For a renewal that failed: whether the store says that the grant is over.
+    /// For a renewal that failed: whether the store reported that the grant has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over: Option<bool>,
-    /// For a release or a revoke that succeeded: whether the store says that it ended a grant.
+    /// For a release or a revoke that succeeded: whether the store reported that it ended a grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released: Option<bool>,
-    /// For a look, or an acquire that was refused: the fingerprint of the holder that was shown.
+    /// For a read or a refused acquire: the fingerprint of the holder that the store showed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder: Option<String>,
-    /// For a look: how many wait, as the store says.
+    /// For a read: the number of waiters that the store reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<u64>,
     /// For a write that was accepted: one more than the version that its writer had read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
-    /// For an acquire that waits until it is granted: the line in which it stands, such as that of its process.
+    /// For an acquire that waits until it is granted: the queue that it waits in, such as that of its
+    /// process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub line: Option<String>,
-    /// For a grant, where a fleet moves from store to store: how often it had moved before.
+    /// For a grant: the number of migrations that preceded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<u64>,
 }
@@ -224,7 +224,7 @@ mod digits {
 }
 
 impl Event {
-    /// An event with nothing more to say than this.
+    /// Creates an event with no optional fields.
     pub fn new(
         op: u64,
         kind: Kind,
@@ -254,45 +254,45 @@ impl Event {
         }
     }
 
-    /// When, with its order among what has the same time.
+    /// The event's time and sequence number.
     pub fn at(&self) -> At {
         At { ns: self.at_ns, seq: self.seq }
     }
 
-    /// The event as one line of JSON, without the line's end.
+    /// The event as one line of JSON, without a trailing newline.
     pub fn to_line(&self) -> String {
         // Strings, numbers and unit enums always serialise.
         serde_json::to_string(self).unwrap_or_default()
     }
 }
 
-/// One operation: from its invocation to its end, which may never have come.
+/// One operation: its invocation and, if there is one, its completion.
 #[derive(Clone, Debug)]
 pub struct Operation {
-    /// How it began.
+    /// The invocation.
     pub invoke: Event,
-    /// How it ended; none when no reply was received.
+    /// The completion; `None` if no response was received.
     pub end: Option<Event>,
 }
 
 impl Operation {
-    /// The end, if it succeeded.
+    /// The completion, if the operation succeeded.
     pub fn ok(&self) -> Option<&Event> {
         self.end.as_ref().filter(|end| end.kind == Kind::Ok)
     }
 
-    /// When it ended; [`At::NEVER`] when no reply was received.
+    /// When it completed; [`At::NEVER`] if no response was received.
     pub fn ended(&self) -> At {
         self.end.as_ref().map_or(At::NEVER, Event::at)
     }
 
-    /// The line in which an acquire waits; none for one that does not wait.
+    /// The queue that an acquire waits in; `None` if it does not wait.
     pub fn line(&self) -> Option<&str> {
         let end = || self.end.as_ref()?.line.as_deref();
         self.invoke.line.as_deref().or_else(end)
     }
 
-    /// Whether nobody knows what became of it.
+    /// Whether the outcome is unknown.
     pub fn is_open(&self) -> bool {
         self.end.as_ref().is_none_or(|end| matches!(end.kind, Kind::Info | Kind::Cancel))
     }
@@ -303,23 +303,23 @@ impl Operation {
 pub struct History {
     /// Operations in the order of their invocations.
     pub operations: Vec<Operation>,
-    /// Checks and losses in the order of time.
+    /// Checks and losses, in time order.
     pub moments: Vec<Event>,
 }
 
-/// Why lines are no history.
+/// An error from reading a history.
 #[non_exhaustive]
 pub enum HistoryError {
     /// The lines cannot be read.
     Io(std::io::Error),
-    /// A line is no event.
+    /// A line is not a valid event.
     Line {
         /// Its number, from one.
         line: usize,
         /// What is wrong with it.
         why: String,
     },
-    /// An event does not fit to those before it.
+    /// An event is inconsistent with earlier ones.
     Event {
         /// The operation's id.
         op: u64,
@@ -350,7 +350,7 @@ impl std::error::Error for HistoryError {
 }
 
 impl History {
-    /// What of it is about one name.
+    /// The part of the history that concerns one name.
     #[must_use]
     pub fn about(&self, name: &str) -> Self {
         let operations = self.operations.iter().filter(|operation| operation.invoke.name == name);
@@ -358,8 +358,8 @@ impl History {
         History { operations: operations.cloned().collect(), moments: moments.cloned().collect() }
     }
 
-    /// Reads JSON lines, in any order of time: several processes may have written them one after the
-    /// other. Empty lines, and lines that begin with `#`, are skipped.
+    /// Reads JSON lines, which need not be in time order, so the logs of several processes can be
+    /// concatenated. Skips empty lines and lines that start with `#`.
     ///
     /// # Errors
     /// [`HistoryError`]: nothing is judged that is not understood.
@@ -377,11 +377,11 @@ impl History {
         Self::of(events)
     }
 
-    /// Joins events to operations.
+    /// Groups events into operations.
     ///
     /// # Errors
-    /// [`HistoryError::Event`] for an end without a beginning, a second beginning or end, and an end
-    /// before its beginning or of something else.
+    /// [`HistoryError::Event`] for a completion without an invocation, a duplicate invocation or completion,
+    /// or a completion that precedes or does not match its invocation.
     pub fn of(mut events: Vec<Event>) -> Result<Self, HistoryError> {
         // An invocation comes before its own end when both have one time.
         events.sort_by_key(|event| (event.at(), event.kind != Kind::Invoke));

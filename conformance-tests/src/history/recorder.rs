@@ -10,8 +10,8 @@ use super::{Action, Event, History, HistoryError, Kind};
 
 /// Records what all processes of one run do, in one sequence. Clones share it.
 ///
-/// An invocation is written before the call starts and its end after the reply is there, both under
-/// one lock: what the sequence shows one after the other did happen one after the other.
+/// An invocation is recorded before the call starts, and its completion after the response arrives, both
+/// under one lock. Operations that the recording shows in sequence therefore did happen in that order.
 #[derive(Clone, Default)]
 pub struct Recorder(Arc<Mutex<Log>>);
 
@@ -29,7 +29,7 @@ struct Log {
 }
 
 impl Recorder {
-    /// Longest recording, in events: some hundred megabytes.
+    /// The maximum number of events in a recording: on the order of 100 MB.
     pub const EVENTS_MAX: usize = 400_000;
 
     /// An empty recording.
@@ -37,8 +37,8 @@ impl Recorder {
         Self::default()
     }
 
-    /// An operation begins, under a token where one is presented. It ends by one of [`Open`]'s
-    /// functions, or never.
+    /// Records the start of an operation, with its token if it presents one. The methods of [`Open`] record
+    /// its completion.
     pub fn begin(
         &self,
         context: &BackendContext,
@@ -50,7 +50,7 @@ impl Recorder {
         self.begin_with(context, action, name, owner, |invoke| invoke.token = token.map(Token::get))
     }
 
-    /// As [`Recorder::begin`]; `more` says what is asked for.
+    /// As [`Recorder::begin`]; `more` adds details of the request.
     pub fn begin_with(
         &self,
         context: &BackendContext,
@@ -71,7 +71,7 @@ impl Recorder {
         Open { recorder: self.clone(), context: context.clone(), invoke: event }
     }
 
-    /// A check, or a loss that is told.
+    /// Records a check or a loss notification.
     pub fn moment(
         &self,
         context: &BackendContext,
@@ -86,11 +86,10 @@ impl Recorder {
         log.push(Event::new(op, kind, action, name.as_str(), owner, at_ns));
     }
 
-    /// What was recorded so far; `None` when the log was full, since a history with holes proves
-    /// nothing.
+    /// The history so far; `None` if the log overflowed, because an incomplete history proves nothing.
     ///
     /// # Errors
-    /// [`HistoryError`] when what was recorded is no history.
+    /// [`HistoryError`] if the recorded events are not a valid history.
     pub fn history(&self) -> Result<Option<History>, HistoryError> {
         let log = self.log();
         if log.dropped > 0 {
@@ -155,7 +154,8 @@ impl fmt::Debug for Recorder {
     }
 }
 
-/// An operation that was begun. Dropped without an end, it is one whose reply was never received.
+/// An operation in progress. If it is dropped without a completion, it counts as one whose response never
+/// arrived.
 #[derive(Debug)]
 #[must_use = "dropped, its reply was never received"]
 pub struct Open {
@@ -165,22 +165,22 @@ pub struct Open {
 }
 
 impl Open {
-    /// It succeeded; `more` says what came of it.
+    /// Records success; `more` adds the result.
     pub fn ok(self, more: impl FnOnce(&mut Event)) {
         self.end(Kind::Ok, more);
     }
 
-    /// It provably had no effect.
+    /// Records that it provably had no effect.
     pub fn fail(self, more: impl FnOnce(&mut Event)) {
         self.end(Kind::Fail, more);
     }
 
-    /// It ended and nobody knows how.
+    /// Records an unknown outcome.
     pub fn info(self) {
         self.end(Kind::Info, |_| {});
     }
 
-    /// Whoever asked went away.
+    /// Records that the caller cancelled it.
     pub fn cancel(self) {
         self.end(Kind::Cancel, |_| {});
     }

@@ -22,7 +22,7 @@ use super::{Action, Event, History, HistoryError, Kind, Operation};
 const NS_PER_MS: u64 = 1_000_000;
 
 impl History {
-    /// Reads the form for people.
+    /// Parses the human-readable form.
     ///
     /// ```
     /// use leasehold_conformance::history::History;
@@ -128,7 +128,7 @@ fn millis(ns: u64) -> String {
     format!("{whole}.{part:06}").trim_end_matches('0').to_owned()
 }
 
-/// The last `most` lines of a history, in the form for people: times count from the first event, and
+/// The last `most` lines of a history in human-readable form. Times are relative to the first event, and
 /// names are numbered.
 pub fn excerpt(history: &History, most: usize) -> String {
     let mut lines: Vec<(super::At, &Event, Option<&Operation>)> = Vec::new();

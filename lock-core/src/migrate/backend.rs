@@ -23,7 +23,7 @@ use crate::{
     Waiter,
 };
 
-/// Leases of clients that move from one store to another, under load and without two holders.
+/// A backend for clients that migrate from one store to another under load, while keeping mutual exclusion.
 ///
 /// Clients follow the migration's record, which a [`Migration`](super::Migration) advances: they lock the source alone, then
 /// both stores, then the target alone, and carry the leases that they hold. See the [module](super) for the protocol.
@@ -32,8 +32,9 @@ use crate::{
 /// * Before the start, an acquire costs what it costs on the source; after the last step, what it costs on the target. In
 ///   between it costs both, one after the other.
 /// * A client that cannot read the record keeps its leases while its registration lasts, and gets no new ones after that.
-/// * While the source [drains](super::Stage::Draining), an acquire of a sealed name costs one more call, and a client's first
-///   one three. At [`Stage::Sealed`](super::Stage::Sealed) it is refused as if the name were held, and waiters keep waiting.
+/// * While the source [drains](super::Stage::Draining), an acquire of a sealed name costs one more call, and
+///   a client's first such acquire costs three. At [`Stage::Sealed`](super::Stage::Sealed) it is refused as
+///   if the name were held, and waiters keep waiting.
 /// * Names that begin with `leasehold:migration` are refused.
 ///
 /// While clients lock both stores, fenced values are written to both. Older ones are copied before the switch.
@@ -59,8 +60,8 @@ enum Tried {
 }
 
 impl MigratingBackend {
-    /// Leases on two connected stores, within the limits of both. It checks no migration id, so prefer
-    /// [`MigratingBackend::connect`].
+    /// Creates a backend from two connected stores, within the limits of both. It checks no migration ID, so
+    /// prefer [`MigratingBackend::connect`].
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] if a store cannot take part: it has no fenced values, cannot list its names, or cannot be
@@ -87,7 +88,7 @@ impl MigratingBackend {
     /// [`MigratingBackend::new`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, no lease exists yet. Attempts to connect end in the background.
+    /// If the future is dropped, no lease exists yet. Connection attempts finish in the background.
     pub async fn connect(
         source: Connector,
         target: Connector,

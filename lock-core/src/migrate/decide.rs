@@ -1,4 +1,4 @@
-//! What is decided in a migration, without I/O: (what is known) → what to do next.
+//! The decision logic of a migration, as pure functions without I/O.
 //!
 //! The backend, the coordinator and the model checker call these same functions. Each rule names the failure that it prevents.
 
@@ -17,7 +17,7 @@ pub enum Side {
     Target,
 }
 
-/// Which stores a client locks. Neighbours share a store that both of them lock, so they exclude each other.
+/// Which stores a client locks. Adjacent phases have a store in common, so their clients exclude each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
@@ -46,7 +46,7 @@ impl Phase {
         (self as u8).abs_diff(other as u8) <= 1
     }
 
-    /// The phase as names and reports write it.
+    /// The phase's name in lease names and reports.
     pub const fn word(self) -> &'static str {
         match self {
             Phase::Source => "source",
@@ -56,7 +56,7 @@ impl Phase {
     }
 }
 
-/// How far a migration is, as the record in the source has it.
+/// The stage of a migration, as recorded in the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
@@ -66,12 +66,12 @@ pub enum Stage {
     Both,
     /// As [`Stage::Both`], and the source refuses new grants, or is about to.
     Sealed,
-    /// As [`Stage::Both`], and the source is being opened again.
+    /// As [`Stage::Both`], and the source is being reopened.
     Opening,
-    /// The source is being sealed, and the fleet does not wait for that. Clients lock both stores, and the target alone
-    /// for each name that is sealed and free in the source. There is no way back.
+    /// The source is being sealed, and clients do not wait for that. They lock both stores, or only the
+    /// target for a name that is sealed and free in the source. Irreversible.
     Draining,
-    /// Clients lock the target alone. There is no way back.
+    /// Clients lock only the target. Irreversible.
     Target,
 }
 
@@ -89,7 +89,7 @@ impl Stage {
         }
     }
 
-    /// The stage as reports write it.
+    /// The stage's name in reports.
     pub const fn word(self) -> &'static str {
         match self {
             Stage::Source => "source",
@@ -102,12 +102,12 @@ impl Stage {
     }
 }
 
-/// What a client found where a store keeps its part of the record.
+/// The result of reading one store's part of the migration record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Found<T> {
-    /// The store did not answer.
+    /// The store did not respond.
     Nothing,
-    /// The store answered that there is none.
+    /// The store has no record.
     Missing,
     /// A record.
     Is(T),
@@ -124,11 +124,11 @@ pub enum Verdict {
     Closed,
 }
 
-/// The phase that a client may act in. `target` is whether the target says that the move is final; none while it was
-/// not asked.
+/// The phase that a client may act in. `target` is whether the target records the migration as final; `None`
+/// if it has not been read.
 ///
-/// The source's record counts until the target says `final`. That a copy which can be read would do is wrong: a
-/// client that reads an old one locks one store while the fleet is in the other.
+/// The source's record is authoritative until the target says `final`. Using whichever copy is readable would
+/// be unsafe: a client that read a stale copy would lock one store while the other clients use the other.
 pub fn verdict(source: Found<Stage>, target: Option<Found<bool>>) -> Verdict {
     match (source, target) {
         (_, Some(Found::Is(true))) => Verdict::Act(Phase::Target),
@@ -140,18 +140,19 @@ pub fn verdict(source: Found<Stage>, target: Option<Found<bool>>) -> Verdict {
     }
 }
 
-/// What a client holds of one name while it acquires it.
+/// The locks that a client holds on one name while it acquires it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Locks {
     /// The source's token.
     pub source: Option<Token>,
     /// The target's token.
     pub target: Option<Token>,
-    /// The source has been told of the target's token.
+    /// The target's token has been written back to the source.
     pub written_back: bool,
     /// What is known of the source's seal.
     pub seal: Seal,
-    /// Whether the record said [`Stage::Draining`] when both stores were locked; none while it was not read.
+    /// Whether the record said [`Stage::Draining`] when both stores were locked; `None` if it has not been
+    /// read.
     pub is_still_draining: Option<bool>,
 }
 
@@ -162,16 +163,16 @@ impl Locks {
     }
 }
 
-/// What a client has learned of one name in the source, after it read [`Stage::Draining`]. An earlier seal tells nothing:
-/// an abort may have lifted it.
+/// What a client has learned of one name in the source, after it read [`Stage::Draining`]. An earlier seal
+/// does not count, because an abort may have removed it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Seal {
-    /// Nothing.
+    /// No seal has been observed.
     #[default]
     NotMet,
     /// The source no longer grants the name.
     Met,
-    /// And no other client still holds it there.
+    /// The source no longer grants the name, and no other client still holds it there.
     Passed,
 }
 
@@ -194,11 +195,11 @@ pub enum AcquireStep {
     InspectSource,
     /// Read the record again.
     ReadRecord,
-    /// Renew here by owner, so that later tokens are above this one.
+    /// Renew by owner in one store, so that its later tokens exceed this one.
     WriteBack {
-        /// Where.
+        /// The store to write to.
         side: Side,
-        /// The token to be above.
+        /// The token to exceed.
         token: Token,
     },
     /// The name is held, with this token.
@@ -213,14 +214,16 @@ pub fn next_step(phase: Phase, locks: &Locks) -> AcquireStep {
 /// The next step of an acquire in `phase`. `shared_epoch` is the record's epoch while clients lock both stores: every grant
 /// by the target alone is in a later one.
 ///
-/// * The source comes first, always: with two orders, two clients can deadlock.
+/// * The source is always locked first, because clients with different lock orders can deadlock.
 /// * All clients lock the source until the switch, so its tokens order all grants before that. The switch raises the
 ///   target's epoch, which orders them against later grants. The target's token is not used.
-/// * Unless its epoch is later than both the source's and `shared_epoch`: the target may then have granted the name alone.
-///   That token is returned, and written to the source first, or the next client of the source would get a smaller one.
-/// * But not while the source drains: the name may not be sealed there yet, and the source would continue in the target's
-///   epoch. The source's token is in order then, since no client passes a name that is locked there.
-/// * A name that is sealed and free in the source stays so. Only then is the target enough.
+/// * The exception is a target token whose epoch is later than both the source's and `shared_epoch`, because
+///   the target may then have granted the name alone. That token is returned. It is written to the source
+///   first, or the source's next client would get a smaller one.
+/// * This exception does not apply while the source drains: the name may not be sealed there yet, and the
+///   source would continue in the target's epoch. The source's token is then correctly ordered, because no
+///   client skips a name that is locked there.
+/// * A name that is sealed and free in the source stays that way. Only then is it enough to lock the target.
 ///
 /// So the source's token is never written to the target. An attempt that is repeated after the switch needs
 /// [`floor_after_switch`] instead.
@@ -243,7 +246,8 @@ pub fn next_step_in(phase: Phase, locks: &Locks, shared_epoch: u64) -> AcquireSt
     }
 }
 
-/// What the token of a grant in `phase` has to exceed, where the switch raised the target to `lifted`.
+/// The token that a grant in `phase` must exceed, given that the switch raised the target's floor to
+/// `lifted`.
 ///
 /// A retry by the same owner returns its existing token. If the first attempt locked the target before the switch, that token
 /// was never used, and may be below one that the source granted earlier.
@@ -251,18 +255,19 @@ pub fn floor_after_switch(phase: Phase, lifted: Option<Token>) -> Option<Token> 
     lifted.filter(|_| phase == Phase::Target)
 }
 
-/// What becomes of a held lease when its holder has arrived in another phase.
+/// What to do with a held lease when its holder enters another phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Carry {
     /// Nothing.
     Keep,
-    /// It is locked there too; until that worked it stays in its phase, and so does its holder's presence.
+    /// Lock it in this store too. Until that succeeds, the lease and its holder's registration stay in their
+    /// phase.
     Add(Side),
-    /// It is released there.
+    /// Release it in this store.
     Drop(Side),
 }
 
-/// How a lease of phase `held` comes one step closer to the phase `now`.
+/// The next step that moves a lease from phase `held` towards phase `now`.
 pub fn carry(held: Phase, now: Phase) -> Carry {
     match (held, now) {
         (Phase::Source, Phase::Both | Phase::Target) => Carry::Add(Side::Target),
@@ -273,69 +278,71 @@ pub fn carry(held: Phase, now: Phase) -> Carry {
     }
 }
 
-/// Of two countdowns, as (anchor, length), the one that is over first. They stay pairs: the anchor of one and the
-/// length of the other would promise what no store has.
+/// Returns the countdown, as (anchor, length), that ends first. The pairs are not mixed: one's anchor with
+/// the other's length could give a deadline that neither store guarantees.
 pub fn earlier(a: (BootTime, Duration), b: (BootTime, Duration)) -> (BootTime, Duration) {
     if a.0 + a.1 <= b.0 + b.1 { a } else { b }
 }
 
-/// A countdown that is over by `until` at the latest: no grant outlives its holder's presence, or a client would hold
-/// in a phase that the coordinator takes for empty.
+/// Shortens a countdown to end no later than `until`. A grant must not outlive its holder's registration, or
+/// a client could hold a lease in a phase that the coordinator considers empty.
 pub fn within(pair: (BootTime, Duration), until: BootTime) -> (BootTime, Duration) {
     (pair.0, pair.1.min(until.since(pair.0)))
 }
 
-/// Whether the record may move to `to` while clients are present in these phases, read after the current version of
-/// the record was written. Holds for both directions.
+/// Whether the record may move to `to` while clients are registered in these phases. The phases must be read
+/// after the current version of the record was written. Applies in both directions.
 pub fn may_move(to: Phase, mut present: impl Iterator<Item = Phase>) -> bool {
     present.all(|phase| phase.is_beside(to))
 }
 
-/// The floor that seals a source whose record is in `epoch`; none when the epochs are used up. It also
+/// The floor that seals a source whose record is in `epoch`; `None` if the epochs are exhausted. It also
 /// covers the target's next epoch, whose tokens clients may write back.
 ///
-/// A floor that could not be passed would have to be lowered by an abort. Then a late seal and a repeated abort reopen
-/// the source below tokens that it has granted.
+/// A floor that could never be exceeded would have to be lowered by an abort. A late seal and a repeated
+/// abort could then reopen the source below tokens that it has granted.
 pub fn seal(epoch: u64) -> Option<Token> {
     Token::from_parts(epoch + 1, Token::NATIVE_MAX).ok()
 }
 
-/// How many epochs above the sealing one a source is that was opened again.
+/// The number of epochs between a seal and the reopened source.
 pub const OPENED_ABOVE: u64 = 2;
 
-/// The epoch in which a target goes on whose source is lost, when it has just been raised to `raised`. Each start, drain
-/// and seal raises the target to the source's epoch. Since then the source can have been reopened, and raised once more by a
-/// seal that was interrupted before it reached the target.
+/// The epoch in which the target continues after the source is lost, given that it has just been raised to
+/// `raised`. Each start, drain and seal raises the target to the source's epoch. Since then the source can
+/// have been reopened, and raised once more by a seal that was interrupted before it reached the target.
 pub fn epoch_without_source(raised: u64) -> u64 {
     raised + OPENED_ABOVE + 1
 }
 
-/// What an operator wants.
+/// The operator's goal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Goal {
-    /// Clients lock both stores, or are further. Takes no irreversible step, even if another coordinator has started
-    /// meanwhile.
+    /// Clients lock both stores, or are in a later phase. Takes no irreversible step, even if another
+    /// coordinator has started meanwhile.
     Start,
     /// All clients on the target.
     Finish {
-        /// Seal the source first, although unmigrated clients may hold names there. No name is granted
-        /// until they have ended and all names were compared; an abort is possible until then. Otherwise the
-        /// coordinator waits for a moment without such clients, and the fleet does not pause ([`Stage::Draining`]).
+        /// Seal the source first, although unmigrated clients may hold names there. No name is granted until
+        /// they have ended and all names were compared; an abort is possible until then. Otherwise the
+        /// coordinator waits for a moment without such clients, and grants do not pause
+        /// ([`Stage::Draining`]).
         over_strangers: bool,
     },
     /// All clients on the source.
     Abort,
 }
 
-/// What a coordinator knows when it has read the record, and after it looked at clients and names.
+/// What a coordinator knows after reading the record, the registered clients and the held names.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation<'a> {
-    /// The record's.
+    /// The recorded stage.
     pub stage: Stage,
-    /// Where clients are present.
+    /// The phases of the registered clients.
     pub present: &'a [Phase],
-    /// Names that are taken in the source and not by the same holder in the target: those of clients that know of
-    /// no migration. At [`Stage::Sealed`] and [`Stage::Draining`] they are counted after the source was sealed.
+    /// Names that are taken in the source and not by the same holder in the target, which belong to
+    /// unmigrated clients. At [`Stage::Sealed`] and [`Stage::Draining`] they are counted after the source was
+    /// sealed.
     pub strangers: usize,
     /// At those stages: the source's epoch was raised above its seal, so it grants again.
     pub is_seal_broken: bool,
@@ -348,7 +355,7 @@ pub enum Move {
     BackToSource,
     /// Write `both`.
     ToBoth,
-    /// Ask both stores for a fresh epoch, and write [`Stage::Sealed`]; the source is sealed after that.
+    /// Get a fresh epoch from both stores, and write [`Stage::Sealed`]; the source is sealed after that.
     Seal,
     /// Write [`Stage::Draining`] with an epoch above both stores'; the next step seals the source.
     Drain,
@@ -358,9 +365,9 @@ pub enum Move {
     Open,
     /// Open the source in that epoch, then write `both`.
     Opened,
-    /// Tell the target that it is final.
+    /// Record in the target that the migration is final.
     Final,
-    /// Clients are present in a phase that is no neighbour of the next one.
+    /// Clients are registered in a phase that is not adjacent to the next one.
     WaitForClients,
     /// Unmigrated clients hold names in the source.
     WaitForStrangers,
@@ -370,9 +377,9 @@ pub enum Move {
     Done,
 }
 
-/// The coordinator's next step. It is carried out by compare-and-set on the version of the record that was read:
-/// by its stage alone, a coordinator that slept through an abort and a second start would move clients that it
-/// never saw.
+/// The coordinator's next step. It is applied by compare-and-set on the version of the record that was read.
+/// If only the stage were compared, a coordinator that stalled through an abort and a second start would move
+/// clients that it never saw.
 pub fn next_move(goal: Goal, seen: &Situation<'_>) -> Move {
     let free = |to: Phase| may_move(to, seen.present.iter().copied());
     match (goal, seen.stage) {

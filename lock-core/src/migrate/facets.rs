@@ -24,7 +24,7 @@ const TARGET_DOWN: Diagnosis = Diagnosis::new(
     "Fix the target or its URL before `leasehold migrate start`.",
 );
 
-/// What `leasehold doctor` can find on a migration URL, besides the findings of its stores.
+/// The `leasehold doctor` diagnoses for a migration URL, in addition to those of its stores.
 pub static DIAGNOSES: &[&Diagnosis] = &[&UNPAIRED, &TARGET_DOWN];
 
 fn named(side: Side, finding: &Finding) -> Finding {

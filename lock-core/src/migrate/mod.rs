@@ -1,4 +1,4 @@
-//! Moves running clients from one store to another, without two holders and without a token that falls.
+//! Migrates running clients from one store to another, while keeping mutual exclusion and increasing tokens.
 //!
 //! ```text
 //! phase      source ───► both ───► target        clients lock …
@@ -27,8 +27,9 @@
 //!   granted, held leases expire, and an abort needs only the source.
 //! * The source is permanently lost while clients lock both: an operator declares that, and the target continues in an epoch
 //!   above any that the source can have had ([`Migration::finish_without_source`]).
-//! * A call of an overtaken coordinator arrives late: it raises a floor that has been passed (`movable.rs`), writes an outdated
-//!   version of the record, or copies a fenced value under a token that is fenced out (`coordinator/values.rs`).
+//! * A call from a superseded coordinator arrives late: it raises a floor that is already exceeded
+//!   (`movable.rs`), writes an outdated version of the record, or copies a fenced value under a token that is
+//!   fenced out (`coordinator/values.rs`).
 
 mod admin;
 mod backend;

@@ -23,10 +23,11 @@ pub type NameStream<'a> = BoxStream<'a, Result<LeaseName, BackendError>>;
 /// What a migration needs from its stores beyond leases, names and fenced values. A facet of backends.
 ///
 /// # Contract
-/// After [`raise_floor`](crate::LeaseAdmin::raise_floor) of all names to the last token of an epoch, acquires fail with
-/// [`TokenRegression`](crate::ErrorKind::TokenRegression), until the floor is raised into a later epoch. The raise may
-/// reach one name after the other. But a name that was refused once is refused to all clients from then on, and a grant that
-/// got past the seal is shown by every later [`inspect`](LeaseBackend::inspect): clients take such a name in the target alone.
+/// After [`raise_floor`](crate::LeaseAdmin::raise_floor) of all names to the last token of an epoch, acquires
+/// fail with [`TokenRegression`](crate::ErrorKind::TokenRegression), until the floor is raised into a later
+/// epoch. The new floor may take effect one name at a time. However, a name that was refused once is refused
+/// to all clients from then on, and a grant that got past the seal is shown by every later
+/// [`inspect`](LeaseBackend::inspect): clients lock such a name in the target alone.
 #[async_trait]
 pub trait Movable: Debug + Send + Sync {
     /// The highest epoch of any token that the store has granted, and of any floor. Read from the store, never cached.
@@ -38,8 +39,8 @@ pub trait Movable: Debug + Send + Sync {
     /// Dropping the future has no side effects.
     async fn epoch(&self) -> Result<u64, BackendError>;
 
-    /// The names under which a fencing mark or fenced values are kept, in any order. A name that is there from the first
-    /// item to the last comes at least once. The store is read a page at a time, where its protocol allows that.
+    /// The names that have a high-water mark or fenced values, in any order. A name that exists for the whole
+    /// scan appears at least once. The store is read one page at a time if its protocol allows that.
     ///
     /// # Errors
     /// As [`LeaseBackend::inspect`]; the effect is always none.
@@ -55,8 +56,8 @@ pub trait Movable: Debug + Send + Sync {
     }
 }
 
-/// A [`NameStream`] over a sorted table. `page` reads at most [`Page::LIMIT_MAX`] keys after the one that it is given,
-/// which is empty at first. Keys that are no lease names are skipped.
+/// A [`NameStream`] over a sorted table. `page` reads at most [`Page::LIMIT_MAX`] keys after the one that it
+/// is given, which is empty at first. Keys that are not lease names are skipped.
 pub fn paged_names<'a, F>(page: impl Fn(String) -> F + Send + 'a) -> NameStream<'a>
 where
     F: Future<Output = Result<Vec<String>, BackendError>> + Send + 'a,
@@ -107,8 +108,9 @@ async fn record_in(store: &dyn LeaseBackend, part: Part) -> Result<Option<Migrat
     Place { store: values, backend: store.profile().name, part }.read().await
 }
 
-/// Whether raising the floor of all names to `floor` seals a store that is in `epoch`, or reopens it. For stores that
-/// make tokens of a base and a counter of their own: they replace the base then, which they otherwise only raise.
+/// Whether raising the floor of all names to `floor` seals a store that is in `epoch`, or reopens it. A store
+/// that computes tokens from a base and its own counter replaces the base in that case, and otherwise only
+/// raises it.
 pub fn moves_seal(epoch: u64, is_sealed: bool, floor: Token) -> bool {
     if floor.native() == Token::NATIVE_MAX {
         floor.epoch() >= epoch

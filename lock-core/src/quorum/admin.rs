@@ -51,7 +51,7 @@ impl LeaseAdmin for QuorumBackend {
         Ok(found)
     }
 
-    /// A name that is kept taken by nobody stays so.
+    /// A kept name, which has no holder, stays unavailable.
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
         self.refuse_closed(OP)?;

@@ -17,7 +17,8 @@ use crate::{
     RenewAnswer, Renewal, TokenSource, TtlChange, Waiter,
 };
 
-/// Leases on a majority of independent stores: any minority of them may fail.
+/// A backend that holds each lease on a majority of independent stores, and tolerates the failure of any
+/// minority.
 ///
 /// See the [module](super) for the protocol and its requirements.
 ///
@@ -27,7 +28,7 @@ use crate::{
 /// * An owner that acquires again may get a larger token, if it uses another client or nodes have failed since.
 /// * A node that may have lost data does not vote until `max_ttl` has passed.
 /// * The fenced values of one name have at most 1 MiB together.
-/// * Permits and shared leases are not offered.
+/// * Permits and shared leases are not supported.
 #[derive(Debug)]
 pub struct QuorumBackend {
     pub(super) nodes: Arc<Nodes>,
@@ -42,25 +43,26 @@ pub struct QuorumBackend {
 const NODES_MIN: usize = 3;
 
 impl QuorumBackend {
-    /// The default of the longest TTL, lock delay included.
+    /// The default maximum TTL, including the lock delay.
     pub const MAX_TTL: Duration = Duration::from_secs(600);
 
-    /// Joins the quorum of `stores`, or founds it if they are all empty. Founding needs every node, and later a majority is
-    /// enough. Prefer [`QuorumBackend::connect_pinned`] once the quorum exists.
+    /// Joins the quorum of `stores`, or initialises it if they are all empty. Initialisation needs every
+    /// node; after that, a majority is enough. Prefer [`QuorumBackend::connect_pinned`] once the quorum
+    /// exists.
     ///
-    /// `max_ttl` bounds every lease, lock delay included, and is the length of a node's quarantine. The founder fixes it, and
-    /// the number of nodes, for all clients.
+    /// `max_ttl` bounds every lease, lock delay included, and is the length of a node's quarantine. The
+    /// client that initialises the quorum fixes this value and the number of nodes for all clients.
     ///
     /// # Errors
     /// With no effect on any lease:
-    /// * `ConfigInvalid` for fewer than three nodes, for two that are one store or belong to different quorums, for another
-    ///   number of nodes or `max_ttl` than the founder's, for a `max_ttl` above a fifth of a node's longest TTL, and when
-    ///   founding on a node with held names;
-    /// * `Unsupported` for a store that numbers its grants itself, or keeps them by a session;
+    /// * `ConfigInvalid` for fewer than three nodes, for two that are one store or belong to different
+    ///   quorums, for a number of nodes or a `max_ttl` that differs from the quorum's, for a `max_ttl` above
+    ///   a fifth of a node's longest TTL, and when initialising on a node with held names;
+    /// * `Unsupported` for a store with native tokens or session-based expiry;
     /// * `Unavailable`, or the nodes' own kind, when no majority responds or a majority is in quarantine.
     ///
     /// # Cancel safety
-    /// If the future is dropped, a quorum may have been founded. No lease is touched.
+    /// If the future is dropped, a quorum may have been initialised. No lease is affected.
     pub async fn connect(
         stores: Vec<Arc<dyn LeaseBackend>>,
         max_ttl: Duration,
@@ -69,8 +71,8 @@ impl QuorumBackend {
         Self::join(stores, None, max_ttl, context).await
     }
 
-    /// Joins the quorum that has this [`id`](QuorumBackend::id). Never founds one, so neither wrong addresses nor emptied
-    /// nodes can create a second quorum next to the first.
+    /// Joins the quorum that has this [`id`](QuorumBackend::id). Never initialises one, so neither wrong
+    /// addresses nor emptied nodes can create a second quorum next to the first.
     ///
     /// # Errors
     /// As [`QuorumBackend::connect`]; `ConfigInvalid` for a malformed `id` and for nodes of another quorum; `Unavailable` if all

@@ -1,6 +1,6 @@
-//! What is decided in a quorum, without I/O: (what the nodes have said) → what to do next.
+//! The decision logic of a quorum, as pure functions of the nodes' responses.
 //!
-//! Backend and model call these same functions. Each rule names the run that goes wrong without it.
+//! The backend and the model checker call the same functions. Each rule names the failure that it prevents.
 
 use std::time::Duration;
 
@@ -9,15 +9,15 @@ use crate::{BootTime, Token};
 /// A countdown, as (anchor, length).
 pub type Countdown = (BootTime, Duration);
 
-/// How many of so many nodes are more than half: any two majorities share a node.
+/// The size of a majority of `nodes`. Any two majorities have a node in common.
 pub const fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
 }
 
-/// What a node has said to an attempt.
+/// A node's response to an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Vote {
-    /// Nothing yet.
+    /// No response yet.
     Awaited,
     /// It has granted the name to this owner.
     Mine {
@@ -26,37 +26,37 @@ pub enum Vote {
         /// Its later grants are larger than this: `issued`, or what this owner has written back since.
         stored: Token,
     },
-    /// It has granted the name to somebody else.
+    /// It has granted the name to another owner.
     Held,
-    /// It did not answer, or does not count.
+    /// It did not respond, or may not vote.
     Absent,
 }
 
 /// What an attempt does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// The name is this owner's under this token, if there is time left.
+    /// The name is granted to this owner with this token, if the grant has not expired yet.
     Grant(Token),
-    /// A majority has granted it, but fewer nodes than a majority would exceed this token: it is written back by
-    /// renewals, or more answers are awaited.
+    /// A majority has granted the name, but only a minority has stored this token. Write it back with
+    /// renewals, or wait for more responses.
     WriteBack(Token),
-    /// More answers are needed.
+    /// More responses are needed.
     Await,
-    /// No majority is left to be had: others hold the name.
+    /// A majority is no longer possible, because other owners hold the name.
     Refused,
-    /// No majority answers.
+    /// No majority responds.
     Failed,
 }
 
-/// Which token an attempt is granted, if any; `least` is the smallest that will do.
+/// Chooses the token to grant for an attempt, if any. `least` is the smallest acceptable token.
 ///
-/// The token is not below what a majority has issued to this owner, and a majority stores it. So the majority of
-/// whoever is granted next has a node that issued a larger token, after it had stored this one.
+/// The token is not below what a majority has issued to this owner, and a majority stores it. The next
+/// holder's majority therefore includes a node that stored this token and then issued a larger one.
 ///
-/// * The largest token that was issued, without a look at who stores it, goes back: A has 2 and 1 from nodes x and y,
-///   takes 2 and leaves; B has 1 and 2 from z and y, and takes 2 again.
-/// * Only tokens that were issued to this owner count, and only nodes that this owner holds store a token: a floor that
-///   is raised at a node which has granted its next token already orders nothing.
+/// * Taking the largest issued token, without checking which nodes store it, can repeat a token: A gets 2 and
+///   1 from nodes x and y, takes 2 and releases; B gets 1 and 2 from z and y, and takes 2 again.
+/// * Only tokens issued to this owner count, and only nodes that this owner holds can store a token. Raising
+///   the floor at a node that has already granted its next token does not order the grants.
 pub fn choose(votes: &[Vote], least: Option<Token>) -> Choice {
     let most = majority(votes.len());
     let count = |wanted: Vote| votes.iter().filter(|vote| **vote == wanted).count();
@@ -79,64 +79,65 @@ pub fn choose(votes: &[Vote], least: Option<Token>) -> Choice {
     }
 }
 
-/// Whether `token`, which this owner was granted before, is still the name's highest, and the name this owner's.
+/// Whether this owner still holds the name, and its earlier `token` is still the name's highest.
 ///
-/// A majority has issued nothing above it. Whoever had been granted the name since would have stored a larger one at a
-/// majority, and so would whoever had raised it.
+/// This is true if a majority has issued nothing above it. Any later grant or raise of the token would have
+/// stored a larger one at a majority.
 pub fn is_unsurpassed(votes: &[Vote], token: Token) -> bool {
     let below = |vote: &&Vote| matches!(vote, Vote::Mine { issued, .. } if *issued <= token);
     votes.iter().filter(below).count() >= majority(votes.len())
 }
 
-/// Whether a node that issued this token counts in a quorum of this epoch. One that has lost its data is back in the epoch
-/// in which every store begins, and has forgotten whom it voted for.
+/// Whether a node that issued this token may vote in a quorum of this epoch. A node that has lost its data is
+/// back in the initial epoch, and has lost its votes.
 pub const fn remembers(issued: Token, epoch: u64) -> bool {
     issued.epoch() >= epoch
 }
 
-/// The floor with which a node that has lost its data votes again: no majority stores a token above it. `highest` are the
-/// largest tokens of all the *other* nodes, none for one that does not answer. None as long as too few of them are members.
+/// The floor that a node needs before it votes again after a data loss: no majority stores a token above it.
+/// `highest` has the largest token of each *other* node, or `None` for a node that does not respond. Returns
+/// `None` while too few of them are members.
 ///
-/// They are read when everything is over that the node has forgotten, and not before: until then an attempt may count what
-/// the node has said, and be granted a token that the others have yet to store. And a majority of the others is needed: a
-/// single one may never have heard of the last token.
+/// Read these tokens only after every grant that the node has lost has expired. Until then, an attempt may
+/// count the node's vote and be granted a token that the others have not stored yet. A majority of the others
+/// is needed, because a single node may never have seen the last token.
 pub fn seed(highest: &[Option<Token>], epoch: u64) -> Option<Token> {
     let members = || highest.iter().flatten().filter(move |token| remembers(**token, epoch));
     let is_enough = members().count() >= majority(highest.len() + 1);
     members().max().copied().filter(|_| is_enough)
 }
 
-/// What a node has said to a renewal.
+/// A node's response to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Told {
-    /// Nothing yet.
+    /// No response yet.
     Awaited,
-    /// It holds the name for this owner, for so long from now on.
+    /// It holds the name for this owner, with this countdown.
     Renewed(Countdown),
     /// It holds nothing for this owner.
     Gone,
-    /// It did not answer.
+    /// It did not respond.
     Absent,
 }
 
-/// What has become of a renewal.
+/// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept {
-    /// A majority holds the name for that long. Nodes that are free may be taken again.
+    /// A majority holds the name for this countdown. Nodes where it is free may be reacquired.
     For(Countdown),
-    /// A majority can hold it no more.
+    /// A majority can no longer hold the name.
     Lost,
-    /// More answers are needed.
+    /// More responses are needed.
     Await,
-    /// No majority answers.
+    /// No majority responds.
     Unclear,
 }
 
-/// What the nodes' answers to a renewal come to. `in_time` is whether the holder's last deadline is still ahead, or whoever
-/// holds the name for it now has done so since before that.
+/// Combines the nodes' responses to a renewal. `in_time` is whether the holder's last deadline is still
+/// ahead, or the nodes that now hold the name for it have done so since before that deadline.
 ///
-/// After the deadline somebody may have held the name and left it. A node that is taken again only then would make the old
-/// holder believe once more, with a token that is lower than that one's.
+/// After the deadline, another owner may have held and released the name. Counting a node that is reacquired
+/// only then would revive the old lease, with a token below that owner's.
 pub fn kept(told: &[Told], in_time: bool) -> Kept {
     let most = majority(told.len());
     let mut countdowns: Vec<Countdown> = told
@@ -158,7 +159,7 @@ pub fn kept(told: &[Told], in_time: bool) -> Kept {
     }
 }
 
-/// What the epochs of a quorum's nodes say of it.
+/// The state of a quorum, according to its nodes' epochs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Membership {
     /// A majority belongs to it, and issues tokens of this epoch or a later one. A node in an earlier one has lost its
@@ -168,14 +169,14 @@ pub enum Membership {
     New,
     /// Fewer nodes than a majority belong to it.
     Partial,
-    /// Too few nodes answer to tell.
+    /// Too few nodes respond to decide.
     Unknown,
 }
 
-/// Reads the epochs that the nodes issue tokens in; none for a node that does not answer.
+/// Determines membership from the epoch of each node, which is `None` for a node that does not respond.
 ///
-/// All stores begin in epoch 0, and members have been lifted out of it. A new quorum needs an answer of every node: those
-/// that are away may be members that remember.
+/// All stores start in epoch 0, and members have been raised above it. Initialising a quorum needs a response
+/// from every node, because an unreachable node may be a member that still has its data.
 pub fn membership(epochs: &[Option<u64>]) -> Membership {
     let most = majority(epochs.len());
     let mut answered: Vec<u64> = epochs.iter().copied().flatten().collect();

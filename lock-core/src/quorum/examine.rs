@@ -27,7 +27,7 @@ pub(super) static NOT_PINNED: Diagnosis = Diagnosis::new(
     "Run `leasehold init`, and give all clients the URL that it prints.",
 );
 
-/// Everything that a quorum can find wrong with its deployment.
+/// The `leasehold doctor` diagnoses for a quorum.
 pub static DIAGNOSES: &[&Diagnosis] = &[&NODE_OUT, &EVEN, &NOT_PINNED];
 
 /// The findings of the nodes, each once, with the numbers of the nodes that have it.

@@ -30,7 +30,7 @@ impl Restart {
 /// The default methods suit a store that makes every write durable before it acknowledges it.
 #[async_trait]
 pub trait Member: Debug + Send + Sync {
-    /// The largest token that the store has granted or promised under any name; none where there is none.
+    /// The largest token that the store has granted or reserved for any name, if there is one.
     ///
     /// # Errors
     /// As [`LeaseBackend::inspect`](crate::LeaseBackend::inspect).
@@ -39,9 +39,9 @@ pub trait Member: Debug + Send + Sync {
     /// Dropping the future has no side effects.
     async fn highest_token(&self) -> Result<Option<Token>, BackendError>;
 
-    /// Raises the floor of all names to `floor`, in the atomic step in which it finds that `name` is still held under
-    /// `token`. Whether it was; otherwise nothing is changed. So a store that has lost its data since that grant is left as
-    /// it is, however late the call arrives.
+    /// Atomically checks that `name` is still held with `token`, and if so raises the floor of all names to
+    /// `floor`. Returns whether it did. A store that has lost its data since that grant is therefore left
+    /// unchanged, however late the call arrives.
     ///
     /// # Errors
     /// As [`LeaseAdmin::raise_floor`](crate::LeaseAdmin::raise_floor). Safe to retry.

@@ -7,11 +7,13 @@
 //!
 //! It is the RedLock algorithm with two fixes: tokens increase, and a node that may have lost data does not vote.
 //!
-//! * **Token**: what a majority stores and a majority has not exceeded (`decide.rs`). Where it has to be written back, that
-//!   is done by a renewal, which compares the owner: a floor that is raised without looking orders nothing.
+//! * **Token**: a value that a majority stores and a majority has not exceeded (`decide.rs`). If it must be
+//!   written back, a renewal does that, because it compares the owner. Raising a floor unconditionally would
+//!   not order the grants.
 //! * **Deadline**: counted from before the first request, and checked last.
 //! * **Failure**: the votes of a failed attempt are released at every node, whenever it responds (`nodes.rs`).
-//! * **Renewal**: at all nodes. One that is free is taken again, and counts only while the old deadline is ahead.
+//! * **Renewal**: sent to all nodes. A node where the name is free is reacquired, and counts only if the old
+//!   deadline is still ahead.
 //! * **Data loss**: an emptied node issues tokens of epoch 0, and a restarted one has a new process ID (`restart.rs`). Neither
 //!   counts until the longest TTL has passed and its floor was raised above the others' tokens (`quarantine.rs`).
 //! * **Fenced values**: one replicated register for each name (`fenced.rs`).

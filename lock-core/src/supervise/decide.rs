@@ -17,30 +17,30 @@ use std::time::Duration;
 use super::rule::Rule;
 use crate::{BootTime, Token};
 
-/// How the holder of a name is doing.
+/// The health of a name's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Health {
-    /// It breaks no limit, or did not for long.
+    /// It exceeds no limit, and has not done so recently.
     Healthy,
-    /// It breaks a limit, or did a moment ago.
+    /// It exceeds a limit, or did recently.
     Suspect,
-    /// It has broken limits for so long that something is to be done.
+    /// It has exceeded limits for long enough to require action.
     Ill,
 }
 
-/// Which limit is broken, and by how much.
+/// The limit that is exceeded, with the measured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Complaint {
-    /// It was not renewed for so long.
+    /// The lease has not been renewed for this long.
     NotRenewed(Duration),
-    /// It has shown no progress for so long.
+    /// The holder has shown no progress for this long.
     NoProgress(Duration),
-    /// It has been held for so long.
+    /// The lease has been held for this long.
     HeldTooLong(Duration),
-    /// Others have waited for so long beside this holder.
+    /// Other clients have waited this long for this holder.
     KeepsWaiting(Duration),
-    /// The name was granted so often within the window.
+    /// The name was granted this many times within the window.
     Flaps(u32),
 }
 

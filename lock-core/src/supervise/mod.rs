@@ -53,7 +53,7 @@ const EVERY_MIN: Duration = Duration::from_millis(10);
 pub struct Notice {
     /// The name.
     pub name: LeaseName,
-    /// Who holds it, or did until now.
+    /// The current or most recent holder.
     pub holder: HolderView,
     /// What happened.
     pub what: Happening,
@@ -63,41 +63,41 @@ pub struct Notice {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Happening {
-    /// The holder is of another health than before.
+    /// The holder's health has changed.
     Turned {
-        /// How it is doing now.
+        /// Its new health.
         health: Health,
-        /// The limit that it breaks now.
+        /// The limit that it now exceeds.
         complaint: Option<Complaint>,
     },
     /// The holder's lease was revoked with a grace period.
     Asked {
-        /// When its time is over.
+        /// When the grace period ends.
         until: BootTime,
-        /// Why.
+        /// The limit that it exceeded.
         complaint: Complaint,
     },
     /// The holder refuses to release.
     Refused {
-        /// Its words.
+        /// The holder's reason.
         why: String,
     },
     /// The holder was forced out.
     Forced {
-        /// Why.
+        /// The limit that it exceeded.
         complaint: Complaint,
     },
-    /// What was to be done about the holder failed. It is retried at each poll, and reported once.
+    /// An action against the holder failed. It is retried at each poll, and reported once.
     Failed(BackendError),
     /// The store does not expose what a limit measures, so it is never enforced. Reported once.
     Unseen {
-        /// What is not shown, in words.
+        /// A description of what the store does not expose.
         what: &'static str,
     },
 }
 
 impl Happening {
-    /// A short stable word for JSON.
+    /// A short, stable identifier for JSON.
     pub fn word(&self) -> &'static str {
         match self {
             Happening::Turned { health: Health::Healthy, .. } => "healthy",
@@ -111,7 +111,7 @@ impl Happening {
         }
     }
 
-    /// Why, in words; nothing for a holder that is healthy again.
+    /// A description of the cause; empty for a holder that is healthy again.
     pub fn detail(&self) -> String {
         match self {
             Happening::Turned { complaint, .. } => {
@@ -127,7 +127,7 @@ impl Happening {
     }
 }
 
-/// Watches over those who hold leases, by [rules](Rule).
+/// Monitors lease holders according to [rules](Rule).
 ///
 /// ```
 /// # use std::time::Duration;
@@ -191,7 +191,7 @@ impl Supervisor {
     /// The default poll interval.
     pub const EVERY: Duration = Duration::from_secs(5);
 
-    /// A supervisor that holders know as `by`.
+    /// Creates a supervisor that identifies itself to holders as `by`.
     ///
     /// # Errors
     /// [`RuleError`]: nobody is watched.
@@ -226,7 +226,7 @@ impl Supervisor {
     /// Waits for the next poll, and returns what it found and did.
     ///
     /// # Errors
-    /// As [`Supervisor::look`]; the next call looks again, a while later.
+    /// As [`Supervisor::look`]. The next call polls again after a delay.
     ///
     /// # Cancel safety
     /// As [`Supervisor::look`].
@@ -239,11 +239,12 @@ impl Supervisor {
     /// Polls now.
     ///
     /// # Errors
-    /// The store did not list its names. What concerns one name alone is a [`Notice`].
+    /// Fails if the store cannot list its names. An error that affects only one name is returned as a
+    /// [`Notice`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, a holder may have been asked or forced out, and nobody is told. Of one name
-    /// all may be forgotten.
+    /// If the future is dropped, a lease may have been revoked or forcibly released without a notice, and the
+    /// supervisor may lose its state for one name.
     pub async fn look(&mut self) -> Result<Vec<Notice>, BackendError> {
         let rules = Arc::clone(&self.rules);
         let (began, mut taken) = (self.client.now(), Vec::new());

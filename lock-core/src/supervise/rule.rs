@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::{Declared, LeaseName, Profile};
 
-/// What is expected of the holders of all names with one prefix. Of several rules the one with the longest prefix
-/// counts.
+/// The limits for the holders of all names with one prefix. If several rules match, the one with the longest
+/// prefix applies.
 ///
 /// ```
 /// use std::time::Duration;
@@ -32,81 +32,81 @@ pub struct Rule {
     pub(super) observers: u32,
 }
 
-/// A rule that contradicts itself, another one, or the store. Nobody is watched.
+/// A rule that conflicts with itself, another rule or the store. Supervision does not start.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RuleError {
-    /// It looks at nothing.
+    /// The rule has no limit.
     #[error("the rule for {prefix:?} has no limit: no holder could ever break it")]
     NoLimit {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
     },
-    /// A limit that every holder breaks at once.
+    /// A limit is zero, so every holder would exceed it at once.
     #[error("the rule for {prefix:?}: {what} must be longer than zero")]
     Zero {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
-        /// Which limit.
+        /// The name of the limit.
         what: &'static str,
     },
-    /// A limit behind the longest hold.
+    /// A limit can never be reached within the maximum hold.
     #[error(
         "the rule for {prefix:?} contradicts itself: {what} of {limit:?} cannot be broken before the longest hold of {held:?} is over"
     )]
     NeverReached {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
-        /// Which limit.
+        /// The name of the limit.
         what: &'static str,
-        /// What was given for it.
+        /// The limit's value.
         limit: Duration,
-        /// The longest hold.
+        /// The maximum hold.
         held: Duration,
     },
-    /// Holders are to be forced out who were never asked.
+    /// The rule forces a release without first requesting one.
     #[error(
         "the rule for {prefix:?} forces holders out without asking them first: set a grace period with `ask`; zero is allowed"
     )]
     ForcedUnasked {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
     },
-    /// Holders are to be asked, and none is ever to blame.
+    /// The rule revokes leases, but has no limit that is attributed to a holder.
     #[error(
         "the rule for {prefix:?} revokes leases, but has no limit that one of them could break: too many grants are only reported"
     )]
     NobodyToAsk {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
     },
-    /// Several observers have to agree, on nothing.
+    /// The rule requires several observers, but has no action for them to agree on.
     #[error(
         "the rule for {prefix:?} wants {observers} observers to agree, and does nothing that they could agree on"
     )]
     NothingToAgreeOn {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
-        /// How many.
+        /// The number of observers.
         observers: u32,
     },
-    /// Two rules for the same names.
+    /// Two rules have the same prefix.
     #[error("there are two rules for {prefix:?}: remove one")]
     Twice {
-        /// Whose rules.
+        /// The repeated prefix.
         prefix: String,
     },
-    /// The store frees a name at its release.
+    /// The store cannot keep a name unavailable after a release.
     #[error(
         "the rule for {prefix:?} keeps names taken after a forced release, which a {backend} store cannot"
     )]
     CannotKeep {
-        /// Whose rule.
+        /// The rule's prefix.
         prefix: String,
         /// The store.
         backend: &'static str,
     },
-    /// Who supervises is told to the holders.
+    /// The supervisor's name, which is shown to holders, is invalid.
     #[error("the name of a supervisor must have 1 to 512 bytes without control characters")]
     BadText,
 }
@@ -114,12 +114,12 @@ pub enum RuleError {
 crate::debug_as_display!(RuleError);
 
 impl Rule {
-    /// How long a limit is broken until the holder counts as ill.
+    /// The default time for which a holder must exceed a limit before it counts as ill.
     pub const ILL_AFTER: Duration = Duration::from_secs(15);
-    /// How long no limit is broken until it counts as healthy again.
+    /// The default time for which a holder must stay within all limits before it counts as healthy again.
     pub const WELL_AFTER: Duration = Duration::from_secs(60);
 
-    /// A rule for all names that begin with `prefix`, without any limit yet.
+    /// Creates a rule without limits for all names that start with `prefix`.
     pub fn new(prefix: impl Into<String>) -> Self {
         Rule {
             prefix: prefix.into(),
@@ -137,55 +137,57 @@ impl Rule {
         }
     }
 
-    /// A lease is renewed within this time. For long TTLs: a lease that is not renewed ends by itself. A
-    /// store whose grants end with a session does not show renewals.
+    /// Requires a lease to be renewed within this time. This is useful for long TTLs, since a lease that is
+    /// not renewed eventually expires anyway. A store whose grants end with a session does not expose
+    /// renewals.
     #[must_use]
     pub fn renewed_within(mut self, limit: Duration) -> Self {
         self.renewed = Some(limit);
         self
     }
 
-    /// The work shows progress within this time: a step is recorded ([`Lease::steps`](crate::Lease::steps)), or
-    /// [`Lease::publish_progress`](crate::Lease::publish_progress) says something new. Costs two reads for each name
-    /// and look.
+    /// Requires progress within this time: a recorded step ([`Lease::steps`](crate::Lease::steps)), or a new
+    /// value from [`Lease::publish_progress`](crate::Lease::publish_progress). Costs two reads per name and
+    /// poll.
     #[must_use]
     pub fn progress_within(mut self, limit: Duration) -> Self {
         self.progress = Some(limit);
         self
     }
 
-    /// A lease is held no longer than this. The age of a lease that is older than the supervisor is computed from wall clocks,
-    /// which must therefore agree.
+    /// Limits how long a lease may be held. The age of a lease that is older than the supervisor is computed
+    /// from wall clocks, which must therefore agree.
     #[must_use]
     pub fn held_at_most(mut self, limit: Duration) -> Self {
         self.held = Some(limit);
         self
     }
 
-    /// One holder has waiters for no longer than this, if the store counts waiters.
+    /// Limits how long one holder may keep others waiting, if the store counts waiters.
     #[must_use]
     pub fn waits_at_most(mut self, limit: Duration) -> Self {
         self.waiting = Some(limit);
         self
     }
 
-    /// No more than `count` different grants of one name are seen within `window`. The holder of the moment is not to
-    /// blame: this is only reported.
+    /// Allows at most `count` observed grants of one name within `window`. This is only reported, because the
+    /// current holder is not at fault.
     #[must_use]
     pub fn grants_at_most(mut self, count: u32, window: Duration) -> Self {
         self.grants = Some((count, window));
         self
     }
 
-    /// How long a limit is broken until the holder counts as ill; suspect before that. [`Rule::ILL_AFTER`] unless
-    /// given.
+    /// How long a holder must exceed a limit before it counts as ill. Until then it is suspect. The default
+    /// is [`Rule::ILL_AFTER`].
     #[must_use]
     pub fn ill_after(mut self, time: Duration) -> Self {
         self.ill_after = time;
         self
     }
 
-    /// How long no limit is broken until the holder counts as healthy again. [`Rule::WELL_AFTER`] unless given.
+    /// How long a holder must stay within all limits before it counts as healthy again. The default is
+    /// [`Rule::WELL_AFTER`].
     #[must_use]
     pub fn well_after(mut self, time: Duration) -> Self {
         self.well_after = time;
@@ -215,7 +217,8 @@ impl Rule {
         self
     }
 
-    /// So many supervisors have to find a holder ill before it is asked, or forced out.
+    /// The number of supervisors that must find a holder ill before its lease is revoked or forcibly
+    /// released.
     #[must_use]
     pub fn observers(mut self, observers: u32) -> Self {
         self.observers = observers;

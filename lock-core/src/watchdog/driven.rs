@@ -19,7 +19,7 @@ pub struct Driven {
 }
 
 impl Watchdog {
-    /// A watchdog that runs only when it is driven. Its backend calls are tasks of `runtime`, inside of which
+    /// A watchdog that runs only when it is driven. Its backend calls are tasks of `runtime`, in which
     /// [`Driven::poll_io`] has to be called.
     #[doc(hidden)]
     pub fn driven(clock: StdArc<dyn Clock>, runtime: tokio::runtime::Handle) -> (Self, Driven) {
@@ -41,7 +41,7 @@ impl Driven {
         let _ = self.shared.turn();
     }
 
-    /// Runs the I/O thread until it waits for orders.
+    /// Runs the I/O thread until it is idle.
     pub fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.serve.as_mut().poll(cx)
     }

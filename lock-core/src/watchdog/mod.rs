@@ -45,7 +45,7 @@ pub(crate) use on_tokio::TokioClock;
 use pause::{Pauses, suspended};
 use step::{Action, Event, Group, Key, State};
 
-/// The watchdog could not start. Nothing was acquired; nothing can be held safely without it.
+/// The watchdog could not start. Nothing was acquired, because no lease is safe without it.
 #[derive(thiserror::Error)]
 #[error(
     "the watchdog could not start ({source}): nothing was acquired. Threads or file descriptors may be exhausted (ulimit -u, ulimit -n)"
@@ -56,10 +56,10 @@ pub struct WatchdogError {
 
 crate::debug_as_display!(WatchdogError);
 
-/// Keeps leases alive and ends them on time. Clones share the two threads, which stop when the last
-/// clone and the last client of it are gone.
+/// Renews leases and ends them at their deadlines. Clones share its two threads, which stop when the last
+/// clone and the last client are dropped.
 ///
-/// Made first; clients and backends are made with it.
+/// Create the watchdog first: clients and backends need it.
 #[derive(Clone)]
 pub struct Watchdog(StdArc<Running>);
 
@@ -88,19 +88,19 @@ struct Core {
     steps: u64,
 }
 
-/// Figures of a watchdog.
+/// Statistics of a watchdog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WatchdogStats {
-    /// Leases that it keeps.
+    /// The number of leases that it manages.
     pub held: usize,
-    /// Sleeps that it will wake.
+    /// The number of pending sleeps.
     pub sleeping: usize,
     /// Steps of the clock thread since its start.
     pub steps: u64,
-    /// Renewals asked of backends since its start.
+    /// Renewals sent to backends since its start.
     pub renewals_sent: u64,
-    /// Calls that carried them.
+    /// The number of backend calls that carried those renewals.
     pub batches_sent: u64,
 }
 
@@ -108,7 +108,7 @@ impl Watchdog {
     /// Starts a watchdog on the machine's clock.
     ///
     /// # Errors
-    /// [`WatchdogError`] when the operating system gives no threads or descriptors.
+    /// [`WatchdogError`] if the operating system cannot provide threads or file descriptors.
     pub fn start() -> Result<Self, WatchdogError> {
         Self::with_clock(StdArc::new(SystemClock))
     }
@@ -149,7 +149,7 @@ impl Watchdog {
         TimerHandle(StdArc::downgrade(&self.0.shared)).sleep_until(at)
     }
 
-    /// What a backend's constructor needs.
+    /// The context that a backend's constructor needs.
     pub fn context(&self) -> BackendContext {
         BackendContext {
             clock: StdArc::clone(&self.0.shared.clock),
@@ -158,7 +158,7 @@ impl Watchdog {
         }
     }
 
-    /// Figures for tests and dashboards.
+    /// Returns statistics, for tests and dashboards.
     pub fn stats(&self) -> WatchdogStats {
         let core = self.0.shared.lock();
         if cfg!(debug_assertions) {
@@ -173,8 +173,8 @@ impl Watchdog {
         }
     }
 
-    /// Writes the gauges of [`metrics::METRICS`](crate::metrics::METRICS): before each scrape, or every few seconds. Looks
-    /// at each held lease.
+    /// Updates the gauges of [`metrics::METRICS`](crate::metrics::METRICS). Call it before each scrape, or
+    /// every few seconds. It visits every held lease.
     #[cfg(feature = "metrics")]
     pub fn publish_metrics(&self) {
         let now = self.0.shared.now();

@@ -5,11 +5,11 @@ use std::time::Duration;
 use super::plan::Loss;
 use crate::{BackendError, LeaseName};
 
-/// Why a step was not taken. Nothing was changed, unless the error says otherwise.
+/// An error from a migration step. Nothing was changed, unless the variant says otherwise.
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrationError {
-    /// Both URLs lead to one store.
+    /// Both URLs refer to the same store.
     #[error("source and target are the same store, possibly under two names: there is nothing to move")]
     SameStore,
     /// Leases are held in the target.
@@ -17,7 +17,7 @@ pub enum MigrationError {
         "{count} names are held in the target, including {first:?}, and their holders would not be excluded. Stop them, or wait until the names are free"
     )]
     TargetInUse {
-        /// How many names.
+        /// The number of held names.
         count: usize,
         /// One of them.
         first: LeaseName,
@@ -67,7 +67,7 @@ pub enum MigrationError {
         .lost.iter().map(Loss::to_string).collect::<Vec<_>>().join("; ")
     )]
     NotAccepted {
-        /// Which ones.
+        /// The guarantees that would be lost.
         lost: Vec<Loss>,
     },
     /// The clocks of the stores disagree.
@@ -75,7 +75,7 @@ pub enum MigrationError {
         "the clocks of the two stores are {apart:?} apart: synchronise them, because a store that loses its data restarts its tokens from its clock"
     )]
     ClocksApart {
-        /// How far.
+        /// The difference between the clocks.
         apart: Duration,
     },
     /// Clients use the target alone, for some or all names.
@@ -97,7 +97,7 @@ pub enum MigrationError {
         if *.is_sealed { "is sealed now" } else { "was not changed" }
     )]
     SourceInUse {
-        /// How many names.
+        /// The number of held names.
         count: usize,
         /// One of them.
         first: LeaseName,

@@ -63,9 +63,9 @@ impl Migration {
         Ok(values::close(self.values(Side::Source)?, names, floor(record.epoch)?).await?)
     }
 
-    /// Ends a started migration whose source is permanently lost: clients continue with the target alone. The caller vouches
-    /// that the source does not come back. Waits for `longest_ttl`, the longest TTL of any client, so that leases held in the
-    /// source alone have expired. Idempotent.
+    /// Ends a started migration whose source is permanently lost: clients continue with the target alone. The
+    /// caller must ensure that the source never comes back. Waits for `longest_ttl`, the longest TTL of any
+    /// client, so that leases held in the source alone have expired. Idempotent.
     ///
     /// Only for a [`Migration::without_source`], or a source that responds but has lost the migration's record, which is then
     /// sealed. A source that is in use may be the wrong store, and is sealed only with `over_strangers`. Clients are not
@@ -77,7 +77,8 @@ impl Migration {
     /// [`MigrationError::AnotherMigration`] if the source is the target of one, and a store's error.
     ///
     /// # Cancel safety
-    /// If the future is dropped, clients may have been switched or not. Repeat the call, which waits again.
+    /// If the future is dropped, clients may or may not have been switched. Repeat the call, which waits
+    /// again.
     pub async fn finish_without_source(
         &self,
         longest_ttl: Duration,

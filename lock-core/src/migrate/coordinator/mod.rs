@@ -61,12 +61,12 @@ pub enum Waiting {
     /// Clients are still in a phase that is not adjacent to the next one. They follow with their next renewal, or their
     /// registration expires.
     Clients {
-        /// How many.
+        /// The number of such clients.
         count: usize,
     },
     /// Unmigrated clients hold names in the source.
     Strangers {
-        /// How many.
+        /// The number of such names.
         count: usize,
         /// Some of them.
         names: Vec<LeaseName>,
@@ -172,7 +172,7 @@ impl Migration {
     /// [`MigrationError`].
     ///
     /// # Cancel safety
-    /// A dropped future is a killed coordinator: repeat the call, with any goal.
+    /// Dropping the future is like killing the coordinator: repeat the call, with any goal.
     pub async fn step(&self, goal: Goal) -> Result<Moved, MigrationError> {
         let forward = goal != Goal::Abort;
         // By reads alone, so that a wrong store is not changed.

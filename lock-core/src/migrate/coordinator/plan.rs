@@ -28,7 +28,7 @@ pub enum Property {
     MinHold,
     /// A name stays taken for a while after a crash (`lock_delay`).
     LockDelay,
-    /// Waiters are served in the order in which they came.
+    /// Waiters are served in arrival order.
     Order,
     /// Waiters are notified, and need not poll.
     Notify,
@@ -47,7 +47,7 @@ impl Property {
         Property::Notify,
     ];
 
-    /// The name by which its loss is accepted.
+    /// The name to use when accepting the loss of this guarantee.
     pub const fn word(self) -> &'static str {
         match self {
             Property::Durability => "durability",
@@ -104,9 +104,9 @@ impl Property {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Loss {
-    /// Which one.
+    /// The lost guarantee.
     pub property: Property,
-    /// What holds after the migration, in words.
+    /// A description of what holds after the migration.
     pub what: String,
 }
 
@@ -122,13 +122,13 @@ pub(super) fn losses(from: &Profile, to: &Profile) -> Vec<Loss> {
     Property::ALL.into_iter().filter_map(lost).collect()
 }
 
-/// What a migration would mean.
+/// The result of a dry run of a migration.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DryRun {
     /// Names that are taken in the source.
     pub names: usize,
-    /// How many wait for one of them; none where the source does not count its waiters.
+    /// The number of waiters for these names; `None` if the source does not count waiters.
     pub waiting: Option<u64>,
     /// Names that have fenced values or a high-water mark: they are copied.
     pub fenced_names: usize,
@@ -143,8 +143,9 @@ impl Migration {
     /// nothing.
     ///
     /// # Errors
-    /// [`MigrationError::AnotherMigration`], [`MigrationError::TargetInUse`], [`MigrationError::TargetHasValues`], and a
-    /// store's error, such as a name that is not legal in the target.
+    /// [`MigrationError::AnotherMigration`], [`MigrationError::TargetInUse`],
+    /// [`MigrationError::TargetHasValues`], and a store's error, such as a name that is not valid in the
+    /// target.
     ///
     /// # Cancel safety
     /// Dropping the future has no side effects.

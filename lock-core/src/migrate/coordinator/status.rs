@@ -18,7 +18,7 @@ pub struct PresentClient {
     pub remaining: Option<Duration>,
 }
 
-/// How far a migration is.
+/// The progress of a migration.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MigrationStatus {
