@@ -89,7 +89,7 @@ pub use url::{StoreUrl, UrlError};
 /// Connects to the store at `url`, for use with `watchdog`.
 ///
 /// # Errors
-/// [`ConnectError`]: a wrong URL before any I/O, or what the backend answers.
+/// [`ConnectError`] for an invalid URL, before any I/O, or with the backend's error.
 ///
 /// # Cancel safety
 /// Dropping the future abandons the connection; no lease exists yet.

@@ -95,7 +95,7 @@ impl Registry {
     /// [refuses to acquire](guard_target).
     ///
     /// # Errors
-    /// [`ConnectError`]: a wrong URL before any I/O, or the backend's error.
+    /// [`ConnectError`] for an invalid URL, before any I/O, or with the backend's error.
     ///
     /// # Cancel safety
     /// Dropping the future abandons the connection; no lease exists yet.

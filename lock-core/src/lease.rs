@@ -121,7 +121,7 @@ impl Lease {
     /// has not run. Once it fails, it always fails (I6).
     ///
     /// # Errors
-    /// [`LeaseOver`]: stop the work.
+    /// [`LeaseOver`] if the lease has ended. Stop the work.
     pub fn check(&self) -> Result<(), LeaseOver> {
         if self.is_valid() { Ok(()) } else { Err(self.over()) }
     }

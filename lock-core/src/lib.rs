@@ -59,7 +59,7 @@ macro_rules! mutant {
     };
 }
 
-/// Not a literal, so that lints see a condition where a defect can be planted.
+/// A function instead of a literal, so that lints do not treat a mutant's condition as constant.
 #[cfg(not(leasehold_mutants))]
 #[doc(hidden)]
 #[inline(always)]

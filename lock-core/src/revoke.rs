@@ -244,8 +244,8 @@ impl LeaseClient {
         Ok(PendingRevoke { client: self.clone(), request, granted, id, until })
     }
 
-    /// Starts a revocation for a holder that [cannot be told](RevokeError::is_untold). The grace period still
-    /// applies, and no request is sent to the store yet.
+    /// Starts a revocation for a holder that [cannot be notified](RevokeError::is_untold). The grace period
+    /// still applies, and no request is sent to the store yet.
     pub fn untold_revoke(&self, request: RevokeRequest) -> PendingRevoke {
         let until = self.now() + request.within;
         PendingRevoke { client: self.clone(), granted: request.token, request, id: String::new(), until }

@@ -467,7 +467,7 @@ impl Steps<'_> {
     /// step is already done.
     ///
     /// # Errors
-    /// [`StepError`]: the step is not to be run.
+    /// [`StepError`], in which case do not run the step.
     ///
     /// # Cancel safety
     /// Dropping the future has no side effects.

@@ -31,12 +31,12 @@
 //! | `name`, `owner` | always | the lease's name; the acting owner's fingerprint (empty if there is none) |
 //! | `at_ns` | always | when, on the boot clock |
 //! | `seq` | if one recorder saw all processes | orders events with the same `at_ns` |
-//! | `token` | a grant; a write; a revoke; a look or a refusal; the invocation of a renewal | the token granted, presented, revoked, or shown as the holder's; the floor that the renewal imposes; decimal text. A write that failed without one was refused for another reason |
+//! | `token` | a grant; a write; a revoke; a read or a refusal; the invocation of a renewal | the token granted, presented, revoked, or shown as the holder's; the floor that the renewal imposes; decimal text. A write that failed without one was refused for another reason |
 //! | `until_ns` | a grant or a renewal; the invocation of one; a release or a revoke | the holder's deadline; the deadline that it would have if the store applied the request at once; the time until which the name stays unavailable |
 //! | `over` | a renewal that failed | the store reported that the grant has ended; without it the renewal was refused for another reason, or never sent |
 //! | `released` | a release or a revoke that succeeded | whether the store reported that it ended a grant |
-//! | `holder` | a look; a refusal | the fingerprint of the holder that was shown |
-//! | `waiting` | a look | the number of waiters that the store reported |
+//! | `holder` | a read; a refusal | the fingerprint of the holder that was shown |
+//! | `waiting` | a read | the number of waiters that the store reported |
 //! | `version` | an accepted write | one more than the version that the writer had read |
 //! | `line` | an acquire that waits until it is granted | the queue that it waits in; each queue is first come, first served |
 //! | `moves` | a grant | the number of migrations before this grant: 0 in the original store |
@@ -362,7 +362,7 @@ impl History {
     /// concatenated. Skips empty lines and lines that start with `#`.
     ///
     /// # Errors
-    /// [`HistoryError`]: nothing is judged that is not understood.
+    /// [`HistoryError`] for invalid input, so that no history is checked in part.
     pub fn read(lines: impl BufRead) -> Result<Self, HistoryError> {
         let mut events = Vec::new();
         for (i, line) in lines.lines().enumerate() {

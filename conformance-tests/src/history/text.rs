@@ -33,7 +33,7 @@ impl History {
     /// ```
     ///
     /// # Errors
-    /// [`HistoryError`]: nothing is judged that is not understood.
+    /// [`HistoryError`] for invalid input, so that no history is checked in part.
     pub fn from_text(text: &str) -> Result<Self, HistoryError> {
         History::of(events(text)?)
     }

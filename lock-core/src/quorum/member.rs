@@ -13,7 +13,8 @@ use crate::{BackendError, LeaseName, Token};
 pub struct Restart {
     /// Identifies the process: at most 64 letters and digits.
     pub process: String,
-    /// A lower bound of the time since the previous process stopped serving; none if the store cannot tell.
+    /// A lower bound on the time since the previous process stopped serving; `None` if the store does not
+    /// know it.
     pub uptime: Option<Duration>,
 }
 

@@ -194,7 +194,7 @@ impl Supervisor {
     /// Creates a supervisor that identifies itself to holders as `by`.
     ///
     /// # Errors
-    /// [`RuleError`]: nobody is watched.
+    /// [`RuleError`] if a rule is invalid.
     pub fn new(
         client: &LeaseClient,
         by: impl Into<String>,
