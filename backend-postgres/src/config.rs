@@ -339,6 +339,7 @@ impl PostgresConfig {
                 PARAMS.place("a Postgres store has 1 to 16 hosts: postgres://USER@HOST:5432/DATABASE")
             );
         }
+        crate::sys::refuse_unsupported(self)?;
         if self.user.is_empty() {
             return Err(PARAMS.place(
                 "the store URL names no role: write postgres://USER@HOST/DATABASE, with the password after \

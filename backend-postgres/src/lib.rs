@@ -18,6 +18,7 @@ mod member;
 mod movable;
 mod schema;
 mod statements;
+mod sys;
 mod wait;
 pub mod xact;
 

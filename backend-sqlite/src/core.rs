@@ -29,11 +29,11 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, Sq
 use sqlx::{ConnectOptions, Connection};
 use tokio::sync::{Mutex, watch};
 
-use crate::clock_id::clock_id;
 use crate::error::{closed, is_busy, native, opening, refused};
-use crate::file::{self, Compared, Handle, Identity, MissingDirectory, Place};
+use crate::file::{self, Compared, Identity, MissingDirectory, Place};
 use crate::index::{self, Index};
 use crate::line::{Checkout, Driver, Query, SerialConnection, Way};
+use crate::sys::{self, Handle, clock_id};
 use crate::watch::{Commits, wakeups_of};
 use crate::{SqliteConfig, schema};
 
@@ -361,6 +361,9 @@ fn options(config: &SqliteConfig, path: &std::path::Path) -> SqliteConnectOption
         .row_buffer_size(ROW_BUFFER)
         .thread_name(|id| format!("leasehold-sql-{id}"))
         .disable_statement_logging();
+    if sys::NEEDS_FULLFSYNC {
+        options = options.pragma("fullfsync", "ON");
+    }
     if let Some(pages) = config.max_pages {
         options = options.pragma("max_page_count", pages.to_string());
     }

@@ -4,13 +4,13 @@
 //! it is open.
 
 use std::io;
-use std::os::unix::fs::MetadataExt;
 
 use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_trait};
-use rustix::fs::{statfs, statvfs};
 
 use crate::backend::SqliteBackend;
 use crate::error::refused;
+use crate::file::FileSystem;
+use crate::sys;
 
 /// Everything that can be found here.
 pub const DIAGNOSES: &[&Diagnosis] = &[&IN_MEMORY, &IN_A_CONTAINER, &NETWORK, &EVERYBODYS, &DISK_IS_FULL];
@@ -54,8 +54,8 @@ const OVERLAY: u64 = 0x794c_7630;
 /// What the operating system tells of the file.
 #[derive(Clone, Copy, Debug)]
 struct FileFacts {
-    /// The file system's magic number.
-    fs: u64,
+    /// The file system's magic number, on Linux.
+    fs: Option<u64>,
     is_known_to_work: bool,
     mode: u32,
     /// Bytes that this user may still write.
@@ -67,14 +67,12 @@ impl Examine for SqliteBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         let config = &self.store.config;
         let look = || -> io::Result<FileFacts> {
-            let fs = config.fs_magic.map_or_else(|| statfs(&config.path).map(|fs| fs.f_type as u64), Ok)?;
-            let space = statvfs(&config.path)?;
+            let fs = FileSystem::of(config, &config.path)?;
             Ok(FileFacts {
-                // The numbers are 32 bits wide; the field's sign depends on the machine.
-                fs: fs & 0xffff_ffff,
-                is_known_to_work: crate::file::is_local(fs & 0xffff_ffff),
-                mode: std::fs::metadata(&config.path)?.mode(),
-                free: space.f_bavail.saturating_mul(space.f_frsize),
+                fs: fs.magic,
+                is_known_to_work: fs.is_local,
+                mode: sys::mode(&config.path)?,
+                free: sys::free_bytes(&config.path)?,
             })
         };
         let seen = look().map_err(|e| {
@@ -87,14 +85,17 @@ impl Examine for SqliteBackend {
 
 fn judge(seen: FileFacts) -> Vec<Finding> {
     let mut found = Vec::new();
-    if MEMORY.contains(&seen.fs) {
+    if seen.fs.is_some_and(|fs| MEMORY.contains(&fs)) {
         found.push(IN_MEMORY.found("it lies on tmpfs or ramfs"));
     }
-    if seen.fs == OVERLAY {
+    if seen.fs == Some(OVERLAY) {
         found.push(IN_A_CONTAINER.found("it lies on overlayfs"));
     }
     if !seen.is_known_to_work {
-        found.push(NETWORK.found(format!("its file system has the number {:#x}", seen.fs)));
+        found.push(NETWORK.found(match seen.fs {
+            Some(magic) => format!("its file system has the number {magic:#x}"),
+            None => "its file system is not a known local one".to_owned(),
+        }));
     }
     if seen.mode & 0o002 != 0 {
         found.push(EVERYBODYS.found(format!("its mode is {:03o}", seen.mode & 0o777)));
@@ -111,11 +112,11 @@ mod tests {
 
     #[test]
     fn each_trouble_has_its_id() {
-        let good = FileFacts { fs: 0xef53, is_known_to_work: true, mode: 0o100_600, free: 1 << 30 };
+        let good = FileFacts { fs: Some(0xef53), is_known_to_work: true, mode: 0o100_600, free: 1 << 30 };
         let ids = |seen| judge(seen).iter().map(|finding| finding.diagnosis.id).collect::<Vec<_>>();
         assert_eq!(ids(good), [""; 0]);
-        assert_eq!(ids(FileFacts { fs: 0x0102_1994, ..good }), ["LH101"]);
-        assert_eq!(ids(FileFacts { fs: OVERLAY, ..good }), ["LH102"]);
+        assert_eq!(ids(FileFacts { fs: Some(0x0102_1994), ..good }), ["LH101"]);
+        assert_eq!(ids(FileFacts { fs: Some(OVERLAY), ..good }), ["LH102"]);
         assert_eq!(ids(FileFacts { is_known_to_work: false, ..good }), ["LH103"]);
         assert_eq!(ids(FileFacts { mode: 0o100_666, ..good }), ["LH104"]);
         assert_eq!(ids(FileFacts { free: 1 << 20, ..good }), ["LH105"]);

@@ -1,8 +1,8 @@
 //! The file behind the path: making it, judging it, and noticing that it is another one now.
 //!
 //! Nothing here opens the database file: closing any descriptor of it would drop the locks that SQLite holds
-//! on it in this process (<https://www.sqlite.org/howtocorrupt.html>, 2.2). It is made with mknod, looked at with
-//! stat, and held by a descriptor that opens nothing ([`Handle`]).
+//! on it in this process (<https://www.sqlite.org/howtocorrupt.html>, 2.2). [`crate::sys`] has each system's
+//! way to make, inspect and hold it.
 //!
 //! What can go wrong, and where it is handled:
 //! * Locks and shared memory that do not work between machines: [`refuse_fs`], an allow-list.
@@ -17,17 +17,12 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use leasehold_core::{BackendError, ErrorKind};
-use rustix::fs::{
-    Access, AtFlags, CWD, FileType, Mode, OFlags, Statx, StatxAttributes, StatxFlags, accessat, mknodat,
-    statfs, statx,
-};
 
 use crate::error::refused;
+use crate::sys::{self, is_loop, see};
 use crate::{SchemaMode, SqliteConfig};
 
 /// File systems whose locks and shared memory work among the processes of one machine.
@@ -101,53 +96,37 @@ pub(crate) enum Compared {
     Changed(&'static str),
 }
 
-/// A hold on the database that opens nothing (`O_PATH`), so that its end drops none of SQLite's locks
-/// (`filp_close` in Linux leaves them alone): it tells the number of names, without a walk along the path.
-#[derive(Debug)]
-pub(crate) struct Handle(OwnedFd);
-
-impl Handle {
-    /// Of the file that `identity` tells of; none when another one is at the path.
-    pub(crate) fn of(place: &Place, identity: &Identity) -> io::Result<Option<Self>> {
-        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let handle = Handle(rustix::fs::openat(CWD, &place.database, flags, Mode::empty())?);
-        let seen = handle.see()?;
-        Ok((seen.file == identity.database).then_some(handle))
-    }
-
-    /// Whether the file is there under one name: it was neither removed, nor replaced, nor linked.
-    pub(crate) fn has_one_name(&self) -> bool {
-        self.see().is_ok_and(|seen| seen.links == 1)
-    }
-
-    fn see(&self) -> io::Result<Inode> {
-        Ok(Inode::of(&statx(&self.0, c"", AtFlags::EMPTY_PATH, StatxFlags::INO | StatxFlags::NLINK)?))
-    }
-}
-
 /// Device, inode and number of names of what is at a path.
 #[derive(Clone, Copy, Debug)]
-struct Inode {
-    file: (u64, u64),
-    links: u64,
+pub(crate) struct Inode {
+    pub(crate) file: (u64, u64),
+    pub(crate) links: u64,
 }
 
-impl Inode {
-    fn of(seen: &Statx) -> Self {
-        let device = u64::from(seen.stx_dev_major) << 32 | u64::from(seen.stx_dev_minor);
-        Inode { file: (device, seen.stx_ino), links: u64::from(seen.stx_nlink) }
+/// The file system that a database lies on.
+#[derive(Clone, Debug)]
+pub(crate) struct FileSystem {
+    /// Its number on Linux.
+    pub(crate) magic: Option<u64>,
+    pub(crate) name: String,
+    /// Whether locks and shared memory are known to work on it.
+    pub(crate) is_local: bool,
+}
+
+impl FileSystem {
+    pub(crate) fn of(config: &SqliteConfig, path: &Path) -> io::Result<Self> {
+        config.fs_magic.map_or_else(|| sys::file_system(path), |magic| Ok(Self::from_magic(magic)))
     }
-}
 
-/// Looks at a path; none when there is nothing.
-///
-/// Asks for no times: a kernel with fine-grained timestamps (6.13) would write the inode anew with the next commit
-/// to the file, which makes that commit half as slow again.
-fn see(path: &Path) -> io::Result<Option<Inode>> {
-    match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::INO | StatxFlags::NLINK) {
-        Ok(seen) => Ok(Some(Inode::of(&seen))),
-        Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => Ok(None),
-        Err(e) => Err(e.into()),
+    pub(crate) fn from_magic(magic: u64) -> Self {
+        let find = |table: &[(u64, &str)]| {
+            table.iter().find(|(known, _)| *known == magic).map(|(_, name)| (*name).to_owned())
+        };
+        let local = find(LOCAL);
+        let is_local = local.is_some();
+        let name =
+            local.or_else(|| find(REFUSED)).unwrap_or_else(|| format!("of an unknown kind ({magic:#x})"));
+        FileSystem { magic: Some(magic), name, is_local }
     }
 }
 
@@ -201,7 +180,7 @@ pub(crate) fn refuse_stale_log(
     let path = &place.database;
     let file = fs::symlink_metadata(path).map_err(|e| unreadable(op, path, &e))?;
     let now = Identity::of(place).map_err(|e| unreadable(op, path, &e))?;
-    if file.size() == 0 || now.wal.is_none() || now.wal != before.wal || now.database == before.database {
+    if file.len() == 0 || now.wal.is_none() || now.wal != before.wal || now.database == before.database {
         return Ok(());
     }
     let message = format!(
@@ -211,7 +190,7 @@ pub(crate) fn refuse_stale_log(
     Err(refused(op, ErrorKind::Corrupt, message))
 }
 
-fn is_gone(error: &io::Error) -> bool {
+pub(crate) fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
@@ -238,11 +217,6 @@ fn unreadable(op: &'static str, path: &Path, error: &io::Error) -> BackendError 
         _ => "Look at the path and at its rights",
     };
     refused(op, kind, format!("{path:?} cannot be used: {error}. {advice}"))
-}
-
-/// Symbolic links that lead in a circle.
-fn is_loop(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
 }
 
 fn refuse_links(op: &'static str, path: &Path, links: u64) -> Result<(), BackendError> {
@@ -285,7 +259,7 @@ pub(crate) fn find(
     }
     if may_make && missing == MissingDirectory::Make {
         // Only what is missing is made, and only that gets these rights.
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+        let made = sys::make_directories(directory);
         made.map_err(|e| match (e.kind(), fs::metadata(directory)) {
             (_, Err(e)) if is_loop(&e) => unreadable(op, directory, &e),
             // What is there is none, or a link that leads to none.
@@ -299,12 +273,12 @@ pub(crate) fn find(
         })?;
     }
     let directory =
-        fs::canonicalize(directory).map_err(|e| missing_or_unreadable(op, given, may_make, &e))?;
-    let path = match fs::canonicalize(directory.join(name)) {
+        sys::canonicalize(directory).map_err(|e| missing_or_unreadable(op, given, may_make, &e))?;
+    let path = match sys::canonicalize(&directory.join(name)) {
         Ok(path) => path,
         Err(e) if is_gone(&e) && may_make => {
             make(op, &directory.join(name))?;
-            fs::canonicalize(directory.join(name)).map_err(|e| unreadable(op, given, &e))?
+            sys::canonicalize(&directory.join(name)).map_err(|e| unreadable(op, given, &e))?
         }
         Err(e) => return Err(missing_or_unreadable(op, given, may_make, &e)),
     };
@@ -330,11 +304,10 @@ fn missing_or_unreadable(op: &'static str, path: &Path, may_make: bool, e: &io::
 
 /// Makes an empty file with rights for its owner only. SQLite gives its companions the same rights.
 fn make(op: &'static str, path: &Path) -> Result<(), BackendError> {
-    let rights = Mode::RUSR | Mode::WUSR;
-    match mknodat(CWD, path, FileType::RegularFile, rights, 0) {
-        // Somebody else was faster.
-        Ok(()) | Err(rustix::io::Errno::EXIST) => Ok(()),
-        Err(e) => Err(unreadable(op, path, &e.into())),
+    match sys::make_file(path) {
+        // Another client was faster.
+        Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        made => made.map_err(|e| unreadable(op, path, &e)),
     }
 }
 
@@ -345,14 +318,9 @@ fn judge(config: &SqliteConfig, op: &'static str, path: &Path) -> Result<(), Bac
         let message = format!("{path:?} is {what}: give the path of a database file");
         return Err(refused(op, ErrorKind::ConfigInvalid, message));
     }
-    refuse_links(op, path, file.nlink())?;
+    refuse_links(op, path, sys::links(path, &file).map_err(|e| unreadable(op, path, &e))?)?;
     if !config.allow_network_fs {
-        let magic = match config.fs_magic {
-            Some(magic) => magic,
-            // The numbers are 32 bits wide; the field's sign depends on the machine.
-            None => statfs(path).map_err(|e| unreadable(op, path, &e.into()))?.f_type as u64 & 0xffff_ffff,
-        };
-        refuse_fs(op, path, magic)?;
+        refuse_fs(op, path, &FileSystem::of(config, path).map_err(|e| unreadable(op, path, &e))?)?;
     }
     refuse_mount_point(op, path)?;
     refuse_missing_rights(op, path)
@@ -361,22 +329,21 @@ fn judge(config: &SqliteConfig, op: &'static str, path: &Path) -> Result<(), Bac
 /// Asks for every right before anything is opened: SQLite reads with less, and would refuse the first write.
 fn refuse_missing_rights(op: &'static str, path: &Path) -> Result<(), BackendError> {
     let directory = path.parent().unwrap_or(Path::new("/"));
-    let file = Access::READ_OK | Access::WRITE_OK;
     // The companions of another user's process, made before the rights of the database were widened.
     let [wal, shm] = ["-wal", "-shm"].map(|end| companion(path, end));
     for (what, access, may_be_missing) in [
-        (path, file, false),
-        (directory, Access::WRITE_OK | Access::EXEC_OK, false),
-        (&wal, file, true),
-        (&shm, file, true),
+        (path, sys::check_file_access(path), false),
+        (directory, sys::check_directory_access(directory), false),
+        (&wal, sys::check_file_access(&wal), true),
+        (&shm, sys::check_file_access(&shm), true),
     ] {
-        let asked = match accessat(CWD, what, access, AtFlags::EACCESS) {
-            Err(rustix::io::Errno::NOENT) if may_be_missing => Ok(()),
+        let asked = match access {
+            Err(e) if may_be_missing && e.kind() == io::ErrorKind::NotFound => Ok(()),
             asked => asked,
         };
         asked.map_err(|e| {
-            let kind = match e {
-                rustix::io::Errno::ACCESS | rustix::io::Errno::PERM | rustix::io::Errno::ROFS => {
+            let kind = match e.kind() {
+                io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
                     ErrorKind::PermissionDenied
                 }
                 _ => ErrorKind::Unavailable,
@@ -390,19 +357,11 @@ fn refuse_missing_rights(op: &'static str, path: &Path) -> Result<(), BackendErr
     Ok(())
 }
 
-/// Whether locks and shared memory are known to work on a file system with this number.
-pub(crate) fn is_local(magic: u64) -> bool {
-    LOCAL.iter().any(|(known, _)| *known == magic)
-}
-
-fn refuse_fs(op: &'static str, path: &Path, magic: u64) -> Result<(), BackendError> {
-    if is_local(magic) {
+fn refuse_fs(op: &'static str, path: &Path, file_system: &FileSystem) -> Result<(), BackendError> {
+    if file_system.is_local {
         return Ok(());
     }
-    let name = REFUSED
-        .iter()
-        .find(|(known, _)| *known == magic)
-        .map_or_else(|| format!("of an unknown kind ({magic:#x})"), |(_, name)| (*name).to_owned());
+    let name = &file_system.name;
     let message = format!(
         "{path:?} lies on a file system that is {name}: SQLite's locks and shared memory are only known to work on local ones. Put the file on a local disk, or choose a server store. allow_network_fs=1 opens it all the same and gives every guarantee up"
     );
@@ -411,12 +370,7 @@ fn refuse_fs(op: &'static str, path: &Path, magic: u64) -> Result<(), BackendErr
 
 /// A file that was bind-mounted by itself has another directory, hence another log, at each of its paths.
 fn refuse_mount_point(op: &'static str, path: &Path) -> Result<(), BackendError> {
-    // Kernels before 5.8 do not tell.
-    let Ok(seen) = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::BASIC_STATS) else {
-        return Ok(());
-    };
-    let is_told = seen.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT);
-    if is_told && seen.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+    if sys::is_mount_point(path) {
         let message = format!(
             "{path:?} is a mount point by itself: a process that opens the file by its other path would have a log of its own. Mount its directory instead"
         );
@@ -433,14 +387,14 @@ mod tests {
     fn local_file_systems_pass_and_others_are_named() {
         let path = Path::new("/x/leases.db");
         for (magic, _) in LOCAL {
-            assert!(refuse_fs("connect", path, *magic).is_ok());
+            assert!(refuse_fs("connect", path, &FileSystem::from_magic(*magic)).is_ok());
         }
         for (magic, name) in REFUSED {
-            let error = refuse_fs("connect", path, *magic).expect_err("refused");
+            let error = refuse_fs("connect", path, &FileSystem::from_magic(*magic)).expect_err("refused");
             assert!(error.message().contains(name), "{error}");
             assert_eq!(error.kind(), ErrorKind::ConfigInvalid);
         }
-        let error = refuse_fs("connect", path, 0xdead_beef).expect_err("refused");
+        let error = refuse_fs("connect", path, &FileSystem::from_magic(0xdead_beef)).expect_err("refused");
         assert!(error.message().contains("0xdeadbeef"), "{error}");
     }
 }

@@ -10,14 +10,14 @@
 //! * It is removed, and a connection of the program's own keeps it open: [`refuse_removed`].
 
 use std::collections::HashMap;
-use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use leasehold_core::{BackendError, ErrorKind};
 
 use crate::error::refused;
-use crate::file::{Identity, Place, companion};
+use crate::file::{Identity, Place};
+use crate::sys;
 
 /// By device and inode of the database.
 type Open = HashMap<(u64, u64), Weak<Index>>;
@@ -56,12 +56,9 @@ impl Index {
 /// # Errors
 /// [`ErrorKind::Unavailable`].
 pub(crate) fn refuse_removed(op: &'static str, place: &Place, before: &Identity) -> Result<(), BackendError> {
-    // Another database has a shared memory of its own. Without /proc nobody can tell.
+    // Another database has a shared memory of its own.
     let is_same = Identity::of(place).is_ok_and(|now| now.database == before.database);
-    let Some(open) = fs::read_dir("/proc/self/fd").ok().filter(|_| is_same) else { return Ok(()) };
-    let path = companion(&place.shm, " (deleted)");
-    let is_open = open.flatten().any(|entry| fs::read_link(entry.path()).is_ok_and(|found| found == path));
-    if is_open { Err(removed(op, &place.shm)) } else { Ok(()) }
+    if is_same && sys::holds_removed(&place.shm) { Err(removed(op, &place.shm)) } else { Ok(()) }
 }
 
 fn removed(op: &'static str, shm: &Path) -> BackendError {

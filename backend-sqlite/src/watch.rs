@@ -8,27 +8,20 @@
 //! 3. A counted commit says that *something* was written: the waiter looks ([`crate::waiter`]).
 //!
 //! What can go wrong, and where it is handled:
-//! * No watch can be had (limit of instances or watches), or it breaks: waiters look again after a pause, as
+//! * No watch can be had (limit of instances or watches, or not Linux), or it breaks: waiters look again after a pause, as
 //!   they do anyway.
 //! * The kernel drops events when nobody reads them (`Q_OVERFLOW`): counted as a commit.
 
 use std::collections::HashMap;
-use std::ffi::OsStr;
-use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use futures_util::future::select;
 use leasehold_core::{BackendContext, Wakeups};
-use rustix::fd::OwnedFd;
-use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
 use crate::file::Place;
+use crate::sys::Writes;
 
 /// The waiters of this process on each file, by its device and inode.
 type Files = HashMap<(u64, u64), Weak<Wakeups>>;
@@ -97,47 +90,14 @@ impl Commits {
     }
 
     fn start(&self) -> std::io::Result<Watch> {
-        let directory = self.place.database.parent().unwrap_or(Path::new("/"));
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let interest = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
-        inotify::add_watch(&events, directory, interest | WatchFlags::ONLYDIR)?;
         let _runtime = self.context.io().enter();
-        // Its successor is unsafe for the sake of values that swap their descriptor; an OwnedFd does not.
-        #[allow(deprecated)]
-        let events = AsyncFd::with_interest(events, Interest::READABLE)?;
+        let writes = Writes::watch(&self.place)?;
         let (count, counted) = watch::channel(0);
-        let names: Vec<Vec<u8>> = [self.place.database.file_name(), self.place.wal.file_name()]
-            .into_iter()
-            .flatten()
-            .map(|name: &OsStr| name.as_bytes().to_vec())
-            .collect();
         // Ends with the last receiver, with the file, or with the runtime.
         let task = self.context.io().spawn(async move {
-            let followed = pin!(follow(&events, &names, &count));
+            let followed = pin!(writes.count_in(&count));
             select(pin!(count.closed()), followed).await;
         });
         Ok(Watch::Counting(counted, task.abort_handle()))
     }
-}
-
-async fn follow(events: &AsyncFd<OwnedFd>, names: &[Vec<u8>], count: &watch::Sender<u64>) {
-    while let Ok(mut ready) = events.readable().await {
-        if is_written(events.get_ref(), names) {
-            count.send_modify(|n| *n += 1);
-        }
-        ready.clear_ready();
-    }
-}
-
-/// Reads what has happened; whether any of it concerns these files.
-fn is_written(events: &OwnedFd, names: &[Vec<u8>]) -> bool {
-    let mut buffer = [MaybeUninit::uninit(); 4096];
-    let mut reader = inotify::Reader::new(events, &mut buffer);
-    let mut written = false;
-    // Ends with WOULDBLOCK when there is no more.
-    while let Ok(event) = reader.next() {
-        written |= event.events().contains(ReadFlags::QUEUE_OVERFLOW)
-            || event.file_name().is_some_and(|name| names.iter().any(|known| known == name.to_bytes()));
-    }
-    written
 }

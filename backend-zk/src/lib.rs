@@ -15,6 +15,7 @@ mod golden;
 mod keys;
 mod lease;
 mod movable;
+mod sys;
 mod wait;
 
 pub use backend::ZkBackend;

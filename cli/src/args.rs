@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use leasehold::{LeaseName, Token};
+use leasehold::{LeaseName, Lock, Token};
 use rustix::process::Signal;
 
 use crate::duration::{parse, parse_positive};
@@ -140,7 +140,7 @@ pub(crate) struct RunArgs {
     pub(crate) wait: Option<Duration>,
 
     #[command(flatten)]
-    pub(crate) mode: crate::run::mode::ModeArgs,
+    pub(crate) mode: ModeArgs,
 
     #[arg(skip)]
     pub(crate) is_election: bool,
@@ -212,7 +212,7 @@ pub(crate) struct RunArgs {
     pub(crate) steps: Option<String>,
 
     /// Serve Prometheus metrics at /metrics; a bare port binds to 127.0.0.1
-    #[arg(long, value_name = "ADDRESS:PORT", value_parser = crate::run::figures::address, help_heading = "Monitoring")]
+    #[arg(long, value_name = "ADDRESS:PORT", value_parser = address, help_heading = "Monitoring")]
     pub(crate) metrics_listen: Option<SocketAddr>,
 
     /// Write metrics to a file for the node exporter's textfile collector
@@ -267,6 +267,26 @@ pub(crate) struct RunArgs {
     /// Command and arguments; options after its first word belong to the command
     #[arg(value_name = "COMMAND", trailing_var_arg = true, required_unless_present = "shell_command")]
     pub(crate) argv: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+pub(crate) struct ModeArgs {
+    /// Run alone (the default)
+    #[arg(short = 'x', long = "exclusive", short_alias = 'e', help_heading = "Sharing")]
+    _exclusive: bool,
+
+    /// Run beside other --shared runs, but never beside an exclusive one
+    #[arg(long, help_heading = "Sharing")]
+    pub(crate) shared: bool,
+
+    /// Allow N runs at a time. All of them must give the same N
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(Lock::LIMIT_MAX)), help_heading = "Sharing")]
+    pub(crate) limit: Option<u32>,
+
+    /// Skip the command if it has already succeeded in this period, on any host. Periods are aligned to UTC
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true, help_heading = "Sharing")]
+    pub(crate) once_per: Option<Duration>,
 }
 
 /// How answers are written.
@@ -479,6 +499,14 @@ fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("write KEY=VALUE".to_owned()),
+    }
+}
+
+/// An address for `--metrics-listen`; a port alone is one of this machine.
+fn address(text: &str) -> Result<SocketAddr, String> {
+    match text.trim_start_matches(':').parse::<u16>() {
+        Ok(port) => Ok(SocketAddr::from(([127, 0, 0, 1], port))),
+        Err(_) => text.parse().map_err(|_| "write ADDRESS:PORT, such as 127.0.0.1:9187".to_owned()),
     }
 }
 

@@ -19,6 +19,9 @@
 //! | [`trail`] | who held what, and how it ended |
 //! | [`show`] | leases for people and for machines |
 
+// Much of the shared code has no caller without `run`. The Linux build finds what is really unused.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+
 mod admin;
 mod args;
 mod config;
@@ -32,11 +35,13 @@ mod help;
 mod migrate;
 mod pin;
 mod revoke;
+#[cfg_attr(not(target_os = "linux"), path = "run/unsupported.rs")]
 mod run;
 mod schema;
 mod show;
 mod step;
 mod supervise;
+mod sys;
 mod text;
 mod toml_file;
 mod top;
@@ -51,6 +56,7 @@ use exit::{Ending, Exit};
 
 fn main() -> ExitCode {
     // Before anything else: a guardian is small and quick to start.
+    #[cfg(target_os = "linux")]
     if std::env::args_os().nth(1).is_some_and(|word| word == run::guardian::WORD) {
         return run::guardian::main();
     }
@@ -66,7 +72,7 @@ fn main() -> ExitCode {
     })
     .unwrap_or(Ending::Own(Exit::Internal));
     if let Ending::CommandKilled(signal) = ending {
-        run::signals::die_of(signal);
+        sys::die_of(signal);
     }
     ExitCode::from(ending.code())
 }

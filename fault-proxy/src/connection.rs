@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender as Done;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{Shutdown, shutdown};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -13,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::link::Link;
 use super::pump::{Exchange, Stop, carry, next_seed, read, until};
+use super::sys::has_hung_up;
 use super::{Direction, Ending, Peer, Shared};
 
 /// How long both ends have for closing their side after a cut. Whoever does not is reset.
@@ -124,13 +124,6 @@ async fn open(shared: &Shared, client: &TcpStream) -> Option<TcpStream> {
             None
         }
     }
-}
-
-/// Whether the other end has closed its side, whatever of it is still to be read.
-fn has_hung_up(stream: &TcpStream) -> bool {
-    let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
-    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    matches!(poll(&mut fds, Some(&now)), Ok(n) if n > 0)
 }
 
 async fn next(teardowns: &mut Teardowns) -> Teardown {

@@ -69,6 +69,7 @@ mod listener;
 mod port;
 mod pump;
 mod rule;
+mod sys;
 
 use std::collections::HashMap;
 use std::fmt;

@@ -1,28 +1,22 @@
 //! A port that stays one proxy's, also while nobody listens on it.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::net::SocketAddr;
 
-use rustix::net::{AddressFamily, SocketType, bind, getsockname, ipproto, socket, sockopt};
+use crate::sys;
 
 /// A port of 127.0.0.1, bound by a socket that never listens: whoever connects is refused, the kernel gives
-/// the port to nobody else, and a listener may be bound beside it.
+/// the port to nobody else, and a listener may be bound beside it. Only Linux can reserve a port in this way.
 #[derive(Debug)]
 pub(crate) struct Port {
     addr: SocketAddr,
-    _bound: OwnedFd,
+    _bound: sys::Reservation,
 }
 
 impl Port {
     /// One that the kernel picks.
     pub(crate) fn pick() -> io::Result<Self> {
-        let bound = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP))?;
-        rustix::io::fcntl_setfd(&bound, rustix::io::FdFlags::CLOEXEC)?;
-        // Listeners set it too: two sockets of one port, of which one listens at most.
-        sockopt::set_socket_reuseaddr(&bound, true)?;
-        bind(&bound, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-        let addr = getsockname(&bound)?.try_into().map_err(io::Error::from)?;
+        let (addr, bound) = sys::reserve_port()?;
         Ok(Port { addr, _bound: bound })
     }
 

@@ -12,13 +12,14 @@
 //!   sector.
 //! * The file is reached by a symbolic link: content and mark are those of the file itself.
 
-use std::fs::{File, OpenOptions, Permissions, TryLockError};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use leasehold_core::{LeaseName, Stale, Token};
+
+use crate::sys;
 
 /// What the first line of a mark begins with, and the version that this program writes.
 const FORMAT: &str = "leasehold fence ";
@@ -122,11 +123,7 @@ impl FencedFile {
             path => path.map_err(failed)?,
         };
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut fresh = tempfile::Builder::new()
-            .prefix(".leasehold-")
-            .permissions(Permissions::from_mode(0o666)) // less what the umask takes
-            .tempfile_in(folder)
-            .map_err(failed)?;
+        let mut fresh = sys::temporary_file(".leasehold-", folder).map_err(failed)?;
         match path.metadata() {
             Ok(old) => fresh.as_file().set_permissions(old.permissions()).map_err(failed)?,
             Err(e) if e.kind() == ErrorKind::NotFound => {}
@@ -139,8 +136,8 @@ impl FencedFile {
         mark.push(".fence");
         let mark = Mark::locked(mark.into(), failed)?;
         mark.accept(&path, name, token, failed)?;
-        fresh.persist(&path).map_err(|e| failed(e.error))?;
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)
+        let renamed = fresh.persist(&path).map_err(|e| failed(e.error))?;
+        sys::sync_rename(folder, &renamed).map_err(failed)
     }
 }
 
@@ -193,7 +190,7 @@ impl Mark {
         }
         // Always of one length: it is written over in place.
         let text = format!("{FORMAT}{VERSION}\n{:020}\n{name}\n", token.get());
-        self.file.write_all_at(text.as_bytes(), 0).and_then(|()| self.file.sync_all()).map_err(failed)
+        sys::write_at_start(&self.file, text.as_bytes()).and_then(|()| self.file.sync_all()).map_err(failed)
     }
 
     fn parse(&self, text: &[u8]) -> Result<(Token, LeaseName), FencedFileError> {
@@ -228,7 +225,11 @@ mod tests {
     }
 
     #[test]
+    #[cfg(unix)]
     fn the_mark_belongs_to_the_file_the_name_and_the_epoch() {
+        use std::fs::Permissions;
+        use std::os::unix::fs::PermissionsExt;
+
         let dir = tempfile::tempdir().expect("a directory");
         let (path, link) = (dir.path().join("report"), dir.path().join("latest"));
         let report = FencedFile::new(&path);

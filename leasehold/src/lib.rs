@@ -59,6 +59,7 @@ mod pasted;
 mod registry;
 mod serialized;
 mod stores;
+mod sys;
 mod url;
 mod voting;
 

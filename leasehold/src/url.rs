@@ -415,7 +415,7 @@ impl StoreUrl {
     }
 
     /// The decoded authority and path together, for schemes that name a file: `sqlite:///abs.db`,
-    /// `sqlite://rel.db` and `sqlite:rel.db`.
+    /// `sqlite://rel.db` and `sqlite:rel.db`. On Windows, `sqlite:///C:/abs.db` names a drive.
     ///
     /// # Errors
     /// [`UrlError::Encoding`]; [`UrlError::Shape`] if the path is missing or contains a NUL.
@@ -438,7 +438,7 @@ impl StoreUrl {
         if text.starts_with("~/") {
             return Err(UrlError::Shape("~ is not expanded in a store URL: write sqlite://$HOME/leases.db"));
         }
-        Ok(PathBuf::from(text))
+        Ok(crate::sys::path_from_url(text))
     }
 
     /// The path, decoded, of schemes that name a socket: `redis+unix:///run/redis.sock`.

@@ -109,6 +109,7 @@ mod state;
 mod steps;
 mod supervise;
 mod sync;
+mod sys;
 pub mod testing;
 mod time;
 mod timers;

@@ -5,6 +5,7 @@
 
 mod certificate;
 mod stream;
+mod sys;
 mod tls;
 mod trouble;
 
@@ -14,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leasehold_core::BackendError;
-use tokio::net::{TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 pub use stream::Stream;
@@ -79,7 +80,7 @@ impl Transport {
         Ok(Transport { tls: Some((Arc::new(config), name)), ..transport })
     }
 
-    /// A socket in the file system.
+    /// A socket in the file system. On Windows, [`Transport::connect`] refuses it.
     pub fn unix(params: &Params, schemes: Schemes, path: impl Into<PathBuf>) -> Self {
         Transport { store: params.store(), schemes, target: Target::Unix(path.into()), tls: None }
     }
@@ -103,7 +104,7 @@ impl Transport {
 
     async fn open(&self) -> io::Result<Stream> {
         let (host, port) = match &self.target {
-            Target::Unix(path) => return UnixStream::connect(path).await.map(Stream::Unix),
+            Target::Unix(path) => return sys::connect_unix(path).await,
             Target::Tcp { host, port } => (host.as_str(), *port),
         };
         let found = lookup_host((host, port)).await;

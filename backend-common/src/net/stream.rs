@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 /// A connected stream.
@@ -17,7 +17,8 @@ pub enum Stream {
     /// TLS over TCP.
     Tls(Box<TlsStream<TcpStream>>),
     /// A socket in the file system.
-    Unix(UnixStream),
+    #[cfg(unix)]
+    Unix(tokio::net::UnixStream),
 }
 
 macro_rules! each {
@@ -31,6 +32,7 @@ macro_rules! each {
                 let $stream = Pin::new(s.as_mut());
                 $call
             }
+            #[cfg(unix)]
             Stream::Unix(s) => {
                 let $stream = Pin::new(s);
                 $call
@@ -64,6 +66,7 @@ impl fmt::Debug for Stream {
         f.write_str(match self {
             Stream::Tcp(_) => "Tcp",
             Stream::Tls(_) => "Tls",
+            #[cfg(unix)]
             Stream::Unix(_) => "Unix",
         })
     }

@@ -6,7 +6,7 @@ use std::io;
 use leasehold_core::{BackendError, Effect, ErrorKind};
 use tokio_rustls::rustls::{AlertDescription, Error};
 
-use super::{Schemes, Transport, UNKNOWN_HOST, certificate};
+use super::{Schemes, Transport, UNKNOWN_HOST, certificate, sys};
 
 impl Transport {
     /// What `error` means that came while a connection was made: kind, and what to do. Its effect is
@@ -24,6 +24,10 @@ fn io_trouble(kind: io::ErrorKind, encrypted: bool, schemes: Schemes) -> (ErrorK
     let message = match kind {
         io::ErrorKind::ConnectionRefused => {
             "nothing listens at the store's address: is the server running?".to_owned()
+        }
+        io::ErrorKind::Unsupported if !sys::HAS_UNIX_SOCKETS => {
+            let message = format!("Unix sockets are not supported on Windows: write {plain}HOST:PORT");
+            return (ErrorKind::ConfigInvalid, message);
         }
         io::ErrorKind::NotFound => "the server's socket does not exist: is the server running?".to_owned(),
         UNKNOWN_HOST => {

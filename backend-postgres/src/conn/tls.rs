@@ -1,7 +1,7 @@
 //! TLS with a given certificate authority.
 //!
 //! sqlx always trusts the system's roots as well, and takes neither a verifier nor a stream. So where an authority or a
-//! server name is given, TLS is done here, and sqlx connects to it through an abstract Unix socket that accepts one
+//! server name is given, TLS is done here, and sqlx connects to it through a Unix socket that accepts one
 //! connection, from this process only.
 
 use std::ffi::OsStr;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use futures_util::future::{Either, select};
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixListener};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
@@ -24,6 +24,7 @@ use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
+use crate::sys::RelayListener;
 use crate::{Host, PostgresConfig, SslMode};
 
 /// The protocol's SSLRequest: its length, and the code 80877103.
@@ -136,18 +137,10 @@ async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
     options: PgConnectOptions,
     connect: impl FnOnce(PgConnectOptions) -> F,
 ) -> Result<T, sqlx::Error> {
-    let directory = format!("\0leasehold-{}-{:016x}", std::process::id(), fastrand::u64(..));
-    let listener = UnixListener::bind(format!("{directory}/.s.PGSQL.{}", options.get_port()))?;
+    let listener = RelayListener::bind(options.get_port())?;
     // The name stays bound until the login ends: sqlx's pool retries it, and another user could bind it meanwhile.
-    let accepting = async {
-        loop {
-            let (local, _) = listener.accept().await?;
-            if local.peer_cred()?.pid() == i32::try_from(std::process::id()).ok() {
-                return io::Result::Ok(local);
-            }
-        }
-    };
-    let mut connecting = std::pin::pin!(connect(options.socket(directory)));
+    let accepting = listener.accept();
+    let mut connecting = std::pin::pin!(connect(options.socket(listener.directory())));
     let mut local = match select(std::pin::pin!(accepting), &mut connecting).await {
         Either::Left((local, _)) => local?,
         Either::Right((ended, _)) => return ended,
@@ -232,7 +225,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 
@@ -246,7 +239,7 @@ mod tests {
             // Once a byte is relayed, the connection has been accepted.
             local.write_u8(1).await?;
             peer.read_u8().await?;
-            Ok(UnixListener::bind(&name).map(drop).map_err(|error| error.kind()))
+            Ok(tokio::net::UnixListener::bind(&name).map(drop).map_err(|error| error.kind()))
         };
         let taken = relay(server, PgConnectOptions::new(), login).await.expect("relayed");
         assert_eq!(taken, Err(io::ErrorKind::AddrInUse));

@@ -13,7 +13,8 @@ pub(crate) struct Sqlite(tempfile::TempDir);
 
 impl Default for Sqlite {
     fn default() -> Self {
-        Sqlite(tempfile::tempdir_in("/dev/shm").expect("a directory"))
+        let parent = if cfg!(target_os = "linux") { "/dev/shm".into() } else { std::env::temp_dir() };
+        Sqlite(tempfile::tempdir_in(parent).expect("a directory"))
     }
 }
 

@@ -4,7 +4,7 @@
 //! No server reports its connections per client address, so those are counted in the kernel's socket table.
 
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 
 use crate::conn::link::Link;
 use crate::error::refused;
+use crate::sys::sockets::{established, own_inodes};
 
 /// A reply to `srvr` is a few hundred bytes.
 const REPLY_MAX: u64 = 4096;
@@ -120,38 +121,6 @@ enum Whose {
     Others,
 }
 
-/// Peer and inode of the established TCP connections to these ports. Empty without `/proc`.
-fn established(ports: &HashSet<u16>) -> Vec<(SocketAddr, u64)> {
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(std::fs::read_to_string);
-    let lines = tables.iter().flatten().flat_map(|table| table.lines());
-    lines.filter_map(socket).filter(|(peer, _)| ports.contains(&peer.port())).collect()
-}
-
-/// Parses `sl local_address rem_address st … inode …`. Addresses are 32-bit words in native byte order.
-fn socket(line: &str) -> Option<(SocketAddr, u64)> {
-    let mut fields = line.split_ascii_whitespace();
-    let (address, port) = fields.nth(2)?.split_once(':')?;
-    fields.next().filter(|state| *state == "01")?;
-    let inode = fields.nth(5)?.parse().ok()?;
-    let mut bytes = Vec::with_capacity(16);
-    for at in (0..address.len()).step_by(8) {
-        bytes.extend(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    }
-    let ip = match <[u8; 4]>::try_from(bytes.as_slice()) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
-    };
-    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
-}
-
-fn own_inodes() -> HashSet<u64> {
-    let inode = |fd: std::fs::DirEntry| {
-        let target = std::fs::read_link(fd.path()).ok()?;
-        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-    };
-    std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten().filter_map(inode).collect()
-}
-
 /// A random time between half of `pause` and all of it, so that refused clients do not return together.
 pub(crate) fn jittered(pause: Duration) -> Duration {
     pause / 2 + pause / 512 * u32::from(OwnerId::random().as_bytes()[0])
@@ -175,32 +144,4 @@ pub(crate) fn refusal(op: &'static str, health: &[Health]) -> Option<BackendErro
         return None;
     };
     Some(refused(op, ErrorKind::Unavailable, message))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::{TcpListener, TcpStream};
-
-    use super::*;
-
-    #[test]
-    fn connections_to_a_server_are_found_in_the_socket_table() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let addr = listener.local_addr().expect("bound");
-        let _open = [(); 3].map(|()| TcpStream::connect(addr).expect("connected"));
-        let found: HashSet<_> = established(&HashSet::from([addr.port()])).into_iter().collect();
-        assert_eq!(found.len(), 3, "{found:?}");
-        let own = own_inodes();
-        assert!(found.iter().all(|(peer, inode)| *peer == addr && own.contains(inode)), "{found:?}");
-    }
-
-    /// Java clients connect through IPv6 sockets.
-    #[test]
-    #[cfg(target_endian = "little")]
-    fn a_mapped_address_counts_as_ipv4() {
-        let line =
-            |state| format!("0: 00:01 0000000000000000FFFF00000100007F:0885 {state} 0:0 0:0 0 0 0 77 1");
-        assert_eq!(socket(&line("01")), Some((SocketAddr::from(([127, 0, 0, 1], 2181)), 77)));
-        assert_eq!(socket(&line("06")), None);
-    }
 }

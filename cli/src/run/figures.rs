@@ -192,11 +192,3 @@ fn response<B>(request: &Request<B>, page: &Page) -> hyper::http::Result<Respons
         .header(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")
         .body(text)
 }
-
-/// An address for `--metrics-listen`; a port alone is one of this machine.
-pub(crate) fn address(text: &str) -> Result<SocketAddr, String> {
-    match text.trim_start_matches(':').parse::<u16>() {
-        Ok(port) => Ok(SocketAddr::from(([127, 0, 0, 1], port))),
-        Err(_) => text.parse().map_err(|_| "write ADDRESS:PORT, such as 127.0.0.1:9187".to_owned()),
-    }
-}

@@ -1,33 +1,10 @@
 //! The kind of lock that a run takes: exclusive, shared, a permit, or once per period.
 
-use std::time::Duration;
-
-use clap::Args;
 use leasehold::{Error, Lease, LeaseClient, Lock, Settings};
 
 use super::Wrapper;
-use crate::duration::{parse_positive, show};
+use crate::duration::show;
 use crate::exit::{Exit, Failure};
-
-#[derive(Debug, Args)]
-#[group(multiple = false)]
-pub(crate) struct ModeArgs {
-    /// Run alone (the default)
-    #[arg(short = 'x', long = "exclusive", short_alias = 'e', help_heading = "Sharing")]
-    _exclusive: bool,
-
-    /// Run beside other --shared runs, but never beside an exclusive one
-    #[arg(long, help_heading = "Sharing")]
-    pub(crate) shared: bool,
-
-    /// Allow N runs at a time. All of them must give the same N
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(Lock::LIMIT_MAX)), help_heading = "Sharing")]
-    pub(crate) limit: Option<u32>,
-
-    /// Skip the command if it has already succeeded in this period, on any host. Periods are aligned to UTC
-    #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true, help_heading = "Sharing")]
-    pub(crate) once_per: Option<Duration>,
-}
 
 impl Wrapper<'_> {
     pub(super) fn lock(&self, client: &LeaseClient, settings: &Settings) -> Lock {

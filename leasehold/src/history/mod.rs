@@ -48,7 +48,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,6 +63,8 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use reader::Reader;
 use table::Table;
+
+use crate::sys;
 
 /// How each record begins. No text within one can hold this: quotes are escaped there.
 const BEGIN: &str = r#"{"unix_ms":"#;
@@ -266,16 +267,14 @@ impl LogFile {
 
     /// Puts a full file aside, unless somebody else is about it.
     fn put_aside(&self, full: &File) -> io::Result<()> {
-        match full.try_lock() {
-            Ok(()) => {}
+        let _lock = match sys::log::lock_for_rotation(full, &self.path) {
+            Ok(lock) => lock,
             Err(TryLockError::WouldBlock) => return Ok(()),
             Err(TryLockError::Error(e)) => return Err(e),
-        }
+        };
         // Whoever renames a file has its lock: this one is still in its place, or was put aside before.
-        match std::fs::metadata(&self.path) {
-            Ok(there) if there.ino() == full.metadata()?.ino() => {
-                std::fs::rename(&self.path, aside(&self.path))
-            }
+        match sys::log::id_at(&self.path) {
+            Ok(there) if there == sys::log::id_of(full)? => std::fs::rename(&self.path, aside(&self.path)),
             _ => Ok(()),
         }
     }
@@ -307,7 +306,7 @@ pub fn read_matching(
     let (mut files, mut missing) = (Vec::new(), None);
     for path in [path.to_owned(), aside(path)] {
         match File::open(path) {
-            Ok(file) => files.push((file.metadata()?.ino(), file)),
+            Ok(file) => files.push((sys::log::id_of(&file)?, file)),
             Err(e) if e.kind() == ErrorKind::NotFound => missing = missing.or(Some(e)),
             Err(e) => return Err(e),
         }

@@ -10,7 +10,7 @@ use crate::{HolderInfo, LeaseClient, Settings};
 static THIS_PROCESS: LazyLock<HolderInfo> = LazyLock::new(|| {
     let path = std::env::current_exe().unwrap_or_default();
     let program = path.file_stem().unwrap_or_default().to_string_lossy();
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = crate::sys::host_name();
     let meta = [("host", host.clone()), ("pid", std::process::id().to_string())];
     HolderInfo::new(format!("{program}@{host}"), meta).unwrap_or_default()
 });

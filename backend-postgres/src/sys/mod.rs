@@ -1,0 +1,11 @@
+//! What differs between operating systems: Unix sockets, which the TLS relay also needs.
+
+#[cfg(unix)]
+mod unix;
+#[cfg(windows)]
+mod windows;
+
+#[cfg(unix)]
+pub(crate) use unix::{RelayListener, refuse_unsupported};
+#[cfg(windows)]
+pub(crate) use windows::{RelayListener, refuse_unsupported};
