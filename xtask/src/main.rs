@@ -26,6 +26,7 @@ mod needs;
 mod overhead;
 mod pages;
 mod parts;
+mod portable;
 mod promises;
 mod readme;
 mod releases;

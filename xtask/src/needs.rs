@@ -27,6 +27,10 @@ const NEEDS: &[(&str, &str, Tier)] = &[
     ("pgbouncer", "pgbouncer", Tier::Default),
     ("promtool", "prometheus", Tier::Full),
     ("ip", "iproute2", Tier::Full),
+    ("wine", "wine", Tier::Full),
+    ("wine", "wine64", Tier::Full),
+    ("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-win32", Tier::Full),
+    ("pip3", "python3-pip", Tier::Full),
     ("nft", "nftables", Tier::AllSetups),
 ];
 

@@ -9,7 +9,7 @@ use crate::jobs::{self, Selection};
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::{MODEL, SHARED_FEATURES, Target, Targets};
-use crate::{api, campaigns, docs, features, promises, readme, releases, versions};
+use crate::{api, campaigns, docs, features, portable, promises, readme, releases, versions};
 
 /// One part of the test run.
 pub(crate) struct Part {
@@ -63,6 +63,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("sim", Tier::Full, 12, sim, "deterministic simulation of client and watchdog"),
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
     part("features", Tier::Full, 20, features, "each feature compiles alone, and none brings OpenSSL"),
+    part("portable", Tier::Full, 40, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
     part("rustdoc", Tier::Full, 15, rustdoc, "the API documentation builds without warnings"),
     part("api", Tier::Full, 30, api, "the public API and Cargo features of each release are still there"),
     part("released", Tier::Full, 30, released, "each release's binary beside the current one, on every store; needs the git history"),
@@ -204,6 +205,10 @@ fn shuttle(turn: &Turn<'_>) -> Result<Done, String> {
 
 fn features(turn: &Turn<'_>) -> Result<Done, String> {
     features::run(turn.mark, turn.until).map(Done::Tests)
+}
+
+fn portable(turn: &Turn<'_>) -> Result<Done, String> {
+    portable::run(turn.mark, turn.until).map(Done::Tests)
 }
 
 fn rustdoc(turn: &Turn<'_>) -> Result<Done, String> {
