@@ -62,6 +62,8 @@ mod flag;
 pub mod net;
 mod params;
 mod pauses;
+#[doc(hidden)]
+pub mod records;
 mod secret;
 mod stamp;
 mod suggest;

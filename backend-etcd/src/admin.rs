@@ -9,6 +9,7 @@ use leasehold_core::{
     BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
 };
 
+use crate::SCHEME;
 use crate::backend::EtcdBackend;
 use crate::conn::link::KEYS_MAX;
 use crate::core::{Found, Store, TRIES_MAX, found};
@@ -181,7 +182,7 @@ impl Store {
     ) -> Result<(), BackendError> {
         let (lease, _) = grant(&self.link, op, ASIDE_TTL_S, give_up).await?;
         let (by, reason) = (request.by.clone(), request.reason.clone());
-        let note = Note { token: request.token, by, reason }.to_text();
+        let note = Note { token: request.token, by, reason }.to_text(SCHEME);
         let key = self.keys.note(&request.name);
         let txn = Txn::new().when(found.is_same(&self.keys.lease(&request.name))).and_then([TxnOp::put(
             key,

@@ -17,6 +17,7 @@ use etcd_client::{Compare, KeyValue, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::Contended;
 use leasehold_core::{BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, OwnerId, Token};
 
+use crate::SCHEME;
 use crate::conn::link::Link;
 use crate::error::{Does, exhausted};
 use crate::keys::Keys;
@@ -177,7 +178,7 @@ impl Store {
         give_up: BootTime,
     ) -> LostCause {
         let note = match self.link.get(op, give_up, &self.keys.note(name), None).await {
-            Ok(read) => read.kvs().first().and_then(|kv| Note::from_text(kv.value())),
+            Ok(read) => read.kvs().first().and_then(|kv| Note::from_text(SCHEME, kv.value())),
             Err(_) => None,
         };
         match note.filter(|note| token.is_none_or(|token| token == note.token)) {

@@ -2,6 +2,7 @@
 
 use leasehold_core::{HolderInfo, OwnerId, Token};
 
+use crate::SCHEME;
 use crate::lease::record::{KeyRecord, Meta, Note, digits, undigits};
 
 const OWNER: [u8; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
@@ -22,10 +23,10 @@ fn records_are_read_and_written_as_ever() {
         assert!(record.to_text() == text && KeyRecord::from_text(text.as_bytes()) == Some(record), "{text}");
     }
     let meta = Meta { epoch: 3, base };
-    assert_eq!((meta.to_text().as_str(), Meta::from_text(META.as_bytes())), (META, Some(meta)));
+    assert_eq!((meta.to_text(SCHEME).as_str(), Meta::from_text(SCHEME, META.as_bytes())), (META, Some(meta)));
     let token = Token::new(77).expect("legal");
     let note = Note { token, by: "ops".to_owned(), reason: "rack 7".to_owned() };
-    assert_eq!((note.to_text().as_str(), Note::from_text(NOTE.as_bytes())), (NOTE, Some(note)));
+    assert_eq!((note.to_text(SCHEME).as_str(), Note::from_text(SCHEME, NOTE.as_bytes())), (NOTE, Some(note)));
     assert_eq!((digits(77).as_str(), undigits(MARK.as_bytes())), (MARK, Some(token)));
 }
 
@@ -33,5 +34,7 @@ fn records_are_read_and_written_as_ever() {
 fn a_newer_format_is_refused() {
     let newer = |text: &str| text.replacen(" 1\n", " 2\n", 1).into_bytes();
     assert!(KeyRecord::from_text(&newer(HELD)).is_none() && KeyRecord::from_text(&newer(KEPT)).is_none());
-    assert!(Meta::from_text(&newer(META)).is_none() && Note::from_text(&newer(NOTE)).is_none());
+    assert!(
+        Meta::from_text(SCHEME, &newer(META)).is_none() && Note::from_text(SCHEME, &newer(NOTE)).is_none()
+    );
 }

@@ -13,8 +13,7 @@ use crate::core::{Occupant, Store, TRIES_MAX};
 use crate::error::{Does, Failure, busy};
 use crate::lease::calls::not_ours;
 use crate::lease::kept::refuse_long_note;
-use crate::lease::record::Meta;
-use crate::lease::tokens::{HEADROOM, raised};
+use crate::lease::record::{HEADROOM, Meta};
 
 #[async_trait]
 impl LeaseAdmin for ZkBackend {
@@ -39,7 +38,7 @@ impl LeaseAdmin for ZkBackend {
                 // A reopened base starts at the clock, as the first one did.
                 return Some(Meta { epoch: token.epoch(), base: token.native().max(clock_us) });
             }
-            raised(meta, zxid, token)
+            meta.raised(zxid, token)
         };
         self.store.lift(OP, give_up, lift).await.map(drop)
     }

@@ -17,6 +17,7 @@ use leasehold_core::{
 };
 use zookeeper_client::Client;
 
+use crate::SCHEME;
 use crate::ZkConfig;
 use crate::conn::link::{CONNECT, Link, Wanted};
 use crate::conn::pool::Pool;
@@ -306,7 +307,7 @@ impl Store {
             let path = format!("{}/{NOTE}", self.keys.dir(name));
             let reading = async { client.get_data(&path).await };
             let note = match self.link.call(op, Does::Read, give_up, reading).await {
-                Ok((text, _)) => Note::from_text(&text),
+                Ok((text, _)) => Note::from_text(SCHEME, &text),
                 Err(_) => None,
             };
             if let Some(note) = note.filter(|note| token.is_none_or(|token| token == note.token)) {

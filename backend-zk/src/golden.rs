@@ -2,6 +2,7 @@
 
 use leasehold_core::{HolderInfo, Token};
 
+use crate::SCHEME;
 use crate::lease::record::{Kept, Meta, NodeRecord, Note, digits, undigits};
 
 const HELD: &str = "leasehold-zk lease 1\n3\n1790000000654321\n30000\n1790000000654\n0\n{\"label\":\"web-1\",\"meta\":{\"job\":\"nightly\"}}\n";
@@ -20,12 +21,12 @@ fn records_are_read_and_written_as_ever() {
     for (record, text) in [(held, HELD), (moved, MOVED)] {
         assert_eq!((record.to_text().as_str(), NodeRecord::from_text(text.as_bytes())), (text, Some(record)));
     }
-    assert_eq!((meta.to_text().as_str(), Meta::from_text(META.as_bytes())), (META, Some(meta)));
+    assert_eq!((meta.to_text(SCHEME).as_str(), Meta::from_text(SCHEME, META.as_bytes())), (META, Some(meta)));
     let token = Token::new(77).expect("legal");
     let kept = Kept { token, for_ms: 5_000 };
     assert_eq!((kept.to_text().as_str(), Kept::from_text(KEPT.as_bytes())), (KEPT, Some(kept)));
     let note = Note { token, by: "ops".to_owned(), reason: "rack 7".to_owned() };
-    assert_eq!((note.to_text().as_str(), Note::from_text(NOTE.as_bytes())), (NOTE, Some(note)));
+    assert_eq!((note.to_text(SCHEME).as_str(), Note::from_text(SCHEME, NOTE.as_bytes())), (NOTE, Some(note)));
     assert_eq!((digits(77).as_str(), undigits(MARK.as_bytes())), (MARK, Some(token)));
 }
 
@@ -33,5 +34,7 @@ fn records_are_read_and_written_as_ever() {
 fn a_newer_format_is_refused() {
     let newer = |text: &str| text.replacen(" 1\n", " 2\n", 1).into_bytes();
     assert!(NodeRecord::from_text(&newer(HELD)).is_none() && Kept::from_text(&newer(KEPT)).is_none());
-    assert!(Meta::from_text(&newer(META)).is_none() && Note::from_text(&newer(NOTE)).is_none());
+    assert!(
+        Meta::from_text(SCHEME, &newer(META)).is_none() && Note::from_text(SCHEME, &newer(NOTE)).is_none()
+    );
 }

@@ -11,6 +11,7 @@ use leasehold_core::{
     AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Token,
 };
 
+use crate::SCHEME;
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Failure, busy, exhausted, refused};
 use crate::lease::adopt::Adopted;
@@ -137,7 +138,7 @@ impl Store {
                     if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
                         return Ok(answer);
                     }
-                    if sight.meta.as_deref() == Some(known.meta.to_text().as_bytes()) {
+                    if sight.meta.as_deref() == Some(known.meta.to_text(SCHEME).as_bytes()) {
                         let message =
                             "this owner was released before its attempt arrived; nothing was granted";
                         return Err(refused(OP, ErrorKind::Other, message));

@@ -1,16 +1,14 @@
 //! What stands in the keys: text, one line a field.
 
 use etcd_client::{Compare, CompareOp};
-use leasehold_core::{
-    BackendError, Effect, ErrorKind, HolderInfo, HolderView, LostCause, OwnerId, Token, TokenError,
-};
+pub(crate) use leasehold_backend_common::records::{HEADROOM, Meta, Note, digits, undigits};
+use leasehold_backend_common::records::{fields, numbers};
+use leasehold_core::{BackendError, Effect, ErrorKind, HolderInfo, HolderView, OwnerId, Token, TokenError};
 
 use crate::SCHEME;
 
 /// The first lines tell what it is, and its version.
 const LEASE: &str = "leasehold-etcd lease 1";
-const META: &str = "leasehold-etcd meta 1";
-const NOTE: &str = "leasehold-etcd note 1";
 
 /// The record of a grant. Its token is not in it: the native part is `base` plus the revision that made the key,
 /// which nobody knows before.
@@ -47,7 +45,7 @@ impl KeyRecord {
 
     /// The token of a key that was made by this revision.
     pub(crate) fn token(&self, create_revision: i64) -> Result<Token, TokenError> {
-        token_of(self.epoch, self.base, create_revision)
+        Meta { epoch: self.epoch, base: self.base }.token(create_revision)
     }
 
     /// The holder as others may see it; none for a kept name.
@@ -57,90 +55,6 @@ impl KeyRecord {
         view.acquired_unix_ms = Some(self.acquired_ms);
         Some(view)
     }
-}
-
-/// Where the tokens of a prefix come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Meta {
-    pub(crate) epoch: u64,
-    pub(crate) base: u64,
-}
-
-impl Meta {
-    /// No transaction's number makes a token of it: nothing is granted any more.
-    pub(crate) fn is_sealed(self) -> bool {
-        self.base == Token::NATIVE_MAX
-    }
-
-    pub(crate) fn to_text(self) -> String {
-        format!("{META}\n{}\n{}\n", self.epoch, self.base)
-    }
-
-    pub(crate) fn from_text(text: &[u8]) -> Option<Self> {
-        let [format, epoch, base] = fields::<3>(text)?;
-        let [epoch, base] = numbers([epoch, base])?;
-        (format == META && epoch <= Token::EPOCH_MAX && base <= Token::NATIVE_MAX)
-            .then_some(Meta { epoch, base })
-    }
-}
-
-/// Who ended a grant by force, and why.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Note {
-    pub(crate) token: Token,
-    pub(crate) by: String,
-    pub(crate) reason: String,
-}
-
-impl Note {
-    pub(crate) fn to_text(&self) -> String {
-        let words = serde_json::json!([self.by, self.reason]);
-        format!("{NOTE}\n{}\n{words}\n", self.token)
-    }
-
-    pub(crate) fn from_text(text: &[u8]) -> Option<Self> {
-        let [format, token, words] = fields::<3>(text)?;
-        let (by, reason) = serde_json::from_str(words).ok()?;
-        (format == NOTE).then_some(Note { token: token.parse().ok()?, by, reason })
-    }
-
-    pub(crate) fn cause(self) -> LostCause {
-        LostCause::Revoked { by: self.by, reason: self.reason }
-    }
-}
-
-/// The token of a key that was made by `revision`.
-pub(crate) fn token_of(epoch: u64, base: u64, revision: i64) -> Result<Token, TokenError> {
-    let revision = u64::try_from(revision).unwrap_or(0);
-    Token::from_parts(epoch, base.saturating_add(revision))
-}
-
-/// A token as text whose order is that of the tokens.
-pub(crate) fn digits(token: u64) -> String {
-    format!("{token:020}")
-}
-
-/// Reverses [`digits`].
-pub(crate) fn undigits(text: &[u8]) -> Option<Token> {
-    let text = std::str::from_utf8(text).ok().filter(|text| text.len() == 20)?;
-    text.parse().ok()
-}
-
-fn fields<const N: usize>(text: &[u8]) -> Option<[&str; N]> {
-    let text = std::str::from_utf8(text).ok()?.strip_suffix('\n')?;
-    let lines: Vec<&str> = text.split('\n').collect();
-    lines.try_into().ok()
-}
-
-fn numbers<const N: usize>(texts: [&str; N]) -> Option<[u64; N]> {
-    let mut numbers = [0; N];
-    for (number, text) in numbers.iter_mut().zip(texts) {
-        if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        *number = text.parse().ok()?;
-    }
-    Some(numbers)
 }
 
 /// The key of the tokens holds what leasehold did not write. Other words than [`corrupt`]: the epoch goes with it.
@@ -193,21 +107,5 @@ mod tests {
         for cut in 0..text.len() {
             assert!(KeyRecord::from_text(&text.as_bytes()[..cut]).is_none(), "cut at {cut}");
         }
-        let meta = Meta { epoch: 1, base: 1 << 50 };
-        assert_eq!(Meta::from_text(meta.to_text().as_bytes()), Some(meta));
-        assert_eq!(Meta::from_text(b"leasehold-etcd meta 1\n-1\n+2\n"), None);
-        let note = Note {
-            token: Token::new(5).expect("legal"),
-            by: "a\nb".to_owned(),
-            reason: "(\"rack 7\")".to_owned(),
-        };
-        assert_eq!(Note::from_text(note.to_text().as_bytes()), Some(note));
-        assert_eq!(undigits(digits(77).as_bytes()), Token::new(77).ok());
-    }
-
-    #[test]
-    fn the_native_part_is_refused_rather_than_truncated() {
-        assert!(token_of(0, Token::NATIVE_MAX - 3, 3).is_ok());
-        assert!(token_of(0, Token::NATIVE_MAX - 3, 4).is_err());
     }
 }

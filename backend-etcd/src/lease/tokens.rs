@@ -27,17 +27,16 @@ use std::time::Duration;
 use etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use leasehold_core::{BackendError, BootTime, Token};
 
+use crate::SCHEME;
 use crate::conn::date::servers_clock;
 use crate::conn::link::Link;
 use crate::error::{Does, busy, clock_ahead, exhausted};
-use crate::lease::record::{Meta, corrupt_meta, is_same};
+use crate::lease::record::{HEADROOM, Meta, corrupt_meta, is_same};
 
 /// How far tokens may lie behind the wall clock before the base is lifted.
 const BEHIND_MAX: Duration = Duration::from_secs(5);
 /// How far one clock may lift the base at once: longer than anybody leaves a prefix alone who needs its leases.
 pub(crate) const LIFT_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
-/// What is left of the numbers above any base that a clock may ask for: ten years of microseconds.
-const HEADROOM: u64 = 10 * 366 * 24 * 3_600 * 1_000_000;
 /// The year 2020, older than any token: a clock that says less was never set, and a base below it was made of none.
 const SET_SINCE: u64 = 1_577_836_800_000_000;
 /// How often a lift is tried while others lift it too.
@@ -113,7 +112,7 @@ impl Tokens {
     pub(crate) fn is_same(&self, known: Known) -> Option<Compare> {
         // A defect for the tests: the base may be another one by now.
         let is_compared = !leasehold_core::mutant!(EtcdMetaNotCompared);
-        is_compared.then(|| Compare::value(self.key(), CompareOp::Equal, known.meta.to_text()))
+        is_compared.then(|| Compare::value(self.key(), CompareOp::Equal, known.meta.to_text(SCHEME)))
     }
 
     /// The largest revision that a majority has told so far.
@@ -220,7 +219,7 @@ impl Tokens {
             let found = match read.kvs().first() {
                 None => None,
                 Some(kv) => {
-                    let meta = Meta::from_text(kv.value()).ok_or_else(|| corrupt_meta(op))?;
+                    let meta = Meta::from_text(SCHEME, kv.value()).ok_or_else(|| corrupt_meta(op))?;
                     Some((meta, kv.mod_revision()))
                 }
             };
@@ -256,10 +255,11 @@ impl Tokens {
                 return Ok(known);
             }
             let same = match found {
-                Some((meta, modified)) => is_same(&self.key, modified, meta.to_text().as_bytes()),
+                Some((meta, modified)) => is_same(&self.key, modified, meta.to_text(SCHEME).as_bytes()),
                 None => vec![Compare::create_revision(self.key.as_str(), CompareOp::Equal, 0)],
             };
-            let txn = Txn::new().when(same).and_then([TxnOp::put(self.key.as_str(), lifted.to_text(), None)]);
+            let txn =
+                Txn::new().when(same).and_then([TxnOp::put(self.key.as_str(), lifted.to_text(SCHEME), None)]);
             let written = link.txn(op, Does::Guarded, give_up, txn).await;
             let written = written.map_err(|failure| failure.into_error(op))?.value;
             if written.succeeded() {
@@ -299,16 +299,8 @@ fn by_clock(
 
 /// The meta that later grants exceed `floor` with; none when there is no such one.
 pub(crate) fn raised(meta: Meta, revision: u64, floor: Option<Token>) -> Option<Meta> {
-    let Some(floor) = floor.filter(|_| !leasehold_core::mutant!(EtcdFloorNotWritten)) else {
-        return Some(meta);
-    };
-    if floor.epoch() < meta.epoch || meta.is_sealed() {
-        return Some(meta);
-    }
-    // The next grant's revision is larger than `revision`.
-    let base = floor.native().saturating_sub(revision).max(meta.base);
-    let legal = base.saturating_add(revision) < Token::NATIVE_MAX;
-    legal.then_some(Meta { epoch: floor.epoch(), base })
+    let floor = floor.filter(|_| !leasehold_core::mutant!(EtcdFloorNotWritten));
+    floor.map_or(Some(meta), |floor| meta.raised(revision, floor))
 }
 
 #[cfg(test)]
@@ -316,15 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_floor_lifts_the_base_and_never_sinks_it() {
-        let meta = Meta { epoch: 1, base: 1_000 };
-        let floor = |epoch, native| Some(Token::from_parts(epoch, native).expect("legal"));
-        assert_eq!(raised(meta, 10, None), Some(meta));
-        assert_eq!(raised(meta, 10, floor(0, 1 << 40)), Some(meta));
-        assert_eq!(raised(meta, 10, floor(1, 500)), Some(meta));
-        assert_eq!(raised(meta, 10, floor(1, 5_000)), Some(Meta { epoch: 1, base: 4_990 }));
-        assert_eq!(raised(meta, 10, floor(3, 5)), Some(Meta { epoch: 3, base: 1_000 }));
-        assert_eq!(raised(meta, 10, floor(1, Token::NATIVE_MAX)), None);
+    fn a_known_base_exceeds_the_floors_up_to_its_revision() {
         let known = Known { meta: Meta { epoch: 1, base: 4_990 }, modified: 3, revision: 10 };
         assert!(known.exceeds(Token::from_parts(1, 5_000).expect("legal")));
         assert!(!known.exceeds(Token::from_parts(1, 5_001).expect("legal")));

@@ -23,7 +23,7 @@ use crate::lease::decide::{Decision, Line};
 use crate::lease::readers::marked_info;
 use crate::lease::record::NodeRecord;
 use crate::lease::table::{Entry, Kind, Unclear};
-use crate::lease::tokens::{Known, raised};
+use crate::lease::tokens::Known;
 use crate::lease::turn::granted;
 
 /// What a try came to that did not end the attempt.
@@ -458,7 +458,7 @@ impl Store {
         const OP: &str = "acquire";
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
             self.take_back(entry, give_up).await?;
-            self.lift(OP, give_up, |meta, zxid| raised(meta, zxid, floor)).await?;
+            self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
             return Ok(Tried::Again);
         }
         let grant = granted(request, &entry, sent);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use leasehold_core::{BackendError, BootTime, ErrorKind, ForceRelease, LeaseName, Released, Token};
 use zookeeper_client::{Client, CreateMode};
 
+use crate::SCHEME;
 use crate::conn::link::Wanted;
 use crate::conn::pool::millis;
 use crate::conn::session::Session;
@@ -131,7 +132,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<(), BackendError> {
         let (by, reason) = (request.by.clone(), request.reason.clone());
-        let note = Note { token: request.token, by, reason }.to_text();
+        let note = Note { token: request.token, by, reason }.to_text(SCHEME);
         let path = format!("{}/{NOTE}", self.keys.dir(&request.name));
         let first = self.put_alone(op, client, &path, &note, give_up).await;
         let put = match first {

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use leasehold_core::{
-    BackendError, Effect, ErrorKind, HolderInfo, HolderView, LostCause, OwnerId, Token, TokenError,
-};
+pub(crate) use leasehold_backend_common::records::{HEADROOM, Meta, Note, digits, undigits};
+use leasehold_backend_common::records::{fields, numbers};
+use leasehold_core::{BackendError, Effect, ErrorKind, HolderInfo, HolderView, OwnerId, Token};
 
 use crate::SCHEME;
 use crate::keys::Tag;
 
 /// The first lines tell what it is, and its version.
 const LEASE: &str = "leasehold-zk lease 1";
-const META: &str = "leasehold-zk meta 1";
-const NOTE: &str = "leasehold-zk note 1";
 const KEPT: &str = "leasehold-zk kept 1";
 
 /// The record of a place. Its token is not in it: the native part is `base` plus the zxid that made the node, which
@@ -86,91 +84,6 @@ impl Kept {
     }
 }
 
-/// Where the tokens of a store come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Meta {
-    pub(crate) epoch: u64,
-    pub(crate) base: u64,
-}
-
-impl Meta {
-    /// No transaction's number makes a token of it: nothing is granted any more.
-    pub(crate) fn is_sealed(self) -> bool {
-        self.base == Token::NATIVE_MAX
-    }
-
-    pub(crate) fn to_text(self) -> String {
-        format!("{META}\n{}\n{}\n", self.epoch, self.base)
-    }
-
-    /// The token of a node that was made by this transaction. Its upper half counts elections, and is far below the
-    /// twenty bits that a token has room for.
-    pub(crate) fn token(self, czxid: i64) -> Result<Token, TokenError> {
-        let zxid = u64::try_from(czxid).unwrap_or(0);
-        Token::from_parts(self.epoch, self.base.saturating_add(zxid))
-    }
-
-    pub(crate) fn from_text(text: &[u8]) -> Option<Self> {
-        let [format, epoch, base] = fields::<3>(text)?;
-        let [epoch, base] = numbers([epoch, base])?;
-        (format == META && epoch <= Token::EPOCH_MAX && base <= Token::NATIVE_MAX)
-            .then_some(Meta { epoch, base })
-    }
-}
-
-/// Who ended a grant by force, and why.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Note {
-    pub(crate) token: Token,
-    pub(crate) by: String,
-    pub(crate) reason: String,
-}
-
-impl Note {
-    pub(crate) fn to_text(&self) -> String {
-        let words = serde_json::json!([self.by, self.reason]);
-        format!("{NOTE}\n{}\n{words}\n", self.token)
-    }
-
-    pub(crate) fn from_text(text: &[u8]) -> Option<Self> {
-        let [format, token, words] = fields::<3>(text)?;
-        let (by, reason) = serde_json::from_str(words).ok()?;
-        (format == NOTE).then_some(Note { token: token.parse().ok()?, by, reason })
-    }
-
-    pub(crate) fn cause(self) -> LostCause {
-        LostCause::Revoked { by: self.by, reason: self.reason }
-    }
-}
-
-/// A token as text whose order is that of the tokens.
-pub(crate) fn digits(token: u64) -> String {
-    format!("{token:020}")
-}
-
-/// Reverses [`digits`].
-pub(crate) fn undigits(text: &[u8]) -> Option<Token> {
-    let text = std::str::from_utf8(text).ok().filter(|text| text.len() == 20)?;
-    text.parse().ok()
-}
-
-fn fields<const N: usize>(text: &[u8]) -> Option<[&str; N]> {
-    let text = std::str::from_utf8(text).ok()?.strip_suffix('\n')?;
-    let lines: Vec<&str> = text.split('\n').collect();
-    lines.try_into().ok()
-}
-
-fn numbers<const N: usize>(texts: [&str; N]) -> Option<[u64; N]> {
-    let mut numbers = [0; N];
-    for (number, text) in numbers.iter_mut().zip(texts) {
-        if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        *number = text.parse().ok()?;
-    }
-    Some(numbers)
-}
-
 /// What leasehold did not write.
 pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
     // why: it was read, and nothing was written.
@@ -198,20 +111,7 @@ mod tests {
                 assert!(NodeRecord::from_text(&text.as_bytes()[..cut]).is_none(), "cut at {cut}");
             }
         }
-        assert_eq!(Meta::from_text(meta.to_text().as_bytes()), Some(meta));
-        assert_eq!(Meta::from_text(b"leasehold-zk meta 1\n-1\n+2\n"), None);
-        let token = Token::new(5).expect("legal");
-        let note = Note { token, by: "a\nb".to_owned(), reason: "(\"rack 7\")".to_owned() };
-        assert_eq!(Note::from_text(note.to_text().as_bytes()), Some(note));
-        let kept = Kept { token, for_ms: 70 };
+        let kept = Kept { token: Token::new(5).expect("legal"), for_ms: 70 };
         assert_eq!(Kept::from_text(kept.to_text().as_bytes()), Some(kept));
-        assert_eq!(undigits(digits(77).as_bytes()), Token::new(77).ok());
-    }
-
-    #[test]
-    fn the_native_part_is_refused_rather_than_truncated() {
-        let meta = Meta { epoch: 0, base: Token::NATIVE_MAX - 3 };
-        assert!(meta.token(3).is_ok());
-        assert!(meta.token(4).is_err());
     }
 }

@@ -24,15 +24,14 @@ use futures_util::future::{join, join_all};
 use leasehold_core::{BackendError, BootTime, ErrorKind, Token};
 use zookeeper_client::{CreateMode, Stat};
 
+use crate::SCHEME;
 use crate::conn::link::Wanted;
 use crate::core::{Store, lacking};
 use crate::error::{Does, Failure, busy, exhausted, refused};
-use crate::lease::record::{Meta, corrupt};
+use crate::lease::record::{HEADROOM, Meta, corrupt};
 
 /// How often a lift is tried while others lift it too.
 const TRIES_MAX: usize = 8;
-/// What is left of the numbers above any base that a clock makes: ten years of microseconds.
-pub(crate) const HEADROOM: u64 = 10 * 366 * 24 * 3600 * 1_000_000;
 
 /// Epoch and base as they were last seen.
 #[derive(Debug, Default)]
@@ -96,7 +95,8 @@ impl Store {
             };
             match self.link.call(op, Does::Read, give_up, reading).await {
                 Ok((text, stat)) => {
-                    let meta = Meta::from_text(&text).ok_or_else(|| corrupt(op, "node of the tokens"))?;
+                    let meta =
+                        Meta::from_text(SCHEME, &text).ok_or_else(|| corrupt(op, "node of the tokens"))?;
                     let known = Known {
                         meta,
                         mzxid: stat.mzxid,
@@ -175,7 +175,7 @@ impl Store {
             let (stat, sequence) = client.create(&probe, b"", &ephemeral).await?;
             client.delete(&format!("{probe}{sequence}"), None).await?;
             let base = u64::try_from(stat.ctime).unwrap_or(0).saturating_mul(1_000);
-            let meta = Meta { epoch: 0, base: base.min(Token::NATIVE_MAX - HEADROOM) }.to_text();
+            let meta = Meta { epoch: 0, base: base.min(Token::NATIVE_MAX - HEADROOM) }.to_text(SCHEME);
             match client.create(&self.keys.meta(), meta.as_bytes(), &persistent).await {
                 Ok(_) | Err(zookeeper_client::Error::NodeExists) => Ok(()),
                 Err(error) => Err(error),
@@ -201,7 +201,7 @@ impl Store {
             let session = self.pool.control(&self.link, op, give_up).await?;
             let client = session.client().map_err(|failure| failure.into_error(op))?;
             self.tokens.doubt();
-            let (path, text) = (self.keys.meta(), lifted.to_text());
+            let (path, text) = (self.keys.meta(), lifted.to_text(SCHEME));
             let writing = async { client.set_data(&path, text.as_bytes(), Some(known.version)).await };
             match self.link.call(op, Does::Write, give_up, writing).await {
                 Ok(_) => return Ok(lifted),
@@ -210,34 +210,5 @@ impl Store {
             }
         }
         Err(busy(op))
-    }
-}
-
-/// The meta that later grants exceed `floor` with; none when there is no such one.
-pub(crate) fn raised(meta: Meta, zxid: u64, floor: Token) -> Option<Meta> {
-    if floor.epoch() < meta.epoch || meta.is_sealed() {
-        return Some(meta);
-    }
-    // The next grant's zxid is larger than `zxid`.
-    let base = floor.native().saturating_sub(zxid).max(meta.base);
-    let legal = base.saturating_add(zxid) < Token::NATIVE_MAX;
-    legal.then_some(Meta { epoch: floor.epoch(), base })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_floor_lifts_the_base_and_never_sinks_it() {
-        let meta = Meta { epoch: 1, base: 1_000 };
-        let floor = |epoch, native| Token::from_parts(epoch, native).expect("legal");
-        assert_eq!(raised(meta, 10, floor(0, 1 << 40)), Some(meta));
-        assert_eq!(raised(meta, 10, floor(1, 500)), Some(meta));
-        assert_eq!(raised(meta, 10, floor(1, 5_000)), Some(Meta { epoch: 1, base: 4_990 }));
-        assert_eq!(raised(meta, 10, floor(3, 5)), Some(Meta { epoch: 3, base: 1_000 }));
-        assert_eq!(raised(meta, 10, floor(1, Token::NATIVE_MAX)), None);
-        let lifted = raised(meta, 10, floor(1, 5_000)).expect("room");
-        assert!(lifted.token(11).expect("legal") > floor(1, 5_000));
     }
 }

@@ -13,7 +13,6 @@ use crate::keys::Place;
 use crate::lease::acquire::{Tried, around};
 use crate::lease::decide::{Decision, Line};
 use crate::lease::table::Entry;
-use crate::lease::tokens::raised;
 
 /// A write within this part of the ttl anchors a grant, which spares the hand-over a heartbeat.
 const RECENT_DIVISOR: u32 = 20;
@@ -188,7 +187,7 @@ impl Store {
         }
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
             self.table.end_now(place, self.link.now());
-            self.lift(OP, give_up, |meta, zxid| raised(meta, zxid, floor)).await?;
+            self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
             return Err(busy(OP));
         }
         let grant = granted(request, entry, anchor);
