@@ -2,9 +2,7 @@
 //!
 //! 1. Whoever asks something takes a connection out, and puts it back when it was answered. A caller who goes away in
 //!    the middle drops it, and it is closed: the server looks for its client twice a second and ends what it was doing.
-//! 2. One caller makes a connection, the others wait for the outcome and share it where it is an error. Between two
-//!    tries lies a pause that grows to a second ([`Pauses`]), so that a server that is away, or refuses us, is asked at most
-//!    once a pause, however many callers there are.
+//! 2. One caller makes a connection, and the others share the outcome where it is an error ([`Reconnect`]).
 //!    Connections for leases, which are as many as the leases that begin together, are made side by side while none
 //!    fails.
 //! 3. A login may take longer than its caller has time for. It goes on when he has gone ([`PendingLogin`]), and the next
@@ -17,12 +15,11 @@
 //! takes the idle ones along ([`Asking`]), and no pause is longer than the core's.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::Pauses;
+use leasehold_backend_common::reconnect::Reconnect;
 use leasehold_core::{BackendError, BootTime, events};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -49,12 +46,9 @@ pub(crate) struct Pool {
     idle: Mutex<Idle>,
     /// Told of each connection whose caller had gone before it was there.
     arrived: Notify,
-    making: tokio::sync::Mutex<Making>,
-    tries: AtomicU64,
+    pub(crate) reconnect: Reconnect,
     /// Connections broke or went silent: the next login is reported as a reconnect.
     was_lost: AtomicBool,
-    /// Between two tries, as those who use it have time.
-    pub(crate) pauses: Pauses,
 }
 
 #[derive(Debug, Default)]
@@ -67,14 +61,6 @@ struct Idle {
     /// Logins that go on without their callers, the oldest first.
     left: VecDeque<AbortHandle>,
     is_closed: bool,
-}
-
-/// What was tried.
-#[derive(Debug, Default)]
-struct Making {
-    failures: u32,
-    not_before: BootTime,
-    last: Option<BackendError>,
 }
 
 /// A connection that somebody uses. Dropped, it is closed.
@@ -94,10 +80,8 @@ impl Pool {
             idle_max: most,
             idle: Mutex::default(),
             arrived: Notify::new(),
-            making: tokio::sync::Mutex::default(),
-            tries: AtomicU64::new(0),
+            reconnect: Reconnect::default(),
             was_lost: AtomicBool::new(false),
-            pauses: Pauses::default(),
         })
     }
 
@@ -107,7 +91,7 @@ impl Pool {
 
     /// How often a connection was tried.
     pub(crate) fn tries(&self) -> u64 {
-        self.tries.load(Ordering::Relaxed)
+        self.reconnect.tries()
     }
 
     /// Whether nobody uses it, and nothing lies in it.
@@ -235,44 +219,26 @@ impl Pool {
         conn: &Arc<Connector>,
         room: OwnedSemaphorePermit,
     ) -> Result<Taken, BackendError> {
-        let before = self.tries();
-        let mut making = self.making.lock().await;
+        let mut turn = self.reconnect.turn().await;
         conn.refuse_closed(op)?;
-        // Somebody put one back, or tried, while this one stood in line.
+        // Another caller may have put one back meanwhile.
         let (session, generation) = self.take_idle();
         if let Some(session) = session {
             return Ok(Taken { pool: Arc::clone(self), session, generation, _room: room });
         }
-        if let Some(error) = making.last.as_ref().filter(|_| self.tries() > before) {
-            return Err(error.clone());
-        }
-        conn.context.sleep_until(making.not_before).await;
-        // Sleeps end at once when the watchdog has stopped.
-        if conn.now() < making.not_before {
-            return Err(ERRORS.closed(op));
-        }
-        self.tries.fetch_add(1, Ordering::Relaxed);
-        let opened = if self.purpose == Purpose::Lock && making.failures == 0 {
-            drop(making);
+        turn.begin(&conn.context, || ERRORS.closed(op)).await?;
+        let opened = if self.purpose == Purpose::Lock && !turn.is_failing() {
+            drop(turn);
             let opened = self.open(op, conn, generation).await;
-            making = self.making.lock().await;
+            turn = self.reconnect.turn().await;
             opened
         } else {
             self.open(op, conn, generation).await
         };
-        match opened {
-            Ok((session, generation)) => {
-                *making = Making::default();
-                conn.refuse_closed(op)?;
-                Ok(Taken { pool: Arc::clone(self), session, generation, _room: room })
-            }
-            Err(error) => {
-                making.not_before = conn.now() + jittered(self.pauses.after(making.failures));
-                making.failures += 1;
-                making.last = Some(error.clone());
-                Err(error)
-            }
-        }
+        turn.finish(&opened, conn.now());
+        let (session, generation) = opened?;
+        conn.refuse_closed(op)?;
+        Ok(Taken { pool: Arc::clone(self), session, generation, _room: room })
     }
 
     /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals and
@@ -409,9 +375,4 @@ impl Drop for Asking<'_> {
             drop(silent);
         }
     }
-}
-
-/// A time shortened at random by up to a half, so that many who wait do not come at once.
-pub(crate) fn jittered(d: Duration) -> Duration {
-    d / 1_000 * (1_000 - fastrand::u32(..500))
 }

@@ -195,7 +195,7 @@ impl Store {
     ) -> Vec<Result<RenewAnswer, BackendError>> {
         const OP: &str = "renew";
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
-        self.renewals.pauses.hurry(shortest);
+        self.renewals.reconnect.pauses.hurry(shortest);
         self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
         if self.config.mode == Mode::Advisory {
             return self.renew_locks(OP, renewals).await;

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId, events};
 use sqlx::Executor as _;
@@ -15,7 +16,6 @@ use crate::SCHEME;
 use crate::conn::abandoned::{InFlight, Process};
 use crate::conn::hosts::first_primary;
 use crate::conn::login::{Purpose, log_in};
-use crate::conn::pool::jittered;
 use crate::conn::session::{Failure, Session};
 use crate::core::Store;
 use crate::error::{Does, ERRORS, Spoiled, connecting, native, spoils};

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, Contention, PollWaiter, QueueEntry, WaitQueue, Waiter,
     async_trait,
@@ -16,7 +17,6 @@ use leasehold_core::{
 
 use crate::Pooler;
 use crate::conn::login::Purpose;
-use crate::conn::pool::jittered;
 use crate::core::Store;
 use crate::error::{Does, is_full};
 use crate::lease::record::get;

@@ -1,8 +1,6 @@
 //! A place for one connection: made when it is needed, made anew when it broke.
 //!
-//! One caller makes it, the others wait for the outcome and share it: an error too. Between two tries lies a pause
-//! that grows to a second ([`Pauses`]), so that a server that is away, or refuses us, is asked at most once a pause, however
-//! many leases and callers there are (a bound that is tested).
+//! One caller makes it, and the others share the outcome ([`Reconnect`]).
 //!
 //! Renewals have no time for a connection that may be dead, nor for a long pause: a lease of 2 s that is renewed after
 //! a third has 1.3 s left, and a command that runs under it is stopped before its end. So a renewal that had no answer
@@ -10,12 +8,10 @@
 //! takes several round trips, perhaps longer than a renewal waits: it goes on without its caller.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::Pauses;
+use leasehold_backend_common::reconnect::Reconnect;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use tokio::task::JoinSet;
 
@@ -28,23 +24,14 @@ use crate::error::{closed, refused};
 #[derive(Debug)]
 pub(crate) struct Link {
     current: Mutex<Option<Arc<Wire>>>,
-    making: tokio::sync::Mutex<Making>,
-    tries: AtomicU64,
-    /// Between two tries, as those who use it have time.
-    pub(crate) pauses: Pauses,
+    pub(crate) reconnect: Reconnect<Handshake>,
 }
 
-/// What was tried.
+/// At most one: a handshake for renewals, which outlives the renewal that began it.
 #[derive(Debug, Default)]
-struct Making {
-    failures: u32,
-    not_before: BootTime,
-    last: Option<BackendError>,
-    /// At most one: a handshake for renewals, which outlives the renewal that began it.
-    handshake: JoinSet<Result<Wire, BackendError>>,
-}
+pub(crate) struct Handshake(JoinSet<Result<Wire, BackendError>>);
 
-impl Making {
+impl Handshake {
     /// Opens a connection for renewals. An earlier handshake may be slow or dead, so a new one races it.
     async fn open_for_renewals(
         &mut self,
@@ -53,17 +40,17 @@ impl Making {
     ) -> Result<Wire, BackendError> {
         let own = Arc::clone(conn);
         let fresh = async move { own.open(op, Purpose::Renewals).await };
-        if self.handshake.is_empty() {
-            self.handshake.spawn_on(fresh, conn.context.io());
-            let joined = self.handshake.join_next().await.and_then(Result::ok);
+        if self.0.is_empty() {
+            self.0.spawn_on(fresh, conn.context.io());
+            let joined = self.0.join_next().await.and_then(Result::ok);
             return joined.unwrap_or_else(|| Err(closed(op)));
         }
-        let opened = match select(pin!(self.handshake.join_next()), pin!(fresh)).await {
+        let opened = match select(pin!(self.0.join_next()), pin!(fresh)).await {
             Either::Left((Some(Ok(Ok(wire))), _)) if wire.is_open() => Ok(wire),
             Either::Left((_, fresh)) => fresh.await,
             Either::Right((opened, _)) => opened,
         };
-        self.handshake = JoinSet::new();
+        self.0 = JoinSet::new();
         opened
     }
 }
@@ -77,12 +64,7 @@ impl Purpose {
 
 impl Link {
     pub(crate) fn new() -> Self {
-        Link {
-            current: Mutex::default(),
-            making: tokio::sync::Mutex::default(),
-            tries: AtomicU64::new(0),
-            pauses: Pauses::default(),
-        }
+        Link { current: Mutex::default(), reconnect: Reconnect::default() }
     }
 
     /// A link that is connected already.
@@ -125,14 +107,14 @@ impl Link {
 
     /// Ends a handshake that nobody waits for.
     fn drop_handshake(&self) {
-        if let Ok(mut making) = self.making.try_lock() {
-            making.handshake = JoinSet::new();
+        if let Some(mut turn) = self.reconnect.try_turn() {
+            *turn.state() = Handshake::default();
         }
     }
 
     /// How often a connection was tried.
     pub(crate) fn tries(&self) -> u64 {
-        self.tries.load(Ordering::Relaxed)
+        self.reconnect.tries()
     }
 
     /// The connection, made where there is none, until `give_up`.
@@ -175,47 +157,27 @@ impl Link {
         conn: &Arc<Connector>,
         purpose: Purpose,
     ) -> Result<Arc<Wire>, BackendError> {
-        let before = self.tries();
-        let mut making = self.making.lock().await;
+        let mut turn = self.reconnect.turn().await;
         if let Some(wire) = self.open_wire().filter(|wire| purpose.trusts(wire)) {
             return Ok(wire);
         }
         conn.refuse_closed(op)?;
-        // Somebody tried while this one stood in line.
-        if let Some(error) = making.last.as_ref().filter(|_| self.tries() > before) {
-            return Err(error.clone());
-        }
-        conn.context.sleep_until(making.not_before).await;
-        // Sleeps end at once when the watchdog has stopped.
-        if conn.now() < making.not_before {
-            return Err(closed(op));
-        }
-        self.tries.fetch_add(1, Ordering::Relaxed);
+        turn.begin(&conn.context, || closed(op)).await?;
         let opened = match purpose {
-            Purpose::Renewals => making.open_for_renewals(op, conn).await,
+            Purpose::Renewals => turn.state().open_for_renewals(op, conn).await,
             _ => conn.open(op, purpose).await,
         };
-        match opened {
-            Ok(wire) => {
-                *making = Making::default();
-                let wire = Arc::new(wire);
-                let is_again = self.was_connected();
-                self.put(Some(Arc::clone(&wire)));
-                drop(making);
-                if is_again {
-                    events::reconnected(SCHEME, "a connection");
-                }
-                // A close that came meanwhile has not seen it.
-                conn.refuse_closed(op).inspect_err(|_| self.close())?;
-                Ok(wire)
-            }
-            Err(error) => {
-                making.not_before = conn.now() + jittered(self.pauses.after(making.failures));
-                making.failures += 1;
-                making.last = Some(error.clone());
-                Err(error)
-            }
+        turn.finish(&opened, conn.now());
+        let wire = Arc::new(opened?);
+        let is_again = self.was_connected();
+        self.put(Some(Arc::clone(&wire)));
+        drop(turn);
+        if is_again {
+            events::reconnected(SCHEME, "a connection");
         }
+        // A close that came meanwhile has not seen it.
+        conn.refuse_closed(op).inspect_err(|_| self.close())?;
+        Ok(wire)
     }
 }
 
@@ -227,9 +189,4 @@ async fn revived(silent: Option<Arc<Wire>>, context: &BackendContext) -> Arc<Wir
         return wire;
     }
     std::future::pending().await
-}
-
-/// A time shortened at random by up to a half, so that many who wait do not come at once.
-pub(crate) fn jittered(d: Duration) -> Duration {
-    d.mul_f64(1.0 - fastrand::f64() / 2.0)
 }

@@ -130,7 +130,7 @@ impl Store {
         const OP: &str = "renew";
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
         let give_up = self.now() + self.config.op_timeout.min(shortest);
-        self.renewals.pauses.hurry(shortest);
+        self.renewals.reconnect.pauses.hurry(shortest);
         self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
         let mut run = Request::new(
             &scripts::RENEW,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, select, try_join_all};
+use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId};
 use redis::RedisError;
@@ -13,7 +14,6 @@ use redis::aio::{PubSub, PubSubSink, PubSubStream};
 
 use crate::Protocol;
 use crate::conn::connector::Purpose;
-use crate::conn::link::jittered;
 use crate::conn::wire::{Wire, login_info, ring};
 use crate::core::Store;
 use crate::error::{Does, login_refused, native, refused, timed_out};

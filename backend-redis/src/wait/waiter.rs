@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{
     AcquireRequest, BackendError, Claim, Contention, PollWaiter, QueueEntry, WaitQueue, Waiter, async_trait,
     queue_ticket,
@@ -15,7 +16,6 @@ use redis::Value;
 use crate::RedisBackend;
 use crate::backend::at;
 use crate::conn::connector::Purpose;
-use crate::conn::link::jittered;
 use crate::core::{Request, Store};
 use crate::error::{Does, strange};
 use crate::keys::What;

@@ -31,12 +31,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use leasehold_backend_common::WithoutSecret;
+use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{BackendContext, BackendError, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 
 use crate::conn::relay::Relay;
-use crate::conn::servers::{Health, full, jittered, refusal};
+use crate::conn::servers::{Health, full, refusal};
 use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
 use crate::{SCHEME, ZkConfig};
 

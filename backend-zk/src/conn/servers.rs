@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
-use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId};
+use leasehold_core::{BackendError, BootTime, ErrorKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -119,11 +119,6 @@ impl Link {
 enum Whose {
     All,
     Others,
-}
-
-/// A random time between half of `pause` and all of it, so that refused clients do not return together.
-pub(crate) fn jittered(pause: Duration) -> Duration {
-    pause / 2 + pause / 512 * u32::from(OwnerId::random().as_bytes()[0])
 }
 
 /// The error for a host at its connection limit.

@@ -4,6 +4,7 @@
 //! which server it reached. So every server is asked for a new session of the same length. A session that any of them would
 //! shorten is retired: its nodes move to a session of verified length, or their leases are lost at the next renewal.
 
+use leasehold_backend_common::reconnect::jittered;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::{Either, join_all, select};
 
 use crate::conn::link::{Link, Wanted};
-use crate::conn::servers::jittered;
 use crate::core::Store;
 use crate::lease::sweep::retire;
 

@@ -20,10 +20,10 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, OptionFuture, select};
+use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
 use zookeeper_client::WatchedEvent;
 
-use crate::conn::servers::jittered;
 use crate::core::Store;
 use crate::error::{Does, Failure};
 use crate::keys::{Place, Tag};
