@@ -63,6 +63,8 @@ pub mod net;
 mod params;
 mod pauses;
 #[doc(hidden)]
+pub mod per_runtime;
+#[doc(hidden)]
 pub mod reconnect;
 #[doc(hidden)]
 pub mod records;

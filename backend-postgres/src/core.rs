@@ -21,14 +21,14 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, QueueEntries};
 use sqlx::postgres::PgRow;
-use tokio::runtime::{Handle, Id};
 
 use crate::conn::connector::Connector;
 use crate::conn::login::Purpose;
@@ -41,8 +41,6 @@ use crate::statements::{Dialect, Literal, PgQuery, Statement};
 use crate::wait::hub::Hub;
 use crate::{Pooler, PostgresConfig};
 
-/// Runtimes whose connections are kept. More at once take turns.
-const RUNTIMES_MAX: usize = 8;
 /// How often a statement is sent that others were faster than.
 const TRIES_MAX: u32 = 5;
 /// So many statements at the start of a client may be sent unprepared.
@@ -96,7 +94,7 @@ pub(crate) struct Store {
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
     pub(crate) renewals: Arc<Pool>,
-    calls: Mutex<Vec<(Id, Arc<Pool>)>>,
+    calls: PerRuntime<Arc<Pool>>,
     pub(crate) budget: Budget,
     /// A pooler was found that the configuration does not name. It may be in session mode.
     pub(crate) found_pooler: bool,
@@ -121,7 +119,7 @@ impl Store {
             released: ReleasedNames::default(),
             // One for the batches of a period, and one for the next period where those are late.
             renewals: Pool::new(Purpose::Renewals, 2),
-            calls: Mutex::default(),
+            calls: PerRuntime::default(),
             sent: AtomicU64::new(0),
             past_connects: AtomicU64::new(0),
             config,
@@ -139,31 +137,22 @@ impl Store {
         self.now() + self.config.op_timeout
     }
 
-    fn pools(&self) -> std::sync::MutexGuard<'_, Vec<(Id, Arc<Pool>)>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The connections of the runtime that polls this; the I/O thread's for callers without one.
     pub(crate) fn pool(&self) -> Arc<Pool> {
-        let id = Handle::try_current().map_or_else(|_| self.context.io().id(), |handle| handle.id());
-        let most = self.config.calls_max();
-        let mut pools = self.pools();
-        if let Some((_, pool)) = pools.iter().find(|(of, _)| *of == id) {
-            return Arc::clone(pool);
-        }
-        if pools.len() >= RUNTIMES_MAX {
-            // One that holds no connection gives way, else the oldest.
-            let at = pools.iter().position(|(_, pool)| pool.is_empty()).unwrap_or(0);
-            let (_, gone) = pools.remove(at);
-            self.past_connects.fetch_add(gone.tries(), Ordering::Relaxed);
-        }
-        let pool = Pool::new(Purpose::Calls, most);
-        pools.push((id, Arc::clone(&pool)));
-        pool
+        let runtime = per_runtime::current(&self.context);
+        let create = |evicted: Option<Arc<Pool>>| {
+            self.past_connects.fetch_add(evicted.map_or(0, |pool| pool.tries()), Ordering::Relaxed);
+            Pool::new(Purpose::Calls, self.config.calls_max())
+        };
+        let evicting = |may_evict: fn(&Arc<Pool>) -> bool| {
+            self.calls.with(runtime, may_evict, create, |pool| Arc::clone(pool))
+        };
+        // One that holds no connection gives way, else the oldest.
+        evicting(|pool| pool.is_empty()).or_else(|| evicting(|_| true)).unwrap_or_else(|| create(None))
     }
 
     pub(crate) fn counters(&self) -> Counters {
-        let tries: u64 = self.pools().iter().map(|(_, pool)| pool.tries()).sum();
+        let tries: u64 = self.calls.all().iter().map(|pool| pool.tries()).sum();
         Counters {
             statements: self.sent.load(Ordering::Relaxed),
             connects: tries
@@ -296,12 +285,11 @@ impl Store {
     }
 
     pub(crate) fn all_pools(&self) -> Vec<Arc<Pool>> {
-        let calls = self.pools();
-        calls.iter().map(|(_, pool)| pool).chain([&self.renewals, &self.sessions.free]).cloned().collect()
+        self.calls.all().into_iter().chain([&self.renewals, &self.sessions.free].map(Arc::clone)).collect()
     }
 
     pub(crate) fn forget_pools(&self) {
-        self.pools().clear();
+        self.calls.take();
     }
 
     /// Gives up every connection that lies idle.

@@ -4,7 +4,7 @@
 //!   before them, and a user's runtime that is blocked cuts nobody off.
 //! * **Calls** have one connection for each runtime that asks, driven by that runtime: an answer wakes nobody but
 //!   its caller. When a runtime has gone, so has its connection, and another runtime makes its own. Beyond
-//!   [`RUNTIMES_MAX`] runtimes they share one connection, driven by the I/O thread.
+//!   [`per_runtime::RUNTIMES_MAX`] runtimes they share one connection, driven by the I/O thread.
 //! * **Waiters** subscribe on the connection of renewals ([`crate::wait::hub`]). A backend that only waits sends its attempts
 //!   there too, and keeps no other connection: so it is never granted a lease without a connection to renew it on.
 //!
@@ -23,13 +23,13 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
 use redis::{Cmd, Value};
-use tokio::runtime::{Handle, Id};
 
 use crate::RedisConfig;
 use crate::conn::connector::{Connector, Purpose};
@@ -45,9 +45,6 @@ use crate::lease::record::{is_refusal, millis};
 use crate::lease::scripts::Script;
 use crate::wait::hub::Hub;
 
-/// Runtimes with a connection of their own. The others share one that the I/O thread drives: connections that took
-/// turns would be made anew for nearly every call.
-const RUNTIMES_MAX: usize = 8;
 /// How long replicas have to acknowledge what was written. The server answers nothing else on that connection
 /// meanwhile: less than the silence after which it is given up.
 const REPLICATED_WITHIN: Duration = Duration::from_millis(500);
@@ -77,8 +74,8 @@ pub(crate) struct Store {
     pub(crate) hub: Arc<Hub>,
     pub(crate) entries: Arc<QueueEntries>,
     pub(crate) renewals: Link,
-    calls: Mutex<Vec<(Id, Arc<Link>)>>,
-    /// For the calls of runtimes beyond [`RUNTIMES_MAX`].
+    calls: PerRuntime<Arc<Link>>,
+    /// For the calls of runtimes beyond [`per_runtime::RUNTIMES_MAX`].
     shared: Arc<Link>,
     /// Whether neither a restart nor a failover forgets what was told.
     is_replicated: AtomicBool,
@@ -124,7 +121,7 @@ impl Store {
             hub,
             entries: Arc::default(),
             renewals: Link::new(),
-            calls: Mutex::default(),
+            calls: PerRuntime::default(),
             shared: Arc::new(Link::new()),
             is_replicated: AtomicBool::new(false),
             holds_until: AtomicU64::new(0),
@@ -152,8 +149,7 @@ impl Store {
         let replicated = self.replicated(OP, Does::Read, &wire, patience, give_up).await;
         replicated.without_secret(self.config.password.as_ref())?;
         self.is_replicated.store(self.forgets_nothing(&wire, give_up).await, Ordering::Relaxed);
-        let link = Arc::new(Link::connected(wire));
-        self.links().push((self.runtime(), link));
+        self.link().0.put(Some(Arc::new(wire)));
         // Renewals begin within a third of a ttl: their connection is there by then, and tells now what is wrong.
         self.renewals.wire(OP, &self.conn, Purpose::Renewals, give_up).await.map(drop)
     }
@@ -185,37 +181,23 @@ impl Store {
         answer.as_ref().and_then(setting).as_deref() == Some("always")
     }
 
-    fn links(&self) -> std::sync::MutexGuard<'_, Vec<(Id, Arc<Link>)>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The runtime that polls this; the I/O thread's for callers without one.
-    fn runtime(&self) -> Id {
-        Handle::try_current().map_or_else(|_| self.context.io().id(), |handle| handle.id())
-    }
-
     /// The link of this runtime, and on which runtime its connection is driven.
     fn link(&self) -> (Arc<Link>, Purpose) {
-        let id = self.runtime();
-        let mut links = self.links();
-        if let Some((_, link)) = links.iter().find(|(of, _)| *of == id) {
-            return (Arc::clone(link), Purpose::Calls);
+        let create = |evicted: Option<Arc<Link>>| {
+            self.past_connects.fetch_add(evicted.map_or(0, |link| link.tries()), Ordering::Relaxed);
+            Arc::new(Link::new())
+        };
+        // A connection ends with its runtime.
+        let is_unused = |link: &Arc<Link>| link.open_wire().is_none();
+        match self.calls.with(per_runtime::current(&self.context), is_unused, create, |link| Arc::clone(link))
+        {
+            Some(link) => (link, Purpose::Calls),
+            None => (Arc::clone(&self.shared), Purpose::SharedCalls),
         }
-        if links.len() >= RUNTIMES_MAX {
-            // A connection ends with its runtime: its place is free.
-            let Some(at) = links.iter().position(|(_, link)| link.open_wire().is_none()) else {
-                return (Arc::clone(&self.shared), Purpose::SharedCalls);
-            };
-            let (_, gone) = links.remove(at);
-            self.past_connects.fetch_add(gone.tries(), Ordering::Relaxed);
-        }
-        let link = Arc::new(Link::new());
-        links.push((id, Arc::clone(&link)));
-        (link, Purpose::Calls)
     }
 
     pub(crate) fn counters(&self) -> Counters {
-        let tries: u64 = self.links().iter().map(|(_, link)| link.tries()).sum();
+        let tries: u64 = self.calls.all().iter().map(|link| link.tries()).sum();
         Counters {
             requests: self.requests.load(Ordering::Relaxed),
             connects: tries
@@ -282,7 +264,7 @@ impl Store {
             return;
         }
         self.next_drop.store((self.now() + DROP_EVERY).as_micros(), Ordering::Relaxed);
-        self.links().iter().map(|(_, link)| link).chain([&self.shared]).for_each(|link| link.let_go());
+        self.calls.all().iter().chain([&self.shared]).for_each(|link| link.let_go());
     }
 
     /// Runs a script, and returns when a failover should keep what it wrote.
@@ -475,8 +457,8 @@ impl Store {
 
     /// Closes the connections to a primary that the Sentinels have replaced.
     pub(crate) fn leave_replaced(&self, reports: &Reports) {
-        let links = self.links();
-        let all = links.iter().map(|(_, link)| &**link).chain([&*self.shared, &self.renewals]);
+        let links = self.calls.all();
+        let all = links.iter().map(|link| &**link).chain([&*self.shared, &self.renewals]);
         all.filter_map(Link::open_wire)
             .filter(|wire| reports.replace(&wire.watched))
             .for_each(|wire| wire.close());
@@ -488,10 +470,7 @@ impl Store {
         self.hub.close();
         self.renewals.close();
         self.shared.close();
-        let links = std::mem::take(&mut *self.links());
-        for (_, link) in links {
-            link.close();
-        }
+        self.calls.take().iter().for_each(|link| link.close());
     }
 }
 

@@ -14,22 +14,21 @@
 //!   stay on the I/O thread. Where a panic would abort the process, no runtime gets a connection.
 //! * The runtime ends, and its connection with it.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use etcd_client::{Client, KvClient};
-use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use leasehold_backend_common::per_runtime::PerRuntime;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Transactions that a runtime sends before it gets a connection: a program that makes a few calls needs none.
 const CALLS_MIN: u32 = 16;
-/// Runtimes that are known at a time.
-const RUNTIMES_MAX: usize = 8;
 
 /// The connections to one member that runtimes drive.
 #[derive(Default)]
-pub(crate) struct Runtimes(Mutex<Vec<Runtime>>);
+pub(crate) struct Runtimes(PerRuntime<Runtime>);
 
+#[derive(Default)]
 struct Runtime {
-    id: Id,
     /// Since it was seen, or lost its connection.
     calls: u32,
     own: Option<Own>,
@@ -50,10 +49,6 @@ impl Runtime {
 }
 
 impl Runtimes {
-    fn lock(&self) -> MutexGuard<'_, Vec<Runtime>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// What the runtime that polls this sends a transaction by; none as long as it has no connection of its own. `open` is
     /// called when it is to have one.
     pub(crate) fn kv<F>(&self, open: impl FnOnce() -> F) -> Option<(KvClient, Using<'_>)>
@@ -64,38 +59,31 @@ impl Runtimes {
         if cfg!(panic = "abort") || here.runtime_flavor() != RuntimeFlavor::MultiThread {
             return None;
         }
-        let mut runtimes = self.lock();
-        let at = match runtimes.iter().position(|runtime| runtime.id == here.id()) {
-            Some(at) => at,
-            None => {
-                if runtimes.len() >= RUNTIMES_MAX {
-                    let unused = runtimes.iter().position(|runtime| !runtime.is_connected())?;
-                    runtimes.remove(unused);
-                }
-                runtimes.push(Runtime { id: here.id(), calls: 0, own: None });
-                runtimes.len() - 1
+        let act = |runtime: &mut Runtime| {
+            if let Some(own) = &runtime.own {
+                let kv = own.client.get()?.kv_client();
+                return Some((
+                    kv,
+                    Using { runtimes: self, client: Arc::clone(&own.client), is_answered: false },
+                ));
             }
+            runtime.calls += 1;
+            if runtime.calls >= CALLS_MIN {
+                let (opening, client) = (open(), Arc::<OnceLock<Client>>::default());
+                let slot = Arc::clone(&client);
+                let task = here.spawn(async move {
+                    if let Some(opened) = opening.await {
+                        // Nobody else sets it.
+                        let _ = slot.set(opened);
+                        // It ends with the runtime, or when nobody wants the connection any more.
+                        std::future::pending::<()>().await;
+                    }
+                });
+                runtime.own = Some(Own { client, task: Abort(task.abort_handle()) });
+            }
+            None
         };
-        let runtime = &mut runtimes[at];
-        if let Some(own) = &runtime.own {
-            let kv = own.client.get()?.kv_client();
-            return Some((kv, Using { runtimes: self, client: Arc::clone(&own.client), is_answered: false }));
-        }
-        runtime.calls += 1;
-        if runtime.calls >= CALLS_MIN {
-            let (opening, client) = (open(), Arc::<OnceLock<Client>>::default());
-            let slot = Arc::clone(&client);
-            let task = here.spawn(async move {
-                if let Some(opened) = opening.await {
-                    // Nobody else sets it.
-                    let _ = slot.set(opened);
-                    // It ends with the runtime, or when nobody wants the connection any more.
-                    std::future::pending::<()>().await;
-                }
-            });
-            runtime.own = Some(Own { client, task: Abort(task.abort_handle()) });
-        }
-        None
+        self.0.with(here.id(), |runtime| !runtime.is_connected(), |_| Runtime::default(), act)?
     }
 }
 
@@ -118,13 +106,12 @@ impl Drop for Using<'_> {
         if self.is_answered {
             return;
         }
-        let mut runtimes = self.runtimes.lock();
-        for runtime in runtimes.iter_mut() {
+        self.runtimes.0.for_each(|runtime| {
             // Another call may have let it go, and there may be a new one.
             if runtime.own.as_ref().is_some_and(|own| Arc::ptr_eq(&own.client, &self.client)) {
                 (runtime.calls, runtime.own) = (0, None);
             }
-        }
+        });
     }
 }
 

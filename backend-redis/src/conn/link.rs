@@ -67,14 +67,7 @@ impl Link {
         Link { current: Mutex::default(), reconnect: Reconnect::default() }
     }
 
-    /// A link that is connected already.
-    pub(crate) fn connected(wire: Wire) -> Self {
-        let link = Link::new();
-        link.put(Some(Arc::new(wire)));
-        link
-    }
-
-    fn put(&self, wire: Option<Arc<Wire>>) {
+    pub(crate) fn put(&self, wire: Option<Arc<Wire>>) {
         let replaced =
             std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), wire);
         drop(replaced);
