@@ -155,7 +155,9 @@ macro_rules! statements {
         impl Statements {
             fn new(namespace: &Namespace, mode: Mode, has_queue: bool) -> Self {
                 let text = |name, text: &str| {
-                    let text = with_queue(&planted(name, text), has_queue);
+                    #[cfg(leasehold_mutants)]
+                    let text = &crate::lease::planted::instead_of(name, text);
+                    let text = with_queue(text, has_queue);
                     match mode {
                         Mode::Advisory if SHARED.contains(&name) => text.replace("leasehold.leases", "leasehold.locks"),
                         _ => text,
@@ -226,45 +228,6 @@ statements! {
     session = "sql/session.sql",
     settle = "sql/settle.sql",
     version = "sql/version.sql",
-}
-
-/// The text of a statement, with the defect that is planted in it.
-#[cfg(not(leasehold_mutants))]
-fn planted(_name: &str, sql: &str) -> String {
-    sql.to_owned()
-}
-
-/// The text of a statement, with the defect that is planted in it.
-#[cfg(leasehold_mutants)]
-fn planted(name: &str, sql: &str) -> String {
-    let change_each = |times: usize, right: &str, wrong: &str| {
-        assert_eq!(sql.matches(right).count(), times, "how often {right:?} is in {name}");
-        sql.replace(right, wrong)
-    };
-    let change = |right, wrong| change_each(1, right, wrong);
-    match name {
-        // The end is reckoned before the row's lock is waited for.
-        "acquire" if leasehold_core::mutant!(PostgresExpiryFromExcluded) => change(
-            "expires_at  = clock_timestamp() + $3 * interval '1 microsecond'",
-            "expires_at = excluded.expires_at",
-        ),
-        "release" | "lock_release" if leasehold_core::mutant!(PostgresReleaseIgnoresOwner) => {
-            change("AND l.owner = $2 AND", "AND $2::bytea IS NOT NULL AND")
-        }
-        "renew" if leasehold_core::mutant!(PostgresRenewIgnoresOwner) => {
-            change("l.owner = w.owner", "l.owner IS NOT NULL")
-        }
-        "acquire" if leasehold_core::mutant!(PostgresLateAttemptGranted) => {
-            change_each(2, "extract(epoch FROM clock_timestamp()) * 1000000 <= $6", "$6::bigint IS NOT NULL")
-        }
-        "raise_floor" if leasehold_core::mutant!(PostgresRaisedFloorIgnored) => {
-            change("GREATEST(m.value, $1)", "GREATEST(m.value, LEAST($1, 0))")
-        }
-        "release" if leasehold_core::mutant!(PostgresKeptIsFreed) => {
-            change_each(2, "WHEN $3 = 0", "WHEN $3 >= 0")
-        }
-        _ => sql.to_owned(),
-    }
 }
 
 #[cfg(test)]

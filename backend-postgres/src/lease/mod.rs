@@ -3,6 +3,8 @@
 pub(crate) mod advisory;
 pub(crate) mod calls;
 pub(crate) mod lookout;
+#[cfg(leasehold_mutants)]
+pub(crate) mod planted;
 pub(crate) mod record;
 pub(crate) mod released;
 pub(crate) mod session_calls;
