@@ -396,6 +396,9 @@ fn zookeepers_limits_break_no_job() {
     for action in ["status", "start"] {
         fleet.migrate(action, &url);
         fleet.runs(&url);
-        succeeded(fleet.bench.ran(&["run", "--store", &url, "--ttl", "40s", "job", "true"]));
+        let run = |ttl| fleet.bench.ran(&["run", "--store", &url, "--ttl", ttl, "job", "true"]);
+        succeeded(run("35s"));
+        let too_long = run("40s");
+        assert!(too_long.code != 0 && too_long.stderr.contains("35s"), "{too_long:?}");
     }
 }

@@ -71,7 +71,7 @@ impl MigratingBackend {
         target: Arc<dyn LeaseBackend>,
         context: BackendContext,
     ) -> Result<Self, BackendError> {
-        let profile = profile(source.profile(), target.profile());
+        let profile = under_presence(source.profile(), profile(source.profile(), target.profile()));
         let source = SideStore::connected(Side::Source, source)?;
         let target = SideStore::connected(Side::Target, target)?;
         Ok(Self::of(Desk::new(Stores { source, target, context }, None), profile, Vec::new()))
@@ -125,9 +125,10 @@ impl MigratingBackend {
         let profile = match told.phase {
             Phase::Source => {
                 let known = target.connected_store().unwrap_or(source);
-                with_limits_of(source.profile(), profile(source.profile(), known.profile()))
+                let profile = with_limits_of(source.profile(), profile(source.profile(), known.profile()));
+                under_presence(source.profile(), profile)
             }
-            Phase::Both => profile(source.profile(), target.profile()),
+            Phase::Both => under_presence(source.profile(), profile(source.profile(), target.profile())),
             Phase::Target => profile(target.profile(), target.profile()),
         };
         if told.is_final {
@@ -375,6 +376,11 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
     };
     profile.expiry = if source.expiry == target.expiry { source.expiry } else { Expiry::Mixed };
     profile
+}
+
+/// `profile` without the TTLs that a presence in `source` cannot outlast.
+fn under_presence(source: &Profile, profile: Profile) -> Profile {
+    Profile { ttl_max: profile.ttl_max.min(super::presence::ttl_max_under_presence(source)), ..profile }
 }
 
 /// `profile` with the limits of one store, which decide the settings that a client may use.

@@ -210,6 +210,12 @@ impl State {
     }
 }
 
+/// The longest TTL of a lease while the source is in use. A grant ends with its presence, which the source limits like any
+/// lease. Seven eighths leave time to renew the presence, and allow the default TTL on a stock ZooKeeper ensemble.
+pub(super) fn ttl_max_under_presence(source: &crate::Profile) -> Duration {
+    source.ttl_max / 8 * 7
+}
+
 impl Desk {
     pub(super) fn new(stores: Stores, id: Option<String>) -> Self {
         Desk {
@@ -314,10 +320,9 @@ impl Desk {
         self.reader.read(&self.stores, ask_target).await
     }
 
-    /// `need`, or as far as a presence can be relied on to reach. A grant ends with its presence, so a ttl close to the
-    /// source's maximum is shortened a little instead of being refused.
+    /// `need`, or as far as a presence can be relied on to reach.
     fn reachable(&self, need: BootTime) -> BootTime {
-        need.min(self.stores.context.now() + self.stores.source.profile().ttl_max / 4 * 3)
+        need.min(self.stores.context.now() + ttl_max_under_presence(self.stores.source.profile()))
     }
 
     /// Reads the record, and sees to a presence that lasts until `need`. Renewals wait for it too: it runs on the I/O
