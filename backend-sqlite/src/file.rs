@@ -314,7 +314,7 @@ fn make(op: &'static str, path: &Path) -> Result<(), BackendError> {
 fn judge(config: &SqliteConfig, op: &'static str, path: &Path) -> Result<(), BackendError> {
     let file = fs::symlink_metadata(path).map_err(|e| unreadable(op, path, &e))?;
     if !file.is_file() {
-        let what = if file.is_dir() { "a directory" } else { "no regular file" };
+        let what = if file.is_dir() { "a directory" } else { "not a regular file" };
         let message = format!("{path:?} is {what}: give the path of a database file");
         return Err(refused(op, ErrorKind::ConfigInvalid, message));
     }

@@ -79,7 +79,7 @@ pub enum FencedFileError {
     Corrupt(PathBuf),
     /// Somebody else was writing all the time.
     #[error(
-        "somebody else has held the lock of {0} for {limit:?}: nothing was written. A process that is frozen there has to go on or be ended",
+        "another process has held the lock of {0} for {limit:?}; nothing was written. If that process is frozen, resume or kill it",
         limit = FencedFile::WAIT_MAX
     )]
     Busy(PathBuf),

@@ -290,7 +290,7 @@ fn a_name_that_is_kept_too_long_is_freed_by_its_token() {
     let wrong = force("7");
     assert!(wrong.code == 76 && wrong.stderr.contains("nobody holds it, and it stays taken"), "{wrong:?}");
     let ran = force(kept.stdout.trim());
-    assert!(ran.code == 0 && ran.stdout.contains("Nobody held \"k\""), "{ran:?}");
+    assert!(ran.code == 0 && ran.stdout.contains("\"k\" had no holder"), "{ran:?}");
     assert_eq!(bench.ran(&["run", "-n", "k", "--", "true"]).code, 0);
 }
 

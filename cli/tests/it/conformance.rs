@@ -99,8 +99,11 @@ fn the_whole_table_passes_and_what_others_made_stays_byte_for_byte() {
     // What came are free rows, if any: they keep a floor until they are collected.
     let came: Vec<&String> =
         after["leasehold_leases"].iter().filter(|row| !before["leasehold_leases"].contains(row)).collect();
-    let ours = format!("name:TEXT={}", format!("{:?}", prefix.as_bytes()).trim_end_matches(']'));
-    let strange = came.iter().find(|row| !row.starts_with(&ours));
+    let begins = |text: String| format!("name:TEXT={:?}", text.as_bytes()).trim_end_matches(']').to_owned();
+    // Shared locks and semaphores derive the names of their gates from the run's.
+    let ours = [prefix.to_owned(), format!("leasehold:gate/{prefix}"), format!("leasehold:GATE2/{prefix}")]
+        .map(begins);
+    let strange = came.iter().find(|row| !ours.iter().any(|ours| row.starts_with(ours)));
     assert_eq!(strange, None, "of another prefix than {prefix}");
     let held = came.iter().find(|row| !row.contains("owner:NULL="));
     assert_eq!(held, None, "left held");

@@ -48,7 +48,7 @@ fn shared_runs_overlap_and_exclude_an_exclusive_one() {
 #[test]
 fn a_period_is_retried_until_it_succeeds_and_then_skipped() {
     let bench = Bench::new();
-    let run = |job| bench.ran(&["run", "--once-per", "36500d", "j", "-c", job]);
+    let run = |job| bench.ran(&["run", "-v", "--once-per", "36500d", "j", "-c", job]);
     assert_eq!(run("exit 3").code, 3);
     assert_eq!(run("echo ran").stdout, "ran\n");
     let again = run("echo ran");
@@ -60,7 +60,10 @@ fn a_deposed_leader_starts_again_and_a_signal_ends_it() {
     let bench = Bench::new();
     let job = "f=first; [ -e first ] && f=second; echo $LEASEHOLD_TOKEN >$f; exec sleep 60";
     let mut command = bench.program();
-    command.args(["elect", "--ttl", "3s", "j", "-c", job]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .args(["elect", "-v", "--ttl", "3s", "j", "-c", job])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let leader = Proc::spawn(&mut command).expect("it starts");
     let term = |file| bench.written(file).parse::<u64>().expect("a token");
     let first = term("first");

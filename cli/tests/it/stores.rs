@@ -326,7 +326,7 @@ fn a_configuration_that_is_no_file_is_refused_at_once() {
     assert!(made.expect("mkfifo").success());
     let ran = finish(bench.program_without_store().args(["run", "j", "--", "true"]));
     assert_eq!(ran.code, 78, "{ran:?}");
-    assert!(ran.stderr.contains("no regular file"), "{ran:?}");
+    assert!(ran.stderr.contains("not a regular file"), "{ran:?}");
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Fleet {
             Proc::spawn(command.stdin(Stdio::null()).stdout(Stdio::null())).expect("the program starts")
         };
         for kill in 1..=KILLS_PER_ACTION {
-            let mut victim = coordinator();
+            let victim = coordinator();
             std::thread::sleep(TTL * rng.u32(1..=(5 * kill * kill) as u32) / 100);
             self.killed.fetch_add(usize::from(victim.ended_at().is_none()), Ordering::Relaxed);
             victim.kill();

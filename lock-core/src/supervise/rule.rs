@@ -308,7 +308,7 @@ mod tests {
             (vec![rule().progress_within(S * 60)], "signs of progress of 60s cannot be broken before"),
             (vec![rule().renewed_within(S * 90)], "renewals of 90s cannot be broken before"),
             (vec![rule().force(Duration::ZERO)], "without asking"),
-            (vec![Rule::new("jobs/").grants_at_most(3, S).ask(S)], "is only reported"),
+            (vec![Rule::new("jobs/").grants_at_most(3, S).ask(S)], "are only reported"),
             (vec![rule().observers(3)], "3 observers"),
             (vec![rule(), Rule::new("x").held_at_most(S), rule()], "two rules for \"jobs/\""),
             (vec![rule().ask(S).force(S)], "a plain store cannot"),

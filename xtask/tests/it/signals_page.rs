@@ -29,7 +29,9 @@ fn faults(page: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
 fn every_line_about_signals_names_a_test_that_exists() {
     let page = read("docs/signals.md");
     assert!(table_rows(&page).len() > 30, "the tables were found");
-    assert_eq!(faults(&page, exists), Vec::<String>::new());
+    for page in [page, read("cli/DESIGN.md")] {
+        assert_eq!(faults(&page, exists), Vec::<String>::new());
+    }
 }
 
 #[test]
