@@ -124,11 +124,12 @@ impl Bench {
     /// The boot-clock time at which the store lets `name` go unless it is renewed.
     #[track_caller]
     pub fn store_deadline(&self, name: &str) -> Duration {
-        let asked = boot_now();
-        let ran = self.ran(&["inspect", name, "-o", "json"]);
-        let free_in = field(&ran.stdout, "free_in_ms").unwrap_or_else(|| panic!("{name} is held: {ran:?}"));
-        // The store counted from a moment after `asked`: this is its deadline, or a little before.
-        asked + Duration::from_millis(free_in.parse().expect("a number"))
+        // From the row itself: `inspect` counts from an unknown moment of its run, which is long on a busy machine.
+        let query = sqlx::query_scalar(
+            "SELECT expires_us FROM leasehold_leases WHERE name = ? AND owner IS NOT NULL",
+        );
+        let expires_us: i64 = self.in_store(async |store| query.bind(name).fetch_one(store).await);
+        Duration::from_micros(expires_us.unsigned_abs())
     }
 
     /// The token of the holder.
@@ -148,15 +149,20 @@ impl Bench {
 
     /// Changes the store's tables behind leasehold's back.
     pub fn alter(&self, sql: &'static str) {
+        self.in_store(async |store| sqlx::query(sql).execute(store).await);
+    }
+
+    fn in_store<T>(&self, act: impl AsyncFnOnce(&mut sqlx::SqliteConnection) -> sqlx::Result<T>) -> T {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             let file = self.scratch.join("leases.db");
             let options = sqlx::sqlite::SqliteConnectOptions::new().filename(file).busy_timeout(SOON);
             let mut connection =
                 sqlx::SqliteConnection::connect_with(&options).await.expect("the store opens");
-            sqlx::query(sql).execute(&mut connection).await.expect("altered");
+            let result = act(&mut connection).await.expect("the statement succeeds");
             connection.close().await.expect("closed");
-        });
+            result
+        })
     }
 
     /// Locks the store for writers until the value is dropped.
