@@ -39,7 +39,11 @@ async fn a_waiter_keeps_one_connection_and_a_holder_two() {
         let mut waiter = backend.waiter(&request("n", TTL)).await.expect("listening");
         let before = backend.counters().connects;
         let seen = refusal(&backend, "n", TTL).await;
-        let waiting = tokio::spawn(async move { waiter.wait(&seen).await });
+        let waiting = tokio::spawn(async move {
+            waiter.wait(&seen).await;
+            // Its queue entry would keep the name from the new owner below.
+            waiter.leave().await;
+        });
         until_connections(&server, "waiter", "leasehold waiting").await;
         if mode == Mode::Rows {
             assert_eq!(backend.counters().connects, before, "the attempt went over the listener");

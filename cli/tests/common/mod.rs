@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use leasehold_testkit::{Proc, Process, Scratch, boot_now, eventually};
+use leasehold_testkit::{Proc, Process, Scratch, eventually};
 use sqlx::Connection;
 
 /// For things that take milliseconds on an idle machine and must not fail on one that is busy.

@@ -101,8 +101,9 @@ fn the_whole_table_passes_and_what_others_made_stays_byte_for_byte() {
         after["leasehold_leases"].iter().filter(|row| !before["leasehold_leases"].contains(row)).collect();
     let begins = |text: String| format!("name:TEXT={:?}", text.as_bytes()).trim_end_matches(']').to_owned();
     // Shared locks and semaphores derive the names of their gates from the run's.
-    let ours = [prefix.to_owned(), format!("leasehold:gate/{prefix}"), format!("leasehold:GATE2/{prefix}")]
-        .map(begins);
+    let ours =
+        [prefix.to_owned(), format!("leasehold:gate/{prefix}"), format!("leasehold:permit-gate/{prefix}")]
+            .map(begins);
     let strange = came.iter().find(|row| !ours.iter().any(|ours| row.starts_with(ours)));
     assert_eq!(strange, None, "of another prefix than {prefix}");
     let held = came.iter().find(|row| !row.contains("owner:NULL="));
