@@ -186,9 +186,9 @@ impl Reader {
     }
 
     async fn refused(&self, group: Group, seen: Contention) -> Result<ControlFlow<Attempt>, BackendError> {
-        self.release_slot().await?;
+        let released = self.release_slot().await?;
         // The slot may have kept the last reader from ending the group.
-        Ok(match self.end_if_empty(group).await? {
+        Ok(match self.end_if_empty(group, &released).await? {
             true => ControlFlow::Continue(()),
             false => ControlFlow::Break(Attempt::Held(seen)),
         })
@@ -269,9 +269,15 @@ impl Reader {
     }
 
     /// Releases the name if no reader is left, and returns whether it did.
-    async fn end_if_empty(&self, group: Group) -> Result<bool, BackendError> {
-        // This first check only avoids closing a group that is in use.
-        let own = self.state().slot.as_ref().map(|(index, _)| *index);
+    async fn end_if_empty(&self, group: Group, of_slot: &Released) -> Result<bool, BackendError> {
+        // This first check only avoids closing a group that is in use. A slot that was requested but not granted may be
+        // another reader's.
+        let own = self
+            .state()
+            .slot
+            .as_ref()
+            .map(|(index, _)| *index)
+            .filter(|_| matches!(of_slot, Released::Released));
         if self.free_slots(own).await?.is_none() {
             return Ok(false);
         }
@@ -299,7 +305,7 @@ impl Reader {
             None => Group::of(self.store.inspect(self.names.name()).await?.holder()),
         };
         if let Some(group) = group {
-            self.end_if_empty(group).await?;
+            self.end_if_empty(group, &released).await?;
         }
         Ok(released)
     }
