@@ -6,7 +6,6 @@
 use std::collections::{HashMap, HashSet};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::pin;
-use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
 use leasehold_core::{BackendError, BootTime, ErrorKind};
