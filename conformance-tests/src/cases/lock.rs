@@ -145,7 +145,7 @@ pub(crate) async fn skewed_clock_repeats_no_period(bench: Bench) -> Result<(), F
     for _ in 0..2 {
         bench.pass(PERIOD).await;
         check!(lock(&a, &name).once_per(PERIOD).run(work).await?.is_some(), "a new period was skipped");
-        check!(slow.run(work).await?.is_none(), "an earlier period ran after a later one");
+        check!(slow.is_done().await?, "an earlier period would run after a later one");
     }
     Ok(())
 }

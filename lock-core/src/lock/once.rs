@@ -19,7 +19,10 @@ struct Record {
     requested_unix_ms: u64,
 }
 
-/// The current period of a periodic job. See [`Lock::once_per`].
+/// A periodic job. See [`Lock::once_per`].
+///
+/// [`OncePer::run`] can be called again in each period. [`OncePer::is_done`] and [`OncePer::mark_done`] refer to the period
+/// in which this value was created.
 #[derive(Clone, Debug)]
 #[must_use = "nothing runs until `run` is awaited"]
 pub struct OncePer {
@@ -31,8 +34,8 @@ pub struct OncePer {
 impl Lock {
     /// Runs a job at most once successfully in each `period`, across all hosts.
     ///
-    /// Periods are counted from the Unix epoch, so hours and days begin on UTC boundaries. This call reads the local
-    /// wall clock, and a wait for the lock does not move the run into a later period.
+    /// Periods are counted from the Unix epoch, so hours and days begin on UTC boundaries. Each run takes its period
+    /// from the local wall clock when it starts; a wait for the lock does not move it into a later period.
     ///
     /// A host skips the job if its period, or a later one, is recorded as done. Clock skew therefore cannot repeat a
     /// period: it only lets a host with a fast clock start the next one early.
@@ -57,17 +60,18 @@ impl OncePer {
         &self,
         work: impl AsyncFnOnce(&Lease) -> Result<T, E>,
     ) -> Result<Option<T>, E> {
-        if self.is_done().await? {
+        let period = self.lock.clone().once_per(self.period);
+        if period.is_done().await? {
             return Ok(None);
         }
         let job = async |lease: &Lease| {
             // Another host may have completed the period during the wait.
-            if !mutant!(PeriodNotRechecked) && self.is_done().await? {
+            if !mutant!(PeriodNotRechecked) && period.is_done().await? {
                 return Ok(None);
             }
             let output = work(lease).await;
             if output.is_ok() || mutant!(FailedRunCounts) {
-                self.mark_done(lease).await?;
+                period.mark_done(lease).await?;
             }
             output.map(Some)
         };

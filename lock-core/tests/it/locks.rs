@@ -160,6 +160,17 @@ async fn clock_skew_at_a_boundary_repeats_no_period() -> Result<(), Error> {
     Ok(())
 }
 
+#[tokio::test]
+async fn a_periodic_job_can_be_reused_in_each_period() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let hourly = store.client().lock("n").once_per(HOUR);
+    for _ in 0..3 {
+        assert_eq!([hourly.run(succeed).await?, hourly.run(succeed).await?], [Some(()), None]);
+        store.pass(HOUR).await;
+    }
+    Ok(())
+}
+
 #[test]
 fn tokens_names_and_settings_are_serialized() {
     use serde_json::{from_str, to_string};
