@@ -54,7 +54,7 @@ impl LeaseClient {
                         continue;
                     }
                     let Ok(names) = Names::new(name) else { continue };
-                    let (name, settings) = (shared::gate(&names), shared::blocking_readers(settings));
+                    let (name, settings) = (shared::gate(&names), shared::blocking_readers(self, settings));
                     gate = None;
                     // The gate only provides fairness. After an error, the next refusal tries again.
                     gate =

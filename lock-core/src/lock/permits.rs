@@ -82,7 +82,7 @@ impl Semaphore<'_> {
             return Err(waiting.held(name, seen));
         }
         waiting.observe(&seen);
-        let gate = waiting.enter(&self.names.internal("permit-gate"), &settings.internal()).await;
+        let gate = waiting.enter(&self.names.internal("permit-gate"), &client.internal(settings)).await;
         let gate = gate.map_err(|error| waiting.blame(error, name, &seen))?;
         let (permits, wait): (Vec<_>, _) = ((0..limit).map(permit).collect(), waiting.left());
         let all =
@@ -134,7 +134,7 @@ impl Semaphore<'_> {
             Wait::AtMost(left) => Wait::AtMost(left.max(self.client.0.operation_timeout)),
             Wait::Forever => Wait::Forever,
         };
-        let settings = waiting.settings.internal();
+        let settings = self.client.internal(waiting.settings);
         let guard = self.client.acquire_observed(&self.record, &settings, wait, |_| {}).await;
         let guard = guard.map_err(|error| waiting.blame(error, self.names.name(), &Contention::default()))?;
         let changed = self.change(&guard).await;

@@ -24,9 +24,11 @@ pub(super) fn gate(names: &Names) -> LeaseName {
 }
 
 /// The settings of a gate that stops readers from joining.
-pub(super) fn blocking_readers(settings: &Settings) -> Settings {
+pub(super) fn blocking_readers(client: &LeaseClient, settings: &Settings) -> Settings {
     let marked = |label| HolderInfo::new(label, [(BLOCKS_READERS, "1")]);
-    settings.internal().holder(marked(settings.holder.label()).or_else(|_| marked("")).unwrap_or_default())
+    client
+        .internal(settings)
+        .holder(marked(settings.holder.label()).or_else(|_| marked("")).unwrap_or_default())
 }
 
 pub(super) fn blocks_readers(gate: &HolderView) -> bool {
@@ -75,7 +77,7 @@ async fn attempt(waiting: &mut Waiting<'_>, names: &Names) -> Result<Lease, Erro
     waiting.observe(&seen);
     // A reader that cannot join this group must outlast it, as a writer does.
     let is_too_short = Group::of(seen.holder.as_ref()).is_some_and(|group| group.ttl < settings.store_ttl());
-    let of_gate = if is_too_short { blocking_readers(settings) } else { settings.internal() };
+    let of_gate = if is_too_short { blocking_readers(client, settings) } else { client.internal(settings) };
     let gate =
         waiting.enter(&gate(names), &of_gate).await.map_err(|error| waiting.blame(error, name, &seen))?;
     // A `Reader` must not be retried after an error.

@@ -6,7 +6,7 @@ use super::{Error, Options};
 use crate::rng::Jitter;
 use crate::{
     BackendError, BootTime, Contention, Effect, ErrorKind, FencedStore, Lease, LeaseClient, LeaseName,
-    Settings, Wait,
+    QueueEntry, Settings, Wait,
 };
 
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -84,19 +84,18 @@ impl<'a> Waiting<'a> {
     }
 }
 
-impl Settings {
-    /// The settings of an internal lease. The user's limits and delays do not apply to it.
-    pub(super) fn internal(&self) -> Settings {
+impl LeaseClient {
+    /// The settings of an internal lease. The user's limits and delays do not apply to it. A killed waiter keeps its gate
+    /// until that expires, so the TTL is as short as a queue entry's.
+    pub(super) fn internal(&self, settings: &Settings) -> Settings {
         Settings {
-            ttl: self.ttl,
-            outage_limit: self.outage_limit,
-            holder: self.holder.clone(),
+            ttl: settings.ttl.min(QueueEntry::TTL_MAX.max(self.profile().ttl_min)),
+            outage_limit: settings.outage_limit,
+            holder: settings.holder.clone(),
             ..Settings::new()
         }
     }
-}
 
-impl LeaseClient {
     /// The store's fenced values, which `what` needs.
     pub(super) fn values_for(&self, what: &str) -> Result<&dyn FencedStore, BackendError> {
         self.backend().facets().fenced.ok_or_else(|| {

@@ -134,6 +134,26 @@ async fn a_forced_release_reaches_every_reader_and_spares_the_next_group() -> Re
 }
 
 #[tokio::test]
+async fn a_gate_expires_as_soon_as_a_queue_entry() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let (client, lock) = (store.client(), store.client().lock("n").ttl(HOUR));
+    for (holder, waiter, gate) in [
+        (lock.clone().shared(), lock.clone(), "leasehold:gate/n"),
+        (lock.clone().limit(1), lock.clone().limit(1), "leasehold:permit-gate/n"),
+    ] {
+        let held = holder.acquire().await?;
+        let waiting = tokio::spawn(async move { waiter.run(async |_| ()).await });
+        store.pass(S).await;
+        let left = client.inspect(&name(gate)).await?.free_in;
+        assert!(left.is_some_and(|left| left <= S * 6), "{gate}: {left:?}");
+        held.complete().await?;
+        store.pass(S * 10).await;
+        waiting.await.expect("no panic")?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_shutdown_waits_for_a_dropped_reader() -> Result<(), Error> {
     let store = TestStore::new()?;
     let client = store.rival()?;
