@@ -1227,6 +1227,18 @@ async fn an_emptied_source_is_not_given_up_while_a_name_is_held_there() {
 }
 
 #[tokio::test]
+async fn another_applications_store_is_not_taken_for_an_emptied_source() {
+    let watchdog = Watchdog::start().expect("threads");
+    let mut stores = Stores::new(&watchdog);
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    stores.source = MemoryBackend::new(watchdog.context());
+    stores.token(&stores.source).await.expect("in use");
+    let refused = stores.migration().finish_without_source(Duration::ZERO, false).await;
+    assert!(matches!(refused, Err(MigrationError::SourceNotEmpty)), "{refused:?}");
+    stores.token(&stores.source).await.expect("not sealed");
+}
+
+#[tokio::test]
 async fn the_target_is_not_taken_for_an_emptied_source() {
     let watchdog = Watchdog::start().expect("threads");
     let stores = Stores::new(&watchdog);

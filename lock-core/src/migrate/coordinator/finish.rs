@@ -109,10 +109,7 @@ impl Migration {
             if !over_strangers {
                 self.refuse_used_source(false).await?;
                 // An interrupted call has sealed it, which is no sign of use.
-                if self.id.is_some()
-                    && !self.refuses_grants(Side::Source).await?
-                    && self.is_source_used().await?
-                {
+                if !self.refuses_grants(Side::Source).await? && self.is_source_used().await? {
                     return Err(MigrationError::SourceNotEmpty);
                 }
             }
