@@ -306,7 +306,7 @@ fn io_trouble(error: &std::io::Error, encrypted: bool) -> (ErrorKind, String) {
                 "this user may not use the server's socket, or not read a PEM file".to_owned(),
             );
         }
-        Io::TimedOut => "no connection to the server within connect_timeout: is it reachable?".to_owned(),
+        Io::TimedOut => "no connection to the server within connect_timeout: is it reachable? On a slow link, raise connect_timeout".to_owned(),
         Io::UnexpectedEof | Io::ConnectionReset | Io::BrokenPipe if encrypted => {
             "the server closed the connection during the handshake: it may ask for a client certificate (tls_cert, tls_key), or accept no more clients".to_owned()
         }

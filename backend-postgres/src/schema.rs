@@ -113,9 +113,7 @@ pub(crate) async fn create(
     made.map_err(|e| match e.kind() {
         ErrorKind::PermissionDenied => {
             let message = format!(
-                "{what}, and this role may not create them ({}): run the output of `leasehold init --print \
-                 --role ROLE`, as a role that may",
-                e.message()
+                "{what}, and this role may not create them: have a privileged role run the output of `leasehold init --print --role ROLE`"
             );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         }

@@ -277,7 +277,7 @@ pub(crate) struct ModeArgs {
     _exclusive: bool,
 
     /// Run beside other --shared runs, but never beside an exclusive one
-    #[arg(long, help_heading = "Sharing")]
+    #[arg(long, conflicts_with = "min_hold", help_heading = "Sharing")]
     pub(crate) shared: bool,
 
     /// Allow N runs at a time. All of them must give the same N

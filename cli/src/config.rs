@@ -206,6 +206,11 @@ impl Surroundings {
 
     fn named(&self, config: &Config, name: &str, origin: &str) -> Result<Store, Failure> {
         let Some((url, file)) = config.stores.get(name) else {
+            if ["SOURCE_URL", "TARGET_URL"].contains(&name) {
+                return Err(Failure::config(format_args!(
+                    "{origin}: replace the placeholder {name} with the store's URL or name"
+                )));
+            }
             let known: Vec<&str> = config.stores.keys().map(String::as_str).collect();
             let meant = match did_you_mean(name, known.iter().copied()) {
                 Some(word) => format!(" (did you mean {word:?}?)"),

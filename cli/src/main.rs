@@ -20,7 +20,7 @@
 //! | [`show`] | leases for people and for machines |
 
 // Much of the shared code has no caller without `run`. The Linux build finds what is really unused.
-#![cfg_attr(not(target_os = "linux"), allow(dead_code))]
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
 mod admin;
 mod args;

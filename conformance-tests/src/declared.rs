@@ -81,9 +81,9 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
             text: format!("batches of at most {} renewals", profile.batch_max),
             cases: &["renew/full_batch_is_answered", "bounds/watchdog_keeps_to_the_batch_size"],
         },
-        offered("shared leases", profile.shared, &["config/shared_mode_is_kept_or_refused"]),
-        offered("permits", profile.permits, &["config/permits_are_kept_or_refused"]),
-        offered("a queue", profile.queue, &["config/queue_is_kept_or_refused"]),
+        offered("native shared mode", profile.shared, &["config/shared_mode_is_kept_or_refused"]),
+        offered("native permit mode", profile.permits, &["config/permits_are_kept_or_refused"]),
+        offered("native queue mode", profile.queue, &["config/queue_is_kept_or_refused"]),
         offered(
             "a name kept taken after its release",
             profile.keep_for,

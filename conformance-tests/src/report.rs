@@ -26,7 +26,7 @@ pub(crate) fn text(presence: &Presence, flaky: &[(&str, String)], chosen: impl F
         "{} of {} cases skipped{}",
         skipped.len(),
         CASES.len(),
-        if skipped.is_empty() { "" } else { "; as the list of ignored cases takes them:" }
+        if skipped.is_empty() { "" } else { "; their lines for the list of ignored cases:" }
     );
     for (case, why) in skipped {
         let _ = writeln!(out, "{case}  # {why}");
@@ -34,7 +34,7 @@ pub(crate) fn text(presence: &Presence, flaky: &[(&str, String)], chosen: impl F
     let unproven: Vec<_> = CASES.iter().filter(|case| case.proven_by.is_empty()).collect();
     let _ = writeln!(
         out,
-        "{} cases are proven by a mutant and count; {} are not and do not{}",
+        "{} cases are proven by a mutant; {} have no mutant{}",
         CASES.len() - unproven.len(),
         unproven.len(),
         if unproven.is_empty() { "" } else { ":" }

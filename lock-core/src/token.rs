@@ -36,7 +36,7 @@ pub enum TokenError {
     },
     /// The native part reached 2^52. It is rejected rather than truncated.
     #[error(
-        "no larger fencing token exists here; nothing was granted. Either the leases were moved to another store and this one was sealed (use that one), or this epoch is used up (raise it)"
+        "no larger fencing token exists here; nothing was granted. If the leases were moved to another store, this one is sealed: use the new store, and do not raise the epoch here. Otherwise this epoch is used up: raise it"
     )]
     NativeExhausted,
 }

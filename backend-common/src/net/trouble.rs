@@ -42,7 +42,7 @@ fn io_trouble(kind: io::ErrorKind, encrypted: bool, schemes: Schemes) -> (ErrorK
             "no TLS connection to the server within connect_timeout: is it reachable, and does it speak TLS at this port (if not, the URL begins with {plain})?"
         ),
         io::ErrorKind::TimedOut => {
-            "no connection to the server within connect_timeout: is it reachable?".to_owned()
+            "no connection to the server within connect_timeout: is it reachable? On a slow link, raise connect_timeout".to_owned()
         }
         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
             if encrypted =>

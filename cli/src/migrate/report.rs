@@ -57,7 +57,7 @@ pub(super) fn status_text(status: &MigrationStatus, plain: &Store) -> String {
         _ if status.is_seal_lost => {
             "clients use the target, but the source is NOT SEALED and grants the same names to unmigrated clients. Shut it down, or repeat `finish`; add --old-store-is-destroyed if it is empty"
         }
-        (_, true) => "clients use the target; give them its plain URL at any time",
+        (_, true) => "clients use the target; give them the target's URL at any time",
         (Stage::Source, _) => "clients use the source alone",
         (Stage::Both, _) => "clients lock both stores",
         (Stage::Sealed, _) => "the source grants nothing; continue with `finish` or `abort`",

@@ -83,6 +83,7 @@ fn contradictory_modes_are_usage_errors() {
         "run --limit 0",
         "run --once-per 0",
         "run --shared -x",
+        "run --shared --min-hold 1s",
         "run --shared --limit 2",
         "run --once-per 1h --limit 2",
         "elect --shared",
@@ -92,4 +93,14 @@ fn contradictory_modes_are_usage_errors() {
         let words: Vec<&str> = line.split(' ').chain(["j", "true"]).collect();
         assert_eq!(bench.ran(&words).code, 64, "{line}");
     }
+}
+
+#[test]
+fn a_url_in_place_of_a_name_or_a_placeholder_in_a_url_is_pointed_out() {
+    let bench = Bench::new();
+    let ran = bench.ran(&["run", "postgres://app:hunter2@db/app", "true"]);
+    assert!(ran.stderr.contains("--store") && !ran.stderr.contains("hunter2"), "{ran:?}");
+    let url = format!("migrate:?id=0123456789abcdef&from=SOURCE_URL&to={}", bench.url());
+    let ran = bench.ran(&["--store", &url, "run", "j", "true"]);
+    assert!(ran.code == 78 && ran.stderr.contains("placeholder SOURCE_URL"), "{ran:?}");
 }

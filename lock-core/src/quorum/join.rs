@@ -319,7 +319,7 @@ fn unknown(nodes: &Nodes, name: &LeaseName, said: Said<Probe>) -> BackendError {
     let away: Vec<String> =
         errors.iter().map(|(node, error)| format!("node {}: {error}", node + 1)).collect();
     let message = format!(
-        "this quorum is new, or most of its nodes have lost their data: every node must respond ({})",
+        "too few of the responding nodes have this quorum's data. Bring the others back: if the quorum is new, or most of its nodes have lost their data, every node must respond ({})",
         away.join("; ")
     );
     error(ErrorKind::Unavailable, message)
