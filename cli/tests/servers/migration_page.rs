@@ -48,7 +48,7 @@ fn the_walk_through_moves_a_fleet_that_works() {
         for (written, addr) in [("localhost:6379", &old), ("localhost:2379", &new)] {
             text = text.replace(written, addr);
         }
-        if line.starts_with("export ") {
+        if line.contains("export ") {
             let script = format!("{text}; echo \"export LEASEHOLD_STORE='$LEASEHOLD_STORE'; \"");
             let exported = finish(&mut bench.program_around(&["sh", "-c", &script]));
             assert!(exported.stdout.contains("migrate:?id="), "{exported:?}");
