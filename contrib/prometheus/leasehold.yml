@@ -8,22 +8,22 @@ groups:
           severity: warning
         annotations:
           summary: 'A lease on {{ $labels.backend }} was lost ({{ $labels.cause }}).'
-          description: 'Its work was stopped and may be half done. The event `lost` of the holder names the lease.'
+          description: 'Its work was stopped and may be incomplete. The holder logged a `lost` event with the lease name.'
       - alert: LeaseRenewalsFail
         expr: 'max by (backend) (leasehold_renew_consecutive_failures) >= 2'
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: 'Renewals on {{ $labels.backend }} fail one after another.'
-          description: 'The lease is lost when its ttl is over. Look at the store: `leasehold doctor` asks it.'
+          summary: 'Renewals on {{ $labels.backend }} are failing repeatedly.'
+          description: 'The lease is lost when its ttl expires. Check the store with `leasehold doctor`.'
       - alert: LeaseMarginLow
         expr: 'histogram_quantile(0.01, sum by (backend, le) (rate(leasehold_margin_seconds_bucket[10m]))) < 1'
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: 'Renewals on {{ $labels.backend }} come with less than a second to spare.'
+          summary: 'Renewals on {{ $labels.backend }} complete with less than a second to spare.'
           description: 'The store or the holder''s machine is too slow for the ttl: use a longer one.'
       - alert: LeaseLimitReached
         expr: 'sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m])) > 0'
@@ -32,15 +32,15 @@ groups:
           severity: warning
         annotations:
           summary: 'Work under a lease on {{ $labels.backend }} was stopped by its own limit ({{ $labels.limit }}).'
-          description: 'It takes longer than was planned, or hangs.'
+          description: 'It takes longer than planned, or hangs.'
       - alert: LateWriteRefused
         expr: 'sum by (site) (increase(leasehold_fencing_rejected_total[10m])) > 0'
         for: 0s
         labels:
           severity: warning
         annotations:
-          summary: 'A resource refused a write that came after its lease ({{ $labels.site }}).'
-          description: 'Nothing was damaged. A writer was frozen, or goes on after a loss: find out which.'
+          summary: 'A resource rejected a write with a stale fencing token ({{ $labels.site }}).'
+          description: 'Nothing was damaged. A writer stalled, or kept working after a loss: find out which.'
       - alert: NoLeader
         expr: 'sum by (election) (leasehold_leader_status) == 0'
         for: 2m
@@ -56,7 +56,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The leader of {{ $labels.election }} changed three times or more in ten minutes.'
-          description: 'Leaders crash or lose their lease. Look at the losses by cause, and at the renewals'' margin.'
+          description: 'Leaders crash or lose their lease. Check the losses by cause, and the time left at renewal.'
       - alert: ClockOffset
         expr: 'max by (backend) (abs(leasehold_clock_offset_seconds)) > 1'
         for: 2m
