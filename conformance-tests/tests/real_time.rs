@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use leasehold_conformance::{Store, conformance_main};
 use leasehold_core::{BackendContext, MemoryBackend};
 
-/// One store for a case, made by whoever connects first.
+/// One store for a case, created by the first client.
 fn real_time() -> Store {
     let first: Mutex<Option<MemoryBackend>> = Mutex::default();
     let connect = move |context: BackendContext| {
-        let mut first = first.lock().expect("nobody panics under it");
+        let mut first = first.lock().expect("not poisoned");
         let store = first.get_or_insert_with(|| MemoryBackend::new(context.clone()));
         let client = store.shared_with(context);
         async { Ok(client) }
