@@ -1,7 +1,7 @@
 //! What a person at a terminal sees while a migration goes on: a bar, and where the clients are. It is drawn over itself.
 //! Elsewhere each new thing is one line.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 
 use leasehold::migrate::{MigrationStatus, Phase, Stage, Waiting};
 
@@ -44,8 +44,11 @@ impl View {
     pub(super) fn draw(&mut self, status: &MigrationStatus, waiting: Option<&Waiting>) {
         let lines = picture(status, waiting);
         // Up to the first line of the last picture, and everything below it away.
-        let up = if self.drawn > 0 { format!("\x1b[{}A\x1b[J", self.drawn) } else { String::new() };
-        write_line(&format!("{up}{}", lines.join("\n")));
+        if self.drawn > 0 {
+            // Not through `write_line`, which escapes control characters.
+            let _ = write!(std::io::stderr(), "\x1b[{}A\x1b[J", self.drawn);
+        }
+        write_line(&lines.join("\n"));
         self.drawn = lines.len();
     }
 }
