@@ -250,13 +250,17 @@ impl Surroundings {
     /// The directory for the history of stores that have no table for it.
     pub(crate) fn history_dir(&self) -> Result<PathBuf, Failure> {
         let state = self.dir("XDG_STATE_HOME", ".local/state");
-        let dir = state
-            .ok_or_else(|| Failure::config("there is no home directory for the history: name a file"))?
-            .join("leasehold");
+        let state = state
+            .ok_or_else(|| Failure::config("there is no home directory for the history: name a file"))?;
+        Ok(state.join("leasehold"))
+    }
+
+    /// Creates [`Surroundings::history_dir`] if it is missing.
+    pub(crate) fn make_history_dir(&self) -> Result<(), Failure> {
+        let dir = self.history_dir()?;
         make_private_dir(&dir).map_err(|e| {
             Failure::config(format_args!("cannot create {} for the history: {e}", dir.display()))
-        })?;
-        Ok(dir)
+        })
     }
 
     fn config(&self) -> Result<Config, Failure> {

@@ -51,7 +51,10 @@ impl Place {
             Place::File(path) => path,
             Place::Auto => match History::in_store(client).await {
                 Ok(Some(history)) => return Ok(history),
-                Ok(None) => local_file(client)?,
+                Ok(None) => {
+                    Surroundings::of_process().make_history_dir()?;
+                    local_file(client)?
+                }
                 Err(e) => {
                     let message = format!("the store's history cannot be written: {e}; nothing was acquired");
                     return Err(Failure::new(of_kind(e.kind()), message));
