@@ -104,7 +104,8 @@ pub trait LeaseBackend: Debug + Send + Sync + 'static {
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError>;
 
     /// Creates a waiter after a refused attempt. When this returns, the waiter is subscribed to notifications
-    /// that the name of `request` may be free.
+    /// that the name of `request` may be free. On a store with [`Order::Fifo`](crate::Order::Fifo), a client that has
+    /// just waited for the name also calls this before its first attempt, and ignores an error.
     ///
     /// Before each wait, the caller makes another attempt, after the waiter was created, and is refused. A
     /// store therefore needs to announce the end of a grant only if it refused an attempt in the meantime.

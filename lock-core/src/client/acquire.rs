@@ -4,6 +4,7 @@
 //!
 //! 1. It joins this client's queue for the name ([`crate::queue`]). The head of that queue contends in the store.
 //! 2. It tries. Refused, it subscribes to the end of the holder's grant, and tries once more before it waits (I9).
+//!    After a recent wait for the same name, it subscribes first ([`super::waited`]).
 //! 3. Woken, it tries again, until it is granted or the wait is over.
 //!
 //! # What can go wrong, and where it is handled
@@ -21,8 +22,8 @@ use crate::metrics::Meters;
 use crate::pursuit::Pursuit;
 use crate::rng::Jitter;
 use crate::{
-    AcquireError, BackendError, BootTime, Contention, Lease, LeaseClient, LeaseName, OwnerId, Settings,
-    TryAcquire, Wait, Waiter, events,
+    AcquireError, BackendError, BootTime, Contention, Lease, LeaseClient, LeaseName, Order, OwnerId,
+    Settings, TryAcquire, Wait, Waiter, events,
 };
 
 /// Pauses between tries while the store does not answer. They grow with the outage, so that many waiting clients
@@ -169,6 +170,11 @@ impl LeaseClient {
         let mut pursuit = Pursuit::new(self, name, settings);
         let mut waiter: Option<(OwnerId, Box<dyn Waiter>)> = None;
         let mut answered = self.now();
+        if self.profile().order == Order::Fifo && answered < until && self.0.waited.take(name, answered) {
+            // If this fails, the attempt reports why.
+            waiter = pursuit.waiter().await.ok().map(|made| (pursuit.owner(), made));
+        }
+        let mut was_refused = false;
         let mut pause = RETRY_PAUSE_MIN;
         let mut jitter = Jitter::seeded();
         let mut last_lag = None;
@@ -179,12 +185,15 @@ impl LeaseClient {
                     if let (Some(meters), Some(lag)) = (self.0.lanes.meters, lag) {
                         meters.watch_lag(lag);
                     }
+                    if was_refused {
+                        self.0.waited.record(name, answered);
+                    }
                     place.hold(&lease.cell, &settings.holder);
                     return Ok(lease);
                 }
                 Ok(TryAcquire::Held(seen)) => {
                     answered = self.now();
-                    pause = RETRY_PAUSE_MIN;
+                    (was_refused, pause) = (true, RETRY_PAUSE_MIN);
                     observe(&seen);
                     if answered >= until {
                         break seen;

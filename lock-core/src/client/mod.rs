@@ -9,6 +9,7 @@
 mod acquire;
 mod timeout;
 mod validate;
+mod waited;
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) struct ClientInner {
     /// None where the store's queue serves every waiter.
     pub(crate) handover: Option<Handover>,
     queues: Arc<LocalQueues>,
+    waited: waited::Waited,
     pub(crate) token_marks: TokenMarks,
     pub(crate) bell: Bell,
     /// What the handshake measured; zero before.
@@ -82,6 +84,7 @@ impl LeaseClient {
             pending: Arc::default(),
             handover,
             queues: Arc::default(),
+            waited: waited::Waited::default(),
             token_marks: TokenMarks::default(),
             bell: Bell::default(),
             round_trip_nanos: AtomicU64::new(0),

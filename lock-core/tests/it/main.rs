@@ -16,3 +16,4 @@ mod recorder;
 mod supervision;
 mod test_store;
 mod trust;
+mod waiting;
