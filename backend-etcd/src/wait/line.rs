@@ -75,6 +75,15 @@ impl Sight {
         Ok(Sight { holder, meta, places: places.collect(), waiting, revision })
     }
 
+    /// What the owner's place waits for. Unknown if only an attempt can tell.
+    pub(crate) fn position(&self, owner: &OwnerId, place: &Place, holders_key: &str) -> Position {
+        match self.between(owner, Some(place), holders_key) {
+            Between::Others(_, before) => Position::After(before),
+            Between::Nobody => Position::Front,
+            Between::Own(_) | Between::PlaceLost => Position::Unknown,
+        }
+    }
+
     /// What this means for an owner and its place, if it has one. `holders_key` is that of the name.
     pub(crate) fn between(&self, owner: &OwnerId, place: Option<&Place>, holders_key: &str) -> Between {
         if let Some(own) = self.holder.as_ref().filter(|holder| holder.record.owner == Some(*owner)) {
@@ -196,12 +205,14 @@ impl Store {
             self.look_after(&seat.chunk);
             let chunk = Arc::clone(&seat.chunk);
             self.places.begin(*owner, name, &key, seat, self.link.now());
+            let mut place = Place { key: key.clone(), chunk, created: 0, position: Position::Unknown };
+            let put = TxnOp::put(key.as_str(), PLACE, Some(PutOptions::new().with_lease(place.chunk.id)));
             let txn = Txn::new()
                 .when([
                     Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
                     Compare::create_revision(self.keys.gone(owner), CompareOp::Equal, 0),
                 ])
-                .and_then([TxnOp::put(key.as_str(), PLACE, Some(PutOptions::new().with_lease(chunk.id)))])
+                .and_then([vec![put], self.sights(name, Some(&place))].concat())
                 .or_else([TxnOp::get(key.as_str(), None)]);
             let answer = match self.link.txn(op, Does::Guarded, give_up, txn).await {
                 Ok(answered) => {
@@ -209,7 +220,7 @@ impl Store {
                     answered.value
                 }
                 Err(Failure::LeaseGone) => {
-                    chunk.lost();
+                    place.chunk.lost();
                     self.places.remove(owner);
                     continue;
                 }
@@ -221,7 +232,12 @@ impl Store {
                 }
             };
             if answer.succeeded() {
-                self.places.stands(owner, answer.header().map_or(0, |header| header.revision()));
+                place.created = answer.header().map_or(0, |header| header.revision());
+                self.places.stands(owner, place.created);
+                // The next attempt reports an unreadable record.
+                if let Ok(sight) = Sight::of(op, &answer, place.created) {
+                    self.places.set_position(owner, sight.position(owner, &place, &self.keys.lease(name)));
+                }
                 return Ok(());
             }
             let there = match answer.op_responses().into_iter().next() {
@@ -232,19 +248,14 @@ impl Store {
             };
             match there {
                 // An earlier copy of this very request.
-                Some((lease, created)) if lease == chunk.id => {
+                Some((lease, created)) if lease == place.chunk.id => {
                     self.places.stands(owner, created);
                     return Ok(());
                 }
                 // One that the owner has left, and that is still being deleted.
                 Some((_, created)) => {
                     self.places.remove(owner);
-                    self.unstand(
-                        op,
-                        &Place { key: key.clone(), chunk, created, position: Position::Unknown },
-                        give_up,
-                    )
-                    .await?;
+                    self.unstand(op, &Place { created, ..place }, give_up).await?;
                 }
                 None => {
                     self.places.remove(owner);

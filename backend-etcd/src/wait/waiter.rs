@@ -1,9 +1,10 @@
 //! Waiting for a name: a place in its line, and a watch on the key before it.
 //!
 //! 1. A waiter is made when its place stands in the line (`line.rs`). Its owner's attempts ask for that place.
-//! 2. Every refused attempt tells which key is in the way, and at which revision it was there: that of the holder for the
-//!    first in line, the place before its own for all others. The watch starts at the current revision, because etcd serves
-//!    a watch of a past one only every 100 ms. If anything was written in between, the waiter reads once more.
+//! 2. Joining, and every refused attempt, tell which key is in the way and at which revision it was there: that of the
+//!    holder for the first in line, the place before its own for all others. The watch starts at the current revision,
+//!    because etcd serves a watch of a past one only every 100 ms. A read must therefore follow it, unless nothing was
+//!    written in between. The caller's first attempt is that read.
 //! 3. When the place before it ends, it watches the holder's key. When that ends, it returns.
 //! 4. The stream breaks, or the member that it came from is left: the waiter returns at once, and the next wait watches
 //!    again.
@@ -14,8 +15,8 @@
 //! * The stream hangs (a frozen server): nobody waits longer than what the holder that it saw had left (I9), nor than
 //!   [`LOOK_EVERY`].
 //! * The login ran out meanwhile: a look has it made anew, and the watch is asked for once more.
-//! * The place is lost: the same stream watches it, so the waiter returns at once. The attempt fails, and the next wait
-//!   stands in line again.
+//! * The place is lost: after [`OWN_WATCH_AFTER`] the same stream watches it, so the waiter returns. The attempt fails,
+//!   and the next wait stands in line again.
 //! * The servers are away: after a pause the caller asks, and is told.
 
 use std::fmt;
@@ -35,7 +36,6 @@ use crate::conn::runtimes::Abort;
 use crate::conn::watch::open_watch;
 use crate::core::{Store, TRIES_MAX};
 use crate::error::refused;
-use crate::wait::line::Between;
 use crate::wait::places::{Before, Place, Position};
 
 const OP: &str = "waiter";
@@ -43,6 +43,8 @@ const OP: &str = "waiter";
 const EXPIRY_STEP: Duration = Duration::from_millis(500);
 /// How long a waiter sleeps at most, up to a half less.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// A shorter wait does not watch its own place, which saves a request per grant under contention.
+const OWN_WATCH_AFTER: Duration = Duration::from_millis(500);
 
 /// Waits for its turn.
 pub(crate) struct EtcdWaiter {
@@ -59,6 +61,8 @@ struct Watch {
     key: String,
     /// The revision that made our place.
     created: i64,
+    /// The revision after which it reports changes, if the server told it.
+    since: Option<i64>,
     /// Owns the stream, so that closing the backend drops it even if nobody polls the waiter.
     reader: JoinHandle<Event>,
     _abort: Abort,
@@ -77,15 +81,22 @@ impl EtcdWaiter {
     /// Stands in line.
     pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
         store.link.refuse_closed(OP)?;
-        store.stand(OP, request, store.link.give_up(Duration::MAX)).await?;
-        let poll = PollWaiter::new(store.link.context.clone());
-        Ok(EtcdWaiter {
+        let give_up = store.link.give_up(Duration::MAX);
+        store.stand(OP, request, give_up).await?;
+        let mut waiter = EtcdWaiter {
             store: Arc::clone(store),
             request: request.clone(),
             watch: None,
-            poll,
+            poll: PollWaiter::new(store.link.context.clone()),
             was_notified: false,
-        })
+        };
+        if let Some(place) = store.places.of(&request.owner, &request.name, store.link.now())
+            && let Position::After(before) = &place.position
+        {
+            // After a failure, the first wait tries again.
+            waiter.watch = waiter.open(before, &place, give_up).await.unwrap_or_default();
+        }
+        Ok(waiter)
     }
 
     /// Stands in line, and watches the key before its place. False when asking makes sense at once.
@@ -95,35 +106,26 @@ impl EtcdWaiter {
         for _ in 0..TRIES_MAX {
             let give_up = store.link.give_up(Duration::MAX);
             store.stand(OP, &self.request, give_up).await?;
-            let Some(place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
-            let before = match &place.position {
-                Position::After(before) => before.clone(),
-                Position::Front => return Ok(false),
-                Position::Unknown => {
-                    let sight = store.sight(OP, &name, Some(&place), give_up).await?;
-                    match sight.between(&owner, Some(&place), &store.keys.lease(&name)) {
-                        Between::Others(_, before) => before,
-                        Between::Nobody => {
-                            store.places.set_position(&owner, Position::Front);
-                            return Ok(false);
-                        }
-                        Between::Own(_) | Between::PlaceLost => return Ok(false),
-                    }
-                }
-            };
-            store.places.set_position(&owner, Position::After(before.clone()));
+            let Some(mut place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
+            let mut has_read_since = place.position == Position::Unknown;
+            if has_read_since {
+                let sight = store.sight(OP, &name, Some(&place), give_up).await?;
+                place.position = sight.position(&owner, &place, &store.keys.lease(&name));
+                store.places.set_position(&owner, place.position.clone());
+            }
+            let Position::After(before) = &place.position else { return Ok(false) };
             if self
                 .watch
                 .as_ref()
-                .is_some_and(|watch| watch.key == before.key && watch.created == place.created)
+                .is_none_or(|watch| watch.key != before.key || watch.created != place.created)
             {
-                return Ok(true);
+                (self.watch, has_read_since) = (self.open(before, &place, give_up).await?, false);
             }
-            let opened = self.open(&before, &place, give_up).await?;
-            let has_no_gap = opened.as_ref().is_some_and(|(_, revision)| *revision <= before.revision);
-            self.watch = opened.map(|(watch, _)| watch);
-            if has_no_gap || (self.watch.is_some() && leasehold_core::mutant!(EtcdWatchFromNow)) {
-                return Ok(true);
+            if let Some(watch) = &self.watch {
+                let has_no_gap = has_read_since || watch.since.is_some_and(|since| since <= before.revision);
+                if has_no_gap || leasehold_core::mutant!(EtcdWatchFromNow) {
+                    return Ok(true);
+                }
             }
             // The key may have ended before the watch began; or a login ran out, which the read renews.
             store.places.set_position(&owner, Position::Unknown);
@@ -135,36 +137,44 @@ impl EtcdWaiter {
         ))
     }
 
-    /// Opens the watch, and returns it with the revision at which it began. None when the servers refuse.
+    /// Opens the watch. None when the servers refuse.
     async fn open(
         &self,
         before: &Before,
         place: &Place,
         give_up: BootTime,
-    ) -> Result<Option<(Watch, i64)>, BackendError> {
+    ) -> Result<Option<Watch>, BackendError> {
         let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
         let link = &self.store.link;
         let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
         let (mut stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
         let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
-        // A proxy acknowledges without a revision.
-        let revision = first.header().map(ResponseHeader::revision).filter(|revision| *revision > 0);
-        // This fails only on a broken stream, which the reader reports.
-        let _ = stream.watch(place.key.as_str(), Some(options)).await;
-        let reader =
-            link.context.io().spawn(read_watch(stream, before.clone(), Arc::clone(&link.members), conn));
-        let watch = Watch {
-            key: before.key.clone(),
-            created: place.created,
-            _abort: Abort(reader.abort_handle()),
-            reader,
+        // A proxy acknowledges without a revision, and a restored server with an earlier one.
+        let since =
+            first.header().map(ResponseHeader::revision).filter(|since| *since >= before.revision.max(1));
+        let (delay, options) = match since {
+            Some(since) => (OWN_WATCH_AFTER, options.with_start_revision(since + 1)),
+            None => (Duration::ZERO, options),
         };
-        Ok(Some((watch, revision.filter(|revision| *revision >= before.revision).unwrap_or(i64::MAX))))
+        let delay = link.context.sleep_until(link.now() + delay);
+        let (members, awaited, own) = (Arc::clone(&link.members), before.clone(), place.key.clone());
+        let reader = link.context.io().spawn(async move {
+            if let Either::Left((event, _)) =
+                select(pin!(read_watch(&mut stream, &awaited, &members, conn)), delay).await
+            {
+                return event;
+            }
+            // This fails only on a broken stream, which the next read reports.
+            let _ = stream.watch(own, Some(options)).await;
+            read_watch(&mut stream, &awaited, &members, conn).await
+        });
+        let _abort = Abort(reader.abort_handle());
+        Ok(Some(Watch { key: before.key.clone(), created: place.created, since, reader, _abort }))
     }
 }
 
 /// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends.
-async fn read_watch(mut stream: WatchStream, before: Before, members: Arc<Members>, conn: u64) -> Event {
+async fn read_watch(stream: &mut WatchStream, before: &Before, members: &Members, conn: u64) -> Event {
     let mut is_left = pin!(members.left(conn));
     loop {
         let response = match select(pin!(stream.message()), &mut is_left).await {

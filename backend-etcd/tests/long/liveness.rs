@@ -289,7 +289,7 @@ async fn a_watch_that_begins_anew_has_its_caller_look() {
     let mut waiter = fixture.backend.waiter(&asking).await.expect("a waiter");
     let seen = refusal(&fixture.backend, "n", TTL).await;
     assert!(seen.remaining > Some(TTL / 2), "{seen:?}");
-    scenarios::wait_while(&fixture, &mut *waiter, &seen, || fixture.proxy.reset()).await;
+    scenarios::wait_while(&mut *waiter, &seen, || fixture.proxy.reset()).await;
     release(&rival, &held).await;
     compact(&fixture);
     until("the connection is back", SOON, async || fixture.backend.inspect(&name("n")).await.ok()).await;
@@ -309,7 +309,7 @@ async fn a_release_between_a_compacted_watch_and_the_next_is_told() {
     let held = grant(&rival, "n", TTL).await;
     let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("a waiter");
     let seen = refusal(&fixture.backend, "n", TTL).await;
-    scenarios::wait_while(&fixture, &mut *waiter, &seen, || fixture.proxy.reset()).await;
+    scenarios::wait_while(&mut *waiter, &seen, || fixture.proxy.reset()).await;
     compact(&fixture);
     until("the connection is back", SOON, async || fixture.backend.inspect(&name("n")).await.ok()).await;
     tokio::time::timeout(SOON, waiter.wait(&seen)).await.expect("the compaction is told");
@@ -330,7 +330,7 @@ async fn a_waiter_looks_every_few_seconds() {
     let seen = refusal(&fixture.backend, "n", TTL).await;
     let started = now();
     // 5 s at most; without a look of its own it sleeps until the holder's end.
-    scenarios::wait_while(&fixture, &mut *waiter, &seen, || fixture.proxy.black_hole()).await;
+    scenarios::wait_while(&mut *waiter, &seen, || fixture.proxy.black_hole()).await;
     assert!(now().since(started) < Duration::from_secs(8), "it does not look by itself");
     println!("looked after {:?}", now().since(started));
 }

@@ -345,20 +345,12 @@ pub async fn floors() {
     assert!(granted(&fixture.backend, &asking).await.token > floor);
 }
 
-/// Waits, and does `then` when the waiter has looked and asked for its watch.
-pub async fn wait_while<T>(
-    fixture: &Fixture,
-    waiter: &mut dyn Waiter,
-    seen: &Contention,
-    then: impl FnOnce() -> T,
-) {
-    let calls = fixture.backend.counters().0;
-    let watching = async {
-        until("it watches", SOON, async || (fixture.backend.counters().0 >= calls + 2).then_some(())).await;
-        drop(then());
-    };
-    let (told, ()) = tokio::join!(tokio::time::timeout(SOON, waiter.wait(seen)), watching);
-    told.expect("it returns");
+/// Does `then` while a new waiter waits. Its watch has been open since it was created.
+pub async fn wait_while<T>(waiter: &mut dyn Waiter, seen: &Contention, then: impl FnOnce() -> T) {
+    let mut waiting = waiter.wait(seen);
+    assert!(futures_util::future::poll_immediate(&mut waiting).await.is_none(), "it does not wait");
+    drop(then());
+    tokio::time::timeout(SOON, waiting).await.expect("it returns");
 }
 
 /// A try while the name is free, and somebody stands in line.
@@ -381,7 +373,7 @@ pub async fn release_while_the_watch_is_broken() {
     let held = grant(&rival, "n", TTL).await;
     let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("a waiter");
     let seen = refusal(&fixture.backend, "n", TTL).await;
-    wait_while(&fixture, &mut *waiter, &seen, || fixture.proxy.reset()).await;
+    wait_while(&mut *waiter, &seen, || fixture.proxy.reset()).await;
     until("the connection is back", SOON, async || fixture.backend.inspect(&name("n")).await.ok()).await;
     // It does not watch now.
     release(&rival, &held).await;
