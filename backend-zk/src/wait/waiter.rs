@@ -10,25 +10,24 @@
 //!
 //! What can go wrong, and where it is handled:
 //! * Its own session ends: the place is gone. It returns, the attempt is told, and the next wait stands in line again.
-//! * Somebody deletes its node: it watches that too, returns at once, and stands in line again.
+//! * Somebody deletes its node: it watches that too after [`OWN_WATCH_AFTER`], returns, and stands in line again.
 //! * The servers are away: after a pause the caller asks, and is told.
 //! * The watch never comes (a frozen server): nobody waits longer than what the holder that it saw had left (I9).
 
 use std::fmt;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{Either, OptionFuture, select};
+use futures_util::future::{BoxFuture, Either, select};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
-use zookeeper_client::WatchedEvent;
 
 use crate::core::Store;
 use crate::error::{Does, Failure};
 use crate::keys::{Place, Tag};
 use crate::lease::decide::{Decision, Line};
-use crate::lease::table::Kind;
+use crate::lease::table::{Entry, Kind};
 
 const OP: &str = "waiter";
 /// The pauses of a waiter without a connection. Each poll costs the servers a session.
@@ -36,9 +35,11 @@ const BACKOFF_MIN: Duration = Duration::from_secs(2);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long a count that found room is trusted: reading the socket table takes milliseconds.
 const ROOMY_FOR: Duration = Duration::from_secs(5);
+/// A shorter wait does not watch its own node, which saves two requests per grant under contention.
+const OWN_WATCH_AFTER: Duration = Duration::from_millis(500);
 
 /// Completes when a node has changed.
-type Watch = Pin<Box<dyn Future<Output = WatchedEvent> + Send>>;
+type Watch = BoxFuture<'static, ()>;
 
 /// How a waiter waits.
 enum Stand {
@@ -143,24 +144,30 @@ impl ZkWaiter {
             let Decision::Behind { before, .. } = line.decide(entry.place) else { return Ok(()) };
             let client = entry.session.client()?;
             let path = format!("{}/{before}", self.store.keys.dir(name));
-            let is_watched = self.own.as_ref().is_some_and(|(place, _)| *place == entry.place);
-            let asking = async {
-                // Both are sent at once.
-                let own = (!is_watched).then(|| client.check_and_watch_stat(&entry.path));
-                let before = client.check_and_watch_stat(&path).await?;
-                Ok((before, OptionFuture::from(own).await.transpose()?))
-            };
-            let ((stat, watcher), own) = self.store.link.call(OP, Does::Read, give_up, asking).await?;
-            match own {
-                Some((Some(_), own)) => self.own = Some((entry.place, Box::pin(own.changed()))),
-                Some((None, _)) => return Ok(()),
-                None => {}
-            }
+            let asking = async { client.check_and_watch_stat(&path).await };
+            let (stat, watcher) = self.store.link.call(OP, Does::Read, give_up, asking).await?;
             if stat.is_some() {
-                self.watching = Some(Box::pin(watcher.changed()));
+                self.watching = Some(Box::pin(async { drop(watcher.changed().await) }));
+            }
+            if self.own.as_ref().is_none_or(|(place, _)| *place != entry.place) {
+                self.own = Some((entry.place, watch_own(Arc::clone(&self.store), &entry)));
             }
         }
     }
+}
+
+/// Completes when the entry's node is gone, or cannot be watched.
+fn watch_own(store: Arc<Store>, entry: &Entry) -> Watch {
+    let (session, path) = (Arc::downgrade(&entry.session), entry.path.clone());
+    Box::pin(async move {
+        let link = &store.link;
+        link.context.sleep_until(link.now() + OWN_WATCH_AFTER).await;
+        let Some(Ok(client)) = session.upgrade().map(|session| session.client()) else { return };
+        let asking = async move { client.check_and_watch_stat(&path).await };
+        if let Ok((Some(_), watcher)) = link.call(OP, Does::Read, link.give_up(Duration::MAX), asking).await {
+            watcher.changed().await;
+        }
+    })
 }
 
 #[async_trait]
