@@ -113,7 +113,8 @@ pub(crate) async fn create(
     made.map_err(|e| match e.kind() {
         ErrorKind::PermissionDenied => {
             let message = format!(
-                "{what}, and this role may not create them: have a privileged role run the output of `leasehold init --print --role ROLE`"
+                "{what}, and this role may not create them: have a privileged role run the output of `leasehold init --print --role ROLE` ({})",
+                e.message()
             );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         }
