@@ -208,6 +208,7 @@ statements! {
     lock_acquire = "sql/lock_acquire.sql",
     lock_again = "sql/lock_again.sql",
     lock_collect = "sql/lock_collect.sql",
+    lock_disown = "sql/lock_disown.sql",
     lock_evict = "sql/lock_evict.sql",
     lock_give_back = "sql/lock_give_back.sql",
     lock_gone = "sql/lock_gone.sql",

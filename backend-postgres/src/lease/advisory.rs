@@ -20,14 +20,16 @@
 //!   waiting until the lease is over, since the lease ends with the session.
 //! * The server does not notice that a session was closed, and keeps its lock: it is told to end it ([`Store::evict`]), as it
 //!   is when somebody else ended the grant. The row names the session, so that no other one is hit.
+//! * Another client of the same owner shortens the grant, which it cannot do to the session's idle timeout: it marks the row
+//!   ([`Store::disown`]), and the first acquire after its end has the session ended.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Effect, ErrorKind, LeaseName, LostCause, OwnerId, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Token,
+    AcquireRequest, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseName, LostCause, OwnerId,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token,
 };
 use sqlx::postgres::PgRow;
 
@@ -91,8 +93,14 @@ impl Store {
             }
             return tried;
         }
-        let is_own = Look::read(op, row)?.row.is_some_and(|row| row.live && row.owner == Some(request.owner));
-        if is_own { self.ask_again(op, request, give_up).await } else { tried }
+        match Look::read(op, row)?.row.and_then(|row| Some((row.owner?, row.live))) {
+            Some((owner, true)) if owner == request.owner => self.ask_again(op, request, give_up).await,
+            Some((_, false)) if matches!(tried, Ok(Tried::Raced)) => {
+                self.evict(op, &request.name, Some(request.owner)).await;
+                tried
+            }
+            _ => tried,
+        }
     }
 
     /// Asks for a lock on a session, and puts that back if it is refused.
@@ -168,7 +176,16 @@ impl Store {
         let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
         let Some(row) = rows.first() else { return Ok(Tried::Raced) };
         let token = Token::try_from(get::<i64>(op, row, "token")?).map_err(|_| strange(op, Does::Write))?;
+        self.disown(op, &request.claim(), give_up).await;
         Ok(Tried::Granted(token))
+    }
+
+    /// Marks a grant whose end was set outside its own session.
+    async fn disown(self: &Arc<Self>, op: &'static str, claim: &Claim, give_up: BootTime) {
+        let (name, owner) = (claim.name.as_str(), claim.owner.as_bytes());
+        let query = || self.statements.lock_disown.query().bind(name.to_owned()).bind(owner.to_vec());
+        // Without the mark, the name stays taken until the session's idle timeout.
+        let _ = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await;
     }
 
     /// Renews leases, each on its own session.
@@ -265,7 +282,9 @@ impl Store {
             return self.ended(op, renewal).await;
         }
         let query = || renew_query(&self.statements.renew, &[renewal]);
-        renewed(op, renewal, &self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?)
+        let rows = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?;
+        self.disown(op, &renewal.claim, give_up).await;
+        renewed(op, renewal, &rows)
     }
 
     /// The session of a lease has ended, and its lock with it: by whose doing, where the row tells.

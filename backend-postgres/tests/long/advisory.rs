@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, ErrorKind, ForceRelease, LeaseAdmin, LeaseClient, LostCause, Released, RenewAnswer, Settings,
-    TryAcquire, Wait, Watchdog,
+    Attempt, ErrorKind, ForceRelease, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, Released,
+    RenewAnswer, Renewal, Settings, TryAcquire, Wait, Watchdog,
 };
 use leasehold_postgres::xact::{Xact, XactAttempt};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend};
@@ -180,6 +180,29 @@ async fn a_clock_that_steps_frees_no_lock() {
         })
         .await;
     assert!(next.token > held.token);
+}
+
+/// The holder's session has an idle timeout of a minute, which the other client cannot change.
+#[tokio::test]
+async fn a_grant_that_another_client_shortens_ends_in_time() {
+    let fixture = fixture().await;
+    let rival = rival(&fixture).await;
+    for (text, renews) in [("renewed", true), ("acquired again", false)] {
+        let held = grant(&fixture.backend, text, Duration::from_secs(60)).await;
+        let mut again = request(text, Duration::from_secs(1));
+        again.owner = held.owner;
+        if renews {
+            let answers = rival.renew(&[Renewal::new(held.claim(), again.store_ttl, now())]).await;
+            assert!(matches!(answers[..], [Ok(RenewAnswer::Renewed { .. })]), "{answers:?}");
+        } else {
+            assert_eq!(granted(&rival, &again).await.token, held.token);
+        }
+        let is_over =
+            async || rival.inspect(&held.name).await.expect("a look").holders.is_empty().then_some(());
+        until("the grant expires", SOON, is_over).await;
+        assert!(grant(&rival, text, TTL).await.token > held.token);
+        assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Lost(_)));
+    }
 }
 
 /// A forced release ends that lease alone, at once: its session is ended too.
