@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use leasehold_core::{Error, Lease, LeaseName, Lock, Token};
+use leasehold_core::{
+    Alarm, BootTime, Clock, Error, Lease, LeaseClient, LeaseName, Lock, SystemClock, Token, Watchdog,
+};
 use tokio::task::JoinHandle;
 
 use super::SOON;
@@ -135,17 +137,45 @@ pub(crate) async fn period_is_completed_once(bench: Bench) -> Result<(), Failed>
     Ok(())
 }
 
+/// A host whose wall clock is slow.
+#[derive(Debug)]
+struct MinuteBehind(Arc<dyn Clock>);
+
+impl Clock for MinuteBehind {
+    fn now(&self) -> BootTime {
+        self.0.now()
+    }
+
+    fn awake(&self) -> BootTime {
+        self.0.awake()
+    }
+
+    fn unix_micros(&self) -> u64 {
+        self.0.unix_micros().saturating_sub(60_000_000)
+    }
+
+    fn alarm(&self) -> std::io::Result<Arc<dyn Alarm>> {
+        self.0.alarm()
+    }
+}
+
 /// A host that is still in an earlier period skips the job, and the next period runs it again.
 pub(crate) async fn skewed_clock_repeats_no_period(bench: Bench) -> Result<(), Failed> {
     const PERIOD: Duration = Duration::from_millis(20);
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let work = async |_: &Lease| Ok::<_, Error>(());
-    let slow = lock(&b, &name).once_per(PERIOD);
+    let clock: Arc<dyn Clock> = match bench.manual() {
+        Some(manual) => Arc::new(manual.clone()),
+        None => Arc::new(SystemClock),
+    };
+    let watchdog = Watchdog::with_clock(Arc::new(MinuteBehind(clock)))?;
+    let slow = LeaseClient::with_backend(Arc::clone(b.client.backend()), &watchdog);
+    let slow = slow.lock(&name).ttl(b.long_ttl()).once_per(PERIOD);
     for _ in 0..2 {
         bench.pass(PERIOD).await;
         check!(lock(&a, &name).once_per(PERIOD).run(work).await?.is_some(), "a new period was skipped");
-        check!(slow.is_done().await?, "an earlier period would run after a later one");
+        check!(slow.run(work).await?.is_none(), "an earlier period ran after a later one");
     }
     Ok(())
 }
