@@ -1,12 +1,12 @@
 //! What a person at a terminal sees while a migration goes on: a bar, and where the clients are. It is drawn over itself.
 //! Elsewhere each new thing is one line.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 
 use leasehold::migrate::{MigrationStatus, Phase, Stage, Waiting};
 
 use super::report::{count, stage_word, waiting_text};
-use crate::run::report::write_line;
+use crate::run::report::{write_line, write_raw};
 
 /// Cells of the bar: ten for each of the steps both, draining or sealed, target, final.
 const CELLS: usize = 40;
@@ -45,8 +45,7 @@ impl View {
         let lines = picture(status, waiting);
         // Up to the first line of the last picture, and everything below it away.
         if self.drawn > 0 {
-            // Not through `write_line`, which escapes control characters.
-            let _ = write!(std::io::stderr(), "\x1b[{}A\x1b[J", self.drawn);
+            write_raw(&format!("\x1b[{}A\x1b[J", self.drawn));
         }
         write_line(&lines.join("\n"));
         self.drawn = lines.len();

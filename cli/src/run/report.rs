@@ -145,9 +145,14 @@ pub(crate) fn in_words(state: &LeaseState) -> String {
 
 /// Writes one line to stderr if it takes it soon. Errors have nowhere to go.
 pub(crate) fn write_line(line: &str) {
+    write_raw(&format!("{}\n", crate::text::plain_lines(line)));
+}
+
+/// As [`write_line`], but control characters pass. Not for users' text.
+pub(crate) fn write_raw(text: &str) {
     let stderr = std::io::stderr();
     let mut ready = [PollFd::new(&stderr, PollFlags::OUT)];
     if matches!(poll(&mut ready, Some(&PATIENCE)), Ok(n) if n > 0) {
-        let _ = stderr.lock().write_all(format!("{}\n", crate::text::plain_lines(line)).as_bytes());
+        let _ = stderr.lock().write_all(text.as_bytes());
     }
 }
