@@ -37,7 +37,7 @@ pub enum MigrationError {
     SourceUnused,
     /// One of the stores is part of another migration.
     #[error(
-        "one of these stores is part of another migration: finish or abort that one first, with its own URL. If the source was only prepared with a wrong target, abort with the same --from and --to as now. If a store has lost its data, see \"Failures\" in the migration guide"
+        "one of these stores is part of another migration: finish or abort that one first, with its own URL. If the source was only prepared with a wrong target, abort with the same --from and --to as now (after a start, that moves the clients back to the source). If a store has lost its data, see \"Failures\" in the migration guide"
     )]
     AnotherMigration,
     /// A store lacks the id given to [`Migration::with_id`](super::Migration::with_id).
