@@ -175,9 +175,10 @@ fn speed(turn: &Turn<'_>) -> Result<Done, String> {
 fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = turn.ignored(|module| module.starts_with("rounds_") || module == "moving")?;
     jobs.iter_mut().for_each(|job| _ = job.command.env(campaigns::ROUNDS, campaigns::ROUNDS_SHORT));
-    // Fleets that use two stores leave no core to others, and leases are to be lost by faults alone.
-    let (fleets, others): (Vec<Job>, Vec<Job>) =
-        jobs.into_iter().partition(|job| ["moving", "rounds_migration"].contains(&job.module()));
+    // Fleets that use several stores leave no core to others, and leases are to be lost by faults alone.
+    let (fleets, others): (Vec<Job>, Vec<Job>) = jobs
+        .into_iter()
+        .partition(|job| ["moving", "rounds_migration", "rounds_fleet"].contains(&job.module()));
     // Two at a time: short ones spend much of their time on starting servers.
     both(turn.run(others, 2), turn.run(fleets, 1))
 }
