@@ -59,7 +59,8 @@ pub(crate) async fn release_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
-    let acquire = acquiring(&b, &name, b.settings(), Wait::Forever);
+    // With a short TTL, the refresh of a queue entry would stand in for the notification.
+    let acquire = acquiring(&b, &name, b.settings().ttl(b.long_ttl()), Wait::Forever);
     waits(&bench, &b).await?;
     check!(!acquire.is_finished(), "granted beside a holder");
     a.release(&grant.claim()).await?;
