@@ -752,7 +752,8 @@ mod tests {
         fn an_encoded_path_comes_back(path in "[^\\p{C}]{1,40}") {
             let set = percent_encoding::NON_ALPHANUMERIC;
             let text = format!("sqlite:{}", percent_encoding::utf8_percent_encode(&path, set));
-            prop_assert_eq!(url(&text).file_path().expect("legal"), PathBuf::from(path));
+            let expected = (!path.starts_with("~/")).then(|| PathBuf::from(path));
+            prop_assert_eq!(url(&text).file_path().ok(), expected);
         }
     }
 }
