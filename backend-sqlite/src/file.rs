@@ -213,8 +213,8 @@ fn unreadable(op: &'static str, path: &Path, error: &io::Error) -> BackendError 
     };
     let advice = match kind {
         _ if is_loop(error) => "Its symbolic links lead in a circle: give another path",
-        ErrorKind::Unavailable => "Look at the disk, and at the limit of open files (ulimit -n)",
-        _ => "Look at the path and at its rights",
+        ErrorKind::Unavailable => "Check the disk and the limit of open files (ulimit -n)",
+        _ => "Check the path and its permissions",
     };
     refused(op, kind, format!("{path:?} cannot be used: {error}. {advice}"))
 }
@@ -253,7 +253,7 @@ pub(crate) fn find(
     let may_make = config.schema == SchemaMode::Auto;
     if missing == MissingDirectory::Refuse && matches!(directory.try_exists(), Ok(false)) {
         let message = format!(
-            "the directory {directory:?} was removed or moved away: nothing was asked of the store. Put it back, or start anew to make another"
+            "the directory {directory:?} was removed or moved away: no request was sent. Put it back, or restart to create a new one"
         );
         return Err(refused(op, ErrorKind::Unavailable, message));
     }

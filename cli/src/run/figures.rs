@@ -123,7 +123,9 @@ fn refuse_duplicate_labels(labels: &[(String, String)]) -> Result<(), Failure> {
 }
 
 fn record(args: &RunArgs) -> Result<PrometheusHandle, Failure> {
-    let failed = |e: &dyn std::fmt::Display| Failure::new(Exit::Internal, format_args!("no figures: {e}"));
+    let failed = |e: &dyn std::fmt::Display| {
+        Failure::new(Exit::Internal, format_args!("metrics are unavailable: {e}"))
+    };
     let mut builder = PrometheusBuilder::new();
     for metric in METRICS.iter().filter(|metric| !metric.buckets.is_empty()) {
         let name = Matcher::Full(metric.name.to_owned());
