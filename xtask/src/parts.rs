@@ -58,7 +58,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
     per_package(part("long", Tier::Full, 40, long, "fault tests of each store, the suite over TLS, models, request counts")),
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
-    part("campaigns", Tier::Full, 15, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen"),
+    part("campaigns", Tier::Full, 25, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen"),
     part("mutants", Tier::Full, 20, mutants, "each mutant fails the case that is meant to catch it"),
     part("sim", Tier::Full, 12, sim, "deterministic simulation of client and watchdog"),
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
@@ -177,12 +177,8 @@ fn speed(turn: &Turn<'_>) -> Result<Done, String> {
 fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = turn.ignored(|module| module.starts_with("rounds_") || module == "moving")?;
     jobs.iter_mut().for_each(|job| _ = job.command.env(campaigns::ROUNDS, campaigns::ROUNDS_SHORT));
-    // Fleets that use several stores leave no core to others, and leases are to be lost by faults alone.
-    let (fleets, others): (Vec<Job>, Vec<Job>) = jobs
-        .into_iter()
-        .partition(|job| ["moving", "rounds_migration", "rounds_fleet"].contains(&job.module()));
-    // Two at a time: short ones spend much of their time on starting servers.
-    both(turn.run(others, 2), turn.run(fleets, 1))
+    // One takes over half of two cores. Beside another, a reconnect can outlast a lease that only faults may end.
+    turn.run(jobs, 1).map(Done::Tests)
 }
 
 /// One build for all stores, on top of the shared dependencies.
