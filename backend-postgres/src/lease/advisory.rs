@@ -96,7 +96,8 @@ impl Store {
         match Look::read(op, row)?.row.and_then(|row| Some((row.owner?, row.live))) {
             Some((owner, true)) if owner == request.owner => self.ask_again(op, request, give_up).await,
             Some((_, false)) if matches!(tried, Ok(Tried::Raced)) => {
-                self.evict(op, &request.name, Some(request.owner)).await;
+                // No row has a new owner, so this ends only the session of a marked grant.
+                self.evict(op, &request.name, Some(OwnerId::random())).await;
                 tried
             }
             _ => tried,
@@ -283,8 +284,12 @@ impl Store {
         }
         let query = || renew_query(&self.statements.renew, &[renewal]);
         let rows = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?;
-        self.disown(op, &renewal.claim, give_up).await;
-        renewed(op, renewal, &rows)
+        let answer = renewed(op, renewal, &rows)?;
+        // A renewal that failed moved no end. If the server's clock stepped, only the lock still protects the holder.
+        if matches!(answer, RenewAnswer::Renewed { .. }) {
+            self.disown(op, &renewal.claim, give_up).await;
+        }
+        Ok(answer)
     }
 
     /// The session of a lease has ended, and its lock with it: by whose doing, where the row tells.

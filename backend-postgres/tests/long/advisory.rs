@@ -167,6 +167,13 @@ async fn a_clock_that_steps_frees_no_lock() {
     let held = grant(&fixture.backend, "n", TTL).await;
     fixture.server.sql("UPDATE leasehold.locks SET expires_at = now() - interval '1 h'");
     refusal(&rival, "n", TTL).await;
+    // Neither a renewal that comes too late nor the owner's next acquire frees it through another client.
+    assert!(matches!(renew(&rival, &held).await, RenewAnswer::Lost(_)));
+    refusal(&rival, "n", TTL).await;
+    let mut again = request("n", TTL);
+    again.owner = held.owner;
+    assert!(matches!(attempt(&rival, &again).await, Attempt::Held(_)));
+    refusal(&rival, "n", TTL).await;
     // Collecting leaves a name alone whose lock is held: it would get another number.
     fixture.server.sql("UPDATE leasehold.locks SET token_at = now() - interval '1 h'");
     fixture.backend.collect(Duration::ZERO).await.expect("collected");
