@@ -157,7 +157,7 @@ impl Hub {
     ) -> Result<Subscription, BackendError> {
         const OP: &str = "waiter";
         conn.refuse_closed(OP)?;
-        let (mut subscription, mut listening) = {
+        let (mut subscription, mut listening, failures) = {
             let mut state = self.state();
             // A close that came meanwhile has told all who were there.
             if state.is_closed {
@@ -169,12 +169,14 @@ impl Hub {
                 start();
             }
             let wakeup = self.wakeups.subscribe_as(name, owner);
+            // Read under the lock, so that a concurrent close counts as a later failure and ends the wait below.
+            let failures = state.listening.borrow().failures;
             (
                 Subscription { hub: Arc::clone(self), context: conn.context.clone(), wakeup },
                 state.listening.subscribe(),
+                failures,
             )
         };
-        let failures = listening.borrow().failures;
         {
             let is_decided = |now: &Listening| now.is_up || now.failures > failures;
             let deciding = std::pin::pin!(listening.wait_for(is_decided));
