@@ -172,7 +172,8 @@ impl LeaseClient {
         let mut answered = self.now();
         if self.profile().order == Order::Fifo && answered < until && self.0.waited.take(name, answered) {
             // If this fails, the attempt reports why.
-            waiter = pursuit.waiter().await.ok().map(|made| (pursuit.owner(), made));
+            let made = self.by(until, pursuit.waiter()).await.and_then(Result::ok);
+            waiter = made.map(|made| (pursuit.owner(), made));
         }
         let mut was_refused = false;
         let mut pause = RETRY_PAUSE_MIN;
