@@ -271,6 +271,7 @@ pub(crate) fn pass_through(output: impl std::io::Read, mut to: impl Write) -> (C
     let mut failures = Vec::new();
     let mut reader = BufReader::new(output);
     let mut line = Vec::new();
+    let mut is_reason = false;
     // Bytes, not text: a test may print anything.
     while matches!(reader.read_until(b'\n', &mut line), Ok(n) if n > 0) {
         let _ = to.write_all(&line).and_then(|()| to.flush());
@@ -279,9 +280,10 @@ pub(crate) fn pass_through(output: impl std::io::Read, mut to: impl Write) -> (C
         if let Some(found) = Counts::of_line(text) {
             counts.add(found);
         }
-        if failures.len() < FAILURES_MAX && names_a_failure(text) {
+        if failures.len() < FAILURES_MAX && (names_a_failure(text) || (is_reason && !text.is_empty())) {
             failures.push(text.chars().take(FAILURE_CHARS).collect());
         }
+        is_reason = precedes_a_reason(text);
         line.clear();
     }
     (counts, failures)
@@ -296,7 +298,17 @@ fn names_a_failure(line: &str) -> bool {
     let test = line
         .strip_prefix("test ")
         .is_some_and(|rest| rest.ends_with("FAILED") && !rest.starts_with("result"));
-    test || line.starts_with("ERROR: ") || (line.starts_with("thread '") && line.contains("panicked at"))
+    test || line.starts_with("ERROR: ") || is_panic(line)
+}
+
+fn is_panic(line: &str) -> bool {
+    line.starts_with("thread '") && line.contains("panicked at")
+}
+
+/// Whether the next line is a panic's message, or that of a failed conformance case.
+fn precedes_a_reason(line: &str) -> bool {
+    is_panic(line)
+        || (line.starts_with("---- ") && line.ends_with(" ----") && !line.ends_with(" stdout ----"))
 }
 
 #[cfg(test)]
@@ -346,6 +358,10 @@ mod tests {
         let expected = ["test a::b ... FAILED", "ERROR: d does not find E"];
         assert_eq!(failures[..2], expected);
         assert!(failures.len() == 3 && failures[2].contains("src/lib.rs:1:2"), "{failures:?}");
+        let reasons =
+            "---- pg/a ----\nlost\nhistory\n---- b stdout ----\nnoise\nthread 'b' panicked at x:\nlate\n";
+        let failures = pass_through(reasons.as_bytes(), std::io::sink()).1;
+        assert_eq!(failures, ["lost", "thread 'b' panicked at x:", "late"]);
         let many = "ERROR: x\n".repeat(100);
         assert_eq!(pass_through(many.as_bytes(), std::io::sink()).1.len(), FAILURES_MAX);
     }
