@@ -233,42 +233,13 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
     let mut applied = 0;
     for ending in Ending::ALL {
         for call in [Call::Acquire, Call::Renew, Call::Release] {
-            // A call of each kind is answered before: what is sent once is sent by then.
-            let mut on = soon(&bench, "a grant", async || warmed_up(&bench, &a).await).await?;
-            if call == Call::Acquire {
-                take!(a.release(&on.claim()).await?, Released::Released => (), "the release");
-                // The same name: the first grant of a name may need an answer before it is asked for.
-                on = Grant::of(&a.request(&on.name, a.long_ttl()), on.token);
+            let mut done = break_before_the_reply(&bench, (&a, &b), &link, call, ending).await?;
+            // Until it has recovered from the last break, a client may read before it writes.
+            if !done && call != Call::Renew && bench.calls_are_one_request() {
+                bench.pass(a.ttl()).await;
+                done = break_before_the_reply(&bench, (&a, &b), &link, call, ending).await?;
             }
-            let before = b.store_inspect(&on.name).await?.free_in;
-            link.block(Direction::ToClient);
-            let running = start(&bench, &a, call, &on);
-            let is_applied = async || {
-                let seen = b.store_inspect(&on.name).await?;
-                let done = match call {
-                    Call::Acquire => seen.holder().is_some(),
-                    Call::Renew => seen.free_in > before.map(|left| left + a.ttl()),
-                    _ => seen.holder().is_none(),
-                };
-                // A call of several requests may wait for its first reply.
-                Ok((done || running.is_finished()).then_some(done))
-            };
-            let done = bench.until("the request is applied", APPLIED_WITHIN, is_applied).await;
-            ending.strike(&link);
-            link.unblock(Direction::ToClient);
-            let done = done.is_ok_and(|(done, _)| done);
             applied += u32::from(done);
-            let what = format!("{call:?} ends after its connection was {ending:?}");
-            bench.until_true(&what, CALL_MAX, || running.is_finished()).await?;
-            // Asked again on a new connection it may have been answered.
-            if let Err(error) = running.await?
-                && done
-            {
-                let told = error.effect() == Effect::Unknown;
-                check!(told, "{call:?} was applied, and its error says that nothing was done: {error:?}");
-            }
-            let works = async || Ok(a.store.inspect(&on.name).await.ok());
-            bench.until("a call is answered again", RECONNECT_WITHIN, works).await?;
         }
     }
     if bench.calls_are_one_request() {
@@ -277,6 +248,52 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
         check!(applied == 0, "{applied} calls of several requests were applied without any reply");
     }
     Ok(())
+}
+
+/// Breaks the connection of `a` during one call, and checks its error. Returns whether `b` saw the call applied.
+async fn break_before_the_reply(
+    bench: &Bench,
+    (a, b): (&Node, &Node),
+    link: &Proxy,
+    call: Call,
+    ending: Ending,
+) -> Result<bool, Failed> {
+    // A call of each kind is answered before: what is sent once is sent by then.
+    let mut on = soon(bench, "a grant", async || warmed_up(bench, a).await).await?;
+    if call == Call::Acquire {
+        take!(a.release(&on.claim()).await?, Released::Released => (), "the release");
+        // The same name: the first grant of a name may need an answer before it is asked for.
+        on = Grant::of(&a.request(&on.name, a.long_ttl()), on.token);
+    }
+    let before = b.store_inspect(&on.name).await?.free_in;
+    link.block(Direction::ToClient);
+    let running = start(bench, a, call, &on);
+    let is_applied = async || {
+        let seen = b.store_inspect(&on.name).await?;
+        let done = match call {
+            Call::Acquire => seen.holder().is_some(),
+            Call::Renew => seen.free_in > before.map(|left| left + a.ttl()),
+            _ => seen.holder().is_none(),
+        };
+        // A call of several requests may wait for its first reply.
+        Ok((done || running.is_finished()).then_some(done))
+    };
+    let done = bench.until("the request is applied", APPLIED_WITHIN, is_applied).await;
+    ending.strike(link);
+    link.unblock(Direction::ToClient);
+    let done = done.is_ok_and(|(done, _)| done);
+    let what = format!("{call:?} ends after its connection was {ending:?}");
+    bench.until_true(&what, CALL_MAX, || running.is_finished()).await?;
+    // Asked again on a new connection it may have been answered.
+    if let Err(error) = running.await?
+        && done
+    {
+        let told = error.effect() == Effect::Unknown;
+        check!(told, "{call:?} was applied, and its error says that nothing was done: {error:?}");
+    }
+    let works = async || Ok(a.store.inspect(&on.name).await.ok());
+    bench.until("a call is answered again", RECONNECT_WITHIN, works).await?;
+    Ok(done)
 }
 
 /// A grant with a ttl that is not the longest, after one call of each kind.

@@ -12,6 +12,8 @@ use crate::{Bench, Failed, Node};
 /// Sequences in real time: side by side they take as long as one, which is some 7 s at most.
 const TIMED: u32 = 20;
 const TIMED_CALLS: usize = 36;
+/// Run beside them: with some seeds, none of them has a new owner take over an expired name.
+const TIMED_TAKEOVERS: u32 = 6;
 /// Where most fall behind real time, fewer are run side by side: the store, or the machine, is slow.
 const TIMED_FEWER: u32 = 3;
 /// Goes at the whole, each with other numbers, until everything was met.
@@ -54,13 +56,14 @@ async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64) -> Result<(), Fail
     let harness = bench.harness();
     let (mut at_once, mut agreed) = (TIMED, Agreed::default());
     for go in 0..GOES_MAX {
-        let choice = if go == 0 { Choice::Any } else { Choice::ShortTakeovers };
-        let more = agree_in_time(bench, nodes, seed.wrapping_add(go), at_once, TIMED_CALLS, choice).await?;
+        let (any, takeovers) = if go == 0 { (at_once, TIMED_TAKEOVERS) } else { (0, at_once) };
+        let choices = (0..any).map(|_| Choice::Any).chain((0..takeovers).map(|_| Choice::ShortTakeovers));
+        let more = agree_in_time(bench, nodes, seed.wrapping_add(go), choices.collect(), TIMED_CALLS).await?;
         agreed.add(more);
         if agreed.ended > 0 {
             break;
         }
-        eprintln!("{harness}: {} of {at_once} sequences fell behind real time", more.dropped);
+        eprintln!("{harness}: {} of {} sequences fell behind real time", more.dropped, any + takeovers);
         at_once = (at_once / TIMED_FEWER).max(2);
     }
     eprintln!("{harness}: model and store agree in real time, seed {seed}: {agreed:?}");

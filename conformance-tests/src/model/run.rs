@@ -213,9 +213,8 @@ pub(crate) async fn agree_in_time(
     bench: &Bench,
     nodes: &[Node],
     seed: u64,
-    sequences: u32,
+    choices: Vec<Choice>,
     calls: usize,
-    choice: Choice,
 ) -> Result<Agreed, Failed> {
     let mut all = Run::new(bench, nodes, seed);
     let times = Times::real(nodes[0].profile());
@@ -223,7 +222,7 @@ pub(crate) async fn agree_in_time(
     all.abilities =
         Abilities { times: Some(times), floors: false, fenced: false, own: false, ..all.abilities };
     let (mut trees, mut running) = (Vec::new(), JoinSet::new());
-    for number in 0..sequences {
+    for (number, choice) in (0..).zip(choices) {
         let (tree, current) = all.chosen(calls, choice)?;
         let (bench, nodes) = (bench.clone(), all.nodes.clone());
         trees.push((tree, current.1.clone()));
