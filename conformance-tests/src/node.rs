@@ -74,7 +74,9 @@ impl Node {
         loop {
             request.sent_at = self.context().now();
             let answer = self.store.acquire(&request).await;
-            if retries > 0 && answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) {
+            // A timeout may close the connection, and the reconnect has no more time than the call had.
+            let is_late = |kind| matches!(kind, ErrorKind::Timeout | ErrorKind::Unavailable);
+            if retries > 0 && answer.as_ref().is_err_and(|error| is_late(error.kind())) {
                 retries -= 1;
                 continue;
             }
