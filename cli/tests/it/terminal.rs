@@ -225,8 +225,9 @@ fn the_command_is_in_the_foreground_of_the_terminal() {
 #[test]
 fn a_stop_gives_the_prompt_back_while_the_lease_is_renewed() {
     let terminal = Terminal::new();
+    // Not dash: it uses vfork, and never stops if its child stops before exec.
     terminal.type_in(
-        "$L run --ttl 2s j -- sh -c 'echo $$ >pid; sleep 1; until [ -e go ]; do sleep 0.05; done; exit 6'\n",
+        "$L run --ttl 2s j -- bash -c 'echo $$ >pid; until [ -e go ]; do sleep 0.05; done; exit 6'\n",
     );
     let pid = terminal.pid("pid");
     let token = terminal.bench.token("j");
