@@ -212,6 +212,26 @@ async fn a_grant_that_another_client_shortens_ends_in_time() {
     }
 }
 
+/// The holder's session is cut off after the first TTL, which the other client cannot change.
+#[tokio::test]
+async fn a_grant_that_another_client_extends_outlives_its_session() {
+    let fixture = fixture().await;
+    let rival = rival(&fixture).await;
+    let held = grant(&fixture.backend, "n", SHORT).await;
+    let extend = async |backend: &PostgresBackend| {
+        let answers = backend.renew(&[Renewal::new(held.claim(), TTL, now())]).await;
+        assert!(matches!(answers[..], [Ok(RenewAnswer::Renewed { .. })]), "{answers:?}");
+    };
+    extend(&rival).await;
+    until("the session is cut off", TTL, async || (locks(&fixture.server) == 0).then_some(())).await;
+    for backend in [&rival, &fixture.backend, &fixture.backend] {
+        extend(backend).await;
+        refusal(&rival, "n", TTL).await;
+    }
+    assert!(matches!(release(&fixture.backend, &held).await, Released::Released));
+    assert!(grant(&rival, "n", TTL).await.token > held.token);
+}
+
 /// A forced release ends that lease alone, at once: its session is ended too.
 #[tokio::test]
 async fn a_forced_release_ends_one_session() {
