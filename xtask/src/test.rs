@@ -104,6 +104,9 @@ pub(crate) fn run(options: Options) -> Outcome {
 fn summary(total: &Counts, ok: bool, took: Duration) -> String {
     let Counts { passed, failed, ignored, skipped, flaky } = total;
     let mut text: String = skipped.iter().chain(flaky).map(|line| format!("{line}\n")).collect();
+    if !ok {
+        text += "the counts below leave out the parts that failed; each test binary's log is in target/test-output\n";
+    }
     if passed + failed > 0 {
         text += &format!("{} skipped, {} flaky\n", skipped.len(), flaky.len());
         text += &format!(
