@@ -54,6 +54,8 @@
 //! * Two crypto providers in one program: TLS selects ring explicitly and installs no process-wide default.
 
 mod answer;
+#[doc(hidden)]
+pub mod combine;
 mod contended;
 mod error;
 pub mod examine;

@@ -228,6 +228,7 @@ statements! {
     room = "sql/room.sql",
     session = "sql/session.sql",
     settle = "sql/settle.sql",
+    take_turn = "sql/take_turn.sql",
     version = "sql/version.sql",
 }
 

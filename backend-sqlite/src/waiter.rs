@@ -83,6 +83,10 @@ impl Waiter for SqliteWaiter {
         self.entry.wait(seen, self.watcher.changed(seen)).await;
     }
 
+    fn is_blocked(&self) -> bool {
+        self.entry.is_blocked()
+    }
+
     fn lag(&self) -> Option<Duration> {
         Some(self.watcher.lag)
     }

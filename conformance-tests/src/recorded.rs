@@ -213,6 +213,10 @@ impl Waiter for Waiting {
         self.inner.wait(seen).await;
     }
 
+    fn is_blocked(&self) -> bool {
+        self.inner.is_blocked()
+    }
+
     fn lag(&self) -> Option<std::time::Duration> {
         self.inner.lag()
     }

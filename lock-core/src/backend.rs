@@ -157,6 +157,12 @@ pub trait Waiter: Debug + Send {
         None
     }
 
+    /// Whether the name was held, or another waiter was first, when this waiter joined the queue. The client may then call
+    /// `wait` without an attempt before it, and `wait` must return when it is this waiter's turn.
+    fn is_blocked(&self) -> bool {
+        false
+    }
+
     /// Leaves the store's queue and waits for the confirmation, which dropping cannot do. Called when a wait times out.
     async fn leave(&mut self) {}
 }

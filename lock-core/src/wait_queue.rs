@@ -152,6 +152,11 @@ impl QueueEntry {
         blocked_for.is_zero()
     }
 
+    /// [`Waiter::is_blocked`](crate::Waiter::is_blocked) for a store with a queue.
+    pub fn is_blocked(&self) -> bool {
+        self.refresh_at > BootTime::ZERO
+    }
+
     /// Keeps the entry alive until an attempt makes sense: [`Waiter::wait`](crate::Waiter::wait) for a store with a
     /// queue. Returns whether `notified` ended the wait.
     ///

@@ -43,7 +43,6 @@ use leasehold_core::{BackendContext, BackendError, BootTime, Effect};
 use tokio::sync::Semaphore;
 
 use crate::EtcdConfig;
-use crate::conn::link::combine::Combiner;
 use crate::conn::members::{Conn, HUNG_AFTER, Members};
 use crate::conn::runtimes::Abort;
 use crate::error::{
@@ -63,7 +62,7 @@ pub(crate) struct Link {
     pub(crate) config: EtcdConfig,
     pub(crate) context: BackendContext,
     pub(crate) members: Arc<Members>,
-    pub(crate) combiner: Combiner,
+    combiner: combine::Backlog,
     closed: AtomicBool,
     calls: AtomicU64,
     /// The most reads in one transaction: see [`Link::read_all`].
@@ -118,7 +117,7 @@ impl Link {
             config,
             context,
             members,
-            combiner: Combiner::default(),
+            combiner: combine::Backlog::default(),
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
             txn_ops: AtomicUsize::new(KEYS_MAX),

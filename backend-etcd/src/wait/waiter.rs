@@ -3,8 +3,9 @@
 //! 1. A waiter is made when its place stands in the line (`line.rs`). Its owner's attempts ask for that place.
 //! 2. Joining, and every refused attempt, tell which key is in the way and at which revision it was there: that of the
 //!    holder for the first in line, the place before its own for all others. The watch starts at the current revision,
-//!    because etcd serves a watch of a past one only every 100 ms. A read must therefore follow it, unless nothing was
-//!    written in between. The caller's first attempt is that read.
+//!    because etcd serves a watch of a past one only every 100 ms. A read must therefore follow it: the caller's first
+//!    attempt, or the wait's own. A write that etcd applies while it sets up the watch has the same effect as a past
+//!    revision. If the read shows that there was one, the key is watched a second time.
 //! 3. When the place before it ends, it watches the holder's key. When that ends, it returns.
 //! 4. The stream breaks, or the member that it came from is left: the waiter returns at once, and the next wait watches
 //!    again.
@@ -24,11 +25,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchStream};
+use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponseStream};
 use futures_util::future::{Either, select};
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
 };
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::conn::members::Members;
@@ -61,8 +63,8 @@ struct Watch {
     key: String,
     /// The revision that made our place.
     created: i64,
-    /// The revision after which it reports changes, if the server told it.
-    since: Option<i64>,
+    /// Until the first read: the revision after which it reports changes, and the signal to watch the key again.
+    unchecked: Option<(i64, oneshot::Sender<()>)>,
     /// Owns the stream, so that closing the backend drops it even if nobody polls the waiter.
     reader: JoinHandle<Event>,
     _abort: Abort,
@@ -107,28 +109,25 @@ impl EtcdWaiter {
             let give_up = store.link.give_up(Duration::MAX);
             store.stand(OP, &self.request, give_up).await?;
             let Some(mut place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
-            let mut has_read_since = place.position == Position::Unknown;
-            if has_read_since {
+            if place.position == Position::Unknown {
                 let sight = store.sight(OP, &name, Some(&place), give_up).await?;
                 place.position = sight.position(&owner, &place, &store.keys.lease(&name));
                 store.places.set_position(&owner, place.position.clone());
             }
             let Position::After(before) = &place.position else { return Ok(false) };
-            if self
-                .watch
-                .as_ref()
-                .is_none_or(|watch| watch.key != before.key || watch.created != place.created)
-            {
-                (self.watch, has_read_since) = (self.open(before, &place, give_up).await?, false);
-            }
-            if let Some(watch) = &self.watch {
-                let has_no_gap = has_read_since || watch.since.is_some_and(|since| since <= before.revision);
-                if has_no_gap || leasehold_core::mutant!(EtcdWatchFromNow) {
-                    return Ok(true);
+            let is_current = |watch: &&mut Watch| watch.key == before.key && watch.created == place.created;
+            if let Some(watch) = self.watch.as_mut().filter(is_current) {
+                if let Some((_, repeat)) =
+                    watch.unchecked.take().filter(|(since, _)| *since < before.revision)
+                {
+                    let _ = repeat.send(());
                 }
+                return Ok(true);
             }
-            // The key may have ended before the watch began; or a login ran out, which the read renews.
-            store.places.set_position(&owner, Position::Unknown);
+            self.watch = self.open(before, &place, give_up).await?;
+            if self.watch.is_some() && leasehold_core::mutant!(EtcdWatchFromNow) {
+                return Ok(true);
+            }
         }
         Err(refused(
             OP,
@@ -144,37 +143,51 @@ impl EtcdWaiter {
         place: &Place,
         give_up: BootTime,
     ) -> Result<Option<Watch>, BackendError> {
+        // A read must follow: the key may end before the watch begins, and the read renews a login that has run out.
+        self.store.places.set_position(&self.request.owner, Position::Unknown);
         let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
         let link = &self.store.link;
         let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
-        let (mut stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
+        let (stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
         let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
         // A proxy acknowledges without a revision, and a restored server with an earlier one.
         let since =
             first.header().map(ResponseHeader::revision).filter(|since| *since >= before.revision.max(1));
-        let (delay, options) = match since {
-            Some(since) => (OWN_WATCH_AFTER, options.with_start_revision(since + 1)),
-            None => (Duration::ZERO, options),
+        let (delay, own_options) = match since {
+            Some(since) => (OWN_WATCH_AFTER, options.clone().with_start_revision(since + 1)),
+            None => (Duration::ZERO, options.clone()),
         };
         let delay = link.context.sleep_until(link.now() + delay);
         let (members, awaited, own) = (Arc::clone(&link.members), before.clone(), place.key.clone());
+        let ((mut requests, mut responses), (repeat, repeated)) = (stream.split(), oneshot::channel());
         let reader = link.context.io().spawn(async move {
-            if let Either::Left((event, _)) =
-                select(pin!(read_watch(&mut stream, &awaited, &members, conn)), delay).await
-            {
-                return event;
+            // A request fails only on a broken stream, which the read reports.
+            let adding = pin!(async {
+                if let Either::Left((signal, delay)) = select(repeated, delay).await {
+                    if signal.is_ok() {
+                        let _ = requests.watch(awaited.key.as_str(), Some(options)).await;
+                    }
+                    delay.await;
+                }
+                let _ = requests.watch(own, Some(own_options)).await;
+            });
+            match select(pin!(read_watch(&mut responses, &awaited, &members, conn)), adding).await {
+                Either::Left((event, _)) => event,
+                Either::Right(((), reading)) => reading.await,
             }
-            // This fails only on a broken stream, which the next read reports.
-            let _ = stream.watch(own, Some(options)).await;
-            read_watch(&mut stream, &awaited, &members, conn).await
         });
-        let _abort = Abort(reader.abort_handle());
-        Ok(Some(Watch { key: before.key.clone(), created: place.created, since, reader, _abort }))
+        let (unchecked, _abort) = (since.map(|since| (since, repeat)), Abort(reader.abort_handle()));
+        Ok(Some(Watch { key: before.key.clone(), created: place.created, unchecked, reader, _abort }))
     }
 }
 
 /// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends.
-async fn read_watch(stream: &mut WatchStream, before: &Before, members: &Members, conn: u64) -> Event {
+async fn read_watch(
+    stream: &mut WatchResponseStream,
+    before: &Before,
+    members: &Members,
+    conn: u64,
+) -> Event {
     let mut is_left = pin!(members.left(conn));
     loop {
         let response = match select(pin!(stream.message()), &mut is_left).await {
@@ -229,6 +242,10 @@ impl Waiter for EtcdWaiter {
                 return;
             }
         }
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.watch.is_some()
     }
 
     fn lag(&self) -> Option<Duration> {

@@ -533,6 +533,20 @@ async fn a_waiter_wakes_when_its_own_place_is_deleted() {
         .expect("woken by the delete");
 }
 
+/// etcd serves a watch late if a write raced with its creation, so a waiter that sees such a write watches again.
+#[tokio::test]
+async fn a_write_beside_a_new_watch_makes_the_waiter_watch_again() {
+    let fixture = Fixture::new().await;
+    let watchers = || fixture.server.metric("etcd_debugging_mvcc_watcher_total");
+    let before = watchers();
+    grant(&fixture.backend, "n", TTL).await;
+    let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("a place");
+    grant(&fixture.backend, "other", TTL).await;
+    waiter.wait(&Contention::new(None, Some(Duration::ZERO))).await;
+    let what = "two watches on the holder's key, and one on the waiter's own";
+    until(what, SOON, async || (watchers() == before + 3).then_some(())).await;
+}
+
 /// The watch of a waiter that outlives its backend ends with the backend.
 #[tokio::test]
 async fn an_idle_waiter_keeps_no_connection_after_close() {

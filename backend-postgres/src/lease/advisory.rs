@@ -20,8 +20,8 @@
 //!   waiting until the lease is over, since the lease ends with the session.
 //! * The server does not notice that a session was closed, and keeps its lock: it is told to end it ([`Store::evict`]), as it
 //!   is when somebody else ended the grant. The row names the session, so that no other one is hit.
-//! * Another client of the same owner shortens the grant, which it cannot do to the session's idle timeout: it marks the row
-//!   ([`Store::disown`]), and the first acquire after its end has the session ended.
+//! * Another client of the same owner moves the grant's end, which it cannot do to the session's idle timeout: it marks the row
+//!   ([`Store::disown`]). The grant then outlives its session, and the first acquire after its end has the session ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +38,7 @@ use crate::core::Store;
 use crate::error::{Does, ERRORS, strange};
 use crate::lease::calls::{Renewed, Tried, acquire_query, micros, or_zero, release_query, renew_query};
 use crate::lease::record::{Look, get};
+use crate::lease::released::Hint;
 use crate::lease::sessions::Seat;
 use crate::statements::{Literal, Statements};
 
@@ -118,7 +119,7 @@ impl Store {
         let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
         let Statements { lock_acquire, lock_reacquire, .. } = &**self.statements;
         let is_guessed = session.as_ref().is_some_and(|held| !held.has_lease)
-            && self.released.take(&request.name, self.now());
+            && self.released.take(&request.name, self.now()) == Some(Hint::OwnRelease);
         let first = if is_guessed { lock_reacquire } else { lock_acquire };
         let mut asked = self.ask(op, &seat, &mut session, give_up, query(first)).await;
         if is_guessed && matches!(&asked, Ok(Some(rows)) if rows.is_empty()) {
@@ -262,7 +263,7 @@ impl Store {
         }
     }
 
-    /// A lease on a session of another client of the same owner's: it is renewed as long as that has the lock. `ended` is
+    /// A lease on a session of another client of the same owner's: it is renewed while it has the lock or the mark. `ended` is
     /// the server's process for a session that counts no more, whether the server has noticed or not.
     async fn renew_elsewhere(
         self: &Arc<Self>,

@@ -14,6 +14,7 @@ use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, strange};
 use crate::lease::record::{Look, get};
+use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
 
@@ -141,8 +142,12 @@ impl Store {
         let not_after = self.conn.clock.at(give_up);
         match self.config.mode {
             Mode::Rows => {
-                if self.released.take(&request.name, self.now()) {
-                    let query = || acquire_query(&self.statements.reacquire, request, not_after);
+                if let Some(hint) = self.released.take(&request.name, self.now()) {
+                    let statement = match hint {
+                        Hint::OwnRelease => &self.statements.reacquire,
+                        Hint::Notified => &self.statements.take_turn,
+                    };
+                    let query = || acquire_query(statement, request, not_after);
                     let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
                     if !rows.is_empty() {
                         return self.tried(op, request, not_after, &rows);
@@ -298,7 +303,7 @@ impl Store {
     /// Remembers a name that is free now.
     pub(crate) fn after_release(&self, request: &ReleaseRequest) {
         if request.keep_for.is_zero() {
-            self.released.add(&request.claim.name);
+            self.released.add(&request.claim.name, Hint::OwnRelease);
         }
     }
 

@@ -1,9 +1,9 @@
-//! Names that this client released last, and that are probably still free.
+//! Names that are probably free: this client released them last, or one of its waiters was notified.
 //!
-//! They are acquired by a cheaper statement (`sql/reacquire.sql`). A wrong guess costs one more statement, which writes
-//! nothing; for a while after it, the name is not guessed again.
+//! They are acquired by a cheaper statement (`sql/reacquire.sql`, `sql/take_turn.sql`). A wrong guess costs one more
+//! statement, which writes nothing. For a while after a refusal, this client's own release is no reason for a guess.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
 use leasehold_backend_common::Contended;
@@ -12,20 +12,26 @@ use leasehold_core::{BootTime, LeaseName};
 /// Names that are remembered; above it all are forgotten.
 const NAMES_MAX: usize = 1024;
 
+/// Why a name is probably free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hint {
+    OwnRelease,
+    Notified,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct ReleasedNames {
-    names: Mutex<HashSet<LeaseName>>,
+    names: Mutex<HashMap<LeaseName, Hint>>,
     contended: Contended,
 }
 
 impl ReleasedNames {
-    /// This client has freed the name.
-    pub(crate) fn add(&self, name: &LeaseName) {
+    pub(crate) fn add(&self, name: &LeaseName, hint: Hint) {
         let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         if names.len() >= NAMES_MAX {
             names.clear();
         }
-        names.insert(name.clone());
+        names.insert(name.clone(), hint);
     }
 
     /// This client was refused the name.
@@ -33,9 +39,9 @@ impl ReleasedNames {
         self.contended.met(name, now);
     }
 
-    /// Whether the name is probably free. True once for each release.
-    pub(crate) fn take(&self, name: &LeaseName, now: BootTime) -> bool {
-        let was_released = self.names.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
-        was_released && !self.contended.is_met(name, now)
+    /// Why the name is probably free. Each hint is returned once.
+    pub(crate) fn take(&self, name: &LeaseName, now: BootTime) -> Option<Hint> {
+        let hint = self.names.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        hint.filter(|hint| *hint == Hint::Notified || !self.contended.is_met(name, now))
     }
 }

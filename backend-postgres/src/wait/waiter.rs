@@ -20,6 +20,7 @@ use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, is_full};
 use crate::lease::record::get;
+use crate::lease::released::Hint;
 use crate::statements::{PgQuery, Statement};
 use crate::wait::hub::Subscription;
 use crate::wait::listener;
@@ -139,6 +140,13 @@ impl Waiter for PostgresWaiter {
         // An attempt may have opened a connection of its own.
         self.store.shed().await;
         self.was_notified = entry.wait(seen, subscription.wakeup.woken()).await;
+        if self.was_notified && self.store.statements.has_queue() {
+            self.store.released.add(&self.request.name, Hint::Notified);
+        }
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.queued.as_ref().is_some_and(|(entry, _)| entry.is_blocked())
     }
 
     fn lag(&self) -> Option<Duration> {

@@ -1,6 +1,6 @@
 //! The short statement for a name that this client released last: it grants only what the general one would.
 
-use leasehold_core::{ErrorKind, LeaseAdmin, Token};
+use leasehold_core::{Attempt, ErrorKind, LeaseAdmin, LeaseBackend, Token};
 use leasehold_postgres::{Mode, PostgresBackend};
 
 use crate::support::*;
@@ -62,8 +62,33 @@ async fn only_a_release_that_frees_the_name_is_not_flushed() {
         release(own, &first).await;
         let mut keeping = leasehold_core::ReleaseRequest::new(grant(own, "n", TTL).await.claim(), now());
         keeping.keep_for = TTL;
-        leasehold_core::LeaseBackend::release(own, &keeping).await.expect("answered");
+        LeaseBackend::release(own, &keeping).await.expect("answered");
         let settings = fixture.server.sql("SELECT string_agg(setting, ' ' ORDER BY n) FROM commits");
         assert_eq!(settings, "off on on", "{mode:?}: release, grant, release that keeps the name");
     }
+}
+
+#[tokio::test]
+async fn a_notified_waiter_takes_its_turn_and_no_other() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let own = &fixture.backend;
+    let held = grant(own, "n", TTL).await;
+    let (first, second) = (request("n", TTL), request("n", TTL));
+    let mut ahead = own.waiter(&first).await.expect("queued");
+    let mut behind = own.waiter(&second).await.expect("queued");
+    assert!(ahead.is_blocked() && behind.is_blocked());
+    let seen = refusal(own, "n", TTL).await;
+    release(own, &held).await;
+    ahead.wait(&seen).await;
+    // The hint is for the name, so the waiter behind uses it.
+    assert!(matches!(attempt(own, &second).await, Attempt::Held(_)), "the queue was passed over");
+    let next = granted(own, &first).await;
+    release(own, &next).await;
+    behind.wait(&seen).await;
+    let before = own.counters().statements;
+    assert!(granted(own, &second).await.token > next.token);
+    assert_eq!(own.counters().statements - before, 1);
+    // Only the short statement dates both by the start of its transaction.
+    let row = "SELECT queue IS NULL AND NOT waited AND token_at = acquired_at FROM leasehold.leases";
+    assert_eq!(fixture.server.sql(row), "t");
 }

@@ -136,6 +136,10 @@ impl Waiter for RedisWaiter {
         self.store.context.sleep_until(began + left.min(jittered(POLL_EVERY))).await;
     }
 
+    fn is_blocked(&self) -> bool {
+        self.entry.as_ref().is_some_and(QueueEntry::is_blocked)
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }

@@ -199,6 +199,11 @@ impl Waiter for ZkWaiter {
         self.was_notified = was_notified;
     }
 
+    fn is_blocked(&self) -> bool {
+        let decision = self.line.as_ref().zip(self.place).map(|(line, place)| line.decide(place));
+        matches!(decision, Some(Decision::Behind { .. }))
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }

@@ -33,6 +33,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A pause is at most this part of the outage so far.
 const OUTAGE_PAUSE_DIVISOR: u32 = 8;
+/// How long a client that has joined a queue behind others waits for its turn before it asks who holds the name.
+const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How long a wait that timed out stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
 
@@ -113,7 +115,7 @@ impl LeaseClient {
     }
 
     /// As [`LeaseClient::acquire`], and calls `observe` after every refusal, for example to show the user who
-    /// holds the name.
+    /// holds the name. A client that has just waited for the same name queues at once, and asks only after 0.5 s.
     ///
     /// # Errors
     /// As [`LeaseClient::acquire`].
@@ -133,6 +135,11 @@ impl LeaseClient {
             Err(_) => "error",
         });
         answer
+    }
+
+    /// Makes the next acquire of `name` start with an attempt.
+    pub(crate) fn forget_wait(&self, name: &LeaseName) {
+        self.0.waited.take(name, self.now());
     }
 
     async fn pursue(
@@ -175,10 +182,17 @@ impl LeaseClient {
             let made = self.by(until, pursuit.waiter()).await.and_then(Result::ok);
             waiter = made.map(|made| (pursuit.owner(), made));
         }
-        let mut was_refused = false;
+        let (mut was_refused, mut last_lag) = (false, None);
+        if let Some((_, waiter)) = waiter.as_mut().filter(|(_, waiter)| waiter.is_blocked())
+            && self.now() + FIRST_WAIT < until
+        {
+            self.by(self.now() + FIRST_WAIT, waiter.wait(&Contention::new(None, Some(FIRST_WAIT)))).await;
+            let now = self.now();
+            (was_refused, last_lag) = (true, waiter.lag().or(Some(now.since(answered))));
+            answered = now;
+        }
         let mut pause = RETRY_PAUSE_MIN;
         let mut jitter = Jitter::seeded();
-        let mut last_lag = None;
         let seen = loop {
             let lag = last_lag.take();
             let error = match pursuit.attempt().await {

@@ -1,7 +1,7 @@
 //! The name that a client last had to wait for.
 //!
 //! A client that asks for it again at once will most likely wait again. It joins the store's queue before its first
-//! attempt, which saves one refused attempt per grant. A wrong guess costs one queue entry, and is not repeated.
+//! attempt, which saves the refused attempts. A wrong guess costs one queue entry, and is not repeated.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

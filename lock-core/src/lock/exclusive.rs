@@ -40,9 +40,11 @@ impl LeaseClient {
         mut observe: impl FnMut(&Contention) + Send,
     ) -> Result<Lease, AcquireError> {
         let (saw_readers, mut gate) = (Notify::new(), None);
+        let mut met_readers = false;
         let mut acquired = {
             let acquiring = pin!(self.acquire_observed(name, settings, wait, |seen| {
                 if Group::of(seen.holder.as_ref()).is_some() && !mutant!(WriterStarves) {
+                    met_readers = true;
                     saw_readers.notify_one();
                 }
                 observe(seen);
@@ -66,6 +68,10 @@ impl LeaseClient {
                 Either::Right((never, _)) => never,
             }
         };
+        if met_readers {
+            // Only a refusal closes the gate, so the next acquire must not wait before its first attempt.
+            self.forget_wait(name);
+        }
         if let Some(gate) = gate {
             Box::pin(gate.release_unused()).await;
         }

@@ -121,6 +121,10 @@ impl Waiter for MemoryWaiter {
         self.was_notified = self.entry.wait(seen, self.wakeup.woken()).await;
     }
 
+    fn is_blocked(&self) -> bool {
+        self.entry.is_blocked()
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }

@@ -1,27 +1,25 @@
 //! Sends concurrent acquires and releases as one transaction, which costs the server one replicated write.
 //!
-//! A call is sent directly while few are in flight, so a lone call never waits. Further calls are queued, and tasks on the
-//! I/O thread send the queue as nested transactions. Each keeps its own comparisons and its own result.
+//! A batch of the [`Combiner`] is sent as nested transactions. Each keeps its own comparisons and its own result.
 //!
 //! etcd refuses a transaction as a whole, for example for one expired lease. Its calls are then sent one by one.
 
-use std::collections::{HashSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::HashSet;
+use std::sync::Arc;
 
 use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
 use futures_util::future::{Either, select};
+use leasehold_backend_common::combine::Combiner;
 use leasehold_core::{BackendError, BootTime, Effect};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use crate::conn::link::{Answered, Link};
 use crate::error::{Does, Failure, stopped, timed_out};
 
-/// Calls in flight before further ones are combined.
-const DIRECT_MAX: usize = 2;
-/// Combined transactions in flight.
-const SENDERS_MAX: usize = 2;
 /// Calls in one transaction. They and their own operations share the server's `--max-txn-ops` of 128.
 const CALLS_MAX: usize = 48;
+
+pub(super) type Backlog = Combiner<Call, 2>;
 
 /// The result of one call.
 pub(crate) struct Applied {
@@ -42,7 +40,7 @@ impl From<Answered<TxnResponse>> for Applied {
     }
 }
 
-struct Call {
+pub(super) struct Call {
     op: &'static str,
     key: String,
     txn: Txn,
@@ -58,50 +56,11 @@ enum Reply {
     SendAlone(Box<Txn>),
 }
 
-#[derive(Default)]
-struct Backlog {
-    calls: VecDeque<Call>,
-    senders: usize,
-}
-
-pub(crate) struct Combiner {
-    direct: Semaphore,
-    backlog: Mutex<Backlog>,
-}
-
-impl Default for Combiner {
-    fn default() -> Self {
-        Combiner { direct: Semaphore::new(DIRECT_MAX), backlog: Mutex::default() }
-    }
-}
-
-impl Combiner {
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Queues a call. True if a sender has to be started.
-    fn push(&self, call: Call) -> bool {
-        let mut backlog = self.backlog();
-        backlog.calls.push_back(call);
-        let starts = backlog.senders < SENDERS_MAX;
-        backlog.senders += usize::from(starts);
-        starts
-    }
-
-    /// The next calls whose callers still wait, with no key twice. None ends the sender.
-    fn pop(&self) -> Option<Vec<Call>> {
-        let mut backlog = self.backlog();
-        let (mut keys, mut calls) = (HashSet::new(), Vec::new());
-        backlog.calls.retain(|call| !call.reply.is_closed());
-        while calls.len() < CALLS_MAX
-            && let Some(call) = backlog.calls.pop_front_if(|call| keys.insert(call.key.clone()))
-        {
-            calls.push(call);
-        }
-        backlog.senders -= usize::from(calls.is_empty());
-        (!calls.is_empty()).then_some(calls)
-    }
+/// The next calls whose callers still wait, with no key twice. None ends the sender.
+fn pop(combiner: &Backlog) -> Option<Vec<Call>> {
+    let mut keys = HashSet::new();
+    combiner
+        .pop(|call| !call.reply.is_closed(), |call| keys.len() < CALLS_MAX && keys.insert(call.key.clone()))
 }
 
 impl Link {
@@ -113,14 +72,14 @@ impl Link {
         txn: Txn,
         give_up: BootTime,
     ) -> Result<Applied, Failure> {
-        if let Ok(_permit) = self.combiner.direct.try_acquire() {
+        if let Some(_permit) = self.combiner.direct() {
             return self.txn(op, Does::Guarded, give_up, txn).await.map(Applied::from);
         }
         let (started, (reply, replied)) = (self.now(), oneshot::channel());
         if self.combiner.push(Call { op, key: key.to_owned(), txn, give_up, reply }) {
             let link = Arc::clone(self);
             self.context.io().spawn(async move {
-                while let Some(calls) = link.combiner.pop() {
+                while let Some(calls) = pop(&link.combiner) {
                     link.send_combined(calls).await;
                 }
             });
