@@ -1,6 +1,7 @@
 //! Connections to the servers. Nothing here depends on the store, on leases or on waiting.
 
 pub(crate) mod acl;
+mod deletes;
 pub(crate) mod link;
 pub(crate) mod pool;
 pub(crate) mod relay;

@@ -30,6 +30,7 @@ use futures_util::future::{Either, join, select};
 use leasehold_core::{BootTime, ErrorKind};
 use zookeeper_client::Client;
 
+use crate::conn::deletes::Deletes;
 use crate::conn::link::Link;
 use crate::conn::pool::Key;
 use crate::error::{Does, Failure, refused, stopped};
@@ -98,6 +99,7 @@ pub(crate) struct Session {
     pub(crate) timeout: Duration,
     /// How long after an answered write its nodes stand for certain.
     pub(crate) granted: Duration,
+    pub(crate) deletes: Arc<Deletes>,
     client: Mutex<Option<Client>>,
     state: Mutex<State>,
     beats: tokio::sync::Mutex<Option<Beat>>,
@@ -133,6 +135,7 @@ impl Session {
             key,
             timeout: client.session_timeout(),
             granted,
+            deletes: Arc::default(),
             client: Mutex::new(Some(client)),
             state: Mutex::new(State {
                 anchor: sent,

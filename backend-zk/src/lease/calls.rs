@@ -23,7 +23,7 @@ impl Store {
     ) -> Result<(), Failure> {
         let client = session.client()?;
         let sent = self.link.now();
-        let deleting = async { client.delete(path, None).await };
+        let deleting = session.deletes.delete(self.link.context.io(), &client, path);
         self.link.call(op, Does::Write, give_up, deleting).await?;
         session.answered(sent);
         Ok(())

@@ -4,6 +4,7 @@
 mod support;
 
 mod closing;
+mod combining;
 mod errors;
 mod events;
 mod limits;
