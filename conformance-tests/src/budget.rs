@@ -20,7 +20,8 @@ const USUAL: Connections = [6, 8];
 const HEAVY: &[(&str, Connections)] = &[
     ("name/distinct_names_are_independent", [6, 64]),
     ("name/names_round_trip_through_a_list", [6, 56]),
-    ("model/random_calls_agree_with_the_model", [24, 40]),
+    // On a slow server its concurrent sequences fill the pools of three clients, beside their leases.
+    ("model/random_calls_agree_with_the_model", [24, 72]),
     ("mutex/racing_tasks_are_inside_one_by_one", [20, 40]),
     ("fault/calls_left_alone_delay_no_renewal", [6, 32]),
     ("cancel/shutdown_waits_for_clean_ups", [10, 26]),
