@@ -125,9 +125,6 @@ impl EtcdWaiter {
                 return Ok(true);
             }
             self.watch = self.open(before, &place, give_up).await?;
-            if self.watch.is_some() && leasehold_core::mutant!(EtcdWatchFromNow) {
-                return Ok(true);
-            }
         }
         Err(refused(
             OP,
@@ -144,7 +141,9 @@ impl EtcdWaiter {
         give_up: BootTime,
     ) -> Result<Option<Watch>, BackendError> {
         // A read must follow: the key may end before the watch begins, and the read renews a login that has run out.
-        self.store.places.set_position(&self.request.owner, Position::Unknown);
+        if !leasehold_core::mutant!(EtcdWatchFromNow) {
+            self.store.places.set_position(&self.request.owner, Position::Unknown);
+        }
         let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
         let link = &self.store.link;
         let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
