@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use leasehold_testkit::Tier;
 
-use crate::cargo::{Cargo, Counts, root};
+use crate::cargo::{Cargo, Counts, root, target_dir};
 use crate::jobs::{self, Selection};
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
@@ -72,6 +72,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
     part("partitions", Tier::AllSetups, 40, partitions, "chaos tests on each cluster while the network fails; needs root"),
     part("tls", Tier::AllSetups, 30, tls, "the examples and a lease over TLS with each store's feature alone"),
+    part("packages", Tier::AllSetups, 30, packages, "each crate builds from its own package"),
     part("models", Tier::AllSetups, 60, models, "the large scopes of the model checker"),
 ];
 
@@ -219,6 +220,18 @@ fn rustdoc(turn: &Turn<'_>) -> Result<Done, String> {
         .env("RUSTDOCFLAGS", "-D warnings")
         .run(turn.mark, turn.until)
         .map(|_| Done::Note("built".to_owned()))
+}
+
+fn packages(turn: &Turn<'_>) -> Result<Done, String> {
+    // Cargo assumes that a packaged version never changes, and would reuse the previous run's builds.
+    let folder = target_dir().join("packages");
+    if folder.exists() {
+        std::fs::remove_dir_all(&folder).map_err(releases::failed_at(&folder))?;
+    }
+    let cargo = Cargo::new("package")
+        .args(["--workspace", "--allow-dirty"])
+        .env("CARGO_TARGET_DIR", folder.to_string_lossy());
+    cargo.run(turn.mark, turn.until).map(|_| Done::Note("built".to_owned()))
 }
 
 fn api(turn: &Turn<'_>) -> Result<Done, String> {

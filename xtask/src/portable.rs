@@ -51,10 +51,10 @@ fn test_windows(prefix: &Path, mark: &Marked, until: Instant) -> Result<Counts, 
         .env("CARGO_TARGET_X86_64_PC_WINDOWS_GNU_RUNNER", text(&root().join("xtask/wine")))
         .env("WINEPREFIX", text(prefix));
     // Everything is compiled before the first test with a deadline starts.
-    cargo.clone().args(["--lib", "--bin", "suite", "--no-run"]).run(mark, until)?;
+    cargo.clone().args(["--lib", "--test", "suite", "--no-run"]).run(mark, until)?;
     let mut counts = cargo.clone().args(["--lib", "--no-fail-fast"]).run(mark, until)?;
     let suite = |deployment: String| {
-        cargo.clone().args(["--bin", "suite"]).env(DEPLOYMENT, deployment).run(mark, until)
+        cargo.clone().args(["--test", "suite"]).env(DEPLOYMENT, deployment).run(mark, until)
     };
     counts.add(suite("memory".to_owned())?);
     counts.add(suite("sqlite".to_owned())?);

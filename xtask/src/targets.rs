@@ -7,6 +7,7 @@
 //! | `long` | full |
 //! | `setup_conformance` | all setups |
 //! | `mutants`, `defects` | built apart, with the mutants compiled in |
+//! | `suite` | built apart, for Windows |
 
 use std::time::Instant;
 
@@ -40,10 +41,10 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// The first tier that runs tests of it; none for examples and mutants.
+    /// The first tier that runs tests of it; none for examples, mutants and the Wine suite.
     pub(crate) fn tier(&self) -> Option<Tier> {
         match (&*self.kind, self.role()) {
-            ("example", _) | ("test", "mutants" | "defects") => None,
+            ("example", _) | ("test", "mutants" | "defects" | "suite") => None,
             ("lib" | "bin", _) if !self.by_default => None,
             ("test", "setup_conformance") => Some(Tier::AllSetups),
             ("test", "long") => Some(Tier::Full),

@@ -73,8 +73,9 @@ fn file(commit: &str, extension: &str) -> PathBuf {
 fn list(manifest: &Path, test: Cargo, side: Side, mark: &Marked, until: Instant) -> Result<Listing, String> {
     let metadata = Cargo::new("metadata").args(["--no-deps", "--format-version=1", "--manifest-path"]);
     let metadata = json(&metadata.args([&*manifest.to_string_lossy()]).output()?)?;
-    let published: Vec<&Value> =
-        each(&metadata["packages"]).filter(|package| package["publish"].is_null()).collect();
+    // The testkit can be packaged, but has no stable API.
+    let is_public = |package: &&Value| package["publish"].is_null() && package["name"] != "leasehold-testkit";
+    let published: Vec<&Value> = each(&metadata["packages"]).filter(is_public).collect();
     let has_library = |package: &&&Value| each(&package["targets"]).any(|target| target["kind"][0] == "lib");
     let mut libraries: Vec<&str> =
         published.iter().filter(has_library).map(|package| text(&package["name"])).collect();
