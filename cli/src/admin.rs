@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use leasehold::{
     BackendContext, BackendError, BootTime, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease,
-    LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token, Watchdog,
+    Inspection, LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token, Watchdog,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::args::{
     CheckArgs, Command, EpochCommand, FenceArgs, ForceReleaseArgs, InitArgs, InspectArgs, ListArgs, Output,
@@ -19,7 +19,7 @@ use crate::connect::Patience;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::run::report::write_line;
-use crate::show::{Columns, card, describe, held, inspection_json, table, to_json_text, who};
+use crate::show::{Columns, card, describe, held, inspection_json, name_line, table, to_json_text, who};
 
 /// Between two attempts to advance a fence.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -230,10 +230,29 @@ async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> 
 
 async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
     let inspection = client.inspect(&args.name).await.map_err(failed)?;
-    match args.output {
-        Output::Json => print(to_json_text(&inspection_json(&inspection))),
-        Output::Table | Output::Wide => print(card(&inspection)),
+    // A user who may read leases but not fenced values can still inspect the name.
+    let permits = client.inspect_permits(&args.name).await.unwrap_or_else(|e| {
+        write_line(&format!("leasehold: semaphore permits are not shown: {e}"));
+        Vec::new()
+    });
+    let limit = permits.len();
+    let taken: Vec<_> = permits.into_iter().filter(is_taken).collect();
+    if args.output == Output::Json {
+        let mut json = inspection_json(&inspection);
+        let taken: Vec<_> = taken.iter().map(inspection_json).collect();
+        json["permits"] = if limit == 0 { Value::Null } else { json!({ "limit": limit, "taken": taken }) };
+        return print(to_json_text(&json));
     }
+    if taken.is_empty() {
+        return print(card(&inspection));
+    }
+    let head = if is_taken(&inspection) { card(&inspection) } else { name_line(&args.name) };
+    let columns = if args.output == Output::Wide { Columns::Wide } else { Columns::Usual };
+    print(format!("{head}permits   {} of {limit} taken\n\n{}", taken.len(), table(&taken, columns)))
+}
+
+fn is_taken(inspection: &Inspection) -> bool {
+    inspection.holder().is_some() || inspection.free_in.is_some()
 }
 
 async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<Ending, Failure> {

@@ -42,7 +42,7 @@ pub(crate) enum Command {
     Elect(Box<RunArgs>),
     /// List held leases
     List(ListArgs),
-    /// Show a lease's holder, fencing token and remaining time
+    /// Show a lease's holder, token and remaining time, or a semaphore's permits
     Inspect(InspectArgs),
     /// Stream lease changes, one per line
     Watch(crate::watch::WatchArgs),

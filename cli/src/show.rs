@@ -158,8 +158,12 @@ pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
     text
 }
 
+pub(crate) fn name_line(name: &leasehold::LeaseName) -> String {
+    format!("name      {}\n", plain(name.as_str()))
+}
+
 pub(crate) fn card(inspection: &Inspection) -> String {
-    let mut text = format!("name      {}\n", inspection.name);
+    let mut text = name_line(&inspection.name);
     if inspection.holders.is_empty() {
         text.push_str(&format!("state     {}\n", held(inspection)));
     }
@@ -185,7 +189,7 @@ pub(crate) fn card(inspection: &Inspection) -> String {
         text.push_str(&format!("waiting   {waiting}\n"));
     }
     if let Some(floor) = inspection.token_floor {
-        text.push_str(&format!("floor     {floor}\n"));
+        text.push_str(&format!("floor     {floor} (later tokens are higher)\n"));
     }
     plain_lines(&text).into_owned()
 }

@@ -97,7 +97,10 @@ fn a_kept_name_is_not_said_to_be_renewed() {
     assert_eq!(bench.ran(&["run", "--min-hold", "20s", "j", "--", "true"]).code, 0);
     let ran = bench.ran(&["run", "-n", "j", "--", "true"]);
     assert_eq!(ran.code, 75, "{ran:?}");
-    assert!(ran.stderr.contains("reserved without a holder, for "), "{ran:?}");
+    assert!(
+        ran.stderr.contains("reserved by a queued waiter, a minimum hold or a lock delay, for "),
+        "{ran:?}"
+    );
     assert!(ran.stderr.contains(" at most") && !ran.stderr.contains("renewed"), "{ran:?}");
 }
 

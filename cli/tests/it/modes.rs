@@ -33,6 +33,24 @@ fn a_limit_admits_that_many_runs_and_rejects_another_limit() {
 }
 
 #[test]
+fn inspect_shows_the_taken_permits_of_a_semaphore() {
+    let bench = Bench::new();
+    let holder = bench.start(&["--limit", "3", "j", "sh", "-c", HOLD, "a"]);
+    let token = bench.written("a");
+    let card = bench.ran(&["inspect", "j"]).stdout;
+    assert!(card.contains("1 of 3 taken") && card.contains("j#permit-") && card.contains(&token), "{card}");
+    assert!(!card.contains("nobody holds it"), "{card}");
+    let permits = || {
+        let json = bench.ran(&["inspect", "j", "-o", "json"]).stdout;
+        serde_json::from_str::<serde_json::Value>(&json).expect("JSON")["permits"].take()
+    };
+    let taken = permits();
+    assert_eq!((&taken["limit"], &taken["taken"][0]["holders"][0]["token"]), (&3.into(), &token.into()));
+    stop(&bench, [holder]);
+    assert_eq!(permits(), serde_json::json!({ "limit": 3, "taken": [] }));
+}
+
+#[test]
 fn shared_runs_overlap_and_exclude_an_exclusive_one() {
     let bench = Bench::new();
     let holders = ["a", "b"].map(|file| bench.start(&["-n", "--shared", "j", "sh", "-c", HOLD, file]));

@@ -47,6 +47,9 @@ pub(crate) async fn limit_changes_only_while_idle(bench: Bench) -> Result<(), Fa
     let permit = of_three.try_acquire().await?;
     let other = of_one.try_acquire().await;
     check!(matches!(other, Err(Error::LimitMismatch { requested: 1, in_use: 3, .. })), "{other:?}");
+    let permits = b.client.inspect_permits(&name).await?;
+    let tokens: Vec<_> = permits.iter().filter_map(|permit| Some(permit.holder()?.token)).collect();
+    check!(permits.len() == 3 && tokens == [permit.token()], "one of three permits is held: {permits:?}");
     permit.complete().await?;
 
     let before = a.store.count(Op::Acquire);

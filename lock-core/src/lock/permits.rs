@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::names::Names;
 use super::{Error, Waiting};
 use crate::{
-    BackendError, Contention, Effect, ErrorKind, Fenced, FencedStore, Lease, LeaseClient, LeaseName,
-    TryAcquire, Wait,
+    BackendError, Contention, Effect, ErrorKind, Fenced, FencedStore, Inspection, Lease, LeaseClient,
+    LeaseName, TryAcquire, Wait,
 };
 
 /// How often a client starts again because the limit changed under it.
@@ -24,6 +24,39 @@ const ROUNDS_MAX: u32 = 8;
 struct Record {
     limit: u32,
     is_changing: bool,
+}
+
+impl Record {
+    async fn read(
+        client: &LeaseClient,
+        values: &dyn FencedStore,
+        op: &'static str,
+        name: &LeaseName,
+    ) -> Result<Option<Self>, BackendError> {
+        let value = client.bounded(op, Effect::None, values.get(name, "limit")).await?;
+        value
+            .map(|value| serde_json::from_slice(&value.value).map_err(|_| client.unreadable(name)))
+            .transpose()
+    }
+}
+
+impl LeaseClient {
+    /// Reads the state of each permit of the [semaphore](super::Lock::limit) `name`, one after another. The result has
+    /// as many entries as the current limit, and none if the name was never used as a semaphore.
+    ///
+    /// # Errors
+    /// The backend's error, or a timeout.
+    pub async fn inspect_permits(&self, name: &LeaseName) -> Result<Vec<Inspection>, BackendError> {
+        let (Ok(names), Some(values)) = (Names::new(name), self.backend().facets().fenced) else {
+            return Ok(Vec::new());
+        };
+        let record = Record::read(self, values, "inspect", &names.internal("limit")).await?;
+        let mut permits = Vec::new();
+        for index in 0..record.map_or(0, |record| record.limit) {
+            permits.push(self.inspect(&names.slot("permit", index)).await?);
+        }
+        Ok(permits)
+    }
 }
 
 struct Semaphore<'a> {
@@ -94,11 +127,7 @@ impl Semaphore<'_> {
     }
 
     async fn read(&self) -> Result<Option<Record>, BackendError> {
-        let value =
-            self.client.bounded("acquire", Effect::None, self.values.get(&self.record, "limit")).await?;
-        let parse =
-            |bytes: &[u8]| serde_json::from_slice(bytes).map_err(|_| self.client.unreadable(&self.record));
-        value.map(|value| parse(&value.value)).transpose()
+        Record::read(self.client, self.values, "acquire", &self.record).await
     }
 
     async fn write(&self, guard: &Lease, record: Record) -> Result<(), BackendError> {
