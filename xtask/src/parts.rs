@@ -72,7 +72,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
     part("partitions", Tier::AllSetups, 40, partitions, "chaos tests on each cluster while the network fails; needs root"),
     part("tls", Tier::AllSetups, 30, tls, "the examples and a lease over TLS with each store's feature alone"),
-    part("packages", Tier::AllSetups, 30, packages, "each crate builds from its own package"),
+    part("packages", Tier::AllSetups, 45, packages, "each crate builds from its own package"),
     part("models", Tier::AllSetups, 60, models, "the large scopes of the model checker"),
 ];
 

@@ -96,6 +96,7 @@ fn the_whole_table_passes_and_what_others_made_stays_byte_for_byte() {
             assert!(after[table].contains(row), "{table} had {row}");
         }
     }
+    assert_eq!(after["leasehold_fence_values"], before["leasehold_fence_values"], "fenced values are left");
     // What came are free rows, if any: they keep a floor until they are collected.
     let came: Vec<&String> =
         after["leasehold_leases"].iter().filter(|row| !before["leasehold_leases"].contains(row)).collect();
