@@ -626,9 +626,39 @@ async fn a_held_lease_outlives_the_store_that_the_fleet_has_left() {
         clock.advance(Duration::from_secs(2));
         assert!(matches!(renew().await[..], [Ok(RenewAnswer::Renewed { .. })]), "{goal:?}");
         let released = client.release(&ReleaseRequest::new(request.claim(), stores.context.now())).await;
-        assert!(goal == FINISH || matches!(released, Ok(Released::Released)), "{released:?}");
+        assert!(matches!(released, Ok(Released::Released)), "{goal:?}: {released:?}");
         assert!(stores.token_of_the_fleet().await.is_some(), "{goal:?}");
     }
+}
+
+/// The source is shut down right after the finish, before a renewal has moved the lease.
+#[tokio::test]
+async fn a_release_needs_the_source_only_until_the_switch() {
+    let clock = ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+    let stores = Stores::new(&watchdog);
+    let source = Faulty::new(Arc::new(stores.source.clone()), watchdog.context());
+    let target = Arc::new(stores.target.clone());
+    let client =
+        MigratingBackend::new(Arc::new(source.clone()), target, watchdog.context()).expect("a client");
+    go_until(&stores.migration(), FINISH, Some(Stage::Both)).await.expect("started");
+    let request = |text| AcquireRequest::new(name(text), OwnerId::random(), TTL, stores.context.now());
+    let (early, late) = (request("early"), request("late"));
+    for request in [&early, &late] {
+        assert!(matches!(client.acquire(request).await, Ok(Attempt::Granted(_))));
+    }
+    let release = async |of: &AcquireRequest| {
+        client.release(&ReleaseRequest::new(of.claim(), stores.context.now())).await
+    };
+    source.set_times(Op::Release, Fate::Refuse, 1);
+    assert!(release(&early).await.is_err(), "the source still blocks the name");
+    release(&early).await.expect("the retry succeeds");
+    go(&stores.migration(), FINISH).await.expect("moved");
+    source.set(Op::Release, Fate::Refuse);
+    clock.advance(Duration::from_secs(2));
+    let released = release(&late).await;
+    assert!(matches!(released, Ok(Released::Released)), "{released:?}");
+    assert!(stores.target.inspect(&late.name).await.expect("read").holder().is_none());
 }
 
 /// An owner whose attempt locked the target while clients locked both, and who heard nothing of it, asks again after the

@@ -333,6 +333,15 @@ impl MigratingBackend {
         Ok((phase, [phase.locks(Side::Source), phase.locks(Side::Target)]))
     }
 
+    /// Whether only the target counts for a lease of `phase`, even if no renewal has moved the lease yet.
+    async fn has_left_source(&self, phase: Phase) -> bool {
+        match phase {
+            Phase::Source => false,
+            Phase::Both => matches!(self.desk.phase().await, Ok(Phase::Target)),
+            Phase::Target => true,
+        }
+    }
+
     /// Whether another client's lease was granted by the target alone: one of both stores tells the source's token there.
     pub(super) async fn is_in_target_alone(&self, claim: &Claim) -> Result<bool, BackendError> {
         let mut there = self.at(Side::Target).inspect(&claim.name).await?;
@@ -443,6 +452,8 @@ impl LeaseBackend for MigratingBackend {
         let released = match (source, target) {
             (Some(Err(e)), None) | (None, Some(Err(e))) => return Err(e),
             (Some(Err(a)), Some(Err(b))) => return Err(one_error(a, &b)),
+            // The source may have been shut down. Its record blocks no client of the target, and expires.
+            (Some(Err(_)), Some(Ok(target))) if self.has_left_source(phase).await => target,
             (Some(Err(e)), _) | (_, Some(Err(e))) => return Err(e.with_unknown_effect()),
             (Some(Ok(source)), Some(Ok(target))) => released(phase, source, target),
             (Some(Ok(alone)), None) | (None, Some(Ok(alone))) => alone,
