@@ -241,7 +241,7 @@ pub(crate) struct RunArgs {
     pub(crate) die_with_parent: bool,
 
     /// Holder label shown by `list` and `inspect` [default: user@host]
-    #[arg(long, value_name = "TEXT", help_heading = "Lease")]
+    #[arg(long, visible_alias = "label", value_name = "TEXT", help_heading = "Lease")]
     pub(crate) owner: Option<String>,
 
     /// Holder metadata; repeatable

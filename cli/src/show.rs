@@ -59,9 +59,14 @@ pub(crate) fn held(inspection: &Inspection) -> String {
     }
 }
 
+/// Leaves out the key in which readers publish their grant's owner ID, which permits a release.
+fn shown_meta(holder: &HolderView) -> impl Iterator<Item = (&str, &str)> {
+    holder.info.meta().filter(|(key, _)| *key != "leasehold.readers")
+}
+
 pub(crate) fn holder_json(holder: &HolderView) -> Value {
     let meta: serde_json::Map<String, Value> =
-        holder.info.meta().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+        shown_meta(holder).map(|(key, value)| (key.to_owned(), json!(value))).collect();
     json!({
         "fingerprint": holder.fingerprint,
         "token": holder.token.to_string(),
@@ -172,7 +177,7 @@ pub(crate) fn card(inspection: &Inspection) -> String {
         if !holder.info.label().is_empty() {
             text.push_str(&format!("owner     {}\n", holder.info.label()));
         }
-        for (key, value) in holder.info.meta() {
+        for (key, value) in shown_meta(holder) {
             text.push_str(&match key {
                 "host" | "pid" => format!("{key:<10}{value}\n"),
                 _ => format!("meta      {key}={value}\n"),

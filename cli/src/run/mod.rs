@@ -108,7 +108,7 @@ fn told(failure: Failure, reporter: Reporter) -> Ending {
     let (code, name) = (failure.ending.code(), failure.ending.name());
     if failure.ending == Exit::Ok.into() {
         let fields = json!({ "message": failure.message });
-        reporter.say(Weight::Progress, "skipped", fields, format_args!("{}", failure.message));
+        reporter.say(Weight::Warning, "skipped", fields, format_args!("{}", failure.message));
         return failure.ending;
     }
     // Busy is an answer and an interruption was asked for: -q is not told.

@@ -4,10 +4,10 @@
 
 use std::process::Stdio;
 
-use leasehold_testkit::Proc;
+use leasehold_testkit::{Proc, eventually};
 use rustix::process::Signal;
 
-use crate::common::{Bench, finish_started};
+use crate::common::{Bench, SOON, finish_started};
 
 /// A job that reports its token in the file `$0`, and runs until the file `stop` exists.
 const HOLD: &str = "echo $LEASEHOLD_TOKEN >$0; until [ -e stop ]; do sleep 0.05; done";
@@ -51,12 +51,31 @@ fn inspect_shows_the_taken_permits_of_a_semaphore() {
 }
 
 #[test]
+fn inspect_counts_all_waiters_of_a_semaphore() {
+    let bench = Bench::new();
+    let start = |file| bench.start(&["--limit", "1", "j", "sh", "-c", HOLD, file]);
+    let holder = start("a");
+    bench.written("a");
+    let waiters = ["b", "c", "d"].map(start);
+    eventually(SOON, "three waiters are shown", || {
+        let json = bench.ran(&["inspect", "j", "-o", "json"]).stdout;
+        let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+        (json["permits"]["taken"][0]["waiting"] == 3).then_some(())
+    });
+    stop(&bench, waiters.into_iter().chain([holder]));
+}
+
+#[test]
 fn shared_runs_overlap_and_exclude_an_exclusive_one() {
     let bench = Bench::new();
     let holders = ["a", "b"].map(|file| bench.start(&["-n", "--shared", "j", "sh", "-c", HOLD, file]));
     let token = bench.written("a");
     assert_eq!(bench.written("b"), token);
     assert_eq!(bench.ran(&["check", "j", "--token", &token]).code, 0);
+    // The readers' grant carries its owner ID in this key.
+    for shown in ["table", "json"].map(|output| bench.ran(&["inspect", "j", "-o", output]).stdout) {
+        assert!(shown.contains("readers") && !shown.contains("leasehold.readers"), "{shown}");
+    }
     let writer = bench.ran(&["run", "-n", "-x", "j", "true"]);
     assert!(writer.code == 75 && writer.stderr.contains("held by readers"), "{writer:?}");
     stop(&bench, holders);
@@ -66,7 +85,7 @@ fn shared_runs_overlap_and_exclude_an_exclusive_one() {
 #[test]
 fn a_period_is_retried_until_it_succeeds_and_then_skipped() {
     let bench = Bench::new();
-    let run = |job| bench.ran(&["run", "-v", "--once-per", "36500d", "j", "-c", job]);
+    let run = |job| bench.ran(&["run", "--label", "web-1", "--once-per", "36500d", "j", "-c", job]);
     assert_eq!(run("exit 3").code, 3);
     assert_eq!(run("echo ran").stdout, "ran\n");
     let again = run("echo ran");

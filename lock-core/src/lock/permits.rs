@@ -42,7 +42,8 @@ impl Record {
 
 impl LeaseClient {
     /// Reads the state of each permit of the [semaphore](super::Lock::limit) `name`, one after another. The result has
-    /// as many entries as the current limit, and none if the name was never used as a semaphore.
+    /// as many entries as the current limit, and none if the name was never used as a semaphore. A waiter waits
+    /// for any permit, so each entry counts all waiters.
     ///
     /// # Errors
     /// The backend's error, or a timeout.
@@ -50,13 +51,21 @@ impl LeaseClient {
         let (Ok(names), Some(values)) = (Names::new(name), self.backend().facets().fenced) else {
             return Ok(Vec::new());
         };
-        let record = Record::read(self, values, "inspect", &names.internal("limit")).await?;
+        let Some(record) = Record::read(self, values, "inspect", &names.internal("limit")).await? else {
+            return Ok(Vec::new());
+        };
+        let gate = self.inspect(&gate(&names)).await?;
+        let waiting = gate.waiting.map(|queued| queued + u64::from(gate.holder().is_some()));
         let mut permits = Vec::new();
-        for index in 0..record.map_or(0, |record| record.limit) {
-            permits.push(self.inspect(&names.slot("permit", index)).await?);
+        for index in 0..record.limit {
+            permits.push(Inspection { waiting, ..self.inspect(&names.slot("permit", index)).await? });
         }
         Ok(permits)
     }
+}
+
+fn gate(names: &Names) -> LeaseName {
+    names.internal("permit-gate")
 }
 
 struct Semaphore<'a> {
@@ -115,7 +124,7 @@ impl Semaphore<'_> {
             return Err(waiting.held(name, seen));
         }
         waiting.observe(&seen);
-        let gate = waiting.enter(&self.names.internal("permit-gate"), &client.internal(settings)).await;
+        let gate = waiting.enter(&gate(&self.names), &client.internal(settings)).await;
         let gate = gate.map_err(|error| waiting.blame(error, name, &seen))?;
         let (permits, wait): (Vec<_>, _) = ((0..limit).map(permit).collect(), waiting.left());
         let all =
