@@ -297,7 +297,7 @@ fn io_trouble(error: &std::io::Error, encrypted: bool) -> (ErrorKind, String) {
         return trouble;
     }
     let message = match error.kind() {
-        Io::ConnectionRefused => "nothing listens at the store's address: is the server running?".to_owned(),
+        Io::ConnectionRefused => "the connection was refused: is the server running?".to_owned(),
         Io::NotFound => "a file is missing: the server's socket (is the server running?), or a PEM file of tls_ca, \
              tls_cert or tls_key".to_owned(),
         Io::PermissionDenied => {

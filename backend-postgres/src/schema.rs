@@ -112,9 +112,10 @@ pub(crate) async fn create(
         .await;
     made.map_err(|e| match e.kind() {
         ErrorKind::PermissionDenied => {
+            // The rest of the inner message repeats the advice.
+            let cause = e.message().split(". Nothing was changed").next().unwrap_or_default();
             let message = format!(
-                "{what}, and this role may not create them: have a privileged role run the output of `leasehold init --print --role ROLE` ({})",
-                e.message()
+                "{what}, and this role may not create them ({cause}). Have a privileged role run the output of `leasehold init --print --role ROLE`"
             );
             ERRORS.refused(op, ErrorKind::PermissionDenied, message)
         }

@@ -69,7 +69,7 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (Some(code::CONSTRAINT_NOTNULL), _) => (
             ErrorKind::TokenRegression,
             Effect::None, // why: the statement failed as a whole before its commit.
-            "no larger fencing token exists here; nothing was granted. If the leases were moved to another store, this one is sealed: use the new store, and do not raise the epoch here. Otherwise this epoch is used up: run `leasehold epoch raise`",
+            "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. After a migration, use the new store, and do not raise the epoch here. Otherwise this epoch is used up: run `leasehold epoch raise`",
         ),
         (_, Some(code::BUSY | code::LOCKED | code::PROTOCOL)) => (
             ErrorKind::Unavailable,

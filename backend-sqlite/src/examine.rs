@@ -18,19 +18,19 @@ pub const DIAGNOSES: &[&Diagnosis] = &[&IN_MEMORY, &IN_A_CONTAINER, &NETWORK, &E
 const IN_MEMORY: Diagnosis = Diagnosis::new(
     "LH101",
     Severity::Warning,
-    "The file is in memory, and gone after a restart of the machine. Leases end with it anyway; the values of `fence`, the highest tokens and the epoch are gone too.",
+    "The file is on an in-memory file system. A reboot ends all leases anyway, but here it also deletes fenced values, high-water marks and the epoch.",
     "Put the file on a disk.",
 );
 const IN_A_CONTAINER: Diagnosis = Diagnosis::new(
     "LH102",
     Severity::Note,
-    "The file lies in a container's own layer: other containers, and the next one of this image, have another file, and other leases.",
+    "The file is in a container's writable layer, so other containers, including this one's replacement, do not share its leases.",
     "Put the file on a volume that all of them mount.",
 );
 const NETWORK: Diagnosis = Diagnosis::new(
     "LH103",
     Severity::Error,
-    "The file lies on a file system whose locks are not known to work: two machines may hold one lease. allow_network_fs=1 accepts that.",
+    "The file is on a file system whose locks are not known to work, so two machines may hold one lease. allow_network_fs=1 accepts that risk.",
     "Put the file on a local disk, or choose a store with a server.",
 );
 const EVERYBODYS: Diagnosis = Diagnosis::new(
@@ -42,8 +42,8 @@ const EVERYBODYS: Diagnosis = Diagnosis::new(
 const DISK_IS_FULL: Diagnosis = Diagnosis::new(
     "LH105",
     Severity::Warning,
-    "The disk is nearly full. When it is, nothing is granted or renewed, and what is held is lost.",
-    "Make room.",
+    "The disk is nearly full. Once it is full, acquires and renewals fail, and held leases are lost.",
+    "Free some disk space.",
 );
 
 /// SQLite's log may grow to several megabytes between two checkpoints.
@@ -86,10 +86,10 @@ impl Examine for SqliteBackend {
 fn judge(seen: FileFacts) -> Vec<Finding> {
     let mut found = Vec::new();
     if seen.fs.is_some_and(|fs| MEMORY.contains(&fs)) {
-        found.push(IN_MEMORY.found("it lies on tmpfs or ramfs"));
+        found.push(IN_MEMORY.found("it is on tmpfs or ramfs"));
     }
     if seen.fs == Some(OVERLAY) {
-        found.push(IN_A_CONTAINER.found("it lies on overlayfs"));
+        found.push(IN_A_CONTAINER.found("it is on overlayfs"));
     }
     if !seen.is_known_to_work {
         found.push(NETWORK.found(match seen.fs {

@@ -363,7 +363,7 @@ fn refuse_fs(op: &'static str, path: &Path, file_system: &FileSystem) -> Result<
     }
     let name = &file_system.name;
     let message = format!(
-        "{path:?} lies on a file system that is {name}: SQLite's locks and shared memory are only known to work on local ones. Put the file on a local disk, or choose a server store. allow_network_fs=1 opens it all the same and gives every guarantee up"
+        "{path:?} is on a file system that is {name}: SQLite's locks and shared memory are only known to work on local ones. Put the file on a local disk, or choose a server store. allow_network_fs=1 opens it all the same and gives every guarantee up"
     );
     Err(refused(op, ErrorKind::ConfigInvalid, message))
 }

@@ -83,9 +83,7 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
             "the servers require authentication: write zk://USER:PASSWORD@HOST for the digest scheme. SASL (Kerberos, DIGEST-MD5) is not supported",
         ),
         // why: there was no connection to send it on.
-        Error::NoHosts => {
-            (Unavailable, refused, "nothing listens at the store's endpoints: is ZooKeeper running?")
-        }
+        Error::NoHosts => (Unavailable, refused, "the connection was refused: is ZooKeeper running?"),
         Error::NotReadOnly => (Unavailable, refused, "the server has lost its majority and takes no writes"),
         Error::Throttled => {
             (Unavailable, refused, "the server is overloaded and takes no more requests for now")

@@ -327,7 +327,7 @@ async fn check(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool
             return stale(
                 quiet,
                 format_args!(
-                    "the lease {name:?} is over, although its record has not expired yet. Stop the work"
+                    "the lease {name:?} has ended, although its record has not expired yet. Stop the work"
                 ),
             );
         }

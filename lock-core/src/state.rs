@@ -109,7 +109,7 @@ impl fmt::Display for LeaseState {
 /// The lease has ended. Stop the work that it protects.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the lease {name:?} (token {token}) is over ({state}): stop the work it protects; another holder may \
+    "the lease {name:?} (token {token}) has ended ({state}): stop the work it protects; another holder may \
      have started"
 )]
 pub struct LeaseOver {

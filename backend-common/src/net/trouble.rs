@@ -23,7 +23,7 @@ fn io_trouble(kind: io::ErrorKind, encrypted: bool, schemes: Schemes) -> (ErrorK
     let Schemes { plain, tls } = schemes;
     let message = match kind {
         io::ErrorKind::ConnectionRefused => {
-            "nothing listens at the store's address: is the server running?".to_owned()
+            "the connection was refused: is the server running?".to_owned()
         }
         io::ErrorKind::Unsupported if !sys::HAS_UNIX_SOCKETS => {
             let message = format!("Unix sockets are not supported on Windows: write {plain}HOST:PORT");

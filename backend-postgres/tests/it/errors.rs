@@ -85,7 +85,7 @@ async fn addresses() {
     }
     let port =
         TcpListener::bind("127.0.0.1:0").and_then(|closed| closed.local_addr()).expect("a port").port();
-    says(&refused(tcp("127.0.0.1", port)).await, ErrorKind::Unavailable, "nothing listens");
+    says(&refused(tcp("127.0.0.1", port)).await, ErrorKind::Unavailable, "connection was refused");
     let dir = std::env::temp_dir();
     let socket = PostgresConfig::new(Host::Unix { dir, port: 1 }, "d", "u");
     says(&refused(socket).await, ErrorKind::Unavailable, "socket");

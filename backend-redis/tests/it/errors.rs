@@ -274,7 +274,7 @@ async fn addresses_where_nobody_answers() {
     drop(listener);
     let error = refused(config(addr)).await;
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert!(error.message().contains("listens"), "{error}");
+    assert!(error.message().contains("connection was refused"), "{error}");
     let error = refused(RedisConfig::new(Address::Unix("/nowhere/at/all.sock".into()))).await;
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     // Another protocol: an HTTP server's answer is none of Redis.

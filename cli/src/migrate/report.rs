@@ -76,8 +76,12 @@ pub(super) fn status_text(status: &MigrationStatus, plain: &Store) -> String {
     );
     for client in &status.clients {
         let label = if client.label.is_empty() { "-" } else { &client.label };
-        let remaining = client.remaining.map_or_else(String::new, |d| format!(", for {} at least", show(d)));
+        let remaining =
+            client.remaining.map_or_else(String::new, |d| format!(", registered for another {}", show(d)));
         text.push_str(&format!("\n         {label} in {}{remaining}", client.phase.word()));
+    }
+    if status.is_final && !status.clients.is_empty() {
+        text.push_str("\n         these clients switch to the target with their next acquire or renewal");
     }
     if let Some(epoch) = status.min_epoch {
         text.push_str(&format!("\nEPOCH    {epoch}: {}", plain.min_epoch_advice(epoch)));
@@ -109,7 +113,7 @@ pub(super) fn status_json(status: &MigrationStatus, plain: &Store) -> Value {
 pub(super) fn plan_text(plan: &DryRun) -> String {
     let waiting = plan.waiting.map_or_else(|| "an unknown number".to_owned(), |count| count.to_string());
     let mut text = format!(
-        "both stores can take part; {} names are held in the source, {waiting} clients are waiting, {} names have fenced values",
+        "both stores can take part; names held in the source: {}, waiting clients: {waiting}, names with fenced values: {}",
         plan.names, plan.fenced_names
     );
     if !plan.is_source_used {
@@ -122,7 +126,7 @@ pub(super) fn plan_text(plan: &DryRun) -> String {
     }
     if !plan.lost.is_empty() {
         let words: Vec<&str> = plan.lost.iter().map(|lost| lost.property.word()).collect();
-        text.push_str(&format!("\nif your jobs do not need that: --accept {}", words.join(",")));
+        text.push_str(&format!("\nto accept these losses: --accept {}", words.join(",")));
     }
     text
 }

@@ -134,7 +134,7 @@ impl JobReporter<'_> {
                 "cause": state.word(),
                 "message": in_words(state),
             }),
-            format_args!("the lease {name:?} is over ({}): {consequence}", in_words(state)),
+            format_args!("the lease {name:?} has ended ({}): {consequence}", in_words(state)),
         );
     }
 

@@ -590,7 +590,7 @@ fn a_job_that_is_frozen_whole_ends_before_its_lease() {
     terminal.type_in("/bin/true; jobs\n");
     terminal.wait_for("Stopped");
     terminal.type_in("fg\n");
-    terminal.wait_for("the lease \"j\" is over");
+    terminal.wait_for("the lease \"j\" has ended");
     terminal.assert_code(76);
 }
 

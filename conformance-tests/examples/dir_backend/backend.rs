@@ -1,19 +1,17 @@
-//! Leases in a directory: one file a name, for the processes of one machine.
+//! Leases in a directory, with one file per name, for the processes of one machine.
 //!
-//! 1. Every call takes the lock of the directory (`flock` on `.lock`), which the kernel frees when a
-//!    process dies. Under it the call reads the record of its name, decides, and writes.
-//! 2. A file is replaced by a rename: whoever is killed in the middle leaves the old one.
-//! 3. `.floor` holds the highest token that was ever granted, and is written before the record.
-//! 4. Records count on the boot clock and live in a folder of this boot. After a reboot nobody is
-//!    left who could hold one; the floor stays.
+//! 1. Each call locks the directory (`flock` on `.lock`), then reads the clock and the name's record, decides, and
+//!    writes. The kernel releases the lock if the process dies.
+//! 2. Files are replaced by renaming, so a crash during a write leaves the old record.
+//! 3. `.floor` holds the highest token ever granted, and is written before the record.
+//! 4. Expiry uses the boot clock, so records are kept in one subdirectory per boot. No holder survives a reboot.
 //!
-//! # What can go wrong, and where it is handled
-//! * A release overtakes its abandoned acquire: calls stand in one line (`Blocking`).
-//! * A file that is no record: `InvalidData`, and nothing is written.
-//! * A wall clock that steps back: tokens count on from the floor.
-//! * The machine loses power: files are not synced. After it the directory may be empty, and the wall
-//!   clock alone is the floor: hence `Durability::Process`.
-//! * The directory lies on a network: `flock` and the boot clock are one machine's. Do not do it.
+//! # Failure modes
+//! * A release cannot overtake an abandoned acquire, because `Blocking` runs calls in order.
+//! * A corrupt record fails with `InvalidData`, and nothing is written.
+//! * If the wall clock steps back, tokens continue from the floor.
+//! * Files are not synced, hence `Durability::Process`. After a power loss, tokens continue from the wall clock.
+//! * Network file systems are not supported: `flock` and the boot clock are local to one machine.
 
 use std::fs::{self, File};
 use std::io;
@@ -22,12 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Blocking, BootTime, Facets, Inspection,
+    AcquireRequest, Attempt, BackendContext, BackendError, Blocking, BootTime, Clock, Facets, Inspection,
     LeaseBackend, LeaseName, PollWaiter, Profile, Record, ReleaseRequest, Released, RenewAnswer, Renewal,
     Token, Waiter, Write, async_trait,
 };
 
-/// No call waits longer for its turn, the lock and the disk.
+/// The timeout of a call, including its wait for the lock.
 const CALL_LIMIT: Duration = Duration::from_secs(5);
 
 /// Leases in a directory.
@@ -40,10 +38,10 @@ pub(crate) struct DirBackend {
 }
 
 impl DirBackend {
-    /// The leases in `dir`, which is made where it is missing.
+    /// Opens the store in `dir`, and creates the directory if necessary.
     ///
     /// # Errors
-    /// The kernel's, when the directory cannot be made.
+    /// The I/O error if the directory cannot be created.
     pub(crate) fn open(dir: impl Into<PathBuf>, context: BackendContext) -> io::Result<Self> {
         let dir = dir.into();
         fs::create_dir_all(&dir)?;
@@ -51,19 +49,19 @@ impl DirBackend {
         Ok(DirBackend { dir, profile: Profile::new("dir"), blocking, context })
     }
 
-    /// Runs `work` under the lock of the directory, off the runtime, in the order of the calls.
+    /// Runs `work` on a blocking thread while the directory is locked. Calls run in order.
     async fn call<T: Send + 'static>(
         &self,
         op: &'static str,
         work: impl FnOnce(&Locked<'_>) -> io::Result<T> + Send + 'static,
     ) -> Result<T, BackendError> {
         let (dir, clock) = (self.dir.clone(), Arc::clone(self.context.clock()));
-        let locked = move || work(&Locked::of(&dir, clock.now(), clock.unix_micros())?);
+        let locked = move || work(&Locked::of(&dir, &*clock)?);
         self.blocking.call(op, locked).await
     }
 }
 
-/// The directory while its lock is held, with the time that counts for the call.
+/// The locked directory, and the time at which the lock was taken.
 struct Locked<'a> {
     dir: &'a Path,
     boot: String,
@@ -73,10 +71,11 @@ struct Locked<'a> {
 }
 
 impl<'a> Locked<'a> {
-    fn of(dir: &'a Path, now: BootTime, clock_us: u64) -> io::Result<Self> {
+    fn of(dir: &'a Path, clock: &dyn Clock) -> io::Result<Self> {
         let lock = File::create(dir.join(".lock"))?;
         lock.lock()?;
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
+        let (now, clock_us) = (clock.now(), clock.unix_micros());
         Ok(Locked { dir, boot: boot.trim_end().to_owned(), now, clock_us, _lock: lock })
     }
 
@@ -97,7 +96,7 @@ impl<'a> Locked<'a> {
         token.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!(".floor: {error}")))
     }
 
-    /// Does what was decided.
+    /// Applies the change that `Record` returned.
     fn write(&self, name: &LeaseName, write: Write) -> io::Result<()> {
         let path = self.path(name);
         match write {
@@ -126,7 +125,7 @@ impl<'a> Locked<'a> {
     }
 }
 
-/// None for a file that is not there.
+/// Maps a missing file to `None`.
 fn present(text: io::Result<String>) -> io::Result<Option<String>> {
     match text {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -152,7 +151,7 @@ impl LeaseBackend for DirBackend {
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        // One call each: one that fails says nothing of the others.
+        // Separate calls, so that one failure does not affect the other renewals.
         let calls = renewals.iter().cloned().map(|r| self.call("renew", move |dir| dir.renew(&r)));
         let mut answers = Vec::with_capacity(renewals.len());
         for call in calls {
@@ -181,7 +180,7 @@ impl LeaseBackend for DirBackend {
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         self.profile.refuse(request)?;
-        // Only to refuse a closed store: looking again needs no subscription.
+        // Polling needs no subscription. This call only fails if the backend is closed.
         self.call("waiter", |_| Ok(())).await?;
         Ok(Box::new(PollWaiter::new(self.context.clone())))
     }

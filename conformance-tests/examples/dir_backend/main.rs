@@ -1,10 +1,10 @@
-//! A backend over a directory of files, in the length of a screen or two: what a third party writes.
+//! An example of a third-party backend, which keeps leases in a directory.
 //!
 //! ```sh
 //! cargo run -p leasehold-conformance --example dir_backend -- /tmp/leases
 //! ```
 //!
-//! takes a lease there and gives it back; run two at once. `tests/dir` runs the suite on it.
+//! The program holds a lease for two seconds; run two at once to see one wait. `tests/dir` runs the suite on the backend.
 
 mod backend;
 
@@ -15,7 +15,7 @@ use leasehold_core::{LeaseClient, Settings, Wait, Watchdog};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let dir = std::env::args().nth(1).ok_or("say which directory")?;
+    let dir = std::env::args().nth(1).ok_or("usage: dir_backend DIRECTORY")?;
     let watchdog = Watchdog::start()?;
     let client = LeaseClient::new(DirBackend::open(dir, watchdog.context())?, &watchdog);
     let name = "example".parse()?;

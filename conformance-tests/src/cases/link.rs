@@ -243,7 +243,10 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
         }
     }
     if bench.calls_are_one_request() {
-        in_time!(applied >= 4, "only {applied} of 6 requests were applied without a reply");
+        in_time!(
+            applied >= 4,
+            "only {applied} of 6 requests were applied without a reply. If one call takes several requests, declare that with `Store::in_several_requests`"
+        );
     } else {
         check!(applied == 0, "{applied} calls of several requests were applied without any reply");
     }

@@ -23,13 +23,13 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
     (
         Defect::NeverReconnects,
         "StrangerNeverReconnects",
-        &["is answered after its connection was", "is over (lost: "],
+        &["is answered after its connection was", "has ended (lost: "],
     ),
     (Defect::WaitsForEver, "StrangerWaitsForEver", &["ends although the store hangs"]),
     (Defect::CallsErrorsHarmless, "StrangerCallsErrorsHarmless", &["its error says that nothing was done"]),
     (Defect::AnchorsAtReply, "StrangerAnchorsAtReply", &["after the store's own answer"]),
     (Defect::AwaitsNoAnswer, "StrangerAwaitsNoAnswer", &["somebody else began while the work went on"]),
-    (Defect::ConnectsForEachCall, "StrangerConnectsForEachCall", &["is over (lost: "]),
+    (Defect::ConnectsForEachCall, "StrangerConnectsForEachCall", &["has ended (lost: "]),
 ];
 
 /// With and without a defect. More patience only makes the wait for what never comes longer.
