@@ -90,7 +90,7 @@ fn steps_out_of_order_move_nothing() {
         assert_eq!(bench.ran(&["migrate", action, "--from", &new, "--to", &old]).code, 0);
     }
     let late = bench.ran(&["--store", &old, "run", "j", "-c", "true"]);
-    assert!(late.stderr.contains("is sealed"), "after an aborted way back: {late:?}");
+    assert!(late.stderr.contains("sealed by a migration"), "after an aborted way back: {late:?}");
     assert_eq!(late.code, 78, "{late:?}");
     let examined = bench.ran(&["--store", &old, "doctor"]);
     assert!(examined.stdout.contains("LH017"), "{examined:?}");

@@ -83,7 +83,7 @@ fn the_walk_through_moves_a_fleet_that_works() {
     assert!(field(&shown.stdout, "token").is_some(), "{shown:?}");
     let refused = bench.ran(&["--store", &format!("redis://{old}"), "run", "-n", "other", "true"]);
     assert_eq!(refused.code, 78, "{refused:?}");
-    assert!(refused.stderr.contains("moved to another store"), "{refused:?}");
+    assert!(refused.stderr.contains("sealed by a migration"), "{refused:?}");
     std::fs::write(bench.path("stop"), "").expect("the directory is there");
     for job in jobs {
         let ended = finish_started(job);

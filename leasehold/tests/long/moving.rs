@@ -84,7 +84,7 @@ async fn every_store_is_sealed_and_opened_again() {
                 (ErrorKind::TokenRegression, Effect::None),
                 "{refused}"
             );
-            assert!(refused.message().contains("moved to another store"), "{refused}");
+            assert!(refused.message().contains("sealed by a migration"), "{refused}");
         }
         assert!(matches!(renew(&*one, &held).await, RenewAnswer::Renewed { .. }), "{url}");
         assert!(matches!(release(&*one, &held).await, Released::Released), "{url}");
