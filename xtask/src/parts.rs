@@ -187,7 +187,8 @@ fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
 /// One build for all stores, on top of the shared dependencies.
 fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
     let wrapper = root().join("xtask/rustc-with-mutants").display().to_string();
-    let targets = turn.targets.only(|target| target.kind == "test" && target.tier().is_none());
+    let targets =
+        turn.targets.only(|target| target.kind == "test" && matches!(target.role(), "mutants" | "defects"));
     let with_mutants = |cargo: Cargo| cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
     let programs = targets.build_with(with_mutants, turn.mark, turn.until)?;
     let jobs = programs.iter().map(|program| Job::new(program.name(), program.command()));
