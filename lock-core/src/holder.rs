@@ -46,6 +46,9 @@ pub enum HolderInfoError {
 crate::debug_as_display!(HolderInfoError);
 
 impl HolderInfo {
+    /// The metadata key of a grant that readers share. Its value, `OWNER/TTL_NANOS`, permits a release, so `Debug` omits it.
+    pub(crate) const READERS_KEY: &str = "leasehold.readers";
+
     /// Largest encoded size: 4 KiB.
     pub const BYTES_MAX: usize = 4096;
 
@@ -139,7 +142,7 @@ impl HolderInfo {
 
 impl fmt::Debug for HolderInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let meta: BTreeMap<_, _> = self.meta().collect();
+        let meta: BTreeMap<_, _> = self.meta().filter(|(key, _)| *key != Self::READERS_KEY).collect();
         f.debug_struct("HolderInfo").field("label", &self.label()).field("meta", &meta).finish()
     }
 }

@@ -31,8 +31,6 @@ use crate::{
     Waiter,
 };
 
-/// The metadata key of a group's grant. Its value is `OWNER/TTL_NANOS`.
-const GROUP: &str = "leasehold.readers";
 /// Slot indexes are drawn from a range that doubles with each collision, up to 2^16.
 const SLOT_TRIES: u32 = 24;
 const SLOT_BITS_MAX: u32 = 16;
@@ -50,15 +48,19 @@ impl Group {
     /// None for an exclusive holder.
     pub(super) fn of(holder: Option<&HolderView>) -> Option<Self> {
         let holder = holder?;
-        let (owner, ttl) = holder.info.meta().find(|(key, _)| *key == GROUP)?.1.split_once('/')?;
+        let (owner, ttl) =
+            holder.info.meta().find(|(key, _)| *key == HolderInfo::READERS_KEY)?.1.split_once('/')?;
         let (owner, ttl) = (OwnerId::from_hex(owner)?, Duration::from_nanos(ttl.parse().ok()?));
         // Metadata that was copied from another grant describes no group.
         (owner.fingerprint() == holder.fingerprint).then_some(Group { owner, token: holder.token, ttl })
     }
 
     fn info(owner: OwnerId, ttl: Duration) -> HolderInfo {
-        HolderInfo::new("readers", [(GROUP, format!("{}/{}", owner.to_hex(), ttl.as_nanos()))])
-            .unwrap_or_default()
+        HolderInfo::new(
+            "readers",
+            [(HolderInfo::READERS_KEY, format!("{}/{}", owner.to_hex(), ttl.as_nanos()))],
+        )
+        .unwrap_or_default()
     }
 }
 

@@ -71,6 +71,18 @@ async fn a_nested_lock_says_that_this_client_holds_it() -> Result<(), Error> {
 }
 
 #[tokio::test]
+async fn debug_output_hides_the_owner_id_of_readers() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.client();
+    let _reader = client.lock("n").shared().acquire().await?;
+    let seen = client.inspect(&name("n")).await?;
+    let (_, group) = seen.holders[0].info.meta().next().expect("the group's metadata");
+    let (owner, _) = group.split_once('/').expect("OWNER/TTL");
+    assert!(!format!("{seen:?}").contains(owner), "{seen:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn dropping_the_guard_cancels_its_token() -> Result<(), Error> {
     let lease = TestStore::new()?.client().lock("n").acquire().await?;
     let cancelled = lease.cancelled();
