@@ -229,7 +229,7 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
         INVALID_ARGUMENT => (ErrorKind::Other, refused, format!("the server refuses the request ({said})")),
         UNAVAILABLE if words.contains("tcp connect error") || words.contains("dns error") => {
             // why: there was no connection to send it on.
-            (ErrorKind::Unavailable, Effect::None, "the connection was refused: is etcd running?".to_owned())
+            (ErrorKind::Unavailable, Effect::None, "no endpoint could be reached: is etcd running, and is its address right?".to_owned())
         }
         UNAVAILABLE if words.contains(NO_LEADER) => (
             ErrorKind::Unavailable,

@@ -83,7 +83,11 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
             "the servers require authentication: write zk://USER:PASSWORD@HOST for the digest scheme. SASL (Kerberos, DIGEST-MD5) is not supported",
         ),
         // why: there was no connection to send it on.
-        Error::NoHosts => (Unavailable, refused, "the connection was refused: is ZooKeeper running?"),
+        Error::NoHosts => (
+            Unavailable,
+            refused,
+            "no endpoint could be reached: is ZooKeeper running, and is its address right?",
+        ),
         Error::NotReadOnly => (Unavailable, refused, "the server has lost its majority and takes no writes"),
         Error::Throttled => {
             (Unavailable, refused, "the server is overloaded and takes no more requests for now")
