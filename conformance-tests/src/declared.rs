@@ -55,8 +55,8 @@ fn looked_at(property: &Property, presence: &Presence, chosen: &impl Fn(&Case) -
 }
 
 fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
-    let offered = |word: &str, declared: Declared, cases| {
-        let answer = if declared == Declared::Yes { "yes" } else { "not supported" };
+    let offered = |word: &str, is_offered: bool, cases| {
+        let answer = if is_offered { "yes" } else { "not supported" };
         Property { text: format!("{word}: {answer}"), cases }
     };
     let mut all = vec![
@@ -82,15 +82,14 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
         all.push(Property { text: "order: first come, first served".to_owned(), cases });
     }
     let is_shared = profile.shared == Declared::Yes || (fenced && profile.joint_renewal == Declared::Yes);
-    let declared = |is_offered: bool| if is_offered { Declared::Yes } else { Declared::No };
     all.extend([
         Property {
             text: format!("batches of at most {} renewals", profile.batch_max),
             cases: &["renew/full_batch_is_answered", "bounds/watchdog_keeps_to_the_batch_size"],
         },
-        offered("shared locks", declared(is_shared), &["shared/readers_and_writers_exclude_each_other"]),
-        offered("semaphores", declared(fenced), &["semaphore/limit_is_never_exceeded"]),
-        offered("minimum hold", profile.keep_for, &["config/keep_for_is_kept_or_refused"]),
+        offered("shared locks", is_shared, &["shared/readers_and_writers_exclude_each_other"]),
+        offered("semaphores", fenced, &["semaphore/limit_is_never_exceeded"]),
+        offered("minimum hold", profile.keep_for == Declared::Yes, &["config/keep_for_is_kept_or_refused"]),
     ]);
     // The client provides these without the store's help, so their absence is no limit.
     let native: [(_, _, &[_]); 3] = [
@@ -99,7 +98,7 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
         ("native queue mode", profile.queue, &["config/queue_is_kept_or_refused"]),
     ];
     for (word, declared, cases) in native {
-        all.extend((declared == Declared::Yes).then(|| offered(word, declared, cases)));
+        all.extend((declared == Declared::Yes).then(|| offered(word, true, cases)));
     }
     if admin {
         let cases = &["admin/forced_release_compares_the_token", "name/names_round_trip_through_a_list"];
