@@ -57,13 +57,13 @@ pub trait Harness: Send + Sync + 'static {
     /// store that is reached over TCP can support it.
     ///
     /// # Errors
-    /// Why a proxy cannot be used, for the list of ignored cases.
+    /// Why a proxy cannot be used, for the report.
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Err("the harness does not say how to reach the store at another address")
     }
 
-    /// The checked-in list of ignored cases: one `area/case` per line, with `#` for comments. A skipped case
-    /// that is not listed fails, and so does a listed case that is not skipped.
+    /// A list of skipped cases, as earlier releases required it. It skips nothing and fails nothing: skips
+    /// follow from the profile, the facets and the harness.
     fn ignored(&self) -> &'static str {
         ""
     }
@@ -114,7 +114,7 @@ pub trait FaultInjector: Send + Sync {
     /// Checks whether this fault is supported.
     ///
     /// # Errors
-    /// Why it is not, for the list of ignored cases.
+    /// Why it is not, for the report.
     fn offers(&self, fault: Fault) -> Result<(), &'static str>;
 
     /// Injects the fault for one name. Called only for supported faults.

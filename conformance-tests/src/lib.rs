@@ -110,7 +110,5 @@ mod readme {
         let code = &test[test.find("use std").expect("code after the module's docs")..];
         let code = code.replace("real_time", "my_store").replace("memory-real-time", "my-store");
         assert!(readme.contains(&format!("```rust,no_run\n{code}```\n")), "the README's example differs");
-        let list = include_str!("../tests/ignored.txt");
-        assert!(readme.contains(&format!("```text\n{list}```\n")), "the README's list differs");
     }
 }

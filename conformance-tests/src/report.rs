@@ -26,7 +26,7 @@ pub(crate) fn text(presence: &Presence, flaky: &[(&str, String)], chosen: impl F
         "{} of {} cases skipped{}",
         skipped.len(),
         CASES.len(),
-        if skipped.is_empty() { "" } else { "; their lines for the list of ignored cases:" }
+        if skipped.is_empty() { "" } else { ":" }
     );
     for (case, why) in skipped {
         let _ = writeln!(out, "{case}  # {why}");

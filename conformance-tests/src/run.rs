@@ -4,7 +4,6 @@
 //! connection, whose failure is told by every case; `--list` connects to nothing. When several cases
 //! in a row had to be stopped by force the store is given up: the others fail without being run.
 
-use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -18,6 +17,7 @@ use crate::budget::Budget;
 use crate::limited::{Stop, limited};
 use crate::presence::{Presence, introduced};
 use crate::retry::Retries;
+use crate::shipped::Deployment;
 use crate::{Bench, CASES, Case, Failed, Harness, report};
 
 /// Making a harness and connecting for the first time may start a server: so long, and no longer.
@@ -125,7 +125,7 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
     };
     let name = said.harness.name();
     if arguments.list {
-        list(&arguments, name, std::io::stdout());
+        list(&arguments, &*said.harness, std::io::stdout());
         return ExitCode::SUCCESS;
     }
     if !said.harness.on_context_clock() {
@@ -140,8 +140,12 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         Trial::ignorable_test(format!("{name}/{}", case.name), move || Ok(run.outcome(case)?))
     };
     let mut trials: Vec<Trial> = run.budget.ordered(CASES).into_iter().map(trial).collect();
-    let listing = Arc::clone(&run);
-    trials.push(Trial::test(format!("{name}/{LIST_IS_EXACT}"), move || Ok(listing.list_is_exact()?)));
+    if let Some(deployment) = Deployment::of(&*run.presence.harness) {
+        let run = Arc::clone(&run);
+        trials.push(Trial::test(format!("{name}/{NOTHING_LOST}"), move || {
+            Ok(deployment.check(&run.presence)?)
+        }));
+    }
     let conclusion = libtest_mimic::run(&arguments, trials);
     let chosen = |case: &Case| {
         let trial = Trial::test(format!("{name}/{}", case.name), || Ok(()));
@@ -160,8 +164,8 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
     conclusion.exit_code()
 }
 
-/// The trial that is no case: it looks at the harness's list.
-const LIST_IS_EXACT: &str = "config/ignored_list_is_exact";
+/// An extra trial for built-in deployments, on which a lost capability would otherwise only skip cases.
+const NOTHING_LOST: &str = "config/built_in_deployment_keeps_its_capabilities";
 
 /// Prints; whoever reads may have gone (`| head`), which is no failure of the store.
 fn say(mut out: impl Write, text: &str) {
@@ -170,8 +174,9 @@ fn say(mut out: impl Write, text: &str) {
 }
 
 /// The names that the command line selects, as libtest prints them. Nothing is connected to.
-fn list(arguments: &Arguments, harness: &str, out: impl Write) {
-    let names = CASES.iter().map(|case| case.name).chain([LIST_IS_EXACT]);
+fn list(arguments: &Arguments, harness: &dyn Harness, out: impl Write) {
+    let names = CASES.iter().map(|case| case.name).chain(Deployment::of(harness).map(|_| NOTHING_LOST));
+    let harness = harness.name();
     let trials = names.map(|name| Trial::test(format!("{harness}/{name}"), || Ok(())));
     let chosen = trials.filter(|trial| !arguments.is_filtered_out(trial));
     let lines: String = chosen.map(|trial| format!("{}: test\n", trial.name())).collect();
@@ -182,7 +187,6 @@ fn list(arguments: &Arguments, harness: &str, out: impl Write) {
 struct Run {
     factory: Factory,
     presence: Presence,
-    listed: BTreeSet<&'static str>,
     limits: Limits,
     prefix: String,
     /// How many cases in a row were stopped by force; never less again once it is too many.
@@ -193,10 +197,9 @@ struct Run {
 
 impl Run {
     fn new(factory: Factory, presence: Presence, limits: Limits) -> Self {
-        let listed = listed(presence.harness.ignored());
         let (prefix, hung, retries) = (fresh_prefix(), AtomicU32::new(0), Retries::default());
         let budget = Budget::of(&presence);
-        Run { factory, presence, listed, limits, prefix, hung, retries, budget }
+        Run { factory, presence, limits, prefix, hung, retries, budget }
     }
 
     /// What one trial says.
@@ -205,12 +208,7 @@ impl Run {
             return Err(format!("cannot connect: {error}"));
         }
         match self.presence.skips(case) {
-            Some(reason) if self.listed.contains(case.name) => Ok(Completion::ignored_with(reason)),
-            Some(reason) => Err(format!(
-                "skipped ({reason}) and not in the harness's list of ignored cases: add the line {:?} to \
-                 it (the end of the report has all of them), or fix the store",
-                case.name
-            )),
+            Some(reason) => Ok(Completion::ignored_with(reason)),
             None => self.run(case).map(|()| Completion::Completed),
         }
     }
@@ -242,27 +240,6 @@ impl Run {
         }
         result.map_err(|stop| stop.why)
     }
-
-    /// Refuses a list that names a case which is not skipped, or not a case.
-    fn list_is_exact(&self) -> Result<(), String> {
-        if let Err(error) = &self.presence.backend {
-            return Err(format!("cannot connect: {error}"));
-        }
-        let skipped: BTreeSet<&str> =
-            CASES.iter().filter(|case| self.presence.skips(case).is_some()).map(|case| case.name).collect();
-        match self.listed.iter().find(|name| !skipped.contains(*name)) {
-            Some(name) => {
-                Err(format!("{name:?} is listed as ignored and is not skipped: take it off the list"))
-            }
-            None => Ok(()),
-        }
-    }
-}
-
-/// The names of a list of ignored cases.
-fn listed(text: &'static str) -> BTreeSet<&'static str> {
-    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-    lines.filter(|line| !line.is_empty()).collect()
 }
 
 /// A store that is not there is loud: all cases fail with the reason, or are ignored where it is not required.
@@ -280,6 +257,8 @@ fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str) -> Ex
     libtest_mimic::run(arguments, trials.collect()).exit_code()
 }
 
+#[cfg(test)]
+mod lists;
 #[cfg(test)]
 mod stalls;
 #[cfg(test)]

@@ -3,6 +3,10 @@
 use leasehold_core::{Declared, Durability, Expiry, Profile, TokenSource, TtlChange, WaitMode};
 use std::time::Duration;
 
+mod deployments;
+
+pub(crate) use deployments::Deployment;
+
 /// The minimum that a built-in store must declare. `Declared::No` requires nothing.
 #[derive(Clone, Copy, Debug)]
 pub struct Least {

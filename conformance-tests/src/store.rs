@@ -131,7 +131,7 @@ impl Store {
         self
     }
 
-    /// Sets the list of ignored cases. See [`Harness::ignored`].
+    /// Accepts a list of skipped cases, which is no longer needed. See [`Harness::ignored`].
     #[must_use]
     pub fn ignoring(mut self, list: &'static str) -> Self {
         self.ignored = list;

@@ -1,4 +1,4 @@
-//! The table of cases. Every backend runs all of them: a skip has a reason that is checked in.
+//! The table of cases. Every backend runs all of them: a case is skipped only if one of its needs is not met.
 
 use crate::Need::{
     Admin, ContextClock, Fault as Hook, Fenced, KeepFor, Link, OwnStore, TtlChange, ValueTokens,

@@ -15,8 +15,7 @@ fn real_time() -> Store {
         let client = store.shared_with(context);
         async { Ok(client) }
     };
-    let ignored = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/ignored.txt"));
-    Store::new("memory-real-time", connect).ignoring(ignored)
+    Store::new("memory-real-time", connect)
 }
 
 conformance_main!(real_time);

@@ -29,9 +29,7 @@ fn main() -> ExitCode {
 }
 
 fn redis(server: SocketAddr) -> Store {
-    Store::of_any("redis", move |context| connect(context, server))
-        .over_tcp(server, connect)
-        .ignoring(include_str!("redis-ignored.txt"))
+    Store::of_any("redis", move |context| connect(context, server)).over_tcp(server, connect)
 }
 
 async fn connect(context: BackendContext, addr: SocketAddr) -> Result<Arc<dyn LeaseBackend>, BackendError> {

@@ -57,17 +57,16 @@ fn restrict(server: &EtcdServer) {
 pub struct Etcd {
     name: &'static str,
     place: &'static LazyLock<Result<Place, String>>,
-    ignored: &'static str,
 }
 
 /// The plain one.
 pub fn plain() -> Etcd {
-    Etcd { name: "etcd", place: &PLAIN, ignored: include_str!("../ignored.txt") }
+    Etcd { name: "etcd", place: &PLAIN }
 }
 
 /// The one with TLS and authentication.
 pub fn tls() -> Etcd {
-    Etcd { name: "etcd-tls", place: &TLS, ignored: include_str!("../ignored_tls.txt") }
+    Etcd { name: "etcd-tls", place: &TLS }
 }
 
 impl Etcd {
@@ -102,10 +101,6 @@ impl Harness for Etcd {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
-    }
-
-    fn ignored(&self) -> &'static str {
-        self.ignored
     }
 }
 
@@ -221,10 +216,6 @@ impl Harness for Cluster {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
-    }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../ignored_cluster.txt")
     }
 }
 

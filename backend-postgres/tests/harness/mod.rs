@@ -76,27 +76,23 @@ pub struct Postgres {
     /// A way of its own to the pooler: the end of a transaction says nothing of the name that it is about, so that only
     /// this case's may pass there.
     own_link: Option<Proxy>,
-    ignored: &'static str,
 }
 
 /// Leases in rows.
 pub fn rows() -> Postgres {
-    let ignored = include_str!("../ignored.txt");
-    Postgres { name: "postgres", mode: Mode::Rows, place: &PLAIN, own_link: None, ignored }
+    Postgres { name: "postgres", mode: Mode::Rows, place: &PLAIN, own_link: None }
 }
 
 /// Leases that are session-level locks.
 pub fn advisory() -> Postgres {
-    let ignored = include_str!("../ignored_advisory.txt");
-    Postgres { name: "postgres-advisory", mode: Mode::Advisory, place: &PLAIN, own_link: None, ignored }
+    Postgres { name: "postgres-advisory", mode: Mode::Advisory, place: &PLAIN, own_link: None }
 }
 
 /// Leases in rows, behind a pooler in transaction mode.
 pub fn pooled() -> Postgres {
-    let ignored = include_str!("../ignored_pooler.txt");
     let place = POOLED.as_ref().ok();
     let own_link = place.and_then(|place| Proxy::start(place.addr(), Framing::Reads).ok());
-    Postgres { name: "postgres-pooler", mode: Mode::Rows, place: &POOLED, own_link, ignored }
+    Postgres { name: "postgres-pooler", mode: Mode::Rows, place: &POOLED, own_link }
 }
 
 /// Leases in rows, on a primary whose commits wait for a standby.
@@ -162,10 +158,6 @@ impl Harness for Postgres {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
-    }
-
-    fn ignored(&self) -> &'static str {
-        self.ignored
     }
 }
 

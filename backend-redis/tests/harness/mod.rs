@@ -68,17 +68,16 @@ static TLS: LazyLock<Result<Place, String>> = LazyLock::new(|| {
 pub struct Redis {
     name: &'static str,
     place: &'static LazyLock<Result<Place, String>>,
-    ignored: &'static str,
 }
 
 /// The plain one.
 pub fn plain() -> Redis {
-    Redis { name: "redis", place: &PLAIN, ignored: include_str!("../ignored.txt") }
+    Redis { name: "redis", place: &PLAIN }
 }
 
 /// The one with TLS and an access list.
 pub fn tls() -> Redis {
-    Redis { name: "redis-tls", place: &TLS, ignored: include_str!("../ignored_tls.txt") }
+    Redis { name: "redis-tls", place: &TLS }
 }
 
 impl Redis {
@@ -134,10 +133,6 @@ impl Harness for Redis {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
-    }
-
-    fn ignored(&self) -> &'static str {
-        self.ignored
     }
 }
 
@@ -277,10 +272,6 @@ impl Harness for Watched {
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
     }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../ignored_sentinel.txt")
-    }
 }
 
 /// Straight to the primary: Sentinels know of no proxy.
@@ -366,10 +357,6 @@ impl Harness for Clustered {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Err("nodes tell each other's own addresses")
-    }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../ignored_cluster.txt")
     }
 }
 

@@ -41,10 +41,6 @@ impl Harness for Sqlite {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("ignored.txt")
-    }
 }
 
 #[async_trait]

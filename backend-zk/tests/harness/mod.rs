@@ -137,34 +137,21 @@ pub struct Zk {
     root: String,
     /// Where the operator creates the root, and not the first client.
     created: Option<tokio::sync::OnceCell<()>>,
-    ignored: &'static str,
 }
 
 /// On one server.
 pub fn plain() -> Zk {
-    Zk { name: "zk", server: &PLAIN, root: root(), created: None, ignored: include_str!("../ignored.txt") }
+    Zk { name: "zk", server: &PLAIN, root: root(), created: None }
 }
 
 /// On one server with TLS, client certificates, and a login that all nodes belong to.
 pub fn tls() -> Zk {
-    Zk {
-        name: "zk-tls",
-        server: &TLS,
-        root: root(),
-        created: None,
-        ignored: include_str!("../ignored_tls.txt"),
-    }
+    Zk { name: "zk-tls", server: &TLS, root: root(), created: None }
 }
 
 /// On three servers secured like [`tls`], under a root with the shipped ACL.
 pub fn cluster() -> Zk {
-    Zk {
-        name: "zk-cluster",
-        server: &CLUSTER,
-        root: root(),
-        created: Some(tokio::sync::OnceCell::new()),
-        ignored: include_str!("../ignored_tls.txt"),
-    }
+    Zk { name: "zk-cluster", server: &CLUSTER, root: root(), created: Some(tokio::sync::OnceCell::new()) }
 }
 
 fn root() -> String {
@@ -214,10 +201,6 @@ impl Harness for Zk {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
-    }
-
-    fn ignored(&self) -> &'static str {
-        self.ignored
     }
 }
 

@@ -58,10 +58,8 @@ fn a_first_connect_that_hangs_or_panics_fails_every_trial() {
     for (connects, word) in [(Connects::Never, "was still running"), (Connects::WithAPanic, "no such server")]
     {
         let run = run_of(connects);
-        for result in [run.outcome(&CASE_THAT_PASSES).map(drop), run.list_is_exact()] {
-            let why = result.expect_err("nothing was connected");
-            assert!(why.starts_with("cannot connect") && why.contains(word), "{why}");
-        }
+        let why = failure(&run, &CASE_THAT_PASSES);
+        assert!(why.starts_with("cannot connect") && why.contains(word), "{why}");
     }
 }
 
@@ -118,16 +116,16 @@ fn a_list_has_what_is_selected_and_survives_a_reader_that_goes_away() {
     let listed = |words: &[&str]| {
         let mut out = Vec::new();
         let arguments = Arguments::from_iter(["test", "--list"].iter().chain(words));
-        list(&arguments, "odd", &mut out);
+        list(&arguments, &Connects::Well, &mut out);
         String::from_utf8(out).expect("text").lines().map(str::to_owned).collect::<Vec<_>>()
     };
-    assert_eq!(listed(&[]).len(), CASES.len() + 1);
+    assert_eq!(listed(&[]).len(), CASES.len());
     assert_eq!(
         listed(&["--exact", "odd/clock/step_moves_no_expiry"]),
         ["odd/clock/step_moves_no_expiry: test"]
     );
     assert_eq!(listed(&["--ignored"]), Vec::<String>::new());
-    list(&Arguments::from_iter(["test", "--list"]), "odd", Gone);
+    list(&Arguments::from_iter(["test", "--list"]), &Connects::Well, Gone);
 }
 
 /// A history with holes proves nothing: a case that passes beside one has failed.

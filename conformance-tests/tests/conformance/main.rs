@@ -16,7 +16,7 @@ use leasehold_testkit::{Deployments, Tier};
 
 fn main() -> ExitCode {
     let migrating = |stage| move || suite(move || Box::new(migrating::Migrating::new(stage)));
-    let stranger = || stranger::store::of(None).ignoring(include_str!("../stranger/ignored.txt"));
+    let stranger = || stranger::store::of(None);
     Deployments::default()
         .with("memory", Tier::Default, || suite(|| Box::new(memory::Memory::default())))
         // Declares as little as a store may, so the suite checks that the rest is refused.

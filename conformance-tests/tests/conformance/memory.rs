@@ -36,10 +36,6 @@ impl Harness for Memory {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../../ignored/memory.txt")
-    }
 }
 
 #[async_trait]

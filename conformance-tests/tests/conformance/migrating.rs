@@ -82,10 +82,6 @@ impl Harness for Migrating {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../../ignored/migrating.txt")
-    }
 }
 
 #[async_trait]

@@ -35,8 +35,4 @@ impl Harness for Plain {
     fn on_context_clock(&self) -> bool {
         true
     }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../../ignored/memory-plain.txt")
-    }
 }

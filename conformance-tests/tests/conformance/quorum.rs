@@ -43,10 +43,6 @@ impl Harness for Quorum {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
-
-    fn ignored(&self) -> &'static str {
-        include_str!("../../ignored/quorum.txt")
-    }
 }
 
 #[async_trait]

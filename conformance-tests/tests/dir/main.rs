@@ -12,7 +12,7 @@ fn store() -> Store {
         let opened = DirBackend::open(dir.path(), context).expect("the directory is there");
         async { Ok(opened) }
     };
-    Store::new("dir", connect).on_context_clock().ignoring(include_str!("ignored.txt"))
+    Store::new("dir", connect).on_context_clock()
 }
 
 conformance_main!(store);

@@ -16,16 +16,6 @@ const PAIRS: [[&str; 2]; 5] =
 const PHASES: [(Phase, &str); 3] =
     [(Phase::Source, "source"), (Phase::Both, "both"), (Phase::Target, "target")];
 
-/// Where one of the stores numbers its grants itself.
-const NATIVE_TOKENS: &str = "
-fence/token_is_not_below_the_wall_clock
-fence/grant_exceeds_its_floor
-fence/repeated_acquire_honours_a_floor
-fence/renewal_honours_a_floor
-admin/raised_floor_binds_later_tokens
-admin/floor_of_all_binds_every_name
-";
-
 type Servers = Arc<LazyLock<all::Servers>>;
 
 /// A client of the fleet. The first one moves the fleet to `phase`.
@@ -65,16 +55,10 @@ fn fleet(name: &'static str, servers: Servers, pair: [&'static str; 2], phase: P
 pub(crate) fn add(mut deployments: Deployments) -> Deployments {
     let servers: Servers = Arc::new(LazyLock::new(all::Servers::start));
     for pair in PAIRS {
-        let mut ignored = include_str!("../ignored_migrating.txt").to_owned();
-        ignored.extend((pair.contains(&"etcd") || pair.contains(&"zk")).then_some(NATIVE_TOKENS));
-        // A session fixes the ttl of what it keeps.
-        ignored.extend(pair.contains(&"zk").then_some("renew/changed_ttl_reaches_the_store\n"));
-        let ignored: &str = ignored.leak();
         for (phase, word) in PHASES {
             let name: &str = format!("{}-{word}", pair.join("-")).leak();
             let servers = Arc::clone(&servers);
-            let harness =
-                move || Box::new(fleet(name, Arc::clone(&servers), pair, phase).ignoring(ignored)) as _;
+            let harness = move || Box::new(fleet(name, Arc::clone(&servers), pair, phase)) as _;
             deployments = deployments.with(name, Tier::AllSetups, || leasehold_conformance::main(harness));
         }
     }

@@ -9,8 +9,6 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::support;
 
-const IGNORED: &str = include_str!("../ignored_quorum.txt");
-
 static NODES: LazyLock<Vec<RedisServer>> = LazyLock::new(|| support::redis(5));
 static REDIS: LazyLock<RedisServer> =
     LazyLock::new(|| RedisServer::plain().expect("apt-get install redis-server"));
@@ -18,7 +16,7 @@ static REDIS: LazyLock<RedisServer> =
 /// Five Redis servers.
 pub(crate) fn redis() -> Store {
     let url = || support::redis_quorum(&NODES, "connect_timeout=20s");
-    Store::of_any("quorum-redis", move |context| support::connect_in(url(), context)).ignoring(IGNORED)
+    Store::of_any("quorum-redis", move |context| support::connect_in(url(), context))
 }
 
 /// Redis, memory and SQLite; a new quorum for each case.
@@ -33,5 +31,5 @@ pub(crate) fn mixed() -> Store {
         let nodes = nodes.map(|url| format!("node={}", utf8_percent_encode(&url, NON_ALPHANUMERIC)));
         support::connect_in(format!("quorum:?{}", nodes.join("&")), context)
     };
-    Store::of_any("quorum-mixed", connect).ignoring(IGNORED)
+    Store::of_any("quorum-mixed", connect)
 }
