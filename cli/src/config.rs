@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold::{MigrationUrl, StoreUrl, did_you_mean};
+use leasehold::{MigrationUrl, StoreUrl, UrlError, did_you_mean};
 
 use crate::exit::Failure;
 use crate::run::report::write_line;
@@ -199,8 +199,7 @@ impl Surroundings {
 
     fn parse(&self, text: String, name: Option<String>, origin: &str) -> Result<Store, Failure> {
         let invalid = |e| Failure::config(format_args!("{origin}: {e}"));
-        let text = StoreUrl::canonical(&text).map_err(invalid)?;
-        let url = text.parse().map_err(invalid)?;
+        let (text, url) = canonical(&text).map_err(invalid)?;
         Ok(Store { url, text, name, from_variable: origin == STORE_VAR })
     }
 
@@ -452,10 +451,16 @@ fn migration_text(url: &StoreUrl, from: &str, to: &str) -> String {
     }
 }
 
+/// Converts another client's connection string to a URL. A registered scheme is not converted.
+fn canonical(text: &str) -> Result<(String, StoreUrl), UrlError> {
+    let url = crate::connect::registry().parse(text)?;
+    let converted = StoreUrl::canonical(text).ok().filter(|converted| converted.parse().as_ref() == Ok(&url));
+    Ok((converted.unwrap_or_else(|| text.to_owned()), url))
+}
+
 /// The same URL, independent of the working directory.
 fn with_absolute_paths(text: &str) -> Option<String> {
-    let text = StoreUrl::canonical(text).ok()?;
-    let url: StoreUrl = text.parse().ok()?;
+    let (text, url) = canonical(text).ok()?;
     let mut out = match url.scheme() {
         "migrate" => {
             let [from, to] = ["from", "to"].map(|key| with_absolute_paths(url.param(key)?));

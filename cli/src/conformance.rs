@@ -17,9 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use leasehold::{
-    BackendContext, BackendError, ConnectError, Effect, ErrorKind, LeaseBackend, Registry, StoreUrl, Watchdog,
-};
+use leasehold::{BackendContext, BackendError, LeaseBackend, StoreUrl, Watchdog};
 use leasehold_conformance::proxy::{Framing, Proxy};
 use leasehold_conformance::{Case, Cleaned, FailureKind, Outcome, Row, Store, Suite};
 use serde_json::{Value, json};
@@ -130,13 +128,7 @@ fn link(url: &StoreUrl) -> Result<Link, &'static str> {
 }
 
 async fn connect(url: StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-    Registry::default().connect_in(url, context).await.map_err(|error| match error {
-        ConnectError::Backend(error) => error,
-        // why: nothing was connected to.
-        other => {
-            BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "store", "connect", other.to_string())
-        }
-    })
+    Ok(crate::connect::registry().connect_in(url, context).await?)
 }
 
 fn harness(url: StoreUrl, link: Result<Link, &'static str>) -> Store {

@@ -1,6 +1,6 @@
 //! From a chosen store to a client, within the operation timeout.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold::{BackendContext, ConnectError, LeaseBackend, LeaseClient, Registry, Watchdog};
@@ -8,6 +8,14 @@ use leasehold::{BackendContext, ConnectError, LeaseBackend, LeaseClient, Registr
 use crate::config::{Store, Surroundings};
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::run::report::write_line;
+
+/// Set by [`crate::main`].
+pub(crate) static REGISTRY: OnceLock<Registry> = OnceLock::new();
+
+/// The stores that this program knows.
+pub(crate) fn registry() -> &'static Registry {
+    REGISTRY.get_or_init(Registry::default)
+}
 
 /// The runtime of the program's own calls; renewals have the watchdog's.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
@@ -96,10 +104,9 @@ pub(crate) async fn client(
     let limit = op_timeout.max(given_timeout(store, &["connect_timeout", "connectTimeout", "loginTimeout"]));
     let op_timeout_of_calls = op_timeout.max(given_timeout(store, &["op_timeout"]));
     let until = context.now() + limit;
-    let registry = Registry::default();
     let mut refused = None;
     loop {
-        let connecting = registry.connect_url(store.url_within(op_timeout), watchdog);
+        let connecting = registry().connect_url(store.url_within(op_timeout), watchdog);
         let connected = tokio::select! {
             connected = connecting => connected,
             () = context.sleep_until(until) => match refused {

@@ -1,6 +1,6 @@
 //! What `leasehold init` adds for a quorum: the URL that pins its identity.
 
-use leasehold::{BackendContext, Registry};
+use leasehold::BackendContext;
 
 use crate::admin::print;
 use crate::config::Store;
@@ -8,7 +8,7 @@ use crate::exit::{Failure, of_kind};
 
 /// Prints nothing for another store, or for a URL that is pinned already.
 pub(crate) async fn print_pinned_url(store: &Store, context: &BackendContext) -> Result<(), Failure> {
-    let id = Registry::default().quorum_id(&store.url, context.clone()).await;
+    let id = crate::connect::registry().quorum_id(&store.url, context.clone()).await;
     let Some(id) = id.map_err(|e| Failure::new(of_kind(e.kind()), e))? else { return Ok(()) };
     let separator = if store.text.contains('?') { '&' } else { '?' };
     let advice = if store.url.is_public() {

@@ -1,6 +1,6 @@
 //! Why a store could not be connected to.
 
-use leasehold_core::{BackendError, ErrorKind, WatchdogError};
+use leasehold_core::{BackendError, Effect, ErrorKind, WatchdogError};
 
 use crate::{Demand, UrlError};
 
@@ -75,6 +75,17 @@ impl ConnectError {
         match self {
             ConnectError::Backend(e) => e.kind(),
             _ => ErrorKind::ConfigInvalid,
+        }
+    }
+}
+
+/// For code that must return a backend's error, such as a harness of the conformance suite.
+impl From<ConnectError> for BackendError {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Backend(error) => error,
+            // why: nothing was connected to.
+            other => BackendError::new(other.kind(), Effect::None, "store", "connect", other.to_string()),
         }
     }
 }

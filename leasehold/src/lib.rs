@@ -106,9 +106,7 @@ pub async fn connect(url: &str, watchdog: &Watchdog) -> Result<Arc<dyn LeaseBack
 /// # Cancel safety
 /// As [`connect`].
 pub async fn client(url: &str) -> Result<LeaseClient, OpenError> {
-    let watchdog = Watchdog::global()?;
-    let backend = connect(url, &watchdog).await?;
-    Ok(LeaseClient::with_backend(backend, &watchdog))
+    Registry::default().client(url).await
 }
 
 /// The examples of the top page are compiled and run as documentation tests.

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use leasehold_core::migrate::guard_target;
-use leasehold_core::{BackendContext, BackendError, LeaseBackend, Watchdog};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseClient, Watchdog};
 
 use crate::demand::{self, Demand};
-use crate::error::{ConnectError, RegistryError};
+use crate::error::{ConnectError, OpenError, RegistryError};
 use crate::{StoreUrl, UrlError, did_you_mean};
 use crate::{epoch, migrating, pasted, stores, voting};
 
@@ -104,11 +104,31 @@ impl Registry {
         url: &str,
         watchdog: &Watchdog,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
-        // A scheme that a third party registered is not converted, even if another client uses the same one.
+        self.connect_url(self.parse(url)?, watchdog).await
+    }
+
+    /// As [`crate::client`], with this registry's stores.
+    ///
+    /// # Errors
+    /// [`OpenError`].
+    ///
+    /// # Cancel safety
+    /// As [`Registry::connect`].
+    pub async fn client(&self, url: &str) -> Result<LeaseClient, OpenError> {
+        let watchdog = Watchdog::global()?;
+        Ok(LeaseClient::with_backend(self.connect(url, &watchdog).await?, &watchdog))
+    }
+
+    /// Parses a store URL or another client's connection string. A scheme that a third party registered is not
+    /// [converted](StoreUrl::canonical), even if another client uses the same one.
+    ///
+    /// # Errors
+    /// [`UrlError`].
+    pub fn parse(&self, url: &str) -> Result<StoreUrl, UrlError> {
         let registered = StoreUrl::split(url).ok().filter(|url| {
             self.factories.contains_key(url.scheme()) && stores::feature_of(url.scheme()).is_none()
         });
-        self.connect_url(registered.map_or_else(|| url.parse(), Ok)?, watchdog).await
+        registered.map_or_else(|| url.parse(), Ok)
     }
 
     /// As [`Registry::connect`], for a parsed URL.

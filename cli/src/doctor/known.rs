@@ -15,7 +15,7 @@ pub(super) const SCHEME: Diagnosis = Diagnosis::new(
     "LH002",
     Severity::Error,
     "This build does not support the URL's scheme.",
-    "Fix the scheme, or build the CLI with the feature that the message names.",
+    "Fix the scheme. A built-in store needs its Cargo feature, and a third party's store needs that party's CLI.",
 );
 pub(super) const DEMAND: Diagnosis = Diagnosis::new(
     "LH003",

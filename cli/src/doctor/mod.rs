@@ -18,7 +18,7 @@ mod trips;
 
 use std::time::Duration;
 
-use leasehold::{ConnectError, ErrorKind, Finding, LeaseClient, Page, Registry, Severity, Watchdog};
+use leasehold::{ConnectError, ErrorKind, Finding, LeaseClient, Page, Severity, Watchdog};
 use serde_json::{Value, json};
 
 use crate::admin::print;
@@ -77,8 +77,7 @@ fn examined(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Res
 }
 
 async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {
-    let registry = Registry::default();
-    let connecting = registry.connect_url(store.url_within(op_timeout), watchdog);
+    let connecting = crate::connect::registry().connect_url(store.url_within(op_timeout), watchdog);
     match within(watchdog, op_timeout, connecting).await {
         Some(Ok(backend)) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout)),
         Some(Err(error)) => Err(refused(&error)),

@@ -14,6 +14,8 @@ mod limits;
 mod modes;
 mod orphans;
 mod otel;
+mod outages;
+mod own_backend;
 mod progress;
 mod reach;
 mod revoke;

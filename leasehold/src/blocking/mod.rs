@@ -44,10 +44,20 @@ pub use lock::Lock;
 /// # Panics
 /// Panics inside an async runtime, like every call in this module.
 pub fn client(url: &str) -> Result<LeaseClient, OpenError> {
+    client_with(&crate::Registry::default(), url)
+}
+
+/// As [`client`], with the stores of `registry`.
+///
+/// # Errors
+/// [`OpenError`].
+///
+/// # Panics
+/// As [`client`].
+pub fn client_with(registry: &crate::Registry, url: &str) -> Result<LeaseClient, OpenError> {
     let watchdog = Watchdog::global()?;
-    let io = watchdog.context().io().clone();
-    let backend = io.block_on(crate::connect(url, &watchdog))?;
-    Ok(LeaseClient::new(crate::LeaseClient::with_backend(backend, &watchdog), &watchdog))
+    let client = watchdog.context().io().block_on(registry.client(url))?;
+    Ok(LeaseClient::new(client, &watchdog))
 }
 
 /// Acquires leases from one store. Clones share all state.

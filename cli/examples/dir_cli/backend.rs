@@ -1,0 +1,1 @@
+../../../conformance-tests/examples/dir_backend/backend.rs

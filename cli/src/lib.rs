@@ -1,0 +1,137 @@
+//! The `leasehold` program as a library, so that a third party's backend gets every command.
+//!
+//! ```no_run
+//! use std::{process::ExitCode, sync::Arc};
+//! use leasehold::{MemoryBackend as MyBackend, Registry, RegistryError};
+//!
+//! fn main() -> Result<ExitCode, RegistryError> {
+//!     let registry = Registry::builder()
+//!         .register("mystore", async |_url, context| Ok(Arc::new(MyBackend::new(context)) as _))
+//!         .build()?;
+//!     Ok(leasehold_cli::main(registry))
+//! }
+//! ```
+//!
+//! The Cargo features select the built-in stores, which `migrate` needs on the other side of a migration.
+
+// | module | what is in it |
+// |---|---|
+// | `args` | the command line |
+// | `usage` | parses it, and reports usage errors |
+// | `help` | help layout, examples, completions, man pages |
+// | `config` | which store: flag, variable, files |
+// | `exit` | the one table of exit codes |
+// | `run` | `leasehold run`: wrapper, guardian, process tree |
+// | `admin` | list, inspect, force-release, check, fence, init, epoch, gc |
+// | `doctor` | what is wrong with a store's set-up |
+// | `step` | one step of a shell job |
+// | `explain` | codes, ids and the tables of the book |
+// | `migrate` | moves a fleet to another store |
+// | `conformance` | the suite against somebody's own server |
+// | `watch` | a line for every change |
+// | `revoke`, `supervise`, `top` | asks for a lease back; watches over holders; shows them |
+// | `trail` | who held what, and how it ended |
+// | `show` | leases for people and for machines |
+
+// Much of the shared code has no caller without `run`. The Linux build finds what is really unused.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
+
+mod admin;
+mod args;
+mod config;
+mod conformance;
+mod connect;
+mod doctor;
+mod duration;
+mod exit;
+mod explain;
+mod help;
+mod migrate;
+mod pin;
+mod revoke;
+#[cfg_attr(not(target_os = "linux"), path = "run/unsupported.rs")]
+mod run;
+mod schema;
+mod show;
+mod step;
+mod supervise;
+mod sys;
+mod text;
+mod toml_file;
+mod top;
+mod trail;
+mod usage;
+mod watch;
+
+use std::process::ExitCode;
+
+use args::{Cli, Command};
+use exit::{Ending, Exit};
+use leasehold::Registry;
+
+/// Runs the program on this process's arguments, with the stores of `registry`, and returns its exit code.
+///
+/// Call it once, at the start of `main`, before any thread or async runtime is started. `run` executes the current
+/// program again for its helper processes, so whatever precedes this call runs several times. If the command died of a
+/// signal, the process raises the same signal and does not return.
+#[must_use = "`main` must return the exit code"]
+pub fn main(registry: Registry) -> ExitCode {
+    // Before anything else: a guardian is small and quick to start.
+    #[cfg(target_os = "linux")]
+    if std::env::args_os().nth(1).is_some_and(|word| word == run::guardian::WORD) {
+        return run::guardian::main();
+    }
+    connect::REGISTRY.get_or_init(|| registry);
+    let (behind, words) = match run::behind::Behind::take(std::env::args_os().collect()) {
+        Ok(taken) => taken,
+        // The front is gone before anything began.
+        Err(_) => return ExitCode::from(Exit::Internal.code()),
+    };
+    // A panic is a fault of ours and has its code; the guardian ends the command when we are gone.
+    let ending = std::panic::catch_unwind(|| match usage::parse(words) {
+        Ok(cli) => dispatch(cli, behind),
+        Err(e) => usage::report(&e),
+    })
+    .unwrap_or(Ending::Own(Exit::Internal));
+    if let Ending::CommandKilled(signal) = ending {
+        sys::die_of(signal);
+    }
+    ExitCode::from(ending.code())
+}
+
+fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
+    if let Some(file) = cli.config {
+        config::CONFIG_FLAG.get_or_init(|| file);
+    }
+    let store = cli.store.as_deref();
+    match cli.command {
+        Command::Run(args) => run::run(store, cli.op_timeout, *args, behind),
+        Command::Elect(args) => {
+            let args = args::RunArgs { is_election: true, metrics_election: true, ..*args };
+            run::run(store, cli.op_timeout, args, behind)
+        }
+        Command::Conformance(args) => conformance::run(store, cli.op_timeout, &args),
+        Command::Migrate(args) => migrate::run(store, cli.op_timeout, &args),
+        Command::Step(args) => step::run(store, cli.op_timeout, &args),
+        Command::Doctor(args) => doctor::run(store, cli.op_timeout, &args),
+        Command::Watch(args) => watch::run(store, cli.op_timeout, &args),
+        Command::Revoke(args) => revoke::run(store, cli.op_timeout, &args),
+        Command::Supervise(args) => supervise::run(store, cli.op_timeout, &args),
+        Command::Top(args) => top::run(store, cli.op_timeout, &args),
+        Command::History(args) => trail::list(store, cli.op_timeout, &args),
+        Command::Timeline(args) => trail::timeline(store, cli.op_timeout, &args),
+        Command::Completions { shell } => help::completions(shell),
+        Command::Man { dir } => help::man(dir.as_deref()),
+        Command::Explain { word } => match explain::explain(&word) {
+            Some(text) => admin::print_line(text.trim_end()),
+            None => {
+                run::report::write_line(&format!(
+                    "leasehold: {:?} is no exit code, no name of one and no id of `leasehold doctor`",
+                    usage::redacted(&word)
+                ));
+                Exit::Usage.into()
+            }
+        },
+        command => admin::run(store, cli.op_timeout, command),
+    }
+}

@@ -1,0 +1,1 @@
+//! Connecting to a store that is late, and waiting through refused connections.
