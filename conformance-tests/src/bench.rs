@@ -19,6 +19,7 @@ use leasehold_fault_proxy::{Framing, Proxy};
 use crate::checker::{Bounds, Property, judge};
 use crate::faulty::yield_times;
 use crate::history::{Action, Recorder};
+use crate::retry::CallRetries;
 use crate::standstill::{Standstill, Still};
 use crate::{Failed, FailureKind, Fault, Faulty, Harness, Node, OverTcp};
 
@@ -48,6 +49,7 @@ struct Inner {
     nodes: Mutex<Vec<Node>>,
     patience: Duration,
     recorder: Recorder,
+    retries: CallRetries,
     excused: Mutex<Vec<Property>>,
     /// Set when the run was interrupted: whoever waits gives up.
     stop: OnceLock<Arc<AtomicBool>>,
@@ -72,6 +74,7 @@ impl Bench {
             nodes: Mutex::default(),
             patience,
             recorder: Recorder::new(),
+            retries: CallRetries::default(),
             excused: Mutex::default(),
             stop: OnceLock::new(),
         }))
@@ -150,7 +153,7 @@ impl Bench {
         let client =
             LeaseClient::with_operation_timeout(Arc::new(store.clone()), &watchdog, Self::OPERATION_TIMEOUT);
         let ttl = if self.0.clock.is_some() { TTL_VIRTUAL } else { TTL_REAL };
-        let node = Node { watchdog, store, client, ttl, busy_for: self.busy_for() };
+        let node = Node { watchdog, store, client, ttl, busy_for: self.busy_for(), retries: self.retries() };
         self.nodes().push(node.clone());
         node
     }
@@ -259,6 +262,11 @@ impl Bench {
     /// What the store was asked in this case.
     pub(crate) fn recorder(&self) -> Recorder {
         self.0.recorder.clone()
+    }
+
+    /// The calls that this case has repeated.
+    pub(crate) fn retries(&self) -> CallRetries {
+        self.0.retries.clone()
     }
 
     /// How long a store that others use may answer that it is busy before a case takes it for an

@@ -3,19 +3,25 @@
 use std::any::TypeId;
 use std::error::Error;
 use std::fmt;
+use std::io;
 use std::panic::Location;
 
 use leasehold_core::Error as LockError;
+use leasehold_core::migrate::MigrationError;
 use leasehold_core::{
     AcquireError, BackendError, EndReason, ErrorKind, LeaseName, LeaseOver, LeaseState, LostCause,
-    RenewError, RevokeError, SettingsError, StepError,
+    RenewError, RevokeError, RunError, SettingsError, StepError,
 };
+use tokio::time::error::Elapsed;
 
+use crate::Bench;
 use crate::checker::{Violation, previous_grant_had_expired};
-use crate::history::{History, excerpt};
+use crate::history::{Action, History, Kind, excerpt};
 
 /// How much of a history a failure shows: what led to it, and no wall of text.
 const LINES_SHOWN: usize = 20;
+/// How many of the names that were used last a failure shows, unless the case knows which are involved.
+const NAMES_SHOWN: usize = 3;
 
 /// The type of a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,10 +68,18 @@ impl FailureKind {
             ran_out(&over.state)
         } else if let Some(StepError::Over(over)) = StepError::cast(error) {
             ran_out(&over.state)
+        } else if let Some(StepError::Backend(error)) = StepError::cast(error) {
+            timeout(error)
+        } else if let Some(MigrationError::Store(error)) = MigrationError::cast(error) {
+            timeout(error)
+        } else if let Some(error) = RunError::<()>::cast(error) {
+            ran_out(&error.over().state)
         } else if let Some(over) = LeaseOver::cast(error) {
             ran_out(&over.state)
+        } else if let Some(error) = io::Error::cast(error) {
+            error.kind() == io::ErrorKind::TimedOut
         } else {
-            BackendError::cast(error).is_some_and(timeout)
+            Elapsed::cast(error).is_some() || BackendError::cast(error).is_some_and(timeout)
         };
         if is_timing { FailureKind::Timing } else { FailureKind::Safety }
     }
@@ -84,10 +98,14 @@ trait Cast: Sized + 'static {
 
 impl Cast for AcquireError {}
 impl Cast for BackendError {}
+impl Cast for Elapsed {}
+impl Cast for io::Error {}
 impl Cast for LeaseOver {}
 impl Cast for LockError {}
+impl Cast for MigrationError {}
 impl Cast for RenewError {}
 impl Cast for RevokeError {}
+impl Cast for RunError<()> {}
 impl Cast for StepError {}
 
 /// Whether a deadline caused this state. A lease that the store took away before its deadline is a wrong result.
@@ -100,6 +118,43 @@ fn ran_out(state: &LeaseState) -> bool {
     )
 }
 
+/// Passes on the result of a call that the case expects to fail, unless it failed by timing out.
+///
+/// Comparing a timeout with the expected error would report a safety failure.
+#[track_caller]
+pub(crate) fn answered<T, E: Error>(result: Result<T, E>) -> Result<Result<T, E>, Failed> {
+    match result {
+        Err(error) if FailureKind::of_error(&error) == FailureKind::Timing => Err(Failed::from(error)),
+        result => Ok(result),
+    }
+}
+
+/// Checks a condition that relies on calls whose errors the client ignores, such as the release in `Lock::run`.
+///
+/// It is a timing failure if a call of type `action` got no response in this case, and otherwise a safety failure.
+#[track_caller]
+pub(crate) fn check_if_answered(
+    bench: &Bench,
+    action: Action,
+    holds: bool,
+    message: &str,
+) -> Result<(), Failed> {
+    if holds {
+        return Ok(());
+    }
+    // Calls that began, less those that got a response.
+    let mut unanswered = 0;
+    bench.recorder().each(|event| match event.kind {
+        Kind::Invoke if event.action == action => unanswered += 1,
+        Kind::Ok | Kind::Fail if event.action == action => unanswered -= 1,
+        _ => {}
+    });
+    if unanswered > 0 {
+        return Err(Failed::timing(format!("{message}, after a {} got no response", action.word())));
+    }
+    Err(Failed::new(message))
+}
+
 /// Why a case failed, and where.
 pub struct Failed {
     message: String,
@@ -107,6 +162,8 @@ pub struct Failed {
     at: &'static Location<'static>,
     /// The name that was granted where the case expected a refusal.
     second_grant: Option<LeaseName>,
+    /// The lease names involved.
+    names: Vec<String>,
     /// What the store was asked and answered before, as far as it was recorded.
     history: Option<String>,
 }
@@ -116,7 +173,14 @@ impl Failed {
     #[track_caller]
     pub fn new(message: impl Into<String>) -> Self {
         let (message, at) = (message.into(), Location::caller());
-        Failed { message, kind: FailureKind::Safety, at, second_grant: None, history: None }
+        Failed {
+            message,
+            kind: FailureKind::Safety,
+            at,
+            second_grant: None,
+            names: Vec::new(),
+            history: None,
+        }
     }
 
     /// Creates a timing failure, a missed upper time bound, at the caller's source location.
@@ -128,7 +192,20 @@ impl Failed {
     /// `name` was granted while another grant should have held it. See [`Failed::judged_by_clocks`].
     #[track_caller]
     pub(crate) fn second_grant(name: &LeaseName, message: impl Into<String>) -> Self {
-        Failed { second_grant: Some(name.clone()), ..Failed::new(message) }
+        Failed { second_grant: Some(name.clone()), ..Failed::new(message) }.about([name])
+    }
+
+    /// The case got `error` where it `expected` something else. The error decides the type of the failure.
+    #[track_caller]
+    pub(crate) fn unexpected(expected: &str, error: &impl Error) -> Self {
+        Failed::new(format!("expected {expected}, got the error: {error}"))
+            .of_kind(FailureKind::of_error(error))
+    }
+
+    /// Sets the names involved. By default they are the names that the case used last.
+    #[must_use]
+    pub(crate) fn about<'a>(self, names: impl IntoIterator<Item = &'a LeaseName>) -> Self {
+        Failed { names: names.into_iter().map(|name| name.as_str().to_owned()).collect(), ..self }
     }
 
     /// The type of this failure.
@@ -151,30 +228,56 @@ impl Failed {
         self
     }
 
-    /// The safety failure for a violation in `history`, after what the case itself reported.
+    /// The failure for a violation in `history`, after what the case itself reported. It is a timing failure only if
+    /// both are.
     #[track_caller]
     pub(crate) fn violation(found: &Violation, history: &History, of_the_case: Option<Failed>) -> Self {
-        let message = format!("the history of this case breaks {found}");
+        let message =
+            format!("the history of this case breaks {found}; expected that {}", found.property.rule());
+        let is_timing =
+            found.is_late() && of_the_case.as_ref().is_none_or(|it| it.kind == FailureKind::Timing);
+        let kind = if is_timing { FailureKind::Timing } else { FailureKind::Safety };
         let failed = match of_the_case {
             Some(failed) => Failed { message: format!("{}; {message}", failed.message), ..failed },
             None => Failed::new(message),
         };
-        Failed { kind: FailureKind::Safety, second_grant: None, ..failed }
-            .with_history(&history.about(&found.name))
+        Failed { kind, second_grant: None, ..failed }.with_history(&history.about(&found.name))
     }
 
     /// The same, with the end of a history for a person to look at.
     #[must_use]
     pub(crate) fn with_history(mut self, history: &History) -> Self {
         self.history.get_or_insert_with(|| excerpt(history, LINES_SHOWN));
+        if self.names.is_empty() {
+            for name in
+                history.operations.iter().rev().take(LINES_SHOWN).map(|operation| &operation.invoke.name)
+            {
+                if self.names.len() < NAMES_SHOWN && !self.names.contains(name) {
+                    self.names.push(name.clone());
+                }
+            }
+        }
         self
     }
+
+    /// The message, followed by the case's `rule`, the names involved and the end of the history.
+    pub(crate) fn explained(&self, rule: Option<&str>) -> String {
+        let mut lines = vec![format!("{} ({}:{})", self.message, self.at.file(), self.at.line())];
+        lines.extend(rule.map(rule_line));
+        lines.extend(self.names.iter().map(|name| format!("  name: {name:?}")));
+        lines.extend(self.history.clone());
+        lines.join("\n")
+    }
+}
+
+/// How a failure shows its case's rule.
+pub(crate) fn rule_line(rule: &str) -> String {
+    format!("  rule: {rule}")
 }
 
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}:{})", self.message, self.at.file(), self.at.line())?;
-        self.history.as_ref().map_or(Ok(()), |history| write!(f, "\n{history}"))
+        f.write_str(&self.explained(None))
     }
 }
 
@@ -183,7 +286,7 @@ leasehold_core::debug_as_display!(Failed);
 impl<E: Error> From<E> for Failed {
     #[track_caller]
     fn from(error: E) -> Self {
-        Failed::new(format!("unexpected error: {error}")).of_kind(FailureKind::of_error(&error))
+        Failed::unexpected("success", &error)
     }
 }
 
@@ -193,6 +296,7 @@ mod tests {
 
     use super::FailureKind::{Safety, Timing};
     use super::*;
+    use crate::checker::Property;
 
     #[test]
     fn only_timeouts_and_passed_deadlines_are_timing() {
@@ -202,7 +306,10 @@ mod tests {
             token: Token::new(1).expect("legal"),
             state: LeaseState::Lost(cause),
         };
-        let kinds: [(Failed, _); 11] = [
+        let kinds: [(Failed, _); 14] = [
+            (StepError::Backend(backend(ErrorKind::Timeout)).into(), Timing),
+            (MigrationError::Store(backend(ErrorKind::Timeout)).into(), Timing),
+            (io::Error::from(io::ErrorKind::TimedOut).into(), Timing),
             (std::sync::PoisonError::new(&String::new()).into(), Safety),
             (backend(ErrorKind::Timeout).into(), Timing),
             (AcquireError::Backend(backend(ErrorKind::Timeout)).into(), Timing),
@@ -218,5 +325,17 @@ mod tests {
         for (failed, kind) in kinds {
             assert_eq!(failed.kind(), kind, "{failed}");
         }
+    }
+
+    #[test]
+    fn a_missed_bound_in_the_history_is_timing_unless_the_case_found_worse() {
+        let kind = |property, of_the_case| {
+            let found = Violation { property, name: "n".to_owned(), what: String::new() };
+            Failed::violation(&found, &History::default(), of_the_case).kind()
+        };
+        assert_eq!(kind(Property::H9, None), Timing);
+        assert_eq!(kind(Property::H9, Some(Failed::timing("late"))), Timing);
+        assert_eq!(kind(Property::H9, Some(Failed::new("wrong"))), Safety);
+        assert_eq!(kind(Property::H4, Some(Failed::timing("late"))), Safety);
     }
 }

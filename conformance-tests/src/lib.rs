@@ -40,6 +40,7 @@ pub use leasehold_fault_proxy as proxy;
 pub use node::Node;
 #[cfg(leasehold_mutants)]
 pub use proof::Proof;
+pub use report::{Capability, Coverage, junit};
 pub use run::{Factory, Limits, main, run_case, setup_main};
 pub use shipped::{LEAST, Least};
 pub use store::Store;

@@ -8,7 +8,8 @@ use leasehold_core::{
     ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, TryAcquire, Watchdog, WatchdogStats,
 };
 
-use crate::case::{check, take};
+use crate::case::check;
+use crate::retry::CallRetries;
 use crate::{Failed, Faulty};
 
 /// A busy store is asked again so much later.
@@ -29,6 +30,7 @@ pub struct Node {
     pub(crate) ttl: Duration,
     /// How long the store may be busy with what others ask of it.
     pub(crate) busy_for: Duration,
+    pub(crate) retries: CallRetries,
 }
 
 impl Node {
@@ -76,11 +78,15 @@ impl Node {
             let answer = self.store.acquire(&request).await;
             // A timeout may close the connection, and the reconnect has no more time than the call had.
             let is_late = |kind| matches!(kind, ErrorKind::Timeout | ErrorKind::Unavailable);
-            if retries > 0 && answer.as_ref().is_err_and(|error| is_late(error.kind())) {
+            if let Err(error) = &answer
+                && retries > 0
+                && is_late(error.kind())
+            {
+                self.retries.note(error);
                 retries -= 1;
                 continue;
             }
-            if !self.is_busy(&answer, started) {
+            if !self.retries_while_busy(&answer, started) {
                 return Ok(answer?);
             }
             tokio::time::sleep(BUSY_PAUSE).await;
@@ -92,10 +98,14 @@ impl Node {
     /// # Errors
     /// [`Failed`] when it is refused.
     pub async fn granted(&self, request: &AcquireRequest) -> Result<Grant, Failed> {
-        let grant = take!(self.attempt(request).await?, Attempt::Granted(g) => g, "refused");
-        check!(grant.name == request.name, "the grant is for {:?}", grant.name);
-        check!(grant.owner == request.owner, "the grant is another owner's");
-        check!(grant.ttl >= request.store_ttl, "granted {:?} of {:?}", grant.ttl, request.store_ttl);
+        let (name, ttl) = (&request.name, request.store_ttl);
+        let grant = match self.attempt(request).await? {
+            Attempt::Granted(grant) => grant,
+            Attempt::Held(seen) => return Err(unexpected_refusal(name, &seen)),
+        };
+        check!(grant.name == *name, "expected a grant of {name:?}, got one of {:?}", grant.name);
+        check!(grant.owner == request.owner, "expected a grant to the requesting owner, got another owner's");
+        check!(grant.ttl >= ttl, "expected a TTL of at least {ttl:?}, got {:?}", grant.ttl);
         Ok(grant)
     }
 
@@ -116,7 +126,11 @@ impl Node {
         match self.attempt(&request).await? {
             Attempt::Held(seen) => Ok(seen),
             Attempt::Granted(grant) => {
-                Err(Failed::second_grant(name, format!("granted beside a holder: {grant:?}")))
+                let message = format!(
+                    "expected a refusal, but the name was granted beside a holder, with token {}",
+                    grant.token
+                );
+                Err(Failed::second_grant(name, message))
             }
         }
     }
@@ -153,17 +167,22 @@ impl Node {
             let mut request = ReleaseRequest::new(claim.clone(), self.context().now());
             request.keep_for = keep_for;
             let answer = self.store.release(&request).await;
-            if !self.is_busy(&answer, started) {
+            if !self.retries_while_busy(&answer, started) {
                 return Ok(answer?);
             }
             tokio::time::sleep(BUSY_PAUSE).await;
         }
     }
 
-    /// Whether the store is to be asked again: it says that it is busy, where others use it too.
-    fn is_busy<T>(&self, answer: &Result<T, BackendError>, started: Instant) -> bool {
-        let untouched = |error: &BackendError| error.is_retryable() && error.effect() == Effect::None;
-        started.elapsed() < self.busy_for && answer.as_ref().is_err_and(untouched)
+    /// Whether to repeat the call because a shared store is busy. Records the retry.
+    fn retries_while_busy<T>(&self, answer: &Result<T, BackendError>, started: Instant) -> bool {
+        let Err(error) = answer else { return false };
+        let is_busy =
+            error.is_retryable() && error.effect() == Effect::None && started.elapsed() < self.busy_for;
+        if is_busy {
+            self.retries.note(error);
+        }
+        is_busy
     }
 
     /// One renewal alone in its batch.
@@ -173,7 +192,7 @@ impl Node {
     pub async fn renew(&self, claim: &Claim, ttl: Duration) -> Result<RenewAnswer, Failed> {
         let renewal = [Renewal::new(claim.clone(), ttl, self.context().now())];
         let mut answers = self.store.renew(&renewal).await;
-        check!(answers.len() == 1, "{} answers to one renewal", answers.len());
+        check!(answers.len() == 1, "expected one result for one renewal, got {}", answers.len());
         Ok(answers.remove(0)?)
     }
 
@@ -185,7 +204,7 @@ impl Node {
         let started = Instant::now();
         loop {
             let answer = self.store.inspect(name).await;
-            if !self.is_busy(&answer, started) {
+            if !self.retries_while_busy(&answer, started) {
                 return Ok(answer?);
             }
             tokio::time::sleep(BUSY_PAUSE).await;
@@ -223,8 +242,19 @@ impl Node {
     /// # Errors
     /// [`Failed`] when it is refused.
     pub async fn lease(&self, name: &LeaseName, settings: &Settings) -> Result<Lease, Failed> {
-        Ok(take!(self.client.try_acquire(name, settings).await?, TryAcquire::Granted(l) => l, "refused"))
+        match self.client.try_acquire(name, settings).await? {
+            TryAcquire::Granted(lease) => Ok(lease),
+            TryAcquire::Held(seen) => Err(unexpected_refusal(name, &seen)),
+        }
     }
+}
+
+#[track_caller]
+fn unexpected_refusal(name: &LeaseName, seen: &Contention) -> Failed {
+    let holder =
+        seen.holder.as_ref().map_or("no holder".to_owned(), |holder| format!("token {}", holder.token));
+    Failed::new(format!("expected a grant, but the name was refused; the refusal shows {holder}"))
+        .about([name])
 }
 
 impl std::fmt::Debug for Node {

@@ -1,35 +1,28 @@
-//! What a run says at its end: what the store declares, what was skipped, and what counts for what.
+//! The report at the end of a run: what the store declares, what was tested, and what was skipped, retried or failed.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use crate::presence::Presence;
 use crate::seed::seed;
-use crate::{CASES, Case, declared};
+use crate::{CASES, FailureKind, Outcome, Row, declared};
 
-/// The report; `chosen` tells the cases of this run from those that a filter left out.
-pub(crate) fn text(presence: &Presence, flaky: &[(&str, String)], chosen: impl Fn(&Case) -> bool) -> String {
-    let mut out = String::new();
+pub(crate) mod capabilities;
+pub(crate) mod junit;
+mod rules;
+
+pub use capabilities::{Capability, Coverage};
+pub use junit::junit;
+
+/// The test runner's report on the cases that ran or were skipped.
+pub(crate) fn text(presence: &Presence, rows: &[Row]) -> String {
     let name = presence.harness.name();
-    match &presence.backend {
-        Err(error) => _ = writeln!(out, "{name} cannot be reached: {error}"),
-        Ok(_) => {
-            let _ = writeln!(out, "{name} declares:");
-            for line in declared::lines(presence, chosen) {
-                let _ = writeln!(out, "  {line}");
-            }
-        }
+    if let Err(error) = &presence.backend {
+        return format!("{name} cannot be reached: {error}\n");
     }
-    let skipped: Vec<_> =
-        CASES.iter().filter_map(|case| presence.skips(case).map(|why| (case.name, why))).collect();
-    let _ = writeln!(
-        out,
-        "{} of {} cases skipped{}",
-        skipped.len(),
-        CASES.len(),
-        if skipped.is_empty() { "" } else { ":" }
-    );
-    for (case, why) in skipped {
-        let _ = writeln!(out, "{case}  # {why}");
+    let mut out = format!("{name} declares:\n");
+    for line in declared::lines(presence, |case| rows.iter().any(|row| row.case.name == case.name)) {
+        let _ = writeln!(out, "  {line}");
     }
     let unproven: Vec<_> = CASES.iter().filter(|case| case.proven_by.is_empty()).collect();
     let _ = writeln!(
@@ -45,18 +38,83 @@ pub(crate) fn text(presence: &Presence, flaky: &[(&str, String)], chosen: impl F
     if let Ok(seed) = seed() {
         let _ = writeln!(out, "LEASEHOLD_TEST_SEED={seed} repeats the random choices of this run");
     }
-    for (case, why) in flaky {
-        let _ = writeln!(out, "FLAKY {name}/{case}: {why}");
+    for row in rows {
+        if let Some(why) = &row.flaky {
+            let _ = writeln!(out, "FLAKY {name}/{}: {why}", row.case.name);
+        }
     }
-    let _ = writeln!(out, "{} flaky (passed only on a retry)", flaky.len());
+    out + &summary(presence, rows)
+}
+
+/// Capabilities, skips, retries and failures. The failures come last, where a reader looks first.
+pub(crate) fn summary(presence: &Presence, rows: &[Row]) -> String {
+    let mut out = String::from("capabilities:\n");
+    for Capability { name, coverage, detail } in capabilities::of(presence, rows) {
+        let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
+        let _ = writeln!(out, "  {:<14} {name}{detail}", coverage.word());
+    }
+    out + &skips(rows) + &retries(rows) + &failures(rows)
+}
+
+/// The heading of a list of `count` entries.
+fn heading(text: String, count: usize) -> String {
+    text + if count == 0 { "\n" } else { ":\n" }
+}
+
+fn skips(rows: &[Row]) -> String {
+    let mut by_reason: BTreeMap<&str, usize> = BTreeMap::new();
+    for row in rows {
+        if let Outcome::Ignored(why) = &row.outcome {
+            *by_reason.entry(why).or_default() += 1;
+        }
+    }
+    let count = by_reason.values().sum();
+    let mut out = heading(format!("{count} of {} cases skipped", rows.len()), count);
+    for (why, count) in by_reason {
+        let _ = writeln!(out, "  {count:>3}  {why}");
+    }
     out
 }
 
-/// One event for each flaky case, in the form of libtest's JSON lines.
-pub(crate) fn json(harness: &str, flaky: &[(&str, String)]) -> String {
-    let event = |(case, why): &(&str, String)| {
-        let name = format!("{harness}/{case}");
-        serde_json::json!({"type": "test", "event": "flaky", "name": name, "message": why}).to_string() + "\n"
-    };
-    flaky.iter().map(event).collect()
+fn retries(rows: &[Row]) -> String {
+    let mut repeated: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+    for row in rows {
+        for why in &row.retries {
+            *repeated.entry((row.case.name, why)).or_default() += 1;
+        }
+    }
+    let (count, flaky) = (repeated.values().sum(), rows.iter().filter(|row| row.flaky.is_some()).count());
+    let mut out = heading(format!("{count} retries, {flaky} flaky (passed only on a retry)"), count);
+    for ((case, why), count) in repeated {
+        let _ = writeln!(out, "  {count:>3}  {case}: {why}");
+    }
+    out
+}
+
+fn failures(rows: &[Row]) -> String {
+    let mut failed: Vec<&Row> = rows.iter().filter(|row| matches!(row.outcome, Outcome::Failed(_))).collect();
+    failed.sort_by_key(|row| (row.failure != Some(FailureKind::Safety), row.case.name));
+    let ran = rows.iter().filter(|row| !matches!(row.outcome, Outcome::Ignored(_))).count();
+    let mut out = heading(format!("{} of {ran} cases failed", failed.len()), failed.len());
+    for row in failed {
+        let _ = writeln!(out, "  {}  {}", row.failure.map_or("error ", FailureKind::word), row.case.name);
+        if let Some(rule) = row.case.rule() {
+            let _ = writeln!(out, "          {rule}");
+        }
+    }
+    out
+}
+
+/// One event for each retry and each flaky case, in the form of libtest's JSON lines.
+pub(crate) fn json(harness: &str, rows: &[Row]) -> String {
+    let mut out = String::new();
+    for row in rows {
+        let name = format!("{harness}/{}", row.case.name);
+        let retries = row.retries.iter().map(|why| ("retry", why));
+        for (event, why) in retries.chain(row.flaky.iter().map(|why| ("flaky", why))) {
+            let line = serde_json::json!({"type": "test", "event": event, "name": name, "message": why});
+            let _ = writeln!(out, "{line}");
+        }
+    }
+    out
 }

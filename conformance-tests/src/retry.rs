@@ -1,11 +1,14 @@
-//! The only retry of the suite: a timing failure while this process stalled.
+//! Retries of cases and of single calls. Each one is recorded for the report.
 //!
-//! A lease of one second is rightly lost when its process does not run for a second. Such a try proves nothing, so the
-//! case is run again and reported as flaky if it then passes. Retries are bounded per case and per run.
+//! A case is retried only after a timing failure while this process stalled. A lease of one second is rightly lost
+//! when its process does not run for a second. Such a try proves nothing, so the case is run again and reported as
+//! flaky if it then passes. Retries are bounded per case and per run.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use leasehold_core::BackendError;
 
 use crate::FailureKind;
 use crate::limited::Stop;
@@ -51,11 +54,31 @@ fn probed<T>(body: impl FnOnce() -> T) -> (T, Duration) {
     })
 }
 
-/// The retries of one run.
+/// The calls that one try of a case has repeated after an error. Clones share all state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CallRetries(Arc<Mutex<Vec<String>>>);
+
+impl CallRetries {
+    /// Records that the call which failed with `error` is about to be repeated.
+    pub(crate) fn note(&self, error: &BackendError) {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(format!("a call was repeated after: {error}"));
+    }
+
+    pub(crate) fn take(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// The retries of the cases of one run.
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
     used: AtomicUsize,
     flaky: Mutex<Vec<(&'static str, String)>>,
+    /// The failed tries that another one followed, by case.
+    repeated: Mutex<Vec<(&'static str, String)>>,
 }
 
 impl Retries {
@@ -84,14 +107,22 @@ impl Retries {
             if tries == TRIES_MAX || self.used.fetch_add(1, Ordering::Relaxed) >= RETRIES_MAX {
                 return Err(Stop { why: format!("{}\n{stalled}, and no retry is left", stop.why), ..stop });
             }
-            first
-                .get_or_insert_with(|| format!("{}; {stalled}", stop.why.lines().next().unwrap_or_default()));
+            let why = format!("{}; {stalled}", stop.why.lines().next().unwrap_or_default());
+            let retry = (name, format!("the case was repeated after: {why}"));
+            self.repeated.lock().unwrap_or_else(PoisonError::into_inner).push(retry);
+            first.get_or_insert(why);
         }
         self.flaky
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .extend(first.clone().map(|why| (name, why)));
         Ok(first)
+    }
+
+    /// Removes and returns the recorded retries of a case, whether or not it passed in the end.
+    pub(crate) fn take(&self, name: &str) -> Vec<String> {
+        let mut repeated = self.repeated.lock().unwrap_or_else(PoisonError::into_inner);
+        repeated.extract_if(.., |(case, _)| *case == name).map(|(_, why)| why).collect()
     }
 
     /// The cases that passed only on a retry, and why.
@@ -135,6 +166,7 @@ mod tests {
         let why = "late; this process stalled for 80ms".to_owned();
         assert_eq!(tried(&retries, &[timing(), timing()], STALL), (Ok(Some(why.clone())), 3));
         assert_eq!(retries.flaky(), [("a/case", why)]);
+        assert_eq!(retries.take("a/case").len(), 3, "one before the safety failure, and two before the pass");
     }
 
     #[test]

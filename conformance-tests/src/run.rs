@@ -5,20 +5,23 @@
 //! in a row had to be stopped by force the store is given up: the others fail without being run.
 
 use std::io::Write;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use leasehold_core::OwnerId;
 use libtest_mimic::{Arguments, Completion, FormatSetting, Trial};
 
 use crate::budget::Budget;
+use crate::failure::rule_line;
 use crate::limited::{Stop, limited};
 use crate::presence::{Presence, introduced};
-use crate::retry::Retries;
+use crate::report::junit::{Test, document};
+use crate::retry::{CallRetries, Retries};
 use crate::shipped::Deployment;
-use crate::{Bench, CASES, Case, Failed, Harness, report};
+use crate::{Bench, CASES, Case, Failed, FailureKind, Harness, Outcome, Row, report};
 
 /// Making a harness and connecting for the first time may start a server: so long, and no longer.
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
@@ -71,14 +74,51 @@ pub(crate) fn run_limited(
         meet(&bench);
         on_this_thread(case, bench)
     };
-    limited(case.name, limits.case, body)?.map_err(|failed| {
-        let kind = failed.kind();
+    let with_rule = |stop: Stop| match case.rule() {
+        Some(rule) => Stop { why: format!("{}\n{}", stop.why, rule_line(rule)), ..stop },
+        None => stop,
+    };
+    limited(case.name, limits.case, body).map_err(with_rule)?.map_err(|failed| {
+        let (kind, explained) = (failed.kind(), failed.explained(case.rule()));
         Stop {
-            why: format!("{} failure after {:?}: {failed}", kind.word(), started.elapsed()),
+            why: format!("{} failure after {:.1?}: {explained}", kind.word(), started.elapsed()),
             kind,
             hung: false,
         }
     })
+}
+
+/// As [`run_limited`], with the `retries` of a run, if any. Returns the case's row, and whether it hung.
+pub(crate) fn run_retrying(
+    case: &'static Case,
+    factory: &Factory,
+    limits: Limits,
+    prefix: &str,
+    retries: Option<&Retries>,
+    meet: impl FnOnce(&Bench) + Clone + Send + 'static,
+) -> (Row, bool) {
+    let started = Instant::now();
+    let (tries, calls_of_tries) = std::sync::mpsc::channel::<CallRetries>();
+    let run = || {
+        let (meet, tries) = (meet.clone(), tries.clone());
+        run_limited(case, factory, limits, prefix, move |bench| {
+            // The receiver is gone only if the case has been stopped.
+            let _ = tries.send(bench.retries());
+            meet(bench);
+        })
+    };
+    let result = match retries {
+        Some(retries) => retries.run(case.name, run),
+        None => run().map(|()| None),
+    };
+    let (mut row, hung) = match result {
+        Ok(flaky) => (Row { flaky, ..Row::new(case, Outcome::Passed) }, false),
+        Err(stop) => (Row::failed(case, stop.why, stop.kind), stop.hung),
+    };
+    row.took = started.elapsed();
+    row.retries.extend(retries.into_iter().flat_map(|retries| retries.take(case.name)));
+    row.retries.extend(calls_of_tries.try_iter().flat_map(|calls| calls.take()));
+    (row, hung)
 }
 
 fn on_this_thread(case: &'static Case, bench: Bench) -> Result<(), Failed> {
@@ -93,9 +133,10 @@ fn on_this_thread(case: &'static Case, bench: Bench) -> Result<(), Failed> {
 }
 
 /// The `main` of [`crate::conformance_main!`]: runs all cases with libtest's command line (`--list`, filters,
-/// `--test-threads`, `--format json`).
+/// `--test-threads`, `--format json`). If `LEASEHOLD_TEST_JUNIT` names a file or an existing directory, it also writes
+/// the results there as JUnit XML.
 pub fn main(factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> ExitCode {
-    table(Arguments::from_args(), Arc::new(factory))
+    table(Arguments::from_args(), Arc::new(factory), junit_path().as_deref())
 }
 
 /// The `main` of [`crate::setup_main!`]: runs all cases if the command line requests ignored tests, and
@@ -103,7 +144,7 @@ pub fn main(factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> E
 pub fn setup_main(program: &str, factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> ExitCode {
     let mut arguments = Arguments::from_args();
     if asks_for_setups(&mut arguments) {
-        return table(arguments, Arc::new(factory));
+        return table(arguments, Arc::new(factory), junit_path().as_deref());
     }
     // The harness is not even made: that may start a cluster.
     let why = || Ok(Completion::ignored_with("a separate deployment: run with --ignored"));
@@ -115,7 +156,12 @@ fn asks_for_setups(arguments: &mut Arguments) -> bool {
     std::mem::take(&mut arguments.ignored) || arguments.include_ignored
 }
 
-fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
+/// A variable and not a flag, because `cargo test` passes its flags to every test binary.
+fn junit_path() -> Option<PathBuf> {
+    std::env::var_os("LEASEHOLD_TEST_JUNIT").filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+fn table(mut arguments: Arguments, factory: Factory, junit: Option<&Path>) -> ExitCode {
     let said = match introduced(&factory, arguments.list, CONNECT_LIMIT) {
         Ok(said) => said,
         Err(why) => {
@@ -132,7 +178,7 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         arguments.test_threads.get_or_insert(said.harness.cases_at_once().max(1));
     }
     if let Some(reason) = said.unavailable {
-        return unavailable(&arguments, &*said.harness, &reason);
+        return unavailable(&arguments, &*said.harness, &reason, junit);
     }
     let run = Arc::new(Run::new(factory, Presence::of(said.harness, CONNECT_LIMIT), Limits::default()));
     let trial = |case: &'static Case| {
@@ -140,28 +186,58 @@ fn table(mut arguments: Arguments, factory: Factory) -> ExitCode {
         Trial::ignorable_test(format!("{name}/{}", case.name), move || Ok(run.outcome(case)?))
     };
     let mut trials: Vec<Trial> = run.budget.ordered(CASES).into_iter().map(trial).collect();
-    if let Some(deployment) = Deployment::of(&*run.presence.harness) {
-        let run = Arc::clone(&run);
-        trials.push(Trial::test(format!("{name}/{NOTHING_LOST}"), move || {
-            Ok(deployment.check(&run.presence)?)
-        }));
-    }
+    let deployment =
+        Deployment::of(&*run.presence.harness).filter(|_| is_chosen(&arguments, name, NOTHING_LOST));
+    let nothing_lost = deployment
+        .map(|deployment| deployment.check(&run.presence).map_or_else(Outcome::Failed, |()| Outcome::Passed));
+    trials.extend(nothing_lost.clone().map(|outcome| settled(name, NOTHING_LOST, outcome)));
     let conclusion = libtest_mimic::run(&arguments, trials);
-    let chosen = |case: &Case| {
-        let trial = Trial::test(format!("{name}/{}", case.name), || Ok(()));
-        !arguments.is_filtered_out(&trial)
-    };
-    let flaky = run.retries.flaky();
-    let text = report::text(&run.presence, &flaky, chosen);
+    let rows = run.rows();
+    let text = report::text(&run.presence, &rows);
     match arguments.format {
         // JSON lines keep standard output to themselves.
         Some(FormatSetting::Json) => {
-            say(std::io::stdout(), &report::json(name, &flaky));
+            say(std::io::stdout(), &report::json(name, &rows));
             say(std::io::stderr(), &text);
         }
         _ => say(std::io::stdout(), &text),
     }
-    conclusion.exit_code()
+    let extra = nothing_lost.iter().map(|outcome| Test {
+        name: NOTHING_LOST,
+        outcome,
+        took: Duration::ZERO,
+        failure: None,
+        retries: &[],
+    });
+    let tests: Vec<Test<'_>> = rows.iter().map(Test::from).chain(extra).collect();
+    if write_junit(junit, name, &tests) { conclusion.exit_code() } else { ExitCode::FAILURE }
+}
+
+/// Whether the command line selects a trial.
+fn is_chosen(arguments: &Arguments, harness: &str, name: &str) -> bool {
+    !arguments.is_filtered_out(&Trial::test(format!("{harness}/{name}"), || Ok(())))
+}
+
+/// A trial whose outcome is already known.
+fn settled(harness: &str, name: &str, outcome: Outcome) -> Trial {
+    Trial::ignorable_test(format!("{harness}/{name}"), move || Ok(completion(outcome)?))
+}
+
+fn completion(outcome: Outcome) -> Result<Completion, String> {
+    match outcome {
+        Outcome::Passed => Ok(Completion::Completed),
+        Outcome::Ignored(why) => Ok(Completion::ignored_with(why)),
+        Outcome::Failed(why) => Err(why),
+    }
+}
+
+/// Writes the JUnit report if one is wanted, and returns false if that fails. In a directory, each harness has its
+/// own file.
+fn write_junit(path: Option<&Path>, harness: &str, tests: &[Test<'_>]) -> bool {
+    let Some(path) = path else { return true };
+    let file = if path.is_dir() { path.join(format!("{harness}.xml")) } else { path.to_owned() };
+    let complain = |error: &_| say(std::io::stderr(), &format!("cannot write {}: {error}\n", file.display()));
+    std::fs::write(&file, document(harness, tests)).inspect_err(complain).is_ok()
 }
 
 /// An extra trial for built-in deployments, on which a lost capability would otherwise only skip cases.
@@ -177,9 +253,8 @@ fn say(mut out: impl Write, text: &str) {
 fn list(arguments: &Arguments, harness: &dyn Harness, out: impl Write) {
     let names = CASES.iter().map(|case| case.name).chain(Deployment::of(harness).map(|_| NOTHING_LOST));
     let harness = harness.name();
-    let trials = names.map(|name| Trial::test(format!("{harness}/{name}"), || Ok(())));
-    let chosen = trials.filter(|trial| !arguments.is_filtered_out(trial));
-    let lines: String = chosen.map(|trial| format!("{}: test\n", trial.name())).collect();
+    let chosen = names.filter(|name| is_chosen(arguments, harness, name));
+    let lines: String = chosen.map(|name| format!("{harness}/{name}: test\n")).collect();
     say(out, &lines);
 }
 
@@ -193,40 +268,47 @@ struct Run {
     hung: AtomicU32,
     retries: Retries,
     budget: Budget,
+    rows: Mutex<Vec<Row>>,
 }
 
 impl Run {
     fn new(factory: Factory, presence: Presence, limits: Limits) -> Self {
         let (prefix, hung, retries) = (fresh_prefix(), AtomicU32::new(0), Retries::default());
         let budget = Budget::of(&presence);
-        Run { factory, presence, limits, prefix, hung, retries, budget }
+        Run { factory, presence, limits, prefix, hung, retries, budget, rows: Mutex::default() }
     }
 
-    /// What one trial says.
+    /// Runs or skips a case, and keeps its row for the report.
     fn outcome(&self, case: &'static Case) -> Result<Completion, String> {
-        if let Err(error) = &self.presence.backend {
-            return Err(format!("cannot connect: {error}"));
-        }
-        match self.presence.skips(case) {
-            Some(reason) => Ok(Completion::ignored_with(reason)),
-            None => self.run(case).map(|()| Completion::Completed),
-        }
+        let row = match (&self.presence.backend, self.presence.skips(case)) {
+            (Err(error), _) => Row::new(case, Outcome::Failed(format!("cannot connect: {error}"))),
+            (_, Some(reason)) => Row::new(case, Outcome::Ignored(reason)),
+            (_, None) => self.run(case),
+        };
+        let outcome = row.outcome.clone();
+        self.rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
+        completion(outcome)
     }
 
-    fn run(&self, case: &'static Case) -> Result<(), String> {
+    /// The rows so far, by name.
+    fn rows(&self) -> Vec<Row> {
+        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        rows.sort_by_key(|row| row.case.name);
+        rows
+    }
+
+    fn run(&self, case: &'static Case) -> Row {
         if self.hung.load(Ordering::Relaxed) >= HUNG_IN_A_ROW_MAX {
-            return Err(format!(
+            let why = format!(
                 "not run: {HUNG_IN_A_ROW_MAX} cases in a row were stopped by force, so this store hangs; \
                  see the first of them"
-            ));
+            );
+            return Row::failed(case, why, FailureKind::Timing);
         }
         let _admitted = self.budget.admit(case);
-        let run = || run_limited(case, &self.factory, self.limits, &self.prefix, |_| {});
-        let result = match self.presence.harness.on_context_clock() {
-            true => run(),
-            false => self.retries.run(case.name, run).map(drop),
-        };
-        let hung = result.as_ref().is_err_and(|stop| stop.hung);
+        // A stall does not move virtual time, so it excuses nothing there.
+        let retries = (!self.presence.harness.on_context_clock()).then_some(&self.retries);
+        let (row, hung) = run_retrying(case, &self.factory, self.limits, &self.prefix, retries, |_| {});
         let count = |before: u32| match before {
             HUNG_IN_A_ROW_MAX.. => None,
             _ if hung => Some(before + 1),
@@ -238,27 +320,31 @@ impl Run {
                 format!("{HUNG_IN_A_ROW_MAX} cases in a row were stopped by force: the run ends here\n");
             say(std::io::stderr(), &text);
         }
-        result.map_err(|stop| stop.why)
+        row
     }
 }
 
 /// A store that is not there is loud: all cases fail with the reason, or are ignored where it is not required.
-fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str) -> ExitCode {
+fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str, junit: Option<&Path>) -> ExitCode {
     let name = harness.name();
     let required = std::env::var("LEASEHOLD_REQUIRE").unwrap_or_default();
     let required = harness.is_required() || required.split(',').any(|wanted| wanted.trim() == name);
-    let trials = CASES.iter().map(|case| {
-        let reason = reason.to_owned();
-        Trial::ignorable_test(format!("{name}/{}", case.name), move || match required {
-            true => Err(format!("the store is required, but unavailable: {reason}").into()),
-            false => Ok(Completion::ignored_with(reason)),
-        })
-    });
-    libtest_mimic::run(arguments, trials.collect()).exit_code()
+    let outcome = match required {
+        true => Outcome::Failed(format!("the store is required, but unavailable: {reason}")),
+        false => Outcome::Ignored(reason.to_owned()),
+    };
+    let trials = CASES.iter().map(|case| settled(name, case.name, outcome.clone()));
+    let conclusion = libtest_mimic::run(arguments, trials.collect());
+    let chosen = CASES.iter().filter(|case| is_chosen(arguments, name, case.name));
+    let rows: Vec<Row> = chosen.map(|case| Row::new(case, outcome.clone())).collect();
+    let tests: Vec<Test<'_>> = rows.iter().map(Test::from).collect();
+    if write_junit(junit, name, &tests) { conclusion.exit_code() } else { ExitCode::FAILURE }
 }
 
 #[cfg(test)]
 mod lists;
+#[cfg(test)]
+mod output;
 #[cfg(test)]
 mod stalls;
 #[cfg(test)]

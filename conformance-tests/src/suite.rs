@@ -28,11 +28,11 @@ use leasehold_core::{
 
 use crate::budget::Budget;
 use crate::history::{Action, Kind, Recorder};
-use crate::limited::{Stop, limited};
+use crate::limited::limited;
 use crate::presence::Presence;
 use crate::retry::Retries;
-use crate::run::{CONNECT_LIMIT, HUNG_IN_A_ROW_MAX, fresh_prefix, run_limited};
-use crate::{CASES, Case, Factory, FailureKind, Harness, Limits, declared};
+use crate::run::{CONNECT_LIMIT, HUNG_IN_A_ROW_MAX, fresh_prefix, run_retrying};
+use crate::{Bench, CASES, Capability, Case, Factory, FailureKind, Harness, Limits, declared, report};
 
 /// How often it is looked whether the run is to stop.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -76,6 +76,18 @@ pub struct Row {
     pub failure: Option<FailureKind>,
     /// Why its first try failed, if it passed only on a retry.
     pub flaky: Option<String>,
+    /// One line for each retry of the case or of one of its calls, with the reason.
+    pub retries: Vec<String>,
+}
+
+impl Row {
+    pub(crate) fn new(case: &'static Case, outcome: Outcome) -> Self {
+        Row { case, outcome, took: Duration::ZERO, failure: None, flaky: None, retries: Vec::new() }
+    }
+
+    pub(crate) fn failed(case: &'static Case, why: String, kind: FailureKind) -> Self {
+        Row { failure: Some(kind), ..Row::new(case, Outcome::Failed(why)) }
+    }
 }
 
 /// The result of the cleanup.
@@ -122,6 +134,16 @@ impl Suite {
         declared::lines(&self.presence, |case| cases.iter().any(|chosen| chosen.name == case.name))
     }
 
+    /// Lists each capability as tested, failed, declared only or absent, given the `rows` of a run.
+    pub fn capabilities(&self, rows: &[Row]) -> Vec<Capability> {
+        report::capabilities::of(&self.presence, rows)
+    }
+
+    /// A summary of the `rows` of a run, in several lines: capabilities, skips, retries and failures.
+    pub fn summary(&self, rows: &[Row]) -> String {
+        report::summary(&self.presence, rows)
+    }
+
     /// A sentence that names the cases that passed only on a retry; `None` if there are none. See
     /// [`Row::flaky`].
     pub fn run_again(&self) -> Option<String> {
@@ -151,8 +173,7 @@ impl Suite {
         let (runnable, skipped): (Vec<_>, Vec<_>) =
             cases.iter().map(|case| (*case, self.presence.skips(case))).partition(|(_, why)| why.is_none());
         for (case, why) in skipped {
-            let outcome = Outcome::Ignored(why.unwrap_or_default());
-            on_row(Row { case, outcome, took: Duration::ZERO, failure: None, flaky: None });
+            on_row(Row::new(case, Outcome::Ignored(why.unwrap_or_default())));
         }
         let stopped = Arc::new(AtomicBool::new(false));
         let budget = Budget::of(&self.presence);
@@ -267,34 +288,29 @@ impl Work {
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
-            let started = Instant::now();
-            let (outcome, failure, flaky) = match self.run(case) {
-                Ok(flaky) => (Outcome::Passed, None, flaky),
-                Err(stop) => (Outcome::Failed(stop.why), Some(stop.kind), None),
-            };
+            let row = self.run(case);
             // What an interruption cut short has shown nothing, and then nobody may listen any more.
-            if self.stop.load(Ordering::Relaxed) && outcome != Outcome::Passed {
+            if self.stop.load(Ordering::Relaxed) && row.outcome != Outcome::Passed {
                 return;
             }
-            let _ = rows.send(Row { case, outcome, took: started.elapsed(), failure, flaky });
+            let _ = rows.send(row);
         }
     }
 
-    fn run(&self, case: &'static Case) -> Result<Option<String>, Stop> {
+    fn run(&self, case: &'static Case) -> Row {
         if self.hung.load(Ordering::Relaxed) >= HUNG_IN_A_ROW_MAX {
             let why = "not run: too many cases before it were stopped by force".to_owned();
-            return Err(Stop { why, kind: FailureKind::Timing, hung: false });
+            return Row::failed(case, why, FailureKind::Timing);
         }
-        let result = self.retries.run(case.name, || {
-            let (made, stop) = (Arc::clone(&self.made), Arc::clone(&self.stop));
-            run_limited(case, &self.factory, self.limits, &self.prefix, move |bench| {
-                bench.obey(stop);
-                made.lock().unwrap_or_else(PoisonError::into_inner).push(bench.recorder());
-            })
-        });
-        let is_hung = result.as_ref().is_err_and(|stop| stop.hung);
+        let (made, stop) = (Arc::clone(&self.made), Arc::clone(&self.stop));
+        let meet = move |bench: &Bench| {
+            bench.obey(stop);
+            made.lock().unwrap_or_else(PoisonError::into_inner).push(bench.recorder());
+        };
+        let (row, is_hung) =
+            run_retrying(case, &self.factory, self.limits, &self.prefix, Some(&self.retries), meet);
         self.hung.store(if is_hung { self.hung.load(Ordering::Relaxed) + 1 } else { 0 }, Ordering::Relaxed);
-        result
+        row
     }
 }
 

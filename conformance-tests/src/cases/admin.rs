@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::{Attempt, ForceRelease, LeaseState, LostCause, Released, RenewAnswer, Token};
 
-use super::{FLOOR_AHEAD, SOON, becomes_free, not_expired, stays_taken};
+use super::{FLOOR_AHEAD, SOON, becomes_free, deadline, not_expired, stays_taken};
 use crate::case::{check, check_until, take};
 use crate::{Bench, Failed};
 
@@ -15,20 +15,23 @@ fn force(bench: &Bench, name: &leasehold_core::LeaseName, token: Token) -> Force
     ForceRelease::new(name.clone(), token, BY, REASON, bench.now())
 }
 
-/// A forced release compares the token: another one leaves the holder as it is, and says who it is.
+/// A forced release with the wrong token leaves the grant unchanged and returns `NotHeld`.
 pub(crate) async fn forced_release_compares_the_token(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     for wrong in [grant.token.get() - 1, grant.token.get() + 1] {
         let answer = b.admin()?.force_release(&force(&bench, &name, Token::new(wrong)?)).await?;
-        let by = take!(answer, Released::NotHeld { by } => by, "released by token {wrong}");
-        check!(by.is_none_or(|by| by.token == grant.token), "somebody else holds it");
+        let by = take!(answer, Released::NotHeld { by } => by, "expected `NotHeld` for the wrong token {wrong}, got");
+        check!(
+            by.is_none_or(|by| by.token == grant.token),
+            "expected `NotHeld` to show the holder's token, but it shows another"
+        );
     }
     b.refused(&name, b.ttl()).await?;
-    take!(a.renew(&grant.claim(), a.ttl()).await?, RenewAnswer::Renewed { .. } => (), "the holder lost");
+    take!(a.renew(&grant.claim(), a.ttl()).await?, RenewAnswer::Renewed { .. } => (), "expected `Renewed` for the holder, got");
     let free = b.admin()?.force_release(&force(&bench, &bench.name(), grant.token)).await?;
-    take!(free, Released::AlreadyReleased => (), "a forced release of a free name");
+    take!(free, Released::AlreadyReleased => (), "expected `AlreadyReleased` for a free name, got");
     Ok(())
 }
 
@@ -38,17 +41,17 @@ pub(crate) async fn forced_release_raises_the_floor(bench: Bench) -> Result<(), 
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let answer = b.admin()?.force_release(&force(&bench, &name, grant.token)).await?;
-    take!(answer, Released::Released => (), "the forced release");
+    take!(answer, Released::Released => (), "expected `Released` from the forced release, got");
     let next = b.grant(&name, b.long_ttl()).await?;
-    check!(next.token > grant.token, "token {} after {}", next.token, grant.token);
+    check!(next.token > grant.token, "expected a larger token, got {} after {}", next.token, grant.token);
     let answer = b.admin()?.force_release(&force(&bench, &name, grant.token)).await?;
-    take!(answer, Released::NotHeld { .. } => (), "the same forced release again");
-    take!(a.release(&grant.claim()).await?, Released::NotHeld { .. } => (), "the old holder's release");
+    take!(answer, Released::NotHeld { .. } => (), "expected `NotHeld` for the old token after a new grant, got");
+    take!(a.release(&grant.claim()).await?, Released::NotHeld { .. } => (), "expected `NotHeld` for the former holder's release, got");
     a.refused(&name, a.ttl()).await?;
     Ok(())
 }
 
-/// B50: the holder learns at its next renewal that it was revoked, by whom and why.
+/// B50: after a forced release, the holder's next renewal tells it who revoked the lease and why.
 pub(crate) async fn holder_learns_who_revoked_and_why(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -56,16 +59,19 @@ pub(crate) async fn holder_learns_who_revoked_and_why(bench: Bench) -> Result<()
     b.admin()?.force_release(&force(&bench, &name, lease.token())).await?;
     // No later than half a ttl: the longest interval between renewals.
     let lost = || lease.state().is_over();
-    bench.until_true("the holder is told", a.ttl() / 2 + SOON, lost).await?;
+    bench.until_true("the holder learns of its loss", a.ttl() / 2 + SOON, lost).await?;
     not_expired(&lease)?;
     let state = lease.state();
     let expected = LostCause::Revoked { by: BY.to_owned(), reason: REASON.to_owned() };
-    check!(state == LeaseState::Lost(expected), "over as {state:?}");
-    check!(lease.check().is_err(), "valid after it was revoked");
+    check!(
+        state == LeaseState::Lost(expected),
+        "expected `Lost(Revoked)` with the requester and reason, got {state:?}"
+    );
+    check!(lease.check().is_err(), "expected `check` to fail after the forced release, but it passed");
     Ok(())
 }
 
-/// A forced release may keep the name taken, by nobody, for as long as it says.
+/// A forced release with `keep_for` leaves the name taken, without a holder, for that long.
 pub(crate) async fn forced_release_may_keep_the_name(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -75,15 +81,23 @@ pub(crate) async fn forced_release_may_keep_the_name(bench: Bench) -> Result<(),
     let end = bench.now() + request.keep_for;
     let answer = b.admin()?.force_release(&request).await?;
     let is_released = matches!(answer, Released::Released);
-    check_until!(bench, grant.anchor + grant.ttl, is_released, "the forced release: {answer:?}");
-    check!(b.store_inspect(&name).await?.holders.is_empty(), "a kept name has a holder");
+    check_until!(
+        bench,
+        grant.anchor + grant.ttl,
+        is_released,
+        "expected `Released` from the forced release, got {answer:?}"
+    );
+    check!(
+        b.store_inspect(&name).await?.holders.is_empty(),
+        "expected a kept name without a holder, but `inspect` shows one"
+    );
     stays_taken(&bench, &b, &name, end).await?;
     becomes_free(&bench, &b, &name, request.keep_for).await?;
     Ok(())
 }
 
-/// I4: a holder that was forced out of a name which is then kept changes nothing about it, whatever it still
-/// does: the name is nobody's until its time.
+/// I4: after a forced release with `keep_for`, no renewal, acquire or release by the former holder frees the name early
+/// or keeps it longer.
 pub(crate) async fn forced_out_holder_frees_no_kept_name(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -93,36 +107,48 @@ pub(crate) async fn forced_out_holder_frees_no_kept_name(bench: Bench) -> Result
     // Fifteen calls have to fit in, on a slow store too.
     request.keep_for = a.ttl() * 4;
     let end = bench.now() + request.keep_for;
-    take!(b.admin()?.force_release(&request).await?, Released::Released => (), "the forced release");
+    take!(b.admin()?.force_release(&request).await?, Released::Released => (), "expected `Released` from the forced release, got");
     let is_kept = async |after: &str| {
         let seen = b.store_inspect(&name).await?;
-        check!(seen.holders.is_empty(), "{:?} holds a kept name after {after}", seen.holders);
+        check!(seen.holders.is_empty(), "expected no holder after {after}, got {:?}", seen.holders);
         let most = end.since(bench.now()) + bench.patient(b.profile().ttl_granularity);
-        let left = take!(seen.free_in, Some(left) => left, "the kept name is free after {after}");
-        check!(left <= most, "{after} keeps the name for {left:?} instead of {most:?}");
+        check_until!(
+            bench,
+            end,
+            seen.free_in.is_some(),
+            "expected the name to stay kept, but it is free after {after}"
+        );
+        let left = seen.free_in.unwrap_or_default();
+        check!(left <= most, "expected the name to be kept for at most {most:?} after {after}, got {left:?}");
         b.refused(&name, b.ttl()).await.map(drop)
     };
     is_kept("the forced release").await?;
     let renewed = a.renew(&grant.claim(), a.long_ttl()).await?;
-    take!(renewed, RenewAnswer::Lost(_) => (), "a renewal of the old holder");
+    take!(renewed, RenewAnswer::Lost(_) => (), "expected `Lost` for the former holder's renewal, got");
     is_kept("a renewal of the old holder").await?;
-    take!(a.attempt(&asked).await?, Attempt::Held(_) => (), "the old holder asks again");
-    is_kept("the old holder's asking again").await?;
+    let is_refused = matches!(a.attempt(&asked).await?, Attempt::Held(_));
+    check_until!(
+        bench,
+        end,
+        is_refused,
+        "expected a refusal, but the former holder was granted the kept name"
+    );
+    is_kept("an acquire by the old holder").await?;
     for (keep_for, what) in [(Duration::ZERO, "a release"), (a.long_ttl(), "a release that keeps the name")] {
         let released = a.release_keeping(&grant.claim(), keep_for).await?;
         let nothing = matches!(released, Released::AlreadyReleased | Released::NotHeld { by: None });
-        check!(nothing, "{what} of the old holder says {released:?}");
+        check!(nothing, "expected {what} by the former holder to do nothing, got {released:?}");
         is_kept(&format!("{what} of the old holder")).await?;
     }
     stays_taken(&bench, &b, &name, end).await?;
     becomes_free(&bench, &b, &name, request.keep_for).await?;
     let next = b.grant(&name, b.long_ttl()).await?;
-    check!(next.token > grant.token, "token {} after {}", next.token, grant.token);
+    check!(next.token > grant.token, "expected a larger token, got {} after {}", next.token, grant.token);
     Ok(())
 }
 
-/// I6, I8: a lease that was forced out of a kept name is lost, and neither its renewals nor its release free
-/// the name before its time.
+/// I6, I8: after a forced release with `keep_for`, the client reports the lease as lost, and releasing it does not free
+/// the name early.
 pub(crate) async fn forced_out_lease_frees_no_kept_name(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     // Told by its renewal, and released before it is told.
@@ -132,20 +158,32 @@ pub(crate) async fn forced_out_lease_frees_no_kept_name(bench: Bench) -> Result<
         let mut request = force(&bench, &name, lease.token());
         request.keep_for = a.ttl() * 2;
         let end = bench.now() + request.keep_for;
-        take!(b.admin()?.force_release(&request).await?, Released::Released => (), "the forced release");
+        let until = deadline(&lease)?;
+        let answer = b.admin()?.force_release(&request).await?;
+        let is_released = matches!(answer, Released::Released);
+        check_until!(
+            bench,
+            until,
+            is_released,
+            "expected `Released` from the forced release, got {answer:?}"
+        );
         if is_told {
             let lost = || lease.state().is_over();
-            bench.until_true("the holder is told", a.ttl() / 2 + SOON, lost).await?;
+            bench.until_true("the holder learns of its loss", a.ttl() / 2 + SOON, lost).await?;
         }
         let released = lease.release().await?;
-        check!(!matches!(released, Released::Released), "the old holder released a kept name");
+        check!(
+            !matches!(released, Released::Released),
+            "expected the former holder's release to do nothing, got `Released`"
+        );
         stays_taken(&bench, &b, &name, end).await?;
         becomes_free(&bench, &b, &name, request.keep_for).await?;
     }
     Ok(())
 }
 
-/// A raised floor binds later tokens of its name; a lower one changes nothing.
+/// After `raise_floor` for a name, every later token of that name is above the floor, and a lower floor changes
+/// nothing.
 pub(crate) async fn raised_floor_binds_later_tokens(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -156,13 +194,13 @@ pub(crate) async fn raised_floor_binds_later_tokens(bench: Bench) -> Result<(), 
     b.admin()?.raise_floor(Some(&name), first.token).await?;
     for node in [&a, &b] {
         let grant = node.grant(&name, node.long_ttl()).await?;
-        check!(grant.token > floor, "token {} at a floor of {floor}", grant.token);
+        check!(grant.token > floor, "expected a token above the floor {floor}, got {}", grant.token);
         node.release(&grant.claim()).await?;
     }
     Ok(())
 }
 
-/// A floor raised for all names binds every later token, of names that were never used too.
+/// After `raise_floor` for all names, every later token is above the floor, even for a name that was never used.
 pub(crate) async fn floor_of_all_binds_every_name(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -173,27 +211,31 @@ pub(crate) async fn floor_of_all_binds_every_name(bench: Bench) -> Result<(), Fa
     b.admin()?.raise_floor(None, first.token).await?;
     for name in [name, bench.name()] {
         let grant = a.grant(&name, a.long_ttl()).await?;
-        check!(grant.token > floor, "token {} at a floor of {floor} for all", grant.token);
+        check!(grant.token > floor, "expected a token above the global floor {floor}, got {}", grant.token);
         a.release(&grant.claim()).await?;
     }
     Ok(())
 }
 
-/// A raised epoch lifts every later token above everything granted before.
+/// After `raise_epoch`, every new token has the new epoch and is larger than all earlier tokens.
 pub(crate) async fn raised_epoch_lifts_every_token(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let before = a.grant(&name, a.ttl()).await?;
     a.release(&before.claim()).await?;
     let epoch = b.admin()?.raise_epoch().await?;
-    check!(epoch > before.token.epoch(), "epoch {epoch} after {}", before.token.epoch());
+    check!(epoch > before.token.epoch(), "expected an epoch above {}, got {epoch}", before.token.epoch());
     let after = a.grant(&name, a.ttl()).await?;
-    check!(after.token.epoch() >= epoch, "a token of epoch {} after {epoch}", after.token.epoch());
-    check!(after.token > before.token, "token {} after {}", after.token, before.token);
+    check!(
+        after.token.epoch() >= epoch,
+        "expected a token of epoch {epoch} or later, got epoch {}",
+        after.token.epoch()
+    );
+    check!(after.token > before.token, "expected a larger token, got {} after {}", after.token, before.token);
     Ok(())
 }
 
-/// Preparing a store again and asking it for a sign of life change nothing.
+/// Calling `prepare` and `probe` on a store in use leaves its grants unchanged.
 pub(crate) async fn prepare_and_probe_change_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -203,6 +245,6 @@ pub(crate) async fn prepare_and_probe_change_nothing(bench: Bench) -> Result<(),
         b.admin()?.probe().await?;
     }
     b.refused(&name, b.ttl()).await?;
-    take!(a.renew(&grant.claim(), a.ttl()).await?, RenewAnswer::Renewed { .. } => (), "the holder lost");
+    take!(a.renew(&grant.claim(), a.ttl()).await?, RenewAnswer::Renewed { .. } => (), "expected `Renewed` for the holder, got");
     Ok(())
 }

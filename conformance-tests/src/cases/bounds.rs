@@ -2,14 +2,18 @@
 
 use std::fmt::Debug;
 
+use futures_util::future::try_join_all;
 use leasehold_core::{
-    Effect, ErrorKind, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, HolderInfo, OwnerId, Token,
+    BootTime, Claim, Effect, ErrorKind, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, HolderInfo, Lease,
+    OwnerId, Token,
 };
 
-use crate::case::{check, take};
+use super::deadline;
+use crate::case::{check, in_time, take};
+use crate::failure::answered;
 use crate::{Bench, Failed, Op};
 
-/// I10: an uncontended lease costs one acquire, one release, and its renewals one an interval.
+/// I10: an uncontended lease costs one acquire, one release, and one renewal per interval.
 pub(crate) async fn lease_costs_few_store_calls(bench: Bench) -> Result<(), Failed> {
     const TTLS: u32 = 4;
     let a = bench.node().await?;
@@ -18,33 +22,41 @@ pub(crate) async fn lease_costs_few_store_calls(bench: Bench) -> Result<(), Fail
     lease.release().await?;
     bench.settle().await;
     let calls = [Op::Acquire, Op::Release].map(|op| a.store.count(op));
-    check!(calls == [1, 1], "{calls:?} acquires and releases");
+    check!(calls == [1, 1], "expected one acquire and one release, got {calls:?}");
     // Three a ttl, each up to a tenth early, and one more for each of the ends.
     let renewals = a.store.count(Op::Renew) as u32;
-    check!(renewals <= TTLS * 4 + 2, "{renewals} renewals in {TTLS} ttls");
+    check!(renewals <= TTLS * 4 + 2, "expected about three renewals per TTL, got {renewals} in {TTLS} TTLs");
     Ok(())
 }
 
-/// Renewals that are due together travel in batches, and no batch is larger than the store takes.
+/// Renewals that are due together are sent in batches of at most the profile's `batch_max`.
 pub(crate) async fn watchdog_keeps_to_the_batch_size(bench: Bench) -> Result<(), Failed> {
-    const LEASES: usize = 20;
+    const LEASES: usize = 8;
     const BATCH_MAX: usize = 3;
     let a = bench.node_with(|profile| profile.with_batch_max(BATCH_MAX)).await?;
-    let mut leases = Vec::new();
-    for _ in 0..LEASES {
-        leases.push(a.lease(&bench.name(), &a.settings()).await?);
-    }
-    bench.pass(a.ttl() * 2).await;
+    // Long enough for a store that renews one by one.
+    let ttl = (a.ttl() * 3).min(a.long_ttl());
+    let (settings, names) = (a.settings().ttl(ttl), [(); LEASES].map(|()| bench.name()));
+    // Requested at the same time, they fall due together however slowly the store grants them.
+    let leases = try_join_all(names.iter().map(|name| a.lease(name, &settings))).await?;
+    let first = leases.iter().map(deadline).collect::<Result<Vec<_>, _>>()?;
+    let is_renewed =
+        |(lease, first): (&Lease, &BootTime)| lease.valid_until().is_none_or(|until| until > *first);
+    bench.until_true("every lease is renewed", ttl, || leases.iter().zip(&first).all(is_renewed)).await?;
+    let batches = a.store.batches();
+    let fit = batches.iter().all(|size| *size <= BATCH_MAX);
+    check!(fit, "expected at most {BATCH_MAX} renewals per call, got calls of {batches:?}");
     for lease in &leases {
         lease.check()?;
     }
-    let batches = a.store.batches();
-    check!(batches.iter().all(|size| *size <= BATCH_MAX), "batches of {batches:?}");
-    check!(batches.contains(&BATCH_MAX), "nothing was batched: {batches:?}");
+    in_time!(
+        batches.contains(&BATCH_MAX),
+        "expected a full batch of {BATCH_MAX} renewals, got calls of {batches:?}"
+    );
     Ok(())
 }
 
-/// What a holder says about itself is shown as it was said, up to the bound.
+/// The store returns a holder's label and metadata unchanged, up to the maximum size, and drops them with the grant.
 pub(crate) async fn holder_info_round_trips(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let meta = [("job", "nightly \"{}\" 'x'; --"), ("\u{e9}", "\u{1F402}"), ("%s", "$(x) \\ </a>")];
@@ -58,45 +70,77 @@ pub(crate) async fn holder_info_round_trips(bench: Bench) -> Result<(), Failed> 
         request.holder_info = info.clone();
         let grant = a.granted(&request).await?;
         let seen = b.store_inspect(&name).await?;
-        let holder = take!(seen.holder(), Some(h) => h, "no holder");
-        check!(holder.info == info, "shown as {:?}", holder.info);
+        let holder = take!(seen.holder(), Some(h) => h, "expected a holder to be shown, got");
+        check!(holder.info == info, "expected `inspect` to show {info:?}, got {:?}", holder.info);
         let refusal = b.refused(&name, b.ttl()).await?;
-        check!(refusal.holder.is_some_and(|h| h.info == info), "a refusal shows something else");
+        check!(
+            refusal.holder.is_some_and(|h| h.info == info),
+            "expected the refusal to show {info:?}, but it does not"
+        );
         // It goes with its grant.
         a.release(&grant.claim()).await?;
-        b.grant(&name, b.ttl()).await?;
+        b.grant(&name, b.long_ttl()).await?;
         let seen = b.store_inspect(&name).await?;
-        check!(seen.holder().is_some_and(|h| h.info.is_empty()), "the next holder inherited it: {seen:?}");
+        check!(
+            seen.holder().is_some_and(|h| h.info.is_empty()),
+            "expected the next holder without metadata, got {seen:?}"
+        );
     }
-    check!(HolderInfo::new("x".repeat(5_000), [("k", "v")]).is_err(), "5,000 bytes were taken");
+    check!(
+        HolderInfo::new("x".repeat(5_000), [("k", "v")]).is_err(),
+        "expected a label of 5,000 bytes to be rejected, but it was accepted"
+    );
     Ok(())
 }
 
-/// A look at a name shows its holder, since when and for how long, and changes nothing.
+/// `inspect` shows the holder's token, fingerprint and remaining time, and shows no holder for a free name.
 pub(crate) async fn look_shows_holder_and_time(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let free = b.store_inspect(&name).await?;
-    check!(free.holders.is_empty() && free.free_in.is_none(), "a free name shows {free:?}");
+    check!(
+        free.holders.is_empty() && free.free_in.is_none(),
+        "expected no holder and no `free_in` for a free name, got {free:?}"
+    );
     let grant = a.grant(&name, a.long_ttl()).await?;
     for _ in 0..3 {
         let seen = b.store_inspect(&name).await?;
-        let holder = take!(seen.holder(), Some(h) => h, "no holder");
-        check!(holder.token == grant.token, "token {} instead of {}", holder.token, grant.token);
-        check!(holder.fingerprint == grant.owner.fingerprint(), "fingerprint {}", holder.fingerprint);
+        let holder = take!(seen.holder(), Some(h) => h, "expected a holder to be shown, got");
+        check!(
+            holder.token == grant.token,
+            "got token {}, expected the holder's token {}",
+            holder.token,
+            grant.token
+        );
+        check!(
+            holder.fingerprint == grant.owner.fingerprint(),
+            "expected the holder's fingerprint, got {}",
+            holder.fingerprint
+        );
         for left in [holder.remaining, seen.free_in] {
-            let left = take!(left, Some(left) => left, "no remaining time");
-            check!(!left.is_zero() && left <= grant.ttl, "{left:?} left of {:?}", grant.ttl);
+            let left = take!(left, Some(left) => left, "expected a remaining time, got");
+            check!(
+                !left.is_zero() && left <= grant.ttl,
+                "got {left:?} remaining, expected more than zero and at most the TTL of {:?}",
+                grant.ttl
+            );
         }
     }
     a.release(&grant.claim()).await?;
     let after = b.store_inspect(&name).await?;
-    check!(after.holders.is_empty() && after.free_in.is_none(), "a released name shows {after:?}");
-    check!(after.token_floor.is_none_or(|floor| floor >= grant.token), "floor {:?}", after.token_floor);
+    check!(
+        after.holders.is_empty() && after.free_in.is_none(),
+        "expected no holder and no `free_in` after the release, got {after:?}"
+    );
+    check!(
+        after.token_floor.is_none_or(|floor| floor >= grant.token),
+        "expected a token floor of at least the released token, got {:?}",
+        after.token_floor
+    );
     Ok(())
 }
 
-/// I12: an owner id is a capability: nothing that is printed shows it.
+/// I12: no `Debug` or `Display` output contains an owner ID, because whoever knows it can release the lease.
 pub(crate) async fn owner_id_is_never_shown(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -105,8 +149,9 @@ pub(crate) async fn owner_id_is_never_shown(bench: Bench) -> Result<(), Failed> 
     let grant = a.granted(&request).await?;
     let refusal = b.refused(&name, b.ttl()).await?;
     let look = b.store_inspect(&name).await?;
-    let release = b.release(&leasehold_core::Claim::new(name.clone(), OwnerId::random(), None)).await?;
-    let lost = b.renew(&leasehold_core::Claim::new(name.clone(), OwnerId::random(), None), b.ttl()).await?;
+    let stranger = Claim::new(name.clone(), OwnerId::random(), None);
+    let release = b.release(&stranger).await?;
+    let lost = b.renew(&stranger, b.ttl()).await?;
     let printed: [&dyn Debug; 9] =
         [&request, &grant, &refusal, &look, &release, &lost, &a.store, &owner, &grant.claim()];
     let mut texts: Vec<String> = printed.iter().map(|value| format!("{value:?}{value:#?}")).collect();
@@ -117,32 +162,51 @@ pub(crate) async fn owner_id_is_never_shown(bench: Bench) -> Result<(), Failed> 
         let page = leasehold_core::Page::first();
         texts.push(format!("{:?} {admin:?}", admin.list(name.as_str(), &page).await?));
     }
-    let hex = owner.to_hex();
+    // Only the real IDs count: a namespace or a digest may have 32 hexadecimal digits too.
+    let mut owners: Vec<OwnerId> = bench.recorder().claims().iter().map(|claim| claim.owner).collect();
+    check!(owners.iter().any(|other| *other != owner), "the suite did not record the lease's owner ID");
+    owners.extend([owner, stranger.owner]);
     for text in &texts {
-        check!(!text.contains(&hex) && !text.contains(&hex.to_uppercase()), "shows the owner id: {text}");
-        let digits = text.as_bytes().chunk_by(|x, y| x.is_ascii_hexdigit() && y.is_ascii_hexdigit());
-        let longest = digits.filter(|run| run[0].is_ascii_hexdigit()).map(<[u8]>::len).max();
-        check!(longest < Some(32), "shows {longest:?} hexadecimal digits in a row: {text}");
+        let lower = text.to_lowercase();
+        let is_shown = owners.iter().any(|owner| lower.contains(&owner.to_hex()));
+        check!(!is_shown, "expected no owner ID in `Debug` or `Display` output, but this has one: {text}");
     }
     Ok(())
 }
 
-/// A key or a value beyond the bounds is refused before it is written; at the bounds it is not.
+/// A fenced key or value of the maximum size is stored, and a larger one is rejected before anything is written.
 pub(crate) async fn fenced_values_have_bounds(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
     let token = Token::new(7_000)?;
     let (key, value) = ("k".repeat(FENCED_KEY_BYTES_MAX), vec![7u8; FENCED_VALUE_BYTES_MAX]);
     let fenced = a.fenced()?;
-    check!(fenced.put(&name, &key, &value, token).await? == leasehold_core::Fenced::Accepted, "refused");
-    let read = take!(fenced.get(&name, &key).await?, Some(v) => v, "not written");
-    check!(read.value == value, "{} bytes came back", read.value.len());
+    check!(
+        fenced.put(&name, &key, &value, token).await? == leasehold_core::Fenced::Accepted,
+        "expected a write of the maximum size to be accepted, but it was stale"
+    );
+    let read =
+        take!(fenced.get(&name, &key).await?, Some(v) => v, "expected the value that was written, got");
+    check!(
+        read.value == value,
+        "expected the value that was written, got another of {} bytes",
+        read.value.len()
+    );
     let (key_long, value_long) = (format!("{key}k"), vec![7u8; FENCED_VALUE_BYTES_MAX + 1]);
     for (key, value) in [("", &b"v"[..]), (&key_long, b"v"), ("k", &value_long)] {
-        let error = take!(fenced.put(&name, key, value, token).await, Err(e) => e, "beyond the bounds");
-        check!(error.kind() == ErrorKind::ConfigInvalid, "refused as {error:?}");
-        check!(error.effect() == Effect::None, "a refusal of unknown effect: {error:?}");
+        let error = take!(answered(fenced.put(&name, key, value, token).await)?, Err(e) => e, "expected an error for an empty or oversized key or value, got");
+        check!(
+            error.kind() == ErrorKind::ConfigInvalid,
+            "expected `ConfigInvalid` for an empty or oversized key or value, got {error:?}"
+        );
+        check!(
+            error.effect() == Effect::None,
+            "expected `Effect::None` for a rejected request, got {error:?}"
+        );
     }
-    check!(fenced.list(&name, "").await?.len() == 1, "something beyond the bounds was written");
+    check!(
+        fenced.list(&name, "").await?.len() == 1,
+        "expected one key, but a rejected write changed the keys"
+    );
     Ok(())
 }

@@ -26,7 +26,7 @@ async fn poll_once<F: Future>(future: std::pin::Pin<&mut F>) -> Option<F::Output
     .await
 }
 
-/// B90, I7: an acquire that is dropped after its n-th poll leaves nothing, for every n, and one that is let is granted.
+/// B90, I7: an acquire that is dropped at any await leaves the name free, and one that runs to its end is granted.
 pub(crate) async fn dropped_at_every_poll_leaves_nothing(bench: Bench) -> Result<(), Failed> {
     /// A store that takes longer has been dropped at enough places: the last acquire goes on to its end.
     const POLLS_MAX: u32 = 200;
@@ -59,9 +59,10 @@ pub(crate) async fn dropped_at_every_poll_leaves_nothing(bench: Bench) -> Result
             Some(Ok(TryAcquire::Granted(_))) => true,
             Some(other) => {
                 let kind = other.as_ref().err().map_or(FailureKind::Safety, FailureKind::of_error);
-                return Err(
-                    Failed::new(format!("an acquire that was let go on ended with {other:?}")).of_kind(kind)
-                );
+                return Err(Failed::new(format!(
+                    "expected an acquire that was not dropped to be granted, got {other:?}"
+                ))
+                .of_kind(kind));
             }
         };
         drop(done);
@@ -71,13 +72,13 @@ pub(crate) async fn dropped_at_every_poll_leaves_nothing(bench: Bench) -> Result
         }
         polls += 1;
     }
-    check!(polls > SLOW * 2, "an acquire took only {polls} polls");
+    check!(polls > SLOW * 2, "expected the delayed acquire to take more polls than {polls}");
     // Standard output belongs to the runner's lines.
     eprintln!("{}: an acquire was dropped after each of 0 to {polls} polls", bench.harness());
     Ok(())
 }
 
-/// B91: an acquire that is dropped while it waits leaves the holder alone and takes nothing later.
+/// B91: an acquire that is dropped while it waits leaves the holder alone and never takes the name later.
 pub(crate) async fn dropped_wait_leaves_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -85,19 +86,22 @@ pub(crate) async fn dropped_wait_leaves_nothing(bench: Bench) -> Result<(), Fail
     let acquire = acquiring(&b, &name, b.settings(), Wait::Forever);
     waits(&bench, &b).await?;
     acquire.abort();
-    check!(acquire.await.is_err(), "granted beside a holder");
+    check!(acquire.await.is_err(), "expected the acquire to wait while the name is held, but it finished");
     let nobody = async || Ok((a.store_inspect(&name).await?.waiting.unwrap_or(0) == 0).then_some(()));
-    bench.until("nobody waits", SOON, nobody).await?;
+    bench.until("`inspect` shows no waiter", SOON, nobody).await?;
     let holder = a.store_inspect(&name).await?.holder().map(|h| h.token);
-    check!(holder == Some(grant.token), "the holder is {holder:?} now");
+    check!(
+        holder == Some(grant.token),
+        "expected the holder to be unchanged, but its token is now {holder:?}"
+    );
     a.release(&grant.claim()).await?;
     bench.pass(SOON).await;
-    check!(a.is_free(&name).await?.is_some(), "the dropped wait took the name");
+    check!(a.is_free(&name).await?.is_some(), "expected a free name, but the dropped waiter took it");
     Ok(())
 }
 
-/// B14, I5: an acquire whose reply never comes ends with an unknown outcome in time, and is taken
-/// back within the operation timeout.
+/// B14, I5: an acquire whose response is lost fails with an unknown effect, and its grant is released within the
+/// operation timeout.
 pub(crate) async fn lost_reply_is_cleaned_up(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -108,14 +112,18 @@ pub(crate) async fn lost_reply_is_cleaned_up(bench: Bench) -> Result<(), Failed>
         async move { client.try_acquire(&name, &settings).await }
     });
     bench.until_true("the attempt ends", Bench::OPERATION_TIMEOUT + SOON, || acquire.is_finished()).await?;
-    check!(bench.now() >= start + Bench::OPERATION_TIMEOUT, "gave up early");
-    let error = take!(acquire.await?, Err(AcquireError::Backend(e)) => e, "no answer came");
-    check!(error.effect() == Effect::Unknown, "an unknown outcome is called known: {error:?}");
+    check!(
+        bench.now() >= start + Bench::OPERATION_TIMEOUT,
+        "expected the attempt to last for the operation timeout, but it ended earlier"
+    );
+    let error = take!(acquire.await?, Err(AcquireError::Backend(e)) => e, "expected a backend error after a lost response, got");
+    check!(error.effect() == Effect::Unknown, "expected an error with `Effect::Unknown`, got {error:?}");
     becomes_free(&bench, &b, &name, Bench::OPERATION_TIMEOUT).await?;
     Ok(())
 }
 
-/// I5, I7: an acquire that is told "nobody knows" is taken back as if it had been granted.
+/// I5, I7: after an acquire fails with an unknown effect, the client releases the grant that it may have got, or finds
+/// it on a retry.
 pub(crate) async fn unknown_outcome_is_cleaned_up(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -123,7 +131,7 @@ pub(crate) async fn unknown_outcome_is_cleaned_up(bench: Bench) -> Result<(), Fa
     let settings = a.settings().ttl(a.long_ttl());
     let error = a.client.try_acquire(&name, &settings).await.err();
     let unknown = error.as_ref().and_then(AcquireError::backend).map(|e| e.effect());
-    check!(unknown == Some(Effect::Unknown), "an unknown outcome is called known: {error:?}");
+    check!(unknown == Some(Effect::Unknown), "expected an error with `Effect::Unknown`, got {error:?}");
     becomes_free(&bench, &b, &name, Bench::OPERATION_TIMEOUT).await?;
     // Who waits asks again with the same owner instead, and finds its own grant.
     a.store.set_times(Op::Acquire, Fate::BreakReply, 2);
@@ -133,7 +141,7 @@ pub(crate) async fn unknown_outcome_is_cleaned_up(bench: Bench) -> Result<(), Fa
     Ok(())
 }
 
-/// I7: a request that arrives after everybody gave it up is taken back when it is granted.
+/// I7: if an acquire reaches the store after its caller gave up, the client releases the resulting grant.
 pub(crate) async fn late_grant_is_taken_back(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -143,17 +151,19 @@ pub(crate) async fn late_grant_is_taken_back(bench: Bench) -> Result<(), Failed>
         async move { client.try_acquire(&name, &settings).await.err() }
     });
     bench.until_true("the attempt ends", Bench::OPERATION_TIMEOUT + SOON, || acquire.is_finished()).await?;
-    check!(acquire.await?.is_some(), "an attempt without an answer succeeded");
+    check!(acquire.await?.is_some(), "expected an attempt without a response to fail, but it succeeded");
     let released = || a.store.count(Op::Release) >= 1;
-    bench.until_true("a first release", Bench::OPERATION_TIMEOUT, released).await?;
+    bench.until_true("the client releases the abandoned attempt", Bench::OPERATION_TIMEOUT, released).await?;
     a.store.open();
     let again = || a.store.count(Op::Release) >= 2;
-    bench.until_true("a release after the late grant", Bench::OPERATION_TIMEOUT, again).await?;
+    bench
+        .until_true("the client releases again after the late grant", Bench::OPERATION_TIMEOUT, again)
+        .await?;
     becomes_free(&bench, &b, &name, SOON).await?;
     Ok(())
 }
 
-/// B93: a guard dropped in a task, on a plain thread, or by a panic frees the name soon (B19).
+/// B93: dropping a lease frees its name soon, whether in a task, on a plain thread, in a panic or with its runtime.
 pub(crate) async fn dropped_guard_frees_the_name(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let settings = a.settings().ttl(a.long_ttl());
@@ -189,11 +199,14 @@ pub(crate) async fn dropped_guard_frees_the_name(bench: Bench) -> Result<(), Fai
     });
     check!(matches!(ended.join(), Ok(Ok(()))), "dropping a runtime with a guard in it fails");
     becomes_free(&bench, &b, &name, SOON).await?;
-    check!(a.watchdog.stats().held == 0, "the watchdog keeps a dropped lease");
+    check!(
+        a.watchdog.stats().held == 0,
+        "expected the watchdog to forget a dropped lease, but it still holds one"
+    );
     Ok(())
 }
 
-/// I7: a release that is dropped at any poll goes on in the background.
+/// I7: a release whose future is dropped at any await continues in the background.
 pub(crate) async fn dropped_release_goes_on(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let settings = a.settings().ttl(a.long_ttl());
@@ -203,7 +216,10 @@ pub(crate) async fn dropped_release_goes_on(bench: Bench) -> Result<(), Failed> 
         a.store.set_times(Op::Release, Fate::Slow(SLOW), 1);
         let mut release = Box::pin(lease.release());
         for _ in 0..polls {
-            check!(poll_once(release.as_mut()).await.is_none(), "a slow release ended at once");
+            check!(
+                poll_once(release.as_mut()).await.is_none(),
+                "expected the delayed release to be pending, but it finished"
+            );
         }
         drop(release);
         becomes_free(&bench, &b, &name, SOON).await?;
@@ -211,11 +227,12 @@ pub(crate) async fn dropped_release_goes_on(bench: Bench) -> Result<(), Failed> 
     Ok(())
 }
 
-/// Work under `run` is dropped where it waits when its lease is lost.
+/// `Lease::run` cancels its work when the lease is lost.
 pub(crate) async fn run_stops_the_work_at_a_loss(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let lease = a.lease(&bench.name(), &a.settings()).await?;
-    check!(lease.run(async { 6 * 7 }).await? == 42, "work under a held lease");
+    let output = lease.run(async { 6 * 7 }).await.map_err(|error| error.over().clone())?;
+    check!(output == 42, "expected `run` to return the work's output 42, got {output}");
     a.store.set(Op::Renew, Fate::DropRequest);
     let (started, alive) = tokio::sync::oneshot::channel::<()>();
     let work = tokio::spawn(async move {
@@ -226,13 +243,13 @@ pub(crate) async fn run_stops_the_work_at_a_loss(bench: Bench) -> Result<(), Fai
         lease.run(work).await
     });
     bench.until_true("the work is stopped", a.ttl() + SOON, || work.is_finished()).await?;
-    let state = take!(work.await?, Err(cut) => cut.over().state.clone(), "endless work ended");
-    check!(state.is_loss(), "stopped by {state:?}");
-    check!(alive.await.is_err(), "the work still runs");
+    let state = take!(work.await?, Err(cut) => cut.over().state.clone(), "expected `run` to cancel work that never ends, but it returned an output");
+    check!(state.is_loss(), "expected the work to be stopped by a loss, got {state:?}");
+    check!(alive.await.is_err(), "expected the work to be dropped, but it still runs");
     Ok(())
 }
 
-/// With a `stop_margin` the work is stopped while the lease is still valid.
+/// With a `stop_margin`, `Lease::run` cancels its work while the lease is still valid.
 pub(crate) async fn run_stops_the_work_before_the_end(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let ttl = a.ttl() * 3;
@@ -244,17 +261,17 @@ pub(crate) async fn run_stops_the_work_before_the_end(bench: Bench) -> Result<()
         lease.release().await.map(|_| (cut, valid, left))
     });
     bench.pass(ttl).await;
-    in_time!(!work.is_finished(), "work under a renewed lease was stopped");
+    in_time!(!work.is_finished(), "expected the work to continue while renewals succeed, but it was stopped");
     a.store.set(Op::Renew, Fate::DropRequest);
     bench.until_true("the work is stopped", ttl, || work.is_finished()).await?;
     let (cut, valid, left) = work.await??;
-    check!(cut.is_err(), "endless work ended");
-    in_time!(valid, "stopped too late: {cut:?}");
-    check!(left <= margin, "stopped with {left:?} left");
+    check!(cut.is_err(), "expected `run` to cancel work that never ends, but it returned an output");
+    in_time!(valid, "expected the work to stop while the lease was valid, got {cut:?}");
+    check!(left <= margin, "expected the work to stop in the last {margin:?}, but {left:?} were left");
     Ok(())
 }
 
-/// Blocking work keeps its lease until it ends, also when nobody waits for it any more.
+/// `Lease::run_blocking` keeps the name taken until its work ends, even if its future is dropped.
 pub(crate) async fn name_stays_taken_until_blocking_work_ends(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -270,13 +287,13 @@ pub(crate) async fn name_stays_taken_until_blocking_work_ends(bench: Bench) -> R
     bench.until("the work begins", SOON, starts).await?;
     drop(waiting);
     let refusals = stays_taken(&bench, &b, &name, bench.now() + a.ttl() * 2).await?;
-    in_time!(refusals > 0, "nobody asked meanwhile");
+    in_time!(refusals > 0, "expected a refused attempt during the work, but none completed in time");
     drop(end);
     becomes_free(&bench, &b, &name, SOON).await?;
     Ok(())
 }
 
-/// A shutdown waits for the clean-ups under way, and then nothing is acquired any more.
+/// A client's shutdown waits for the releases that are still in flight.
 pub(crate) async fn shutdown_waits_for_clean_ups(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let settings = a.settings().ttl(a.long_ttl());
@@ -292,27 +309,33 @@ pub(crate) async fn shutdown_waits_for_clean_ups(bench: Bench) -> Result<(), Fai
         async move { client.shutdown(Duration::from_secs(60)).await }
     });
     bench.pass(SOON / 4).await;
-    check!(!shutdown.is_finished(), "the shutdown did not wait");
+    check!(!shutdown.is_finished(), "expected the shutdown to wait for pending releases, but it returned");
     a.store.open();
     bench.until_true("the shutdown ends", SOON, || shutdown.is_finished()).await?;
     let left = shutdown.await?;
-    check!(left == 0, "{left} clean-ups were left behind");
+    check!(left == 0, "expected the shutdown to complete every release, but {left} remain");
     for name in &names {
         check!(b.is_free(name).await?.is_some(), "{name} is still taken after the shutdown");
     }
     Ok(())
 }
 
-/// A client that was shut down acquires nothing and says why.
+/// After its shutdown, a client fails every acquire with `Closed` and takes no name.
 pub(crate) async fn client_that_was_shut_down_acquires_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     a.client.shutdown(SOON).await;
     a.client.shutdown(SOON).await;
     let error = a.client.try_acquire(&name, &a.settings()).await.err();
-    check!(matches!(error, Some(AcquireError::Closed)), "told {error:?}");
+    check!(
+        matches!(error, Some(AcquireError::Closed)),
+        "expected `Closed` after the shutdown, got {error:?}"
+    );
     let error = a.client.acquire(&name, &a.settings(), Wait::Forever).await.err();
-    check!(matches!(error, Some(AcquireError::Closed)), "told {error:?}");
-    check!(b.is_free(&name).await?.is_some(), "it took the name all the same");
+    check!(
+        matches!(error, Some(AcquireError::Closed)),
+        "expected `Closed` after the shutdown, got {error:?}"
+    );
+    check!(b.is_free(&name).await?.is_some(), "expected a free name, but the closed client took it");
     Ok(())
 }

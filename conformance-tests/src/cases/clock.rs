@@ -15,48 +15,48 @@ async fn larger_after_a_step_back(
     a: &Node,
     end: impl AsyncFnOnce(&Grant) -> Result<(), Failed>,
 ) -> Result<(), Failed> {
-    let clock = take!(bench.manual(), Some(clock) => clock.clone(), "no virtual time");
+    let clock = take!(bench.manual(), Some(clock) => clock.clone(), "this case needs virtual time");
     let name = bench.name();
     let first = a.grant(&name, a.ttl()).await?;
     end(&first).await?;
     clock.set_unix_micros(clock.unix_micros() - 3_600_000_000);
     let second = a.grant(&name, a.ttl()).await?;
-    check!(second.token > first.token, "token {} after {}", second.token, first.token);
+    check!(second.token > first.token, "expected a larger token, got {} after {}", second.token, first.token);
     Ok(())
 }
 
-/// A wall clock that steps back an hour after a release repeats no token.
+/// Tokens still increase when the wall clock steps back an hour after a release.
 pub(crate) async fn step_back_repeats_no_token(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let end = async |grant: &Grant| a.release(&grant.claim()).await.map(drop);
     larger_after_a_step_back(&bench, &a, end).await
 }
 
-/// Nor after a grant that nobody released and that ran out.
+/// Tokens still increase when the wall clock steps back an hour after a grant has expired.
 pub(crate) async fn step_back_after_an_expiry_repeats_no_token(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let end = async |grant: &Grant| {
         bench.pass(grant.ttl * 2).await;
         let gone = a.store_inspect(&grant.name).await?.holders.is_empty();
-        check!(gone, "held after two ttls");
+        check!(gone, "expected the grant to have expired after two TTLs, but it is still shown");
         Ok(())
     };
     larger_after_a_step_back(&bench, &a, end).await
 }
 
-/// Nor after a grant that an operator ended.
+/// Tokens still increase when the wall clock steps back an hour after a forced release.
 pub(crate) async fn step_back_after_a_forced_release_repeats_no_token(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let end = async |grant: &Grant| {
         let request =
             ForceRelease::new(grant.name.clone(), grant.token, "an operator", "a test", bench.now());
-        take!(a.admin()?.force_release(&request).await?, Released::Released => (), "the forced release");
+        take!(a.admin()?.force_release(&request).await?, Released::Released => (), "expected `Released` from the forced release, got");
         Ok(())
     };
     larger_after_a_step_back(&bench, &a, end).await
 }
 
-/// Nor after so many grants of other names that what ran out was collected.
+/// Tokens still increase when the wall clock steps back an hour after the store has deleted an expired record.
 pub(crate) async fn step_back_after_a_collection_repeats_no_token(bench: Bench) -> Result<(), Failed> {
     /// Stores collect now and then; by now the memory backend has.
     const OTHERS: usize = 1_100;
@@ -72,9 +72,9 @@ pub(crate) async fn step_back_after_a_collection_repeats_no_token(bench: Bench) 
     larger_after_a_step_back(&bench, &a, end).await
 }
 
-/// A wall clock that steps forward a day ends no grant, and one that steps back prolongs none.
+/// Stepping the wall clock a day forward or back does not change when a grant expires.
 pub(crate) async fn step_moves_no_expiry(bench: Bench) -> Result<(), Failed> {
-    let clock = take!(bench.manual(), Some(clock) => clock.clone(), "no virtual time");
+    let clock = take!(bench.manual(), Some(clock) => clock.clone(), "this case needs virtual time");
     let (a, b) = bench.pair().await?;
     for step in [86_400_000_000_i64, -86_400_000_000] {
         let name = bench.name();
@@ -86,17 +86,17 @@ pub(crate) async fn step_moves_no_expiry(bench: Bench) -> Result<(), Failed> {
     Ok(())
 }
 
-/// A machine that slept past the deadline finds its lease lost, and knows for how long it slept.
+/// A holder whose machine was suspended past the deadline finds its lease lost, with the length of the pause.
 pub(crate) async fn sleep_past_the_deadline_loses_the_lease(bench: Bench) -> Result<(), Failed> {
-    let clock = take!(bench.manual(), Some(clock) => clock.clone(), "no virtual time");
+    let clock = take!(bench.manual(), Some(clock) => clock.clone(), "this case needs virtual time");
     let a = bench.node().await?;
     let lease = a.lease(&bench.name(), &a.settings()).await?;
     bench.settle().await;
     let slept = Duration::from_secs(3600);
     clock.suspend(slept);
-    check!(lease.check().is_err(), "valid after an hour of sleep");
+    check!(lease.check().is_err(), "expected a lost lease after an hour's suspend, but it is valid");
     let state = lease.state();
-    let paused = take!(&state, LeaseState::Lost(LostCause::Paused { paused }) => *paused, "the cause");
-    check!(paused == slept, "slept {slept:?} and was told {paused:?}");
+    let paused = take!(&state, LeaseState::Lost(LostCause::Paused { paused }) => *paused, "expected `Lost(Paused)`, got");
+    check!(paused == slept, "expected a reported pause of {slept:?}, got {paused:?}");
     Ok(())
 }

@@ -11,22 +11,28 @@ use leasehold_core::{
 use crate::case::{check, take};
 use crate::{Bench, Failed, LEAST, Node, Op};
 
-/// A profile makes sense, is the same on every connection, and does not change.
+/// The profile has consistent limits, is the same on every connection, and does not change.
 pub(crate) async fn profile_is_constant_and_sane(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let before = a.profile().clone();
-    check!(before == *b.profile(), "two connections declare differently");
-    check!(!before.name.is_empty() && before.batch_max > 0, "{before:?}");
-    check!(before.ttl_min > Duration::ZERO && before.ttl_min < before.ttl_max, "{before:?}");
-    check!(before.ttl_granularity > Duration::ZERO, "{before:?}");
-    check!(before.margin < before.ttl_min, "the margin eats the shortest ttl: {before:?}");
+    check!(before == *b.profile(), "expected the same profile on two connections, but they differ");
+    check!(
+        !before.name.is_empty() && before.batch_max > 0,
+        "expected a name and a `batch_max` above 0, got {before:?}"
+    );
+    check!(
+        before.ttl_min > Duration::ZERO && before.ttl_min < before.ttl_max,
+        "expected 0 < `ttl_min` < `ttl_max`, got {before:?}"
+    );
+    check!(before.ttl_granularity > Duration::ZERO, "expected a `ttl_granularity` above 0, got {before:?}");
+    check!(before.margin < before.ttl_min, "expected `margin` below `ttl_min`, got {before:?}");
     let grant = a.grant(&bench.name(), a.ttl()).await?;
     a.release(&grant.claim()).await?;
-    check!(before == *a.profile(), "the profile changed");
+    check!(before == *a.profile(), "expected a constant profile, but it changed after a grant");
     Ok(())
 }
 
-/// A shipped store declares at least what the checked-in table promises for it.
+/// A store with the profile name of a built-in store declares at least what `LEAST` lists for it.
 pub(crate) async fn shipped_store_declares_its_least(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let facets = a.store.facets();
@@ -38,23 +44,29 @@ pub(crate) async fn shipped_store_declares_its_least(bench: Bench) -> Result<(),
 }
 
 fn refused_before_io(error: &BackendError, kind: ErrorKind) -> Result<(), Failed> {
-    check!(error.kind() == kind, "refused as {error:?}");
-    check!(error.effect() == Effect::None, "a refusal of unknown effect: {error:?}");
-    check!(!error.is_retryable(), "a refusal that invites to try again: {error:?}");
+    if error.kind() != kind {
+        return Err(Failed::unexpected(&format!("an error of kind {kind:?}"), error));
+    }
+    check!(error.effect() == Effect::None, "expected `Effect::None` for a rejected request, got {error:?}");
+    check!(!error.is_retryable(), "expected an error that is not retryable, got {error:?}");
     Ok(())
 }
 
 /// Refused by attempt and waiter alike, and the name stays free.
 async fn undeclared(node: &Node, request: &AcquireRequest) -> Result<(), Failed> {
-    let error = take!(node.store.acquire(request).await, Err(e) => e, "an undeclared wish");
+    let error = take!(node.store.acquire(request).await, Err(e) => e, "expected `Unsupported` for a capability that the profile does not declare, got");
     refused_before_io(&error, ErrorKind::Unsupported)?;
-    let error = take!(node.store.waiter(request).await, Err(e) => e, "a waiter for an undeclared wish");
+    let error = take!(node.store.waiter(request).await, Err(e) => e, "expected `waiter` to reject an undeclared capability, got");
     refused_before_io(&error, ErrorKind::Unsupported)?;
-    check!(node.is_free(&request.name).await?.is_some(), "the refused wish took the name");
+    check!(
+        node.is_free(&request.name).await?.is_some(),
+        "expected a free name, but the rejected request took it"
+    );
     Ok(())
 }
 
-/// Shared leases coexist and keep an exclusive one out, or are refused where not declared.
+/// If the profile declares `shared`, shared grants coexist and exclude an exclusive one; otherwise they are rejected as
+/// unsupported.
 pub(crate) async fn shared_mode_is_kept_or_refused(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let shared = |node: &Node, name| {
@@ -72,11 +84,12 @@ pub(crate) async fn shared_mode_is_kept_or_refused(bench: Bench) -> Result<(), F
     b.refused(&name, b.ttl()).await?;
     b.release(&second.claim()).await?;
     a.grant(&name, a.long_ttl()).await?;
-    take!(b.attempt(&shared(&b, &name)).await?, Attempt::Held(_) => (), "shared beside exclusive");
+    take!(b.attempt(&shared(&b, &name)).await?, Attempt::Held(_) => (), "expected `Held` for a shared request during an exclusive grant, got");
     Ok(())
 }
 
-/// At most as many permits as there are, or a refusal where not declared.
+/// If the profile declares `permits`, no more than the requested number are granted; otherwise they are rejected as
+/// unsupported.
 pub(crate) async fn permits_are_kept_or_refused(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let permit = |node: &Node, name| {
@@ -90,13 +103,13 @@ pub(crate) async fn permits_are_kept_or_refused(bench: Bench) -> Result<(), Fail
     }
     let first = a.granted(&permit(&a, &name)).await?;
     b.granted(&permit(&b, &name)).await?;
-    take!(b.attempt(&permit(&b, &name)).await?, Attempt::Held(_) => (), "three of two permits");
+    take!(b.attempt(&permit(&b, &name)).await?, Attempt::Held(_) => (), "expected `Held` for a third permit of two, got");
     a.release(&first.claim()).await?;
     b.granted(&permit(&b, &name)).await?;
     Ok(())
 }
 
-/// A place in a queue is kept in order, or refused where not declared.
+/// If the profile declares `queue`, queued requests are granted in order; otherwise they are rejected as unsupported.
 pub(crate) async fn queue_is_kept_or_refused(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let queued = |node: &Node, name| {
@@ -111,16 +124,16 @@ pub(crate) async fn queue_is_kept_or_refused(bench: Bench) -> Result<(), Failed>
     let holder = a.grant(&name, a.long_ttl()).await?;
     let (first, second) = (queued(&a, &name), queued(&b, &name));
     for request in [&first, &second] {
-        take!(a.attempt(request).await?, Attempt::Held(_) => (), "granted beside a holder");
+        take!(a.attempt(request).await?, Attempt::Held(_) => (), "expected `Held` while the name is held, got");
     }
     a.release(&holder.claim()).await?;
-    take!(b.attempt(&second).await?, Attempt::Held(_) => (), "the second before the first");
+    take!(b.attempt(&second).await?, Attempt::Held(_) => (), "expected `Held` for the second in the queue, got");
     a.granted(&first).await?;
     Ok(())
 }
 
-/// A name is kept taken after its release, or the release is refused where that is not declared, and
-/// then the grant is as it was.
+/// If the profile declares `keep_for`, a release can keep the name taken; otherwise that release is rejected and
+/// changes nothing.
 pub(crate) async fn keep_for_is_kept_or_refused(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -128,40 +141,46 @@ pub(crate) async fn keep_for_is_kept_or_refused(bench: Bench) -> Result<(), Fail
     let mut request = ReleaseRequest::new(grant.claim(), bench.now());
     request.keep_for = a.long_ttl();
     if a.profile().keep_for == Declared::Yes {
-        take!(a.store.release(&request).await?, Released::Released => (), "the release");
+        take!(a.store.release(&request).await?, Released::Released => (), "expected `Released` from the holder's release, got");
         b.refused(&name, b.ttl()).await?;
         return Ok(());
     }
-    let error = take!(a.store.release(&request).await, Err(error) => error, "an undeclared wish");
+    let error = take!(a.store.release(&request).await, Err(error) => error, "expected `Unsupported` for a capability that the profile does not declare, got");
     refused_before_io(&error, ErrorKind::Unsupported)?;
     if let Some(admin) = a.store_admin() {
         let (by, reason) = ("an operator", "a test");
         let mut forced = ForceRelease::new(name.clone(), grant.token, by, reason, bench.now());
         forced.keep_for = a.long_ttl();
-        let error = take!(admin.force_release(&forced).await, Err(error) => error, "an undeclared wish");
+        let error = take!(admin.force_release(&forced).await, Err(error) => error, "expected `Unsupported` for a capability that the profile does not declare, got");
         refused_before_io(&error, ErrorKind::Unsupported)?;
     }
     let holder = b.store_inspect(&name).await?.holder().map(|holder| holder.token);
-    check!(holder == Some(grant.token), "the refused release left {holder:?}");
-    take!(a.release(&grant.claim()).await?, Released::Released => (), "a plain release");
-    check!(b.is_free(&name).await?.is_some(), "still taken");
+    check!(
+        holder == Some(grant.token),
+        "expected the rejected release to leave the grant, but the holder is {holder:?}"
+    );
+    take!(a.release(&grant.claim()).await?, Released::Released => (), "expected `Released` without `keep_for`, got");
+    check!(
+        b.is_free(&name).await?.is_some(),
+        "expected the name to be free after the release, but it is taken"
+    );
     Ok(())
 }
 
-/// A `min_hold` is refused before any I/O where the store keeps no name taken, whichever store it is.
+/// The client rejects `min_hold` without a store call if the profile does not declare `keep_for`.
 pub(crate) async fn min_hold_is_refused_where_no_name_is_kept(bench: Bench) -> Result<(), Failed> {
     let a = bench.node_with(|profile| profile.with_keep_for(Declared::No)).await?;
     let name = bench.name();
     let settings = a.settings().min_hold(a.ttl());
-    let error = take!(a.client.try_acquire(&name, &settings).await, Err(error) => error, "a lease");
-    let error = take!(error, AcquireError::Backend(error) => error, "refused as");
+    let error = take!(a.client.try_acquire(&name, &settings).await, Err(error) => error, "expected the setting to be rejected, got");
+    let error = take!(error, AcquireError::Backend(error) => error, "expected a backend error, got");
     refused_before_io(&error, ErrorKind::Unsupported)?;
-    check!(a.store.log().is_empty(), "the store was asked");
+    check!(a.store.log().is_empty(), "expected a rejection without a store call, but the store was called");
     a.lease(&name, &a.settings()).await?.release().await?;
     Ok(())
 }
 
-/// A `lock_delay` is refused before any I/O where grants end with a session, whichever store it is.
+/// The client rejects `lock_delay` without a store call if grants expire with a session.
 pub(crate) async fn lock_delay_is_refused_where_sessions_carry_grants(bench: Bench) -> Result<(), Failed> {
     let in_sessions = |mut profile: Profile| {
         profile.expiry = Expiry::Session;
@@ -170,16 +189,16 @@ pub(crate) async fn lock_delay_is_refused_where_sessions_carry_grants(bench: Ben
     let a = bench.node_with(in_sessions).await?;
     let name = bench.name();
     let settings = a.settings().lock_delay(a.ttl());
-    let error = take!(a.client.try_acquire(&name, &settings).await, Err(error) => error, "a lease");
-    let error = take!(error, AcquireError::Backend(error) => error, "refused as");
+    let error = take!(a.client.try_acquire(&name, &settings).await, Err(error) => error, "expected the setting to be rejected, got");
+    let error = take!(error, AcquireError::Backend(error) => error, "expected a backend error, got");
     refused_before_io(&error, ErrorKind::Unsupported)?;
-    check!(a.store.log().is_empty(), "the store was asked");
+    check!(a.store.log().is_empty(), "expected a rejection without a store call, but the store was called");
     a.lease(&name, &a.settings()).await?.release().await?;
     Ok(())
 }
 
-/// A changed ttl is refused before any I/O where the store cannot change it, and the lease goes on as
-/// it was, whichever store it is.
+/// The client rejects `set_ttl` without a store call, and keeps the lease, if the profile does not allow a TTL to
+/// change.
 pub(crate) async fn ttl_change_is_refused_where_it_is_fixed(bench: Bench) -> Result<(), Failed> {
     let fixed = |mut profile: Profile| {
         profile.ttl_change = TtlChange::Refused;
@@ -190,20 +209,31 @@ pub(crate) async fn ttl_change_is_refused_where_it_is_fixed(bench: Bench) -> Res
     let lease = a.lease(&name, &a.settings().ttl(a.long_ttl()).fixed()).await?;
     let ttl = lease.ttl();
     for other in [a.ttl(), a.long_ttl() / 2] {
-        let error = take!(lease.set_ttl(other).await, Err(error) => error, "a fixed ttl was changed");
-        let error = take!(error, RenewError::Backend(error) => error, "refused as");
+        let error =
+            take!(lease.set_ttl(other).await, Err(error) => error, "expected `set_ttl` to be rejected, got");
+        let error = take!(error, RenewError::Backend(error) => error, "expected a backend error, got");
         refused_before_io(&error, ErrorKind::Unsupported)?;
-        check!(lease.ttl() == ttl, "refused, and {:?} all the same", lease.ttl());
+        check!(
+            lease.ttl() == ttl,
+            "expected the TTL to stay {ttl:?} after the rejection, got {:?}",
+            lease.ttl()
+        );
     }
-    check!(a.store.count(Op::Renew) == 0, "the store was asked");
+    check!(
+        a.store.count(Op::Renew) == 0,
+        "expected a rejection without a store call, but the store was called"
+    );
     let left = a.store_inspect(&name).await?.free_in;
-    check!(left > Some(a.long_ttl() / 2), "{left:?} left in the store");
+    check!(
+        left > Some(a.long_ttl() / 2),
+        "expected the original expiry in the store, but only {left:?} remain"
+    );
     lease.check()?;
     lease.release().await?;
     Ok(())
 }
 
-/// B66: a ttl out of range is refused with both numbers, by backend, waiter and client alike.
+/// B66: `acquire`, `waiter` and the client reject a TTL outside the profile's range, and write nothing.
 pub(crate) async fn ttl_out_of_range_is_refused(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let profile = a.profile().clone();
@@ -211,21 +241,27 @@ pub(crate) async fn ttl_out_of_range_is_refused(bench: Bench) -> Result<(), Fail
     let name = bench.name();
     for ttl in [Duration::ZERO, tick, profile.ttl_min - tick, profile.ttl_max + tick, Duration::MAX] {
         let request = a.request(&name, ttl);
-        let error = take!(a.store.acquire(&request).await, Err(e) => e, "a ttl of {ttl:?} was taken");
+        let error = take!(a.store.acquire(&request).await, Err(e) => e, "expected `acquire` to reject a TTL of {ttl:?}, got");
         refused_before_io(&error, ErrorKind::ConfigInvalid)?;
-        let error = take!(a.store.waiter(&request).await, Err(e) => e, "a waiter for {ttl:?}");
+        let error = take!(a.store.waiter(&request).await, Err(e) => e, "expected `waiter` to reject a TTL of {ttl:?}, got");
         refused_before_io(&error, ErrorKind::ConfigInvalid)?;
         let before = a.store.log().len();
         let error = a.client.try_acquire(&name, &Settings::new().ttl(ttl)).await.err();
         let refused = matches!(error, Some(AcquireError::Settings(_) | AcquireError::Backend(_)));
-        check!(refused, "a ttl of {ttl:?}: {error:?}");
-        check!(a.store.log().len() == before, "the store was asked for a ttl of {ttl:?}");
+        check!(refused, "expected the client to reject a TTL of {ttl:?}, got {error:?}");
+        check!(
+            a.store.log().len() == before,
+            "expected no store call for a TTL of {ttl:?}, but one was made"
+        );
     }
-    check!(a.is_free(&name).await?.is_some(), "a refused ttl took the name");
+    check!(
+        a.is_free(&name).await?.is_some(),
+        "expected a free name, but a request with a rejected TTL took it"
+    );
     Ok(())
 }
 
-/// B66: the shortest and the longest ttl work, and odd ones between are rounded up, never down.
+/// B66: the minimum and maximum TTL are granted, and a TTL between two steps is rounded up, never down.
 pub(crate) async fn ttl_at_the_bounds_is_granted(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let (min, max) = (a.profile().ttl_min, a.profile().ttl_max);
@@ -234,17 +270,21 @@ pub(crate) async fn ttl_at_the_bounds_is_granted(bench: Bench) -> Result<(), Fai
         let name = bench.name();
         let grant = a.grant(&name, ttl).await?;
         let most = ttl + a.profile().ttl_granularity;
-        check!(grant.ttl <= most, "granted {:?} of {ttl:?}", grant.ttl);
+        check!(
+            grant.ttl <= most,
+            "expected a TTL of {ttl:?}, rounded up by one step at most, got {:?}",
+            grant.ttl
+        );
         let left = b.store_inspect(&name).await?.free_in;
         // Where time is real the shortest may be over by now.
-        check!(left.is_some() || ttl < max, "a grant of {ttl:?} is over at once");
-        check!(left.is_none_or(|left| left <= most), "{left:?} left of {ttl:?}");
+        check!(left.is_some() || ttl < max, "expected a grant of {ttl:?} to be shown, but the name is free");
+        check!(left.is_none_or(|left| left <= most), "expected at most {most:?} remaining, got {left:?}");
         a.release(&grant.claim()).await?;
     }
     Ok(())
 }
 
-/// Settings that contradict each other are refused before any store hears of them.
+/// The client rejects contradictory settings without a store call.
 pub(crate) async fn contradicting_settings_are_refused(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
@@ -259,28 +299,26 @@ pub(crate) async fn contradicting_settings_are_refused(bench: Bench) -> Result<(
         a.settings().deadline(past),
     ] {
         let error = a.client.try_acquire(&name, &settings).await.err();
-        check!(matches!(error, Some(AcquireError::Settings(_))), "{settings:?}: {error:?}");
+        check!(
+            matches!(error, Some(AcquireError::Settings(_))),
+            "expected a settings error for {settings:?}, got {error:?}"
+        );
     }
-    check!(a.store.log().is_empty(), "the store was asked");
+    check!(a.store.log().is_empty(), "expected a rejection without a store call, but the store was called");
     Ok(())
 }
 
-/// A closed backend says so in every call, leaves the grants as they are, and may be closed again.
+/// After `close`, every call fails with `Closed`, and grants with a TTL stay in the store.
 pub(crate) async fn closed_backend_says_so(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     a.store.close().await;
     a.store.close().await;
-    let closed = |op: &str, error: Option<BackendError>| {
-        check!(
-            error.as_ref().is_some_and(|e| e.kind() == ErrorKind::Closed),
-            "{op} on a closed backend is to be refused as Closed, and {}",
-            error.map_or("was answered without an error".to_owned(), |e| format!(
-                "was refused otherwise: {e:?}"
-            ))
-        );
-        Ok::<(), Failed>(())
+    let closed = |op: &str, error: Option<BackendError>| match error {
+        Some(error) if error.kind() == ErrorKind::Closed => Ok(()),
+        Some(error) => Err(Failed::unexpected(&format!("`Closed` from `{op}` after `close`"), &error)),
+        None => Err(Failed::new(format!("expected `Closed` from `{op}` after `close`, but it succeeded"))),
     };
     let request = a.request(&bench.name(), a.ttl());
     closed("acquire", a.store.acquire(&request).await.err())?;

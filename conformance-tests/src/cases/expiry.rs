@@ -8,47 +8,52 @@ use super::{SOON, anchored, becomes_free, deadline, not_expired, stays_taken};
 use crate::case::{check, check_until, in_time, take};
 use crate::{Bench, Failed, Fate, Op};
 
-/// A grant is the owner's for its whole ttl, and anybody's soon after.
+/// A grant excludes other owners for its whole TTL, and the name is free soon afterwards.
 pub(crate) async fn grant_runs_out_on_time(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.ttl()).await?;
     let refusals = stays_taken(&bench, &b, &name, grant.anchor + grant.ttl).await?;
-    in_time!(refusals > 0, "nobody asked in time");
+    in_time!(refusals > 0, "expected a refused attempt before the expiry, but none completed in time");
     becomes_free(&bench, &b, &name, grant.ttl + SOON).await?;
     Ok(())
 }
 
-/// What has run out is not shown as held.
+/// `inspect` does not show an expired grant.
 pub(crate) async fn expired_grant_is_not_shown(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.ttl()).await?;
     let is_shown = a.store_inspect(&name).await?.holder().is_some();
-    check_until!(bench, grant.anchor + grant.ttl, is_shown, "a fresh grant is not shown");
+    check_until!(
+        bench,
+        grant.anchor + grant.ttl,
+        is_shown,
+        "expected `inspect` to show a new grant, but it shows no holder"
+    );
     let gone = async || {
         let seen = a.store_inspect(&name).await?;
         Ok((seen.holders.is_empty() && seen.free_in.is_none()).then_some(()))
     };
-    bench.until("the grant disappears", a.ttl() * 2, gone).await?;
+    bench.until("`inspect` stops showing the expired grant", a.ttl() * 2, gone).await?;
     Ok(())
 }
 
-/// I2: a grant that has run out is no grant: who had it gets the name under a larger token, even if nobody was there
+/// I2: an owner that acquires again after its grant expired gets a larger token, even if nobody held the name
 /// meanwhile.
 pub(crate) async fn own_expired_grant_is_a_new_one(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let request = a.request(&bench.name(), a.ttl());
     let first = a.granted(&request).await?;
     let gone = async || Ok(a.store_inspect(&request.name).await?.free_in.is_none().then_some(()));
-    bench.until("the grant disappears", a.ttl() * 2, gone).await?;
+    bench.until("`inspect` stops showing the expired grant", a.ttl() * 2, gone).await?;
     let second = a.granted(&request).await?;
-    check!(second.token > first.token, "token {} after {}", second.token, first.token);
+    check!(second.token > first.token, "expected a larger token, got {} after {}", second.token, first.token);
     Ok(())
 }
 
-/// I3: anchor and ttl of a grant promise nothing beyond the store's countdown, the first time and
-/// when the same owner asks again.
+/// I3: a grant's anchor plus its TTL is never later than its expiry in the store, also when the owner repeats the
+/// acquire.
 pub(crate) async fn grant_promises_no_more_than_the_store(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let request = a.request(&bench.name(), a.ttl());
@@ -60,8 +65,7 @@ pub(crate) async fn grant_promises_no_more_than_the_store(bench: Bench) -> Resul
     Ok(())
 }
 
-/// I3: a grant that joins what an earlier one of the same process started promises no more than the store keeps:
-/// where grants share a countdown, it began before the second one was asked for.
+/// I3: a client's second grant lasts for its whole TTL, even if the store ties it to a session that began earlier.
 pub(crate) async fn second_grant_promises_no_more_than_the_store(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     a.grant(&bench.name(), a.ttl()).await?;
@@ -69,12 +73,12 @@ pub(crate) async fn second_grant_promises_no_more_than_the_store(bench: Bench) -
     let name = bench.name();
     let second = a.grant(&name, a.ttl()).await?;
     let refusals = stays_taken(&bench, &b, &name, second.anchor + second.ttl).await?;
-    in_time!(refusals > 0, "nobody asked in time");
+    in_time!(refusals > 0, "expected a refused attempt before the expiry, but none completed in time");
     becomes_free(&bench, &b, &name, second.ttl + SOON).await?;
     Ok(())
 }
 
-/// I11: what one lease of a process keeps alive does not keep another grant of it beyond its own time.
+/// I11: renewing one lease does not keep another grant of the same client alive beyond its TTL.
 pub(crate) async fn neighbour_keeps_no_grant_alive(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let (kept, left) = (bench.name(), bench.name());
@@ -88,7 +92,7 @@ pub(crate) async fn neighbour_keeps_no_grant_alive(bench: Bench) -> Result<(), F
     Ok(())
 }
 
-/// The same owner asking again starts the countdown anew, also with a shorter ttl.
+/// When the owner repeats its acquire, the expiry is reset to the requested TTL, even to an earlier time.
 pub(crate) async fn asking_again_starts_the_countdown_anew(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let request = a.request(&bench.name(), a.ttl());
@@ -105,11 +109,15 @@ pub(crate) async fn asking_again_starts_the_countdown_anew(bench: Bench) -> Resu
     // The half that a session keeps has that session's ttl.
     let is_mixed = a.profile().expiry == leasehold_core::Expiry::Mixed;
     let most = if is_mixed { a.long_ttl().max(again.ttl) } else { again.ttl } + a.profile().ttl_granularity;
-    check!(left.is_none_or(|left| left <= most), "{left:?} left after asking for {:?}", again.ttl);
+    check!(
+        left.is_none_or(|left| left <= most),
+        "got {left:?} remaining, expected at most the new TTL of {:?}",
+        again.ttl
+    );
     Ok(())
 }
 
-/// A renewal starts the countdown anew, with the ttl that it asks for.
+/// A renewal resets the expiry to the requested TTL.
 pub(crate) async fn renewal_starts_the_countdown_anew(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -118,13 +126,18 @@ pub(crate) async fn renewal_starts_the_countdown_anew(bench: Bench) -> Result<()
     let sent_at = bench.now();
     let answer = a.renew(&grant.claim(), a.ttl()).await?;
     let is_renewed = matches!(answer, RenewAnswer::Renewed { .. });
-    check_until!(bench, grant.anchor + grant.ttl, is_renewed, "renewed at half time: {answer:?}");
+    check_until!(
+        bench,
+        grant.anchor + grant.ttl,
+        is_renewed,
+        "expected `Renewed` after half the TTL, got {answer:?}"
+    );
     stays_taken(&bench, &b, &name, sent_at + a.ttl()).await?;
     becomes_free(&bench, &b, &name, a.ttl()).await?;
     Ok(())
 }
 
-/// I3: the holder's deadline is counted from before the request was sent, not from the reply.
+/// I3: the holder's deadline counts from before the request was sent, not from the response.
 pub(crate) async fn deadline_is_counted_from_the_request(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
@@ -142,16 +155,21 @@ pub(crate) async fn deadline_is_counted_from_the_request(bench: Bench) -> Result
     a.store.open();
     let lease = match acquiring.await?? {
         leasehold_core::TryAcquire::Granted(lease) => lease,
-        leasehold_core::TryAcquire::Held(seen) => return Err(Failed::new(format!("refused: {seen:?}"))),
+        leasehold_core::TryAcquire::Held(seen) => {
+            return Err(Failed::new(format!("expected a grant, got the refusal {seen:?}")));
+        }
     };
     let until = deadline(&lease)?;
     check!(replied.since(sent_by) >= delay, "the reply was not late");
-    check!(until <= sent_by + a.ttl(), "valid for {:?} after the request", until.since(sent_by));
+    check!(
+        until <= sent_by + a.ttl(),
+        "expected a deadline within one TTL of the request, but it is {:?} after it",
+        until.since(sent_by)
+    );
     Ok(())
 }
 
-/// A grant whose answer took longer than the holder may count on is no lease: it is given back at
-/// once, and its caller is told both times.
+/// A grant whose response arrives after the holder's deadline is released and reported as `GrantedTooLate`.
 pub(crate) async fn grant_that_comes_too_late_is_given_back(bench: Bench) -> Result<(), Failed> {
     // Half of every ttl is margin here: three quarters of one are too late for the holder, and early
     // enough for the store.
@@ -167,21 +185,30 @@ pub(crate) async fn grant_that_comes_too_late_is_given_back(bench: Bench) -> Res
     });
     bench.until_true("the request goes out", SOON, || a.store.count(Op::Acquire) == 1).await?;
     bench.pass(ttl * 3 / 4).await;
-    in_time!(b.store_inspect(&name).await?.holder().is_some(), "the store does not show the grant");
+    in_time!(
+        b.store_inspect(&name).await?.holder().is_some(),
+        "expected the store to show the grant, but it had expired or not arrived"
+    );
     a.store.open();
-    bench.until_true("the answer is seen", SOON, || acquiring.is_finished()).await?;
-    let error = take!(acquiring.await?, Err(error) => error, "a lease without time");
-    let (took, granted) =
-        take!(&error, AcquireError::GrantedTooLate { took, ttl, .. } => (*took, *ttl), "the error");
-    check!(took >= ttl / 2 && granted >= ttl, "took {took:?} of {granted:?}");
+    bench.until_true("the acquire returns", SOON, || acquiring.is_finished()).await?;
+    let error = take!(acquiring.await?, Err(error) => error, "expected `GrantedTooLate`, got");
+    let AcquireError::GrantedTooLate { took, ttl: granted, .. } = error else {
+        return Err(Failed::unexpected("`GrantedTooLate`", &error));
+    };
+    check!(
+        took >= ttl / 2 && granted >= ttl,
+        "expected the error to report the delay and the TTL, got {took:?} and {granted:?}"
+    );
     // Sooner than it would run out, where that can be told apart.
     let within = if bench.manual().is_some() { ttl / 8 } else { ttl };
     becomes_free(&bench, &b, &name, within).await?;
-    check!(a.store.count(Op::Release) > 0, "nothing was released");
+    bench
+        .until_true("the client releases the late grant", Duration::ZERO, || a.store.count(Op::Release) > 0)
+        .await?;
     Ok(())
 }
 
-/// A fixed lease is over after one ttl: nobody renews it.
+/// A fixed lease is never renewed automatically, and ends after one TTL.
 pub(crate) async fn fixed_lease_ends_after_one_ttl(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -189,13 +216,21 @@ pub(crate) async fn fixed_lease_ends_after_one_ttl(bench: Bench) -> Result<(), F
     let lease = a.lease(&name, &a.settings().fixed()).await?;
     let over = async || Ok(lease.check().is_err().then(|| bench.now()));
     let (at, _) = bench.until("the lease ends", a.ttl() + SOON, over).await?;
-    check!(at.since(start) + a.ttl() / 4 >= a.ttl(), "over after {:?}", at.since(start));
-    check!(a.store.count(Op::Renew) == 0, "{} renewals of a fixed lease", a.store.count(Op::Renew));
+    check!(
+        at.since(start) + a.ttl() / 4 >= a.ttl(),
+        "expected the lease to last about one TTL, but it ended after {:?}",
+        at.since(start)
+    );
+    check!(
+        a.store.count(Op::Renew) == 0,
+        "expected no renewal of a fixed lease, got {}",
+        a.store.count(Op::Renew)
+    );
     becomes_free(&bench, &b, &name, a.ttl()).await?;
     Ok(())
 }
 
-/// I11: a lease ends at its maximum hold, however well it is renewed, and in the store too.
+/// I11: a lease ends at its `max_hold` despite successful renewals, and its name becomes free.
 pub(crate) async fn max_hold_ends_the_lease(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -207,7 +242,7 @@ pub(crate) async fn max_hold_ends_the_lease(bench: Bench) -> Result<(), Failed> 
     Ok(())
 }
 
-/// I11: a lease ends at its business deadline, and in the store too.
+/// I11: a lease ends at the wall-clock `deadline` in its settings, and its name becomes free.
 pub(crate) async fn business_deadline_ends_the_lease(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -234,15 +269,19 @@ async fn ends_at(
     let over = async || Ok(lease.check().is_err().then(|| bench.now()));
     let (at, _) = bench.until("the lease ends", within, over).await?;
     not_expired(lease)?;
-    check!(at + READING >= end, "over {:?} before its time", end.since(at));
+    check!(
+        at + READING >= end,
+        "expected the lease to last until its limit, but it ended {:?} earlier",
+        end.since(at)
+    );
     let state = lease.state();
-    check!(state == LeaseState::Ended(reason), "ended as {state:?}");
-    bench.until_true("its signal", SOON, || lease.cancelled().is_cancelled()).await?;
+    check!(state == LeaseState::Ended(reason), "expected `Ended({reason:?})`, got {state:?}");
+    bench.until_true("the cancellation token fires", SOON, || lease.cancelled().is_cancelled()).await?;
     Ok(())
 }
 
-/// A lease whose holder reports progress lives on; without it the lease ends, in the store too, and whoever asked to be
-/// told is told.
+/// A lease with `progress_every` lasts while its holder reports progress, and ends with a call of `on_overrun` when the
+/// reports stop.
 pub(crate) async fn lease_without_progress_ends(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -252,19 +291,23 @@ pub(crate) async fn lease_without_progress_ends(bench: Bench) -> Result<(), Fail
     let settings =
         a.settings().progress_every(every).on_overrun(move |over| _ = tell.send(over.state.clone()));
     let lease = a.lease(&name, &settings).await?;
+    let mut reported = bench.now();
     for _ in 0..10 {
         bench.pass(a.ttl() / 4).await;
+        // Read first: a pause after the report must not make the end look early.
+        let now = bench.now();
         lease.check()?;
         lease.report_progress();
+        reported = now;
     }
-    ends_at(&bench, &lease, bench.now() + every, EndReason::NoProgress).await?;
+    ends_at(&bench, &lease, reported + every, EndReason::NoProgress).await?;
     let heard = || told.try_recv() == Ok(LeaseState::Ended(EndReason::NoProgress));
-    bench.until_true("the end is told", SOON, heard).await?;
+    bench.until_true("`on_overrun` is called", SOON, heard).await?;
     becomes_free(&bench, &b, &name, a.ttl() + SOON).await?;
     Ok(())
 }
 
-/// A limit is announced while there is time to act, and its end is told to whoever asked for it, once.
+/// A lease reports `NearLimit` ahead of its `max_hold`, and calls `on_overrun` once when it ends there.
 pub(crate) async fn limit_is_announced_and_its_end_is_told(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let max_hold = a.ttl() * 2;
@@ -277,42 +320,59 @@ pub(crate) async fn limit_is_announced_and_its_end_is_told(bench: Bench) -> Resu
     bench.until_true("the limit is announced", max_hold, near).await?;
     let after = bench.now().since(start);
     let due = max_hold * 4 / 5;
-    check!(after + SOON >= due, "announced after {after:?} of {max_hold:?}");
-    in_time!(after <= bench.patient(due + bench.step()), "announced after {after:?} of {max_hold:?}");
+    check!(after + SOON >= due, "expected `NearLimit` after {due:?}, got it after {after:?}");
+    in_time!(
+        after <= bench.patient(due + bench.step()),
+        "expected `NearLimit` after {due:?}, got it after {after:?}"
+    );
     lease.check()?;
-    check_until!(bench, start + max_hold, told.try_recv().is_err(), "told of an end that has not come");
+    check_until!(
+        bench,
+        start + max_hold,
+        told.try_recv().is_err(),
+        "expected no call of `on_overrun` before the limit, but there was one"
+    );
     ends_at(&bench, &lease, start + max_hold, EndReason::MaxHold).await?;
     let mut state = None;
     let heard = || {
         state = state.take().or(told.try_recv().ok());
         state.is_some()
     };
-    bench.until_true("the end is told", SOON, heard).await?;
-    check!(state == Some(LeaseState::Ended(EndReason::MaxHold)), "told {state:?}");
+    bench.until_true("`on_overrun` is called", SOON, heard).await?;
+    check!(
+        state == Some(LeaseState::Ended(EndReason::MaxHold)),
+        "expected `on_overrun` to get `Ended(MaxHold)`, got {state:?}"
+    );
     drop(lease);
     bench.settle().await;
-    check!(told.try_recv().is_err(), "told twice");
+    check!(told.try_recv().is_err(), "expected one call of `on_overrun`, got two");
     Ok(())
 }
 
-/// A permit is good for as long as was asked for, and not longer than its lease.
+/// A permit from `Lease::permit` is valid for the requested time, and never longer than its lease.
 pub(crate) async fn permit_lasts_as_long_as_asked(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let ttl = a.ttl() * 2;
     let lease = a.lease(&bench.name(), &a.settings().ttl(ttl).fixed()).await?;
-    check!(lease.permit(ttl * 2).is_err(), "a step of two ttls is permitted");
+    check!(lease.permit(ttl * 2).is_err(), "expected no permit for two TTLs, but one was issued");
     let needed = ttl / 4;
     let permit = lease.permit(needed)?;
     permit.check()?;
-    check!(permit.token() == lease.token() && permit.remaining() <= needed, "{permit:?}");
+    check!(
+        permit.token() == lease.token() && permit.remaining() <= needed,
+        "expected a permit with the lease's token for at most {needed:?}, got {permit:?}"
+    );
     bench.pass(needed).await;
-    let over = take!(permit.check(), Err(over) => over, "a permit beyond its time");
+    let over = take!(permit.check(), Err(over) => over, "expected the permit to expire after its time, got");
     lease.check()?;
-    check!(matches!(over.state, LeaseState::AtRisk { .. }), "{over:?}");
+    check!(
+        matches!(over.state, LeaseState::AtRisk { .. }),
+        "expected `AtRisk` for an expired permit, got {over:?}"
+    );
     lease.permit(needed)?.check()?;
     bench.pass(ttl).await;
-    let over = take!(permit.check(), Err(over) => over, "a permit beyond its lease");
-    check!(over.state.is_loss(), "{over:?}");
+    let over = take!(permit.check(), Err(over) => over, "expected the permit to expire with its lease, got");
+    check!(over.state.is_loss(), "expected a loss for a permit of a lost lease, got {over:?}");
     Ok(())
 }
 
@@ -325,7 +385,7 @@ pub(crate) async fn step_that_does_not_fit_is_refused(bench: Bench) -> Result<()
     lease.check()?;
     check!(
         over.as_ref().is_some_and(|over| matches!(over.state, LeaseState::AtRisk { .. })),
-        "a step of two ttls may start: {over:?}"
+        "expected `ensure` to refuse two TTLs with `AtRisk`, got {over:?}"
     );
     lease.release().await?;
     Ok(())

@@ -9,9 +9,11 @@ use leasehold_core::{
 use super::{FLOOR_AHEAD, becomes_free};
 use crate::case::{check, take};
 use crate::checker::Property;
+use crate::failure::{answered, check_if_answered};
+use crate::history::Action;
 use crate::{Bench, Failed};
 
-/// I2: each grant has a larger token than all before it, however the one before ended.
+/// I2: each grant of a name has a larger token than all earlier ones, whether they were released or expired.
 pub(crate) async fn token_strictly_increases(bench: Bench) -> Result<(), Failed> {
     const ROUNDS: u32 = 4;
     let (a, b) = bench.pair().await?;
@@ -19,7 +21,7 @@ pub(crate) async fn token_strictly_increases(bench: Bench) -> Result<(), Failed>
     let mut last: Option<Token> = None;
     let mut rises = |token: Token| {
         let before = last.replace(token);
-        check!(before < Some(token), "token {token} after {before:?}");
+        check!(before < Some(token), "expected a token above {before:?}, got {token}");
         Ok::<(), Failed>(())
     };
     for _ in 0..ROUNDS {
@@ -36,8 +38,7 @@ pub(crate) async fn token_strictly_increases(bench: Bench) -> Result<(), Failed>
     rises(b.grant(&name, b.long_ttl()).await?.token)
 }
 
-/// I2: a token is larger than those that an earlier connection was granted, and what that one held
-/// is still held.
+/// I2: tokens keep increasing on a new connection, and a grant with a TTL outlives the connection that acquired it.
 pub(crate) async fn token_survives_a_reconnect(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let (freed, held) = (bench.name(), bench.name());
@@ -51,34 +52,38 @@ pub(crate) async fn token_survives_a_reconnect(bench: Bench) -> Result<(), Faile
     a.store.close().await;
     let b = bench.node().await?;
     let after = b.grant(&freed, b.long_ttl()).await?;
-    check!(after.token > before.token, "token {} after {}", after.token, before.token);
+    check!(after.token > before.token, "expected a larger token, got {} after {}", after.token, before.token);
     // A session store ends what its session held.
     if b.profile().expiry == Expiry::Ttl {
         b.refused(&held, b.ttl()).await?;
         let released = b.release(&kept.claim()).await?;
-        take!(released, Released::Released => (), "the owner over another connection");
+        take!(released, Released::Released => (), "expected `Released` for the owner on a new connection, got");
     }
     if b.profile().expiry == Expiry::Mixed {
         // Ends whatever part of it has outlived the session.
         b.release(&kept.claim()).await?;
     }
     let next = b.grant(&held, b.ttl()).await?;
-    check!(next.token > kept.token, "token {} after {}", next.token, kept.token);
+    check!(next.token > kept.token, "expected a larger token, got {} after {}", next.token, kept.token);
     Ok(())
 }
 
-/// I2: the wall clock is the floor of a value store's tokens, which survives a lost counter.
+/// I2: a token that the backend generates is at least the wall clock in microseconds, so that tokens still increase
+/// after a data loss.
 pub(crate) async fn token_is_not_below_the_wall_clock(bench: Bench) -> Result<(), Failed> {
     /// A store on another machine has a clock of its own.
     const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(300);
     let a = bench.node().await?;
     let clock_us = a.context().clock().unix_micros() - CLOCKS_DIFFER_MAX.as_micros() as u64;
     let token = a.grant(&bench.name(), a.ttl()).await?.token;
-    check!(token.native() >= clock_us, "token {token} lies before the wall clock {clock_us}");
+    check!(
+        token.native() >= clock_us,
+        "expected a token of at least the wall clock, {clock_us} µs, got {token}"
+    );
     Ok(())
 }
 
-/// A grant's token is larger than the floor that its request names.
+/// A grant's token is larger than the `token_floor` of its request.
 pub(crate) async fn grant_exceeds_its_floor(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
@@ -88,14 +93,14 @@ pub(crate) async fn grant_exceeds_its_floor(bench: Bench) -> Result<(), Failed> 
     let floor = Token::new(before.token.get() + FLOOR_AHEAD)?;
     request.token_floor = Some(floor);
     let grant = a.granted(&request).await?;
-    check!(grant.token > floor, "token {} at a floor of {floor}", grant.token);
+    check!(grant.token > floor, "expected a token above the floor {floor}, got {}", grant.token);
     a.release(&grant.claim()).await?;
     let next = a.grant(&name, a.ttl()).await?;
-    check!(next.token > grant.token, "token {} after {}", next.token, grant.token);
+    check!(next.token > grant.token, "expected a larger token, got {} after {}", next.token, grant.token);
     Ok(())
 }
 
-/// The same owner asking again with a floor above its token gets a larger one.
+/// An owner that repeats its acquire with a `token_floor` above its token gets a token above that floor.
 pub(crate) async fn repeated_acquire_honours_a_floor(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let mut request = a.request(&bench.name(), a.long_ttl());
@@ -103,15 +108,20 @@ pub(crate) async fn repeated_acquire_honours_a_floor(bench: Bench) -> Result<(),
     let floor = Token::new(first.token.get() + FLOOR_AHEAD)?;
     request.token_floor = Some(floor);
     let raised = a.granted(&request).await?;
-    check!(raised.token > floor, "token {} at a floor of {floor}", raised.token);
+    check!(raised.token > floor, "expected a token above the floor {floor}, got {}", raised.token);
     // Below its token a floor asks for nothing.
     request.token_floor = Some(first.token);
     let again = a.granted(&request).await?;
-    check!(again.token == raised.token, "token {} after {}", again.token, raised.token);
+    check!(
+        again.token == raised.token,
+        "got token {} for a lower floor, expected {} again",
+        again.token,
+        raised.token
+    );
     Ok(())
 }
 
-/// A renewal with a floor above the record's token writes it into record and floor.
+/// A renewal with a `token_floor` above the grant's token raises that token, and all later ones, to the floor.
 pub(crate) async fn renewal_honours_a_floor(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
@@ -119,17 +129,17 @@ pub(crate) async fn renewal_honours_a_floor(bench: Bench) -> Result<(), Failed> 
     let floor = Token::new(grant.token.get() + FLOOR_AHEAD)?;
     let mut renewal = Renewal::new(grant.claim(), a.long_ttl(), bench.now());
     renewal.token_floor = Some(floor);
-    let answers = a.store.renew(&[renewal]).await;
-    check!(matches!(answers[..], [Ok(RenewAnswer::Renewed { .. })]), "not renewed: {answers:?}");
+    let answers = a.store.renew(&[renewal]).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    check!(matches!(answers[..], [RenewAnswer::Renewed { .. }]), "expected one `Renewed`, got {answers:?}");
     let seen = a.store_inspect(&name).await?.holder().map(|h| h.token);
-    check!(seen >= Some(floor), "the record's token is {seen:?} at a floor of {floor}");
+    check!(seen >= Some(floor), "expected the renewal to raise the token to {floor}, got {seen:?}");
     a.release(&grant.claim()).await?;
     let next = a.grant(&name, a.ttl()).await?;
-    check!(next.token > floor, "token {} after a floor of {floor}", next.token);
+    check!(next.token > floor, "expected a token above the floor {floor}, got {}", next.token);
     Ok(())
 }
 
-/// A token stays the same from the grant to the end, however often it is renewed.
+/// A renewal without a floor never changes the grant's token.
 pub(crate) async fn renewal_keeps_the_token(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -138,12 +148,17 @@ pub(crate) async fn renewal_keeps_the_token(bench: Bench) -> Result<(), Failed> 
         a.renew(&grant.claim(), a.long_ttl()).await?;
     }
     let seen = b.store_inspect(&name).await?;
-    let holder = take!(seen.holder(), Some(h) => h, "no holder");
-    check!(holder.token == grant.token, "token {} after {}", holder.token, grant.token);
+    let holder = take!(seen.holder(), Some(h) => h, "expected a holder to be shown, got");
+    check!(
+        holder.token == grant.token,
+        "got token {} after renewals, expected {} as granted",
+        holder.token,
+        grant.token
+    );
     Ok(())
 }
 
-/// The regression alarm: a client never accepts a token that is not larger than one it has seen.
+/// The client rejects a grant whose token is not larger than one that it has seen for that name.
 pub(crate) async fn regressed_token_is_not_accepted(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -151,52 +166,82 @@ pub(crate) async fn regressed_token_is_not_accepted(bench: Bench) -> Result<(), 
     let old = first.token();
     first.release().await?;
     a.store.fake_tokens(Some(old));
-    let error = a.client.try_acquire(&name, &a.settings()).await.err();
+    let error = answered(a.client.try_acquire(&name, &a.settings()).await)?.err();
     let regressed = matches!(
         error,
         Some(leasehold_core::AcquireError::TokenRegression { granted, seen, .. }) if granted == old && seen == old
     );
-    check!(regressed, "token {old} was accepted twice: {error:?}");
+    check_if_answered(
+        &bench,
+        Action::Release,
+        regressed,
+        &format!("expected `TokenRegression` for the repeated token {old}, got {error:?}"),
+    )?;
     becomes_free(&bench, &b, &name, super::SOON).await?;
     a.store.fake_tokens(None);
-    check!(a.lease(&name, &a.settings()).await?.token() > old, "the store itself regressed");
+    check!(
+        a.lease(&name, &a.settings()).await?.token() > old,
+        "expected the store's next token to be above {old}, but it is not"
+    );
     Ok(())
 }
 
-/// A resource accepts the highest token and higher ones, and names both when it refuses a lower one.
+/// A fence accepts the highest token that it has seen and higher ones, and reports both tokens when it rejects a lower
+/// one.
 pub(crate) async fn resource_refuses_a_lower_token(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let (low, high) = (Token::new(7_000)?, Token::new(7_001)?);
     for token in [low, low, high, high] {
         let answer = a.fenced()?.advance(&name, token).await?;
-        check!(answer == Fenced::Accepted, "{token} was refused: {answer:?}");
+        check!(answer == Fenced::Accepted, "expected `Accepted` for token {token}, got {answer:?}");
     }
-    let stale = take!(b.fenced()?.advance(&name, low).await?, Fenced::Stale(s) => s, "accepted");
-    check!(stale.presented == low && stale.highest == high, "told {stale:?}");
+    let stale = take!(b.fenced()?.advance(&name, low).await?, Fenced::Stale(s) => s, "expected `Stale` for a token below the highest, got");
+    check!(
+        stale.presented == low && stale.highest == high,
+        "expected `Stale` to report the presented and the highest token, got {stale:?}"
+    );
     // Another name is another resource.
-    check!(b.fenced()?.advance(&bench.name(), low).await? == Fenced::Accepted, "names share a mark");
+    check!(
+        b.fenced()?.advance(&bench.name(), low).await? == Fenced::Accepted,
+        "expected a separate fence per name, but another name's token was applied"
+    );
     Ok(())
 }
 
-/// A value is written with the token that wrote it, in one step with the mark; a stale writer
-/// changes nothing.
+/// A fenced write compares its token and stores its value in one atomic step, so a write with a stale token changes
+/// nothing.
 pub(crate) async fn stale_writer_changes_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let (low, high) = (Token::new(7_000)?, Token::new(7_001)?);
     let accepted = |answer: Fenced| answer == Fenced::Accepted;
-    check!(accepted(a.fenced()?.put(&name, "step/1", b"one", low).await?), "refused");
-    check!(accepted(b.fenced()?.put(&name, "step/2", b"two", high).await?), "refused");
+    check!(
+        accepted(a.fenced()?.put(&name, "step/1", b"one", low).await?),
+        "expected `Accepted` for the highest token, got `Stale`"
+    );
+    check!(
+        accepted(b.fenced()?.put(&name, "step/2", b"two", high).await?),
+        "expected `Accepted` for the highest token, got `Stale`"
+    );
     let late = a.fenced()?.put(&name, "step/2", b"late", low).await?;
-    let stale = take!(late, Fenced::Stale(s) => s, "a stale writer wrote");
-    check!(stale.highest == high, "told {stale:?}");
-    let value = take!(a.fenced()?.get(&name, "step/2").await?, Some(v) => v, "no value");
-    check!(value.value == b"two" && value.token == high, "read {value:?}");
+    let stale = take!(late, Fenced::Stale(s) => s, "expected `Stale` for a write with an old token, got");
+    check!(
+        stale.highest == high,
+        "expected `Stale` to report the presented and the highest token, got {stale:?}"
+    );
+    let value = take!(a.fenced()?.get(&name, "step/2").await?, Some(v) => v, "expected the value that was written, got");
+    check!(value.value == b"two" && value.token == high, "expected the newer holder's value, got {value:?}");
     let keys = b.fenced()?.list(&name, "step/").await?;
-    check!(keys == ["step/1", "step/2"], "keys {keys:?}");
-    check!(b.fenced()?.list(&name, "other").await?.is_empty(), "keys beyond the prefix");
-    check!(b.fenced()?.get(&name, "none").await?.is_none(), "a value that nobody wrote");
+    check!(keys == ["step/1", "step/2"], "expected the keys step/1 and step/2, got {keys:?}");
+    check!(
+        b.fenced()?.list(&name, "other").await?.is_empty(),
+        "expected no keys for an unused prefix, but some were listed"
+    );
+    check!(
+        b.fenced()?.get(&name, "none").await?.is_none(),
+        "expected no value for an unused key, but one was returned"
+    );
     // Two writers at once: in either order, the newer one's value stays.
     let newest = Token::new(7_002)?;
     let older = a.fenced()?.put(&name, "race", &[b'o'; 256], high);
@@ -210,81 +255,116 @@ pub(crate) async fn stale_writer_changes_nothing(bench: Bench) -> Result<(), Fai
             () = bench.pass(Duration::from_millis(5)) => {}
         }
     };
-    check!(accepted(answer), "the newer writer was refused");
-    let value = take!(a.fenced()?.get(&name, "race").await?, Some(v) => v, "no value");
-    check!(value.value == b"new" && value.token == newest, "token {} overwrote token {newest}", value.token);
+    check!(accepted(answer), "expected `Accepted` for the newer of two concurrent writers, got `Stale`");
+    let value = take!(a.fenced()?.get(&name, "race").await?, Some(v) => v, "expected the value that was written, got");
+    check!(
+        value.value == b"new" && value.token == newest,
+        "expected the value of token {newest} after two concurrent writes, got that of token {}",
+        value.token
+    );
     Ok(())
 }
 
-/// A write that was on its way when its process began to stand still arrives after the next holder's, and is refused.
+/// A paused holder's fenced write is rejected if it arrives after the next holder's write.
 pub(crate) async fn write_from_before_a_standstill_is_refused(bench: Bench) -> Result<(), Failed> {
     let (a, stand_still) = bench.node_that_stands_still().await?;
     let b = bench.node().await?;
     let name = bench.name();
     let lease = a.lease(&name, &a.settings()).await?;
     let token = lease.token();
-    check!(a.fenced()?.put(&name, "step", b"before", token).await? == Fenced::Accepted, "refused");
+    check!(
+        a.fenced()?.put(&name, "step", b"before", token).await? == Fenced::Accepted,
+        "expected `Accepted` for the highest token, got `Stale`"
+    );
     // The next one was let out here, and arrives in the end.
     lease.check()?;
     drop(stand_still(a.ttl() * 2).await);
-    check!(lease.check().is_err(), "valid after two ttls");
+    check!(lease.check().is_err(), "expected a lost lease after a pause of two TTLs, but it is valid");
     drop(lease);
     let takes_over = async || match b.client.try_acquire(&name, &b.settings()).await? {
         TryAcquire::Granted(lease) => Ok(Some(lease)),
         TryAcquire::Held(_) => Ok(None),
     };
-    let (next, _) = bench.until("somebody else is granted", b.ttl() * 2 + super::SOON, takes_over).await?;
-    check!(b.fenced()?.put(&name, "step", b"after", next.token()).await? == Fenced::Accepted, "refused");
+    let (next, _) = bench.until("a rival is granted the name", b.ttl() * 2 + super::SOON, takes_over).await?;
+    check!(
+        b.fenced()?.put(&name, "step", b"after", next.token()).await? == Fenced::Accepted,
+        "expected `Accepted` for the highest token, got `Stale`"
+    );
     let late = a.fenced()?.put(&name, "step", b"late", token).await?;
-    let stale = take!(late, Fenced::Stale(stale) => stale, "the late write was taken");
-    check!(stale.presented == token && stale.highest == next.token(), "told {stale:?}");
-    let value = take!(b.fenced()?.get(&name, "step").await?, Some(value) => value.value, "no value");
-    check!(value == b"after", "read {value:?}");
+    let stale =
+        take!(late, Fenced::Stale(stale) => stale, "expected `Stale` for the paused holder's write, got");
+    check!(
+        stale.presented == token && stale.highest == next.token(),
+        "expected `Stale` to report the presented and the highest token, got {stale:?}"
+    );
+    let value = take!(b.fenced()?.get(&name, "step").await?, Some(value) => value.value, "expected the value that was written, got");
+    check!(value == b"after", "expected the newer holder's value, got {value:?}");
     Ok(())
 }
 
-/// Purging takes the values and leaves the mark: who was stale stays stale.
+/// `purge` deletes a name's fenced values but keeps its highest token, so a stale token stays stale.
 pub(crate) async fn purge_keeps_the_mark(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let name = bench.name();
     let (low, high) = (Token::new(7_000)?, Token::new(7_001)?);
     a.fenced()?.put(&name, "key", b"value", high).await?;
     let early = a.fenced()?.purge(&name, low).await?;
-    check!(matches!(early, Fenced::Stale(_)), "a stale purge: {early:?}");
-    check!(a.fenced()?.get(&name, "key").await?.is_some(), "a stale purge took the value");
-    check!(a.fenced()?.purge(&name, high).await? == Fenced::Accepted, "refused");
-    check!(a.fenced()?.list(&name, "").await?.is_empty(), "values are left");
+    check!(
+        matches!(early, Fenced::Stale(_)),
+        "expected `Stale` for a purge with an old token, got {early:?}"
+    );
+    check!(
+        a.fenced()?.get(&name, "key").await?.is_some(),
+        "expected a stale purge to change nothing, but the value is gone"
+    );
+    check!(
+        a.fenced()?.purge(&name, high).await? == Fenced::Accepted,
+        "expected `Accepted` for the highest token, got `Stale`"
+    );
+    check!(
+        a.fenced()?.list(&name, "").await?.is_empty(),
+        "expected no values after the purge, but some remain"
+    );
     let late = a.fenced()?.advance(&name, low).await?;
-    check!(matches!(late, Fenced::Stale(_)), "the mark is gone: {late:?}");
+    check!(
+        matches!(late, Fenced::Stale(_)),
+        "expected `Stale` for an old token after the purge, got {late:?}"
+    );
     Ok(())
 }
 
-/// A job in steps goes on with the next holder: what is done is not done again, and a former holder records nothing more.
+/// The next holder continues a job without repeating its recorded steps, and the former holder can record no more.
 pub(crate) async fn next_holder_continues_a_job(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let first = a.lease(&name, &a.settings()).await?;
     let mut steps = first.steps("job").await?;
     let one = steps.step("one", |_| async { Ok::<u32, Failed>(1) }).await?;
-    check!(one == 1, "the first step gave {one}");
+    check!(one == 1, "expected the first step's result 1, got {one}");
     let late = steps.log().clone();
     first.release().await?;
 
     let second = b.lease(&name, &b.settings()).await?;
     let mut steps = second.steps("job").await?;
     let one = steps.step("one", |_| async { Ok::<u32, Failed>(2) }).await?;
-    check!(one == 1, "a step that was done was done again");
-    let refused = late.record("two", b"2").await;
-    check!(matches!(refused, Err(StepError::Stale(_))), "a former holder recorded a step: {refused:?}");
+    check!(one == 1, "expected a recorded step to be skipped, but it ran again");
+    let refused = answered(late.record("two", b"2").await)?;
+    check!(
+        matches!(refused, Err(StepError::Stale(_))),
+        "expected `Stale` when a former holder records a step, got {refused:?}"
+    );
     let two = steps.step("two", |_| async { Ok::<u32, Failed>(3) }).await?;
-    check!(two == 3, "a step that nobody did gave {two}");
+    check!(two == 3, "expected an unrecorded step to run and return 3, got {two}");
 
-    let other = second.steps("another job").await;
-    check!(matches!(other, Err(StepError::OtherJob { .. })), "the log of another job was taken: {other:?}");
+    let other = answered(second.steps("another job").await)?;
+    check!(
+        matches!(other, Err(StepError::OtherJob { .. })),
+        "expected `OtherJob` while another job is unfinished, got {other:?}"
+    );
     steps.finish().await?;
     let mut anew = second.steps("another job").await?;
     let one = anew.step("one", |_| async { Ok::<u32, Failed>(4) }).await?;
-    check!(one == 4, "a step of a finished job counts for the next one");
+    check!(one == 4, "expected a new job to run its steps, but it reused the finished job's");
     anew.finish().await?;
     second.release().await?;
     Ok(())

@@ -30,8 +30,8 @@ const TIME_MAX: Duration = Duration::from_secs(25);
 /// What holders write, beside their lease.
 const KEY: &str = "sum";
 
-/// H1 to H11: with lost, late and unclear answers, holders that stop, and callers that go away, the
-/// recorded history of what everybody believed keeps every property.
+/// H1 to H11: under contention with lost and late responses, stopped holders and cancelled calls, the holders' recorded
+/// history violates no property of the checker.
 pub(crate) async fn contention_under_faults_breaks_no_property(bench: Bench) -> Result<(), Failed> {
     let seed = seed()?;
     // The store sees nothing of a request that is lost on its way: whoever sent it seems to sleep.
@@ -95,8 +95,7 @@ fn verdict(bench: &Bench, recorder: &Recorder, seed: u64, result: Result<(), Fai
     };
     let verdict = judge(&history, bounds);
     if let Some(found) = verdict.violations.first() {
-        let message = format!("seed {seed} (LEASEHOLD_TEST_SEED={seed}) breaks {found}");
-        return Err(Failed::new(message).with_history(&history.about(&found.name)));
+        return Err(Failed::violation(found, &history, result.err()));
     }
     result?;
     let Verdict { grants, refusals, unknown, cancelled, losses, takeovers, .. } = verdict;
@@ -105,9 +104,18 @@ fn verdict(bench: &Bench, recorder: &Recorder, seed: u64, result: Result<(), Fai
          {losses} losses, {takeovers} takeovers",
         bench.harness()
     );
-    in_time!(grants >= GRANTS_MIN && refusals > 0, "nobody contended: {grants} grants, {refusals} refusals");
-    in_time!(losses > 0 && takeovers > 0, "nothing was lost: {losses} losses, {takeovers} takeovers");
-    in_time!(unknown + cancelled > 0, "every answer came");
+    in_time!(
+        grants >= GRANTS_MIN && refusals > 0,
+        "expected contention in the time available, got {grants} grants and {refusals} refusals"
+    );
+    in_time!(
+        losses > 0 && takeovers > 0,
+        "expected a loss and a takeover in the time available, got {losses} and {takeovers}"
+    );
+    in_time!(
+        unknown + cancelled > 0,
+        "expected a lost response or a cancelled call in the time available, got none"
+    );
     Ok(())
 }
 
@@ -218,7 +226,7 @@ impl Contender {
             Err(AcquireError::TimedOut { .. } | AcquireError::GrantedTooLate { .. }) => open.cancel(),
             Err(AcquireError::Backend(error)) if error.effect() == Effect::Unknown => open.cancel(),
             Err(AcquireError::Backend(_)) => open.fail(|_| {}),
-            Err(other) => return Err(Failed::new(format!("{owner}: {other}"))),
+            Err(other) => return Err(Failed::unexpected("a grant or a refusal", &other)),
         }
         Ok(None)
     }

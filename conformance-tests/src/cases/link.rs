@@ -11,7 +11,7 @@ use leasehold_fault_proxy::{Direction, Proxy};
 use tokio::task::JoinHandle;
 
 use super::fault::ends_before_a_rival_begins;
-use super::{SOON, becomes_free, deadline};
+use super::{SOON, becomes_free, deadline, not_expired};
 use crate::case::{check, in_time, take};
 use crate::checker::Property;
 use crate::{Bench, Failed, Node, Op};
@@ -21,9 +21,9 @@ use crate::{Bench, Failed, Node, Op};
 const CALL_MAX: Duration = Duration::from_secs(15);
 /// After a connection broke a call is answered again within this time.
 const RECONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// How much later replies arrive: far more than a machine that is busy delays them by itself, and less than
-/// any time limit.
-const LATE: Duration = Duration::from_millis(200);
+/// How much later each reply arrives. A call of twenty round trips still takes less than a second. Any delay exposes an
+/// anchor that is read after the reply, unless the case is descheduled for as long in every one of its nine calls.
+const LATE: Duration = Duration::from_millis(40);
 /// How long a request may take to be applied whose reply is held back.
 const APPLIED_WITHIN: Duration = Duration::from_secs(5);
 
@@ -59,9 +59,8 @@ impl Ending {
     }
 }
 
-/// A connection that the store or the network terminated is made anew: every call is answered again soon, a
-/// waiter still wakes, and a lease that is renewed meanwhile is kept. Where a lease is its connection, it is lost
-/// with that, and its holder is told.
+/// After its connections are closed or reset, the backend reconnects: calls succeed again, waiters wake and leases stay
+/// held. A lease that ends with its connection is reported as lost instead.
 pub(crate) async fn terminated_connection_is_made_anew(bench: Bench) -> Result<(), Failed> {
     let (a, link) = bench.linked_node().await?;
     let b = bench.node().await?;
@@ -83,7 +82,11 @@ pub(crate) async fn terminated_connection_is_made_anew(bench: Bench) -> Result<(
                     Call::Renew => {
                         let renewal = [Renewal::new(held.claim(), a.long_ttl(), bench.now())];
                         let mut answers = a.store.renew(&renewal).await;
-                        check!(answers.len() == 1, "{} answers to one renewal", answers.len());
+                        check!(
+                            answers.len() == 1,
+                            "expected one result for one renewal, got {}",
+                            answers.len()
+                        );
                         answers.remove(0).map(|answer| match answer {
                             RenewAnswer::Renewed { .. } if outlives => Ok(()),
                             RenewAnswer::Lost(LostCause::SessionEnded) if !outlives => Ok(()),
@@ -107,18 +110,21 @@ pub(crate) async fn terminated_connection_is_made_anew(bench: Bench) -> Result<(
                     // Not yet.
                     Err(_) => Ok(None),
                     Ok(Ok(())) => Ok(Some(())),
-                    Ok(Err(why)) => {
-                        Err(Failed::new(format!("{call:?} after a connection {ending:?}: {why}")))
-                    }
+                    Ok(Err(why)) => Err(Failed::new(format!(
+                        "expected {call:?} to find the store unchanged after its connection was {ending:?}, got {why}"
+                    ))),
                 }
             };
-            let what = format!("{call:?} is answered after its connection was {ending:?}");
+            let what = format!("{call:?} succeeds again after its connection was {ending:?}");
             bench.until(&what, RECONNECT_WITHIN, works).await?;
         }
         wakes_and_keeps(&bench, &a, &b, || struck += ending.strike(&link)).await?;
     }
     let counts = link.counts();
-    check!(struck > 0 && counts.cut > 0 && counts.reset > 0, "no connection was there to be hit: {counts:?}");
+    check!(
+        struck > 0 && counts.cut > 0 && counts.reset > 0,
+        "expected the backend to connect through the proxy, but it had no connection to end: {counts:?}"
+    );
     Ok(())
 }
 
@@ -131,7 +137,7 @@ async fn wakes_and_keeps(bench: &Bench, a: &Node, b: &Node, strike: impl FnOnce(
         b.grant(&name, b.ttl()).await?;
         let request = a.request(&name, a.ttl());
         let waiter = a.store.waiter(&request).await?;
-        let seen = take!(a.attempt(&request).await?, Attempt::Held(seen) => seen, "granted beside a holder");
+        let seen = take!(a.attempt(&request).await?, Attempt::Held(seen) => seen, "expected `Held` while the name is held, got");
         Ok((waiter, seen))
     };
     let (mut waiter, seen) = soon(bench, "a waiter", refused).await?;
@@ -144,14 +150,15 @@ async fn wakes_and_keeps(bench: &Bench, a: &Node, b: &Node, strike: impl FnOnce(
     if bench.leases_outlive_connections() {
         lease.check()?;
     } else {
+        not_expired(&lease)?;
         let state = lease.state();
         let is_told = matches!(&state, LeaseState::Lost(LostCause::SessionEnded));
-        check!(is_told, "its connection has ended, and the lease is {state:?}");
+        check!(is_told, "expected `Lost(SessionEnded)` after the connection ended, got {state:?}");
     }
     let held = lease.name().clone();
     // A release that meets another broken connection is told as unknown, and goes on in the background.
     if let Err(error) = lease.release().await {
-        check!(error.is_retryable(), "the release says {error:?}");
+        check!(error.is_retryable(), "expected the release to succeed or be retryable, got {error:?}");
     }
     becomes_free(bench, b, &held, RECONNECT_WITHIN).await.map(drop)
 }
@@ -171,7 +178,9 @@ async fn soon<T>(
             Ok(None)
         }
     };
-    let answered = bench.until(&format!("{what} while all is well again"), RECONNECT_WITHIN, answered).await;
+    let answered = bench
+        .until(&format!("{what} is obtained after the network has recovered"), RECONNECT_WITHIN, answered)
+        .await;
     match answered {
         Ok((answer, _)) => Ok(answer),
         Err(late) => Err(last.unwrap_or(late)),
@@ -199,8 +208,8 @@ fn start(bench: &Bench, a: &Node, call: Call, on: &Grant) -> JoinHandle<Outcome>
     })
 }
 
-/// B39, I10: every call has a time limit of its own: it ends although nothing comes back any more, and is
-/// answered again when the store is.
+/// B39, I10: every call has its own timeout, so it fails when the store stops responding, and calls succeed again
+/// afterwards.
 pub(crate) async fn call_ends_although_the_store_hangs(bench: Bench) -> Result<(), Failed> {
     let (a, link) = bench.linked_node().await?;
     bench.excuse(Property::H9);
@@ -212,20 +221,23 @@ pub(crate) async fn call_ends_although_the_store_hangs(bench: Bench) -> Result<(
     let calls: Vec<_> =
         Call::ALL.iter().zip(&grants).map(|(call, on)| (*call, start(&bench, &a, *call, on))).collect();
     for (call, running) in calls {
-        let what = format!("{call:?} ends although the store hangs");
+        let what = format!("{call:?} times out while the store hangs");
         bench.until_true(&what, CALL_MAX, || running.is_finished()).await?;
-        let error = take!(running.await?, Err(error) => error, "{call:?} was answered by nobody");
-        check!(error.is_retryable() || error.effect() == Effect::None, "{call:?} says {error:?}");
+        let error = take!(running.await?, Err(error) => error, "expected an error from {call:?} while the store hangs, got");
+        check!(
+            error.is_retryable() || error.effect() == Effect::None,
+            "expected a retryable error from {call:?}, got {error:?}"
+        );
     }
     met_a_hole(&link)?;
     link.heal();
     let works = async || Ok(a.store.inspect(&grants[0].name).await.ok());
-    bench.until("a call is answered again", RECONNECT_WITHIN, works).await?;
+    bench.until("a call succeeds after the network has recovered", RECONNECT_WITHIN, works).await?;
     Ok(())
 }
 
-/// I5: a request that was sent may have been applied: when its connection breaks before the reply, the error
-/// does not say that nothing was done. Where a call takes several requests nothing is applied before the last one.
+/// I5: if the connection breaks after a request was applied, the error has `Effect::Unknown`, not `Effect::None`. A
+/// call of several requests applies nothing before its last one.
 pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<(), Failed> {
     let (a, link) = bench.linked_node().await?;
     let b = bench.node().await?;
@@ -248,7 +260,10 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
             "only {applied} of 6 requests were applied without a reply. If one call takes several requests, declare that with `Store::in_several_requests`"
         );
     } else {
-        check!(applied == 0, "{applied} calls of several requests were applied without any reply");
+        check!(
+            applied == 0,
+            "expected no call to be applied before its first response, as `in_several_requests` declares, but {applied} were"
+        );
     }
     Ok(())
 }
@@ -264,7 +279,7 @@ async fn break_before_the_reply(
     // A call of each kind is answered before: what is sent once is sent by then.
     let mut on = soon(bench, "a grant", async || warmed_up(bench, a).await).await?;
     if call == Call::Acquire {
-        take!(a.release(&on.claim()).await?, Released::Released => (), "the release");
+        take!(a.release(&on.claim()).await?, Released::Released => (), "expected `Released` from the holder's release, got");
         // The same name: the first grant of a name may need an answer before it is asked for.
         on = Grant::of(&a.request(&on.name, a.long_ttl()), on.token);
     }
@@ -292,10 +307,13 @@ async fn break_before_the_reply(
         && done
     {
         let told = error.effect() == Effect::Unknown;
-        check!(told, "{call:?} was applied, and its error says that nothing was done: {error:?}");
+        check!(
+            told,
+            "expected `Effect::Unknown`: {call:?} was applied, but its error has `Effect::None`: {error:?}"
+        );
     }
     let works = async || Ok(a.store.inspect(&on.name).await.ok());
-    bench.until("a call is answered again", RECONNECT_WITHIN, works).await?;
+    bench.until("a call succeeds after the network has recovered", RECONNECT_WITHIN, works).await?;
     Ok(done)
 }
 
@@ -308,8 +326,7 @@ async fn warmed_up(bench: &Bench, a: &Node) -> Result<Grant, Failed> {
     a.grant(&first.name, a.long_ttl() / 4).await
 }
 
-/// B15: a link that is cut for a quarter of a ttl whenever a renewal is due costs no lease, whether its connections last or
-/// end.
+/// B15: a lease survives repeated network outages of a quarter of its TTL, whether or not they end its connections.
 pub(crate) async fn short_cuts_lose_nothing(bench: Bench) -> Result<(), Failed> {
     const CUTS: usize = 5;
     let (a, link) = bench.linked_node().await?;
@@ -324,20 +341,20 @@ pub(crate) async fn short_cuts_lose_nothing(bench: Bench) -> Result<(), Failed> 
         }
         // An overdue renewal was under way when the cut began: waiting for the next one would make the cut a long one.
         let met = || a.store.count(Op::Renew) > before || lease.remaining() < ttl / 5 * 3;
-        bench.until_true("a renewal meets the cut", ttl, met).await?;
+        bench.until_true("a renewal is attempted during the outage", ttl, met).await?;
         bench.pass(ttl / 4).await;
         let until = Some(deadline(&lease)?);
         link.heal();
         let renewed = || lease.valid_until() > until || lease.state().is_over();
-        bench.until_true("it is renewed after the cut", ttl, renewed).await?;
+        bench.until_true("the lease is renewed after the outage", ttl, renewed).await?;
         lease.check()?;
         b.refused(&name, b.ttl()).await?;
     }
     met_a_hole(&link)
 }
 
-/// B20, I1, I6: when a link is cut for longer than a lease lasts, the work under it has ended in time by the holder's
-/// own clock, and before somebody else begins.
+/// B20, I1, I6: when the network is cut for longer than the TTL, the holder's work has stopped before a rival is
+/// granted the name.
 pub(crate) async fn long_cut_ends_the_work_before_a_rival_begins(bench: Bench) -> Result<(), Failed> {
     let (a, link) = bench.linked_node().await?;
     let b = bench.node().await?;
@@ -345,7 +362,8 @@ pub(crate) async fn long_cut_ends_the_work_before_a_rival_begins(bench: Bench) -
     met_a_hole(&link)
 }
 
-/// A server that takes no connection more costs no lease: what renews it is connected by then.
+/// A lease stays held while the server accepts no new connections, so the connection for renewals must be open by the
+/// grant.
 pub(crate) async fn full_server_loses_no_lease(bench: Bench) -> Result<(), Failed> {
     let (a, link) = bench.linked_node().await?;
     let b = bench.node().await?;
@@ -353,7 +371,7 @@ pub(crate) async fn full_server_loses_no_lease(bench: Bench) -> Result<(), Faile
     let lease = a.lease(&name, &a.settings()).await?;
     link.reset_new();
     drop(std::net::TcpStream::connect(link.addr()));
-    bench.until_true("somebody is turned away", SOON, || link.counts().turned_away > 0).await?;
+    bench.until_true("the proxy rejects a new connection", SOON, || link.counts().turned_away > 0).await?;
     bench.pass(a.ttl() * 3).await;
     lease.check()?;
     b.refused(&name, b.ttl()).await?;
@@ -364,20 +382,26 @@ pub(crate) async fn full_server_loses_no_lease(bench: Bench) -> Result<(), Faile
 fn met_a_hole(link: &Proxy) -> Result<(), Failed> {
     let counts = link.counts();
     let met = counts.to_server.blocked + counts.to_client.blocked + counts.hung;
-    check!(met > 0, "nothing met the hole: {counts:?}");
+    check!(met > 0, "expected traffic through the proxy during the outage, but it saw none: {counts:?}");
     Ok(())
 }
 
-/// I3: the anchor is a reading that was taken before the store was asked, however late its reply is.
+/// I3: the anchor of a grant or renewal is a clock reading from before the request was sent, however late the response
+/// is.
 pub(crate) async fn late_reply_moves_no_anchor(bench: Bench) -> Result<(), Failed> {
     let (a, link) = bench.linked_node().await?;
+    // Opening connections and preparing statements can take many more round trips.
+    warmed_up(&bench, &a).await?;
     link.latency(Direction::ToClient, LATE, Duration::ZERO);
     // The store answered so long before its answer arrived, and was asked before that.
     let lies_before = |what: &str, asked: BootTime, anchor: BootTime| {
         let answered = bench.now();
-        check!(answered.since(asked) >= LATE, "the reply to {what} was not late");
+        check!(answered.since(asked) >= LATE, "expected the proxy to delay {what}, but it returned sooner");
         let beyond = (anchor + LATE).since(answered);
-        check!(beyond.is_zero(), "the anchor of {what} lies {beyond:?} after the store's own answer");
+        check!(
+            beyond.is_zero(),
+            "expected the anchor of {what} to precede its request, but it lies {beyond:?} after the store sent its response"
+        );
         Ok(())
     };
     for _ in 0..3 {
@@ -389,10 +413,13 @@ pub(crate) async fn late_reply_moves_no_anchor(bench: Bench) -> Result<(), Faile
         }
         let asked = bench.now();
         let answer = a.renew(&request.claim(), a.long_ttl()).await?;
-        let anchor = take!(answer, RenewAnswer::Renewed { anchor, .. } => anchor, "the renewal");
+        let anchor = take!(answer, RenewAnswer::Renewed { anchor, .. } => anchor, "expected `Renewed`, got");
         lies_before("a renewal", asked, anchor)?;
-        take!(a.release(&request.claim()).await?, Released::Released => (), "the release");
+        take!(a.release(&request.claim()).await?, Released::Released => (), "expected `Released` from the holder's release, got");
     }
-    check!(link.counts().to_client.delayed > 0, "no reply was late");
+    check!(
+        link.counts().to_client.delayed > 0,
+        "expected the proxy to delay responses, but none passed through it"
+    );
     Ok(())
 }

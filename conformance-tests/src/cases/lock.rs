@@ -12,6 +12,8 @@ use tokio::task::JoinHandle;
 
 use super::SOON;
 use crate::case::{check, in_time, take};
+use crate::failure::{answered, check_if_answered};
+use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
 
 /// No case crosses the boundary of such a period.
@@ -28,23 +30,33 @@ pub(super) async fn joined<T>(bench: &Bench, what: &str, task: JoinHandle<T>) ->
     Ok(task.await?)
 }
 
-/// `run` costs one acquire and one release, also when the work fails. A lock that is taken is an error for a try.
+/// `Lock::run` excludes others during its work, and costs one acquire and one release even if the work fails.
 pub(crate) async fn run_releases_whatever_the_work_returns(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let (own, rival) = (lock(&a, &name).label("first"), lock(&b, &name));
     let work = async move |lease: &Lease| Err::<(), _>((rival.try_acquire().await, lease.cancelled()));
     let output = tokio::spawn(async move { own.run(work).await }).await??;
-    let (refused, cancelled) = take!(output, Err(inside) => inside, "the work's error was lost");
-    let seen = take!(refused, Err(Error::Held { seen, .. }) => seen, "a try beside the holder");
+    let (refused, cancelled) = take!(output, Err(inside) => inside, "expected the work's error to be returned, but the run succeeded");
+    let seen = take!(answered(refused)?, Err(Error::Held { seen, .. }) => seen, "expected `Held` for a rival during the work, got");
     check!(
         seen.holder.is_some_and(|holder| holder.info.label() == "first"),
         "the holder's label is not shown"
     );
     check!(cancelled.is_cancelled(), "tasks of the work were not cancelled");
-    check!(b.is_free(&name).await?.is_some(), "the name is still taken after the run");
+    check_if_answered(
+        &bench,
+        Action::Release,
+        b.is_free(&name).await?.is_some(),
+        "expected a free name after the run, but it is taken",
+    )?;
     let calls = (a.store.count(Op::Acquire), a.store.count(Op::Release));
-    check!(calls == (1, 1), "{calls:?} acquires and releases");
+    check_if_answered(
+        &bench,
+        Action::Release,
+        calls == (1, 1),
+        &format!("expected one acquire and one release, got {calls:?}"),
+    )?;
     Ok(())
 }
 
@@ -59,14 +71,15 @@ impl Drop for Stopped<'_> {
     }
 }
 
-/// A leader that cannot renew stops before its lease ends, and leads again with a larger token. An observer sees it.
+/// A leader that cannot renew stops before its lease ends, and later leads again with a larger token. An observer sees
+/// the leader.
 pub(crate) async fn deposed_leader_stops_early_and_campaigns_again(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let observer = b.client.election(&name);
     let mut leaders = observer.observe();
     let first = leaders.next().await.transpose()?;
-    check!(matches!(first, Some(None)), "a leader before any campaign: {first:?}");
+    check!(matches!(first, Some(None)), "expected no leader before the first campaign, got {first:?}");
     let observed = tokio::spawn(async move { leaders.next().await });
 
     let (election, stopped) =
@@ -81,50 +94,69 @@ pub(crate) async fn deposed_leader_stops_early_and_campaigns_again(bench: Bench)
     };
     let leading = tokio::spawn(async move { election.run(lead).await });
     let seen = joined(&bench, "the leader is observed", observed).await?;
-    let leader = take!(seen, Some(Ok(Some(leader))) => leader, "observed");
-    check!(leader.info.label() == "a", "observed {leader:?}");
+    let leader =
+        take!(seen.transpose()?, Some(Some(leader)) => leader, "expected the observer to see a leader, got");
+    check!(leader.info.label() == "a", "expected the leader with the label a, got {leader:?}");
 
     a.store.set(Op::Renew, Fate::Refuse);
-    bench.until_true("the second term", a.ttl() + SOON * 2, || leading.is_finished()).await?;
-    let second = take!(leading.await?, Ok(token) => token, "the leader did not campaign again");
-    check!(second > leader.token, "the second term has token {second}");
+    bench.until_true("the leader is elected again", a.ttl() + SOON * 2, || leading.is_finished()).await?;
+    let second = take!(answered(leading.await?)?, Ok(token) => token, "the leader did not campaign again");
+    check!(second > leader.token, "expected a larger token in the second term, got {second}");
     in_time!(*was_valid.lock()? == Some(true), "the work was stopped only after the lease had ended");
-    check!(observer.leader().await?.is_none(), "the leader did not resign");
+    check_if_answered(
+        &bench,
+        Action::Release,
+        observer.leader().await?.is_none(),
+        "expected no leader after the second term, but one is shown",
+    )?;
     Ok(())
 }
 
-/// A refused set leaves no name taken, and names are taken in sorted order whatever the caller's is.
+/// `lock_all` takes its names in sorted order, and leaves none of them taken if one is refused.
 pub(crate) async fn several_names_are_all_or_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let (first, second) = (bench.name(), bench.name());
     let held = lock(&b, &second).acquire().await?;
-    let refused = a.client.lock_all([&first, &second]).ttl(a.long_ttl()).try_acquire().await;
-    check!(matches!(&refused, Err(Error::Held { name, .. }) if *name == second), "{refused:?}");
-    check!(b.is_free(&first).await?.is_some(), "a refused set kept a name");
+    let refused = answered(a.client.lock_all([&first, &second]).ttl(a.long_ttl()).try_acquire().await)?;
+    check!(
+        matches!(&refused, Err(Error::Held { name, .. }) if *name == second),
+        "expected `Held` for the second name, got {refused:?}"
+    );
+    check_if_answered(
+        &bench,
+        Action::Release,
+        b.is_free(&first).await?.is_some(),
+        "expected the first name to be free after the second was refused, but it is taken",
+    )?;
     held.release().await?;
 
     let held = lock(&b, &first).acquire().await?;
     let (both, asked) = (a.client.lock_all([&second, &first]).ttl(a.long_ttl()), a.store.log().len());
     let waiting = tokio::spawn(async move { both.run(async |leases| leases.iter().count()).await });
     let waits = || a.store.log()[asked..].iter().any(|call| call.name == first);
-    bench.until_true("the wait for the first name", SOON, waits).await?;
+    bench.until_true("the first name is requested", SOON, waits).await?;
     check!(b.is_free(&second).await?.is_some(), "the names are taken in an order that can deadlock");
     held.release().await?;
-    let count = joined(&bench, "both names", waiting).await??;
-    check!(count == 2, "{count} leases");
+    let count = joined(&bench, "both names are granted", waiting).await??;
+    check!(count == 2, "expected two leases, got {count}");
     for name in [&first, &second] {
-        check!(b.is_free(name).await?.is_some(), "{name} is still taken after the run");
+        check_if_answered(
+            &bench,
+            Action::Release,
+            b.is_free(name).await?.is_some(),
+            &format!("expected {name} to be free after the run, but it is taken"),
+        )?;
     }
     Ok(())
 }
 
-/// A failed run is retried. A host that waited for the lock during a successful run skips the job.
+/// A once-per-period job runs again after a failure, and is skipped by a host that waited during a successful run.
 pub(crate) async fn period_is_completed_once(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let job = lock(&a, &name).once_per(CENTURY);
     let failed = job.run(async |_| Err::<(), _>(Failed::new("on purpose"))).await;
-    check!(failed.is_err(), "the work's error was lost");
+    check!(failed.is_err(), "expected the work's error to be returned, but the run succeeded");
 
     let late = lock(&b, &name).once_per(CENTURY);
     let retry = async |_: &Lease| {
@@ -133,7 +165,10 @@ pub(crate) async fn period_is_completed_once(bench: Bench) -> Result<(), Failed>
         Ok::<_, Failed>(late)
     };
     let late = take!(job.run(retry).await?, Some(late) => late, "a failed run completed the period");
-    check!(joined(&bench, "the other host", late).await??.is_none(), "the job ran twice in one period");
+    check!(
+        joined(&bench, "the other host's run ends", late).await??.is_none(),
+        "the job ran twice in one period"
+    );
     Ok(())
 }
 
@@ -159,7 +194,7 @@ impl Clock for MinuteBehind {
     }
 }
 
-/// A host that is still in an earlier period skips the job, and the next period runs it again.
+/// A host whose clock is still in an earlier period skips a once-per-period job, and the next period runs it again.
 pub(crate) async fn skewed_clock_repeats_no_period(bench: Bench) -> Result<(), Failed> {
     const PERIOD: Duration = Duration::from_millis(20);
     let (a, b) = bench.pair().await?;

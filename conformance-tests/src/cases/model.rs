@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::Expiry;
 
-use crate::case::{check, in_time};
+use crate::case::in_time;
 use crate::model::{Agreed, Choice, Limits, agree, agree_in_time, connect};
 use crate::seed::seed;
 use crate::{Bench, Failed, Node};
@@ -19,8 +19,8 @@ const TIMED_FEWER: u32 = 3;
 /// Goes at the whole, each with other numbers, until everything was met.
 const GOES_MAX: u64 = 5;
 
-/// I1, I2, I4, I8: whatever is called in whatever order, from several connections, the store says what
-/// the model says.
+/// I1, I2, I4, I8: for random sequences of calls on several connections, the store gives the same responses as a
+/// reference model.
 pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<(), Failed> {
     let limits = match bench.manual() {
         Some(_) => Limits { sequences: 96, calls: 40, time: Duration::from_secs(20) },
@@ -41,9 +41,12 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
     }
     eprintln!("{}: model and store agree, seed {seed}: {agreed:?}", bench.harness());
     // The danger was there.
-    in_time!(agreed.calls >= 40, "too little was run: {agreed:?}");
-    check!(agreed.grants > 0 && agreed.refusals > 0 && agreed.late > 0, "nothing happened: {agreed:?}");
-    check!(agreed.stale > 0 || !is_fenced, "nothing was stale: {agreed:?}");
+    in_time!(agreed.calls >= 40, "expected at least 40 calls to complete in time, got {agreed:?}");
+    in_time!(
+        agreed.grants > 0 && agreed.refusals > 0 && agreed.late > 0,
+        "expected grants, refusals and late calls in the time available, got {agreed:?}"
+    );
+    in_time!(agreed.stale > 0 || !is_fenced, "expected a stale write in the time available, got {agreed:?}");
     // A grant that lasts as long as its connection has no expiry to compare.
     if bench.manual().is_none() && nodes[0].profile().expiry != Expiry::Connection {
         ends_agree(&bench, &nodes, seed).await?;
@@ -67,6 +70,9 @@ async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64) -> Result<(), Fail
         at_once = (at_once / TIMED_FEWER).max(2);
     }
     eprintln!("{harness}: model and store agree in real time, seed {seed}: {agreed:?}");
-    in_time!(agreed.ended > 0, "nothing ran out: {agreed:?}");
+    in_time!(
+        agreed.ended > 0,
+        "expected a sequence with an expiry to keep up with real time, got {agreed:?}"
+    );
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::case::{check, in_time, take};
 use crate::history::Recorder;
 use crate::{Bench, Failed, FailureKind, Node};
 
-/// I1: while a grant is unexpired, nobody else gets one.
+/// I1: while a grant is unexpired, every other owner is refused the name.
 pub(crate) async fn second_holder_is_refused(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -22,7 +22,7 @@ pub(crate) async fn second_holder_is_refused(bench: Bench) -> Result<(), Failed>
     Ok(())
 }
 
-/// I1 through the client: a refusal is a value, and the holder is undisturbed.
+/// I1: while a lease is held, `try_acquire` returns `Held` to everyone else and does not disturb the holder.
 pub(crate) async fn client_is_refused_beside_a_lease(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -30,7 +30,10 @@ pub(crate) async fn client_is_refused_beside_a_lease(bench: Bench) -> Result<(),
     let lease = a.lease(&name, &settings).await?;
     for node in [&a, &b] {
         let answer = node.client.try_acquire(&name, &settings).await?;
-        check!(matches!(answer, TryAcquire::Held(_)), "granted beside a lease");
+        check!(
+            matches!(answer, TryAcquire::Held(_)),
+            "expected `Held` while a lease is held, but a second one was granted"
+        );
     }
     lease.check()?;
     lease.release().await?;
@@ -38,23 +41,41 @@ pub(crate) async fn client_is_refused_beside_a_lease(bench: Bench) -> Result<(),
     Ok(())
 }
 
-/// A refusal says who holds the name and for how long at most, and never who by the owner id.
+/// A refusal gives the holder's token and fingerprint, and an upper bound for its remaining time.
 pub(crate) async fn refusal_tells_who_and_how_long(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let seen = b.refused(&name, b.ttl()).await?;
-    let holder = take!(&seen.holder, Some(h) => h, "no holder");
-    check!(holder.token == grant.token, "token {} instead of {}", holder.token, grant.token);
-    check!(holder.fingerprint == grant.owner.fingerprint(), "fingerprint {}", holder.fingerprint);
-    let left = take!(seen.remaining, Some(left) => left, "no remaining time");
-    check!(!left.is_zero() && left <= grant.ttl, "{left:?} left of {:?}", grant.ttl);
+    let holder = take!(&seen.holder, Some(h) => h, "expected a holder to be shown, got");
+    check!(
+        holder.token == grant.token,
+        "got token {}, expected the holder's token {}",
+        holder.token,
+        grant.token
+    );
+    check!(
+        holder.fingerprint == grant.owner.fingerprint(),
+        "expected the holder's fingerprint, got {}",
+        holder.fingerprint
+    );
+    let left = take!(seen.remaining, Some(left) => left, "expected a remaining time, got");
+    check!(
+        !left.is_zero() && left <= grant.ttl,
+        "got {left:?} remaining, expected more than zero and at most the TTL of {:?}",
+        grant.ttl
+    );
     let left = holder.remaining;
-    check!(left.is_none_or(|left| left <= grant.ttl), "the holder has {left:?} of {:?}", grant.ttl);
+    check!(
+        left.is_none_or(|left| left <= grant.ttl),
+        "got {left:?} remaining for the holder, expected at most its TTL of {:?}",
+        grant.ttl
+    );
     Ok(())
 }
 
-/// B03, I1, I2: 32 tasks race for one name; one is inside at a time, and tokens rise in order.
+/// B03, I1, I2: when 32 tasks race for one name, only one holds it at a time, and each grant has a larger token than
+/// the last.
 pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(), Failed> {
     const TASKS: usize = 32;
     const ROUNDS: usize = 100;
@@ -97,6 +118,7 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
                 let attempt = match node.store.acquire(&request).await {
                     // So many tasks on a busy machine may outlast a call's time limit. It may have been granted.
                     Err(error) if error.is_retryable() => {
+                        node.retries.note(&error);
                         give_back(&node, &request.claim()).await?;
                         continue;
                     }
@@ -110,10 +132,16 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
                     }
                     Attempt::Granted(grant) => {
                         rounds += 1;
-                        check!(!inside.swap(true, Ordering::SeqCst), "two are inside");
+                        check!(
+                            !inside.swap(true, Ordering::SeqCst),
+                            "expected one holder at a time, but a task was granted the name while another held it"
+                        );
                         tokens.lock().expect("no panic under it").push(grant.token);
                         tokio::task::yield_now().await;
-                        check!(inside.swap(false, Ordering::SeqCst), "somebody else was inside");
+                        check!(
+                            inside.swap(false, Ordering::SeqCst),
+                            "expected one holder at a time, but another task held the name during this grant"
+                        );
                         give_back(&node, &grant.claim()).await?;
                         releases.send_replace(());
                         // The others were woken: they come first as often as not.
@@ -136,11 +164,18 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
     }
     let tokens = tokens.lock().expect("no panic under it");
     let refusals = refusals.load(Ordering::Relaxed);
-    let rising = tokens.windows(2).all(|pair| pair[0] < pair[1]);
-    check!(rising, "tokens do not rise in the order of the grants");
+    if let Some([before, after]) = tokens.windows(2).find(|pair| pair[0] >= pair[1]) {
+        return Err(Failed::new(format!(
+            "expected increasing tokens, but {after} was granted after {before}"
+        )));
+    }
     // The danger was there.
-    check!(refusals > 0, "nobody ever met anybody in {} grants", tokens.len());
-    in_time!(tokens.len() >= GRANTS_MIN, "only {} grants within {TIME_MAX:?}", tokens.len());
+    in_time!(refusals > 0, "expected contention, but no attempt was refused during {} grants", tokens.len());
+    in_time!(
+        tokens.len() >= GRANTS_MIN,
+        "expected at least {GRANTS_MIN} grants within {TIME_MAX:?}, got {}",
+        tokens.len()
+    );
     Ok(())
 }
 
@@ -149,14 +184,17 @@ async fn give_back(node: &Node, claim: &Claim) -> Result<(), Failed> {
     const TRIES: usize = 10;
     for _ in 1..TRIES {
         match node.store.release(&ReleaseRequest::new(claim.clone(), node.context().now())).await {
-            Err(error) if error.is_retryable() => tokio::time::sleep(Duration::from_millis(20)).await,
+            Err(error) if error.is_retryable() => {
+                node.retries.note(&error);
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
             released => return Ok(released.map(drop)?),
         }
     }
     node.release(claim).await.map(drop)
 }
 
-/// B72: how long a grant lasts is the record's business, not the rival's.
+/// B72: a grant expires by its own TTL, not by the shorter TTL of a rival's request.
 pub(crate) async fn rival_with_a_shorter_ttl_does_not_steal(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -168,12 +206,12 @@ pub(crate) async fn rival_with_a_shorter_ttl_does_not_steal(bench: Bench) -> Res
         tries += 1;
         bench.pass(b.ttl() / 4).await;
     }
-    in_time!(tries >= 4, "only {tries} tries");
+    in_time!(tries >= 4, "expected at least 4 attempts within two TTLs, but only {tries} completed");
     Ok(())
 }
 
-/// The same owner asking again gets its own grant, under the same token. Where a session keeps it, another session that
-/// asks for the same owner is refused, like anybody (CURATOR-604): what it did not make it cannot keep alive.
+/// An owner that repeats its acquire gets its own grant again, with the same token. If a session keeps the grant,
+/// another session that asks for the same owner is refused (CURATOR-604), because it could not keep the grant alive.
 pub(crate) async fn same_owner_gets_the_same_token(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let request = a.request(&bench.name(), a.long_ttl());
@@ -181,13 +219,26 @@ pub(crate) async fn same_owner_gets_the_same_token(bench: Bench) -> Result<(), F
     if a.profile().expiry != Expiry::Ttl {
         for _ in 0..2 {
             let again = a.granted(&request).await?;
-            check!(again.token == first.token, "token {} after {}", again.token, first.token);
+            check!(
+                again.token == first.token,
+                "got token {} for the same owner, expected its token {} again",
+                again.token,
+                first.token
+            );
             if let Attempt::Granted(other) = b.attempt(&request).await? {
-                check!(a.profile().expiry == Expiry::Mixed, "granted to another session");
-                check!(other.token == first.token, "token {} after {}", other.token, first.token);
+                check!(
+                    a.profile().expiry == Expiry::Mixed,
+                    "expected a refusal for another session with the same owner ID, but it was granted"
+                );
+                check!(
+                    other.token == first.token,
+                    "got token {} for the same owner, expected its token {} again",
+                    other.token,
+                    first.token
+                );
             }
             let renewed = a.renew(&first.claim(), a.long_ttl()).await?;
-            take!(renewed, leasehold_core::RenewAnswer::Renewed { .. } => (), "lost after another session asked");
+            take!(renewed, leasehold_core::RenewAnswer::Renewed { .. } => (), "expected `Renewed` after another session's attempt, got");
         }
         b.refused(&request.name, b.ttl()).await?;
         return Ok(());
@@ -195,13 +246,18 @@ pub(crate) async fn same_owner_gets_the_same_token(bench: Bench) -> Result<(), F
     // Also over another connection: the owner decides, not who carries it.
     for node in [&a, &b, &a] {
         let again = node.granted(&request).await?;
-        check!(again.token == first.token, "token {} after {}", again.token, first.token);
+        check!(
+            again.token == first.token,
+            "got token {} for the same owner, expected its token {} again",
+            again.token,
+            first.token
+        );
     }
     b.refused(&request.name, b.ttl()).await?;
     Ok(())
 }
 
-/// A refused try changes nothing: neither the holder's time, nor what comes after it.
+/// A refused acquire does not extend the holder's grant, and does not block the name after the release.
 pub(crate) async fn refused_try_leaves_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -210,8 +266,15 @@ pub(crate) async fn refused_try_leaves_nothing(bench: Bench) -> Result<(), Faile
         b.refused(&name, b.profile().ttl_max).await?;
     }
     let left = a.store_inspect(&name).await?.free_in;
-    check!(left.is_some_and(|left| left <= grant.ttl), "{left:?} left of {:?}", grant.ttl);
+    check!(
+        left.is_some_and(|left| left <= grant.ttl),
+        "got {left:?} remaining, expected more than zero and at most the TTL of {:?}",
+        grant.ttl
+    );
     a.release(&grant.claim()).await?;
-    check!(a.is_free(&name).await?.is_some(), "a refused try holds the name");
+    check!(
+        a.is_free(&name).await?.is_some(),
+        "expected a free name after the release, but a refused attempt blocks it"
+    );
     Ok(())
 }

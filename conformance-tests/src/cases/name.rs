@@ -1,6 +1,6 @@
 //! Names: what is legal, and that no two are one (B74, B80).
 
-use leasehold_core::{LeaseName, NameError, Page, Released};
+use leasehold_core::{Attempt, Grant, HolderView, LeaseName, NameError, Page, Released};
 
 use crate::case::{check, take};
 use crate::{Bench, Failed};
@@ -89,7 +89,25 @@ fn long_pairs(bench: &Bench) -> Vec<LeaseName> {
     pairs.into_iter().filter_map(|(first, last)| longest(first, last)).collect()
 }
 
-/// B74: every legal name works, and each of any two names is a lease of its own.
+/// The failure for `name` showing a `holder` that is not its own, with the name that this holder was granted.
+#[track_caller]
+fn collision(name: &LeaseName, holder: Option<&HolderView>, grants: &[Grant]) -> Failed {
+    let is_holder =
+        |grant: &&Grant| holder.is_some_and(|holder| holder.fingerprint == grant.owner.fingerprint());
+    match grants.iter().find(is_holder).filter(|other| other.name != *name) {
+        Some(other) => Failed::new(
+            "expected the two names below to be separate leases, but the store treats them as one; \
+             check the collation, padding and length of its key",
+        )
+        .about([name, &other.name]),
+        None => {
+            Failed::new(format!("expected an independent lease, but the name shows the holder {holder:?}"))
+                .about([name])
+        }
+    }
+}
+
+/// B74: names that differ in any byte, including case, trailing spaces and Unicode normalisation, are separate leases.
 pub(crate) async fn distinct_names_are_independent(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let mut names = tricky(&bench);
@@ -100,16 +118,25 @@ pub(crate) async fn distinct_names_are_independent(bench: Bench) -> Result<(), F
     let mut grants = Vec::new();
     for name in &names {
         // Every earlier one is held: this one must be free all the same.
-        let grant = a.grant(name, a.long_ttl()).await?;
-        grants.push(grant);
+        match a.attempt(&a.request(name, a.long_ttl())).await? {
+            Attempt::Granted(grant) => {
+                check!(grant.name == *name, "expected a grant of {name:?}, got one of {:?}", grant.name);
+                grants.push(grant);
+            }
+            Attempt::Held(seen) => return Err(collision(name, seen.holder.as_ref(), &grants)),
+        }
     }
     for (name, grant) in names.iter().zip(&grants) {
         let seen = b.store_inspect(name).await?;
-        let holder = take!(seen.holder(), Some(h) => h, "{name:?} is not held");
-        check!(seen.name == *name && holder.token == grant.token, "{name:?} shows {seen:?}");
+        let holder =
+            take!(seen.holder(), Some(h) => h, "expected `inspect` to show a holder of {name:?}, got");
+        check!(seen.name == *name, "expected `inspect` to return the name {name:?}, got {:?}", seen.name);
+        if holder.token != grant.token {
+            return Err(collision(name, Some(holder), &grants));
+        }
     }
     for (i, grant) in grants.iter().enumerate() {
-        take!(b.release(&grant.claim()).await?, Released::Released => (), "{:?}", names[i]);
+        take!(b.release(&grant.claim()).await?, Released::Released => (), "expected `Released` for {:?}, got", names[i]);
         // The next one is still held: a release frees its own name alone.
         if let Some(next) = names.get(i + 1) {
             b.refused(next, b.ttl()).await?;
@@ -118,7 +145,7 @@ pub(crate) async fn distinct_names_are_independent(bench: Bench) -> Result<(), F
     Ok(())
 }
 
-/// B74: every legal name comes back from the store as it went in.
+/// B74: `list` returns every legal name byte for byte, sorted by its bytes.
 pub(crate) async fn names_round_trip_through_a_list(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let mut names = tricky(&bench);
@@ -130,8 +157,12 @@ pub(crate) async fn names_round_trip_through_a_list(bench: Bench) -> Result<(), 
     let listed = a.admin()?.list(&stem, &Page::first()).await?;
     let listed: Vec<LeaseName> = listed.into_iter().map(|seen| seen.name).collect();
     let missing: Vec<_> = names.iter().filter(|name| !listed.contains(name)).collect();
-    check!(missing.is_empty(), "not listed: {missing:?}");
-    check!(listed == names, "listed {} of {}, or not sorted", listed.len(), names.len());
+    check!(missing.is_empty(), "expected every held name in the list, but these are missing: {missing:?}");
+    if let Some((expected, got)) = names.iter().zip(&listed).find(|(expected, got)| expected != got) {
+        let message = "expected a list sorted by bytes, but the second name below is where the first belongs";
+        return Err(Failed::new(message).about([expected, got]));
+    }
+    check!(listed == names, "expected {} names in the list, got {}", names.len(), listed.len());
     Ok(())
 }
 
@@ -145,7 +176,7 @@ fn common_stem(names: &[LeaseName]) -> String {
     first[..first.floor_char_boundary(stem)].to_owned()
 }
 
-/// A list shows what starts with the prefix, literally, page by page, and nothing that is free.
+/// `list` returns the taken names that start with the literal prefix, page by page, and no free name.
 pub(crate) async fn list_keeps_to_prefix_and_page(bench: Bench) -> Result<(), Failed> {
     const NAMES: usize = 7;
     let a = bench.node().await?;
@@ -168,26 +199,32 @@ pub(crate) async fn list_keeps_to_prefix_and_page(bench: Bench) -> Result<(), Fa
     page.limit = 3;
     loop {
         let part = admin.list(&format!("{stem}a_b/"), &page).await?;
-        check!(part.len() <= 3, "{} names on a page of 3", part.len());
+        check!(part.len() <= 3, "expected at most 3 names per page, got {}", part.len());
         let Some(last) = part.last() else { break };
         page.after = Some(last.name.clone());
         seen.extend(part.into_iter().map(|inspection| inspection.name));
-        check!(seen.len() <= NAMES, "the pages do not end: {seen:?}");
+        check!(seen.len() <= NAMES, "expected {NAMES} names on all pages together, got {seen:?}");
     }
-    check!(seen == names, "listed {seen:?}");
+    check!(seen == names, "expected the list {names:?}, got {seen:?}");
     Ok(())
 }
 
-/// What is no name is refused before any store hears of it, with the reason.
+/// An empty name, an overlong name and one with a control character are rejected without a store call.
 pub(crate) async fn illegal_names_are_refused(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
-    check!(LeaseName::new("") == Err(NameError::Empty), "an empty name");
+    check!(LeaseName::new("") == Err(NameError::Empty), "expected an empty name to be rejected as `Empty`");
     let long = LeaseName::new("x".repeat(1 << 20));
-    check!(long == Err(NameError::TooLong { bytes: 1 << 20 }), "a name of a mebibyte: {long:?}");
+    check!(
+        long == Err(NameError::TooLong { bytes: 1 << 20 }),
+        "expected `TooLong` for a name of one mebibyte, got {long:?}"
+    );
     for bad in ["a\u{0}b", "a\nb", "\u{7f}", "\u{85}", "\u{1b}[31m"] {
         let name = LeaseName::new(bad);
-        check!(matches!(name, Err(NameError::ControlCharacter { .. })), "{bad:?}: {name:?}");
+        check!(
+            matches!(name, Err(NameError::ControlCharacter { .. })),
+            "expected `ControlCharacter` for {bad:?}, got {name:?}"
+        );
     }
-    check!(a.store.log().is_empty(), "the store was asked");
+    check!(a.store.log().is_empty(), "expected a rejection without a store call, but the store was called");
     Ok(())
 }

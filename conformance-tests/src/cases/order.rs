@@ -54,12 +54,15 @@ impl Waiters {
         if order != Order::Fifo {
             served.sort_unstable();
         }
-        check!(served == expected, "served {served:?} instead of {expected:?}");
+        check!(
+            served == expected,
+            "expected the waiters {expected:?} to be granted in this order, got {served:?}"
+        );
         Ok(())
     }
 }
 
-/// Waiters are served in order, and one that is cancelled in the middle delays nobody.
+/// A cancelled waiter delays nobody, and a FIFO store serves the others in arrival order.
 pub(crate) async fn waiters_are_served_past_a_cancelled_one(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let c = bench.node().await?;
@@ -77,7 +80,7 @@ pub(crate) async fn waiters_are_served_past_a_cancelled_one(bench: Bench) -> Res
     waiters.are_served(&bench, a.profile().order, &[0, 2], SOON * 2).await
 }
 
-/// A free name is not granted past a waiter that is slow to ask for it.
+/// A FIFO store refuses a free name to a newcomer while an earlier waiter is still queued for it.
 pub(crate) async fn a_try_does_not_pass_a_waiter(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -88,15 +91,21 @@ pub(crate) async fn a_try_does_not_pass_a_waiter(bench: Bench) -> Result<(), Fai
     let is_refused = a.is_free(&name).await?.is_none();
     // A waiter that stands outside the queue, because its server is nearly full, is not counted.
     let is_queued = a.profile().order == Order::Fifo && a.store_inspect(&name).await?.waiting != Some(0);
-    check!(is_refused || !is_queued, "a try was granted before the waiter");
+    check!(
+        is_refused || !is_queued,
+        "expected a refusal while a waiter is queued, but a newcomer was granted the name"
+    );
     let grant = b.granted(&request).await?;
     drop(waiter);
     b.release(&grant.claim()).await?;
-    check!(a.is_free(&name).await?.is_some(), "the grant left its queue entry behind");
+    check!(
+        a.is_free(&name).await?.is_some(),
+        "expected a free name, but the served waiter's queue entry still blocks it"
+    );
     Ok(())
 }
 
-/// A waiter that never runs again, like that of a killed process, delays those behind it by its TTL at most.
+/// A waiter whose process died delays the waiters behind it by at most its TTL.
 pub(crate) async fn a_dead_waiter_is_passed_over(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     bench.excuse(Property::H9);
@@ -113,7 +122,7 @@ pub(crate) async fn a_dead_waiter_is_passed_over(bench: Bench) -> Result<(), Fai
     Ok(())
 }
 
-/// A task waits for its own client's lease without a store call, and starts when that lease ends.
+/// A task that waits for a lease of its own client makes no store call until that lease ends.
 pub(crate) async fn tasks_wait_locally_for_their_clients_lease(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let (name, settings) = (bench.name(), a.settings().ttl(a.long_ttl()));
@@ -123,8 +132,14 @@ pub(crate) async fn tasks_wait_locally_for_their_clients_lease(bench: Bench) -> 
     let observe =
         |contention: &leasehold_core::Contention| seen = contention.holder.as_ref().map(|it| it.token);
     let refused = a.client.acquire_observed(&name, &settings, Wait::AtMost(Duration::ZERO), observe).await;
-    check!(refused.is_err() && seen == Some(first.token()), "the second task saw {seen:?}");
-    check!(a.store.count(Op::Acquire) == attempts, "the second task asked the store");
+    check!(
+        refused.is_err() && seen == Some(first.token()),
+        "expected the second task to be refused with the first one's token, got {seen:?}"
+    );
+    check!(
+        a.store.count(Op::Acquire) == attempts,
+        "expected the second task to wait locally, but it called the store"
+    );
     let second = acquiring(&a, &name, settings, Wait::Forever);
     bench.settle().await;
     drop(first);

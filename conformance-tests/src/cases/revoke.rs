@@ -11,6 +11,8 @@ use tokio::task::JoinHandle;
 
 use super::SOON;
 use crate::case::{check, take};
+use crate::failure::{answered, check_if_answered};
+use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
 
 const BY: &str = "an operator";
@@ -25,8 +27,7 @@ fn listening(lease: &Lease) -> JoinHandle<(Revokes, RevokeRequested)> {
     })
 }
 
-/// A holder hears at its next renewal at the latest who asks for its lease, why, and until when. Who asks hears its
-/// answer, and that it has let go.
+/// A holder learns of a revocation request by its next renewal, and the requester sees its refusal and its release.
 pub(crate) async fn holder_hears_who_asks_for_its_lease(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -34,23 +35,39 @@ pub(crate) async fn holder_hears_who_asks_for_its_lease(bench: Bench) -> Result<
     let heard = listening(&lease);
     let mut request = RevokeRequest::new(name.clone(), lease.token(), b.long_ttl(), BY, REASON);
     request.token = Token::new(lease.token().get() + 1)?;
-    let refused = b.client.request_revoke(&request).await;
-    check!(matches!(refused, Err(RevokeError::NotHeld { .. })), "somebody else was asked: {refused:?}");
+    let refused = answered(b.client.request_revoke(&request).await)?;
+    check!(
+        matches!(refused, Err(RevokeError::NotHeld { .. })),
+        "expected `NotHeld` for a request with the wrong token, got {refused:?}"
+    );
     request.token = lease.token();
     let pending = b.client.request_revoke(&request).await?;
-    check!(pending.look().await? == RevokeStanding::Waiting, "answered before it was heard");
+    let standing = pending.look().await?;
+    lease.check()?;
+    check!(standing == RevokeStanding::Waiting, "expected a new request to be `Waiting`, got {standing:?}");
     // No later than half a ttl: the longest interval between renewals.
-    bench.until_true("the holder hears it", a.ttl() / 2 + SOON, || heard.is_finished()).await?;
+    bench.until_true("the holder receives the request", a.ttl() / 2 + SOON, || heard.is_finished()).await?;
     let (revokes, asked) = heard.await?;
-    check!((&*asked.by, &*asked.reason) == (BY, REASON), "heard {asked:?}");
-    check!(asked.until <= pending.until(), "the holder believes that it has longer than it has");
+    check!(
+        (&*asked.by, &*asked.reason) == (BY, REASON),
+        "expected the request's requester and reason, got {asked:?}"
+    );
+    check!(
+        asked.until <= pending.until(),
+        "expected the holder's grace period to end no later than the requester's, but it ends later"
+    );
     lease.check()?;
 
     revokes.refuse(&asked, "in the middle of a payment").await?;
-    let why = take!(pending.look().await?, RevokeStanding::Refused { why } => why, "after a refusal");
-    check!(why == "in the middle of a payment", "refused with {why:?}");
+    let standing = pending.look().await?;
+    lease.check()?;
+    let why = take!(standing, RevokeStanding::Refused { why } => why, "expected `Refused` after the holder refused, got");
+    check!(why == "in the middle of a payment", "expected the holder's reason, got {why:?}");
     lease.release().await?;
-    check!(pending.look().await? == RevokeStanding::Ended, "it has let go, and that is not seen");
+    check!(
+        pending.look().await? == RevokeStanding::Ended,
+        "expected `Ended` after the holder's release, but the request still stands"
+    );
     Ok(())
 }
 
@@ -60,8 +77,8 @@ async fn pay(node: &Node, name: &LeaseName, token: Token) -> Result<Fenced, Fail
     Ok(node.fenced()?.put(name, "paid", &vec![b'.'; paid + 1], token).await?)
 }
 
-/// A holder that works is taken for ill by a supervisor that cannot reach it, and forced out. Its next write is
-/// refused, its step is not done twice, and it learns who took the lease and why.
+/// A working holder that a supervisor forces out can write nothing more, and learns who revoked its lease and why. The
+/// next holder repeats no recorded step.
 pub(crate) async fn misjudged_holder_harms_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -69,7 +86,7 @@ pub(crate) async fn misjudged_holder_harms_nothing(bench: Bench) -> Result<(), F
     let mut steps = lease.steps("job").await?;
     steps.step("one", |_| async { Ok::<u32, Failed>(1) }).await?;
     let begun: Option<u32> = steps.begin("two").await?;
-    check!(begun.is_none(), "a step that nobody did is done");
+    check!(begun.is_none(), "expected no result for an unrecorded step, got one");
     // It hears nothing any more, and works on.
     a.store.set(Op::Renew, Fate::Refuse);
 
@@ -86,33 +103,41 @@ pub(crate) async fn misjudged_holder_harms_nothing(bench: Bench) -> Result<(), F
         }
         Ok::<_, Failed>(None)
     };
-    bench.until("it is forced out", SOON, forced).await?;
+    bench.until("the supervisor forces the release", SOON, forced).await?;
 
     lease.check()?;
     let late = pay(&a, &name, lease.token()).await?;
-    check!(matches!(late, Fenced::Stale(_)), "a holder that was forced out wrote: {late:?}");
-    let late = steps.done("two", &2_u32).await;
-    check!(matches!(late, Err(StepError::Stale(_))), "it recorded a step: {late:?}");
+    check_if_answered(
+        &bench,
+        Action::Write,
+        matches!(late, Fenced::Stale(_)),
+        &format!("expected `Stale` for a write after the forced release, got {late:?}"),
+    )?;
+    let late = answered(steps.done("two", &2_u32).await)?;
+    check!(
+        matches!(late, Err(StepError::Stale(_))),
+        "expected `Stale` for a step after the forced release, got {late:?}"
+    );
     a.store.set(Op::Renew, Fate::Pass);
-    let over = take!(lease.renew().await, Err(RenewError::Over(over)) => over, "renewed after all");
+    let over = take!(answered(lease.renew().await)?, Err(RenewError::Over(over)) => over, "expected the renewal to report the end of the lease, got");
     let is_told = matches!(
         &over.state,
         LeaseState::Lost(LostCause::Revoked { by, reason }) if by == BY && reason.starts_with("held for")
     );
-    check!(is_told, "over as {:?}", over.state);
+    check!(is_told, "expected `Lost(Revoked)` with the supervisor and its reason, got {:?}", over.state);
 
     let next = b.lease(&name, &b.settings()).await?;
     let mut steps = next.steps("job").await?;
     let one = steps.step("one", |_| async { Ok::<u32, Failed>(7) }).await?;
-    check!(one == 1, "a step that was done was done again");
+    check!(one == 1, "expected a recorded step to be skipped, but it ran again");
     let (node, of) = (&b, &name);
     let paying = |token| async move {
-        take!(pay(node, of, token).await?, Fenced::Accepted => (), "the next holder's write was refused");
+        take!(pay(node, of, token).await?, Fenced::Accepted => (), "expected `Accepted` for the next holder's write, got");
         Ok::<u32, Failed>(2)
     };
     steps.step("two", paying).await?;
     let paid = b.fenced()?.get(&name, "paid").await?.map(|paid| paid.value.len());
-    check!(paid == Some(1), "paid {paid:?} times");
+    check!(paid == Some(1), "expected the step's write to be applied once, got {paid:?} times");
     steps.finish().await?;
     next.release().await?;
     Ok(())

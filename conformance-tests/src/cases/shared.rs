@@ -1,12 +1,17 @@
 //! Shared locks. A store with neither a shared mode nor joint renewal must refuse them before any write.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_core::{Declared, Error, ErrorKind, Wait};
 
 use super::SOON;
 use super::lock::{joined, lock};
+use super::wait::still_waiting;
 use crate::case::check;
+use crate::failure::{answered, check_if_answered};
+use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
 
 /// Whether each reader has a grant of its own. Otherwise overlapping readers renew one grant together.
@@ -19,12 +24,15 @@ async fn is_supported(bench: &Bench, node: &Node) -> Result<bool, Failed> {
         return Ok(true);
     }
     let refused = lock(node, &bench.name()).shared().acquire().await;
-    check!(matches!(&refused, Err(Error::Backend(e)) if e.kind() == ErrorKind::Unsupported), "{refused:?}");
+    check!(
+        matches!(&refused, Err(Error::Backend(e)) if e.kind() == ErrorKind::Unsupported),
+        "expected `Unsupported` for a shared lock, got {refused:?}"
+    );
     check!(node.store.calls() == 0, "an unsupported request reached the store");
     Ok(false)
 }
 
-/// The name stays taken until the last reader has left, also after the first one has. Tokens order readers and writers.
+/// Readers share a name, no writer gets it until the last reader has left, and tokens order readers and writers.
 pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     if !is_supported(&bench, &a).await? {
@@ -33,23 +41,31 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
     let (writer, name) = (bench.node().await?, bench.name());
     let reader = |node: &Node| node.client.lock(&name).ttl(node.ttl()).shared();
     let before = writer.grant(&name, writer.long_ttl()).await?;
-    let refused = reader(&a).try_acquire().await;
-    check!(matches!(refused, Err(Error::Held { .. })), "a reader beside a writer: {refused:?}");
+    let refused = answered(reader(&a).try_acquire().await)?;
+    check!(
+        matches!(refused, Err(Error::Held { .. })),
+        "expected `Held` for a reader while a writer holds the name, got {refused:?}"
+    );
     writer.release(&before.claim()).await?;
 
     let (first, second) = (reader(&a).try_acquire().await?, reader(&b).try_acquire().await?);
+    first.check()?;
     let token = second.token();
     check!(
         before.token < first.token() && first.token() <= token,
-        "{first:?} and {second:?} after {}",
+        "expected ordered reader tokens above the writer's {}, got {first:?} and {second:?}",
         before.token
     );
     if !is_native(&a) {
-        check!(first.token() == token, "{first:?} and {second:?} are one group");
-        let longer = reader(&a).ttl(a.ttl() * 4).try_acquire().await;
+        check!(
+            first.token() == token,
+            "expected overlapping readers to share a token, got {first:?} and {second:?}"
+        );
+        let longer = answered(reader(&a).ttl(a.ttl() * 4).try_acquire().await)?;
+        first.check()?;
         check!(
             matches!(longer, Err(Error::Held { .. })),
-            "a reader in a group with a shorter TTL: {longer:?}"
+            "expected `Held` for a reader with a longer TTL than the group's, got {longer:?}"
         );
     }
     first.complete().await?;
@@ -57,15 +73,23 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
         bench.pass(pause).await;
         let granted = writer.is_free(&name).await?;
         second.check()?;
-        check!(granted.is_none(), "a writer beside a reader");
+        check!(
+            granted.is_none(),
+            "expected a refusal while a reader holds the name, but a writer was granted it"
+        );
     }
     second.complete().await?;
     let after = writer.is_free(&name).await?;
-    check!(after > Some(token), "after readers with token {token}, a writer got {after:?}");
+    check_if_answered(
+        &bench,
+        Action::Release,
+        after > Some(token),
+        &format!("expected the next writer to get a token above the readers' {token}, got {after:?}"),
+    )?;
     Ok(())
 }
 
-/// The last reader's release is delayed, as by a freeze. A reader that arrives meanwhile keeps its lock.
+/// A delayed release by the last reader does not end the lock of a reader that arrived meanwhile.
 pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     if !is_supported(&bench, &a).await? {
@@ -83,7 +107,7 @@ pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(
         2
     };
     let leaving = tokio::spawn(first.release());
-    bench.until_true("the delayed release", SOON, || a.store.count(Op::Release) == releases).await?;
+    bench.until_true("the delayed release is sent", SOON, || a.store.count(Op::Release) == releases).await?;
     let second = lock(&b, &name).shared().try_acquire().await?;
     a.store.set(Op::Release, Fate::Pass);
     a.store.open();
@@ -92,7 +116,7 @@ pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(
     Ok(second.complete().await?)
 }
 
-/// Readers that arrive after a waiting writer get the lock after it, and then together.
+/// Readers that are refused behind a waiting writer get the lock only after that writer.
 pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     if !is_supported(&bench, &a).await? {
@@ -109,19 +133,40 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
     };
     bench.until("new readers are refused", SOON, is_refused).await?;
 
-    let later = [reader.clone(), reader].map(|reader| tokio::spawn(async move { reader.acquire().await }));
+    // A reader whose first attempt is still in flight may take the name once it is free, before a polling writer
+    // does. Only a reader that has been refused is behind the writer.
+    let were_refused = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+    let started = were_refused.clone().map(|was_refused| {
+        let reader = reader.clone();
+        tokio::spawn(
+            async move { reader.acquire_observed(|_| was_refused.store(true, Ordering::Relaxed)).await },
+        )
+    });
+    let has_ended = || started.iter().any(|reader| reader.is_finished());
+    let are_refused = || were_refused.iter().all(|it| it.load(Ordering::Relaxed)) || has_ended();
+    bench.until_true("both later readers are refused", SOON, are_refused).await?;
+    // Time to reach the store's queue, if it has one. The verdict does not depend on it.
     bench.pass(SOON / 10).await;
     first.complete().await?;
-    let writer = joined(&bench, "the writer", writing).await??;
-    check!(!later.iter().any(|reader| reader.is_finished()), "a later reader came before the writer");
+    bench.until_true("the writer is granted", SOON * 2, || writing.is_finished() || has_ended()).await?;
+    let mut later = Vec::new();
+    for reader in started {
+        later.push(still_waiting(reader, "as a reader behind a writer").await?);
+    }
+    let writer = writing.await??;
     writer.release().await?;
     let mut readers = Vec::new();
     for reader in later {
-        readers.push(joined(&bench, "the later readers", reader).await??);
+        readers.push(joined(&bench, "the later readers are granted", reader).await??);
     }
     for reader in readers {
         reader.complete().await?;
     }
-    check!(b.is_free(&name).await?.is_some(), "the name is still taken after the last reader");
+    check_if_answered(
+        &bench,
+        Action::Release,
+        b.is_free(&name).await?.is_some(),
+        "expected a free name after the last reader, but it is taken",
+    )?;
     Ok(())
 }

@@ -9,7 +9,7 @@ use leasehold_core::{
 use tokio::task::JoinHandle;
 
 use super::{SOON, becomes_free};
-use crate::case::{check, in_time, take};
+use crate::case::{check, check_until, in_time, take};
 use crate::checker::Property;
 use crate::{Bench, Failed, Node, Op};
 
@@ -24,18 +24,31 @@ pub(super) fn acquiring(
     tokio::spawn(async move { client.acquire(&name, &settings, wait).await })
 }
 
+/// Returns an acquire that must not have finished yet. If it has failed, its error decides the type of the failure.
+pub(super) async fn still_waiting<E: std::error::Error>(
+    acquire: JoinHandle<Result<Lease, E>>,
+    when: &str,
+) -> Result<JoinHandle<Result<Lease, E>>, Failed> {
+    if !acquire.is_finished() {
+        return Ok(acquire);
+    }
+    let lease = acquire.await??;
+    Err(Failed::new(format!("expected the waiter to keep waiting {when}, but it was granted"))
+        .about([lease.name()]))
+}
+
 /// Until the acquire of `node` was refused and waits.
 pub(super) async fn waits(bench: &Bench, node: &Node) -> Result<(), Failed> {
     let before = node.store.count(Op::Acquire);
     // It is refused, subscribes, looks once more, and waits. That look must be answered: a release that overtakes it
     // would be seen without any wake-up.
     let is_waiting = || node.store.count(Op::Acquire) >= before.max(2) && node.store.is_idle();
-    bench.until_true("the waiter waits", SOON, is_waiting).await?;
+    bench.until_true("the acquire is refused and starts to wait", SOON, is_waiting).await?;
     bench.settle().await;
     Ok(())
 }
 
-/// I9: a wake-up between the refused attempt and the wait is kept.
+/// I9: a release between a refused attempt and the call of `Waiter::wait` still wakes the waiter.
 pub(crate) async fn wake_between_attempt_and_wait_is_kept(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -50,11 +63,11 @@ pub(crate) async fn wake_between_attempt_and_wait_is_kept(bench: Bench) -> Resul
         let seen = Contention::new(None, Some(Duration::from_secs(3600)));
         waiter.wait(&seen).await;
     });
-    bench.until_true("the kept wake-up", SOON, || waited.is_finished()).await?;
+    bench.until_true("`wait` returns for the earlier release", SOON, || waited.is_finished()).await?;
     Ok(())
 }
 
-/// A release wakes who waits, long before the holder's time is over.
+/// A waiter is granted the name soon after its release, long before the released grant would have expired.
 pub(crate) async fn release_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -62,15 +75,20 @@ pub(crate) async fn release_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     // With a short TTL, the refresh of a queue entry would stand in for the notification.
     let acquire = acquiring(&b, &name, b.settings().ttl(b.long_ttl()), Wait::Forever);
     waits(&bench, &b).await?;
-    check!(!acquire.is_finished(), "granted beside a holder");
+    let acquire = still_waiting(acquire, "while the name is held").await?;
     a.release(&grant.claim()).await?;
     bench.until_true("the waiter is granted", SOON, || acquire.is_finished()).await?;
     let lease = acquire.await??;
-    check!(lease.token() > grant.token, "token {} after {}", lease.token(), grant.token);
+    check!(
+        lease.token() > grant.token,
+        "expected a larger token, got {} after {}",
+        lease.token(),
+        grant.token
+    );
     Ok(())
 }
 
-/// I9: when the holder just stops, a waiter is granted as soon as its time is over, and not before.
+/// I9: a waiter is granted the name soon after the holder's grant expires, and not before.
 pub(crate) async fn expiry_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -78,12 +96,13 @@ pub(crate) async fn expiry_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     let acquire = acquiring(&b, &name, b.settings(), Wait::Forever);
     bench.until_true("the waiter is granted", a.ttl() + SOON, || acquire.is_finished()).await?;
     let early = (grant.anchor + grant.ttl).since(bench.now());
-    check!(early.is_zero(), "granted {early:?} before the holder's time was over");
-    acquire.await??.release().await?;
+    let lease = acquire.await??;
+    check!(early.is_zero(), "expected a grant after the holder's expiry, got one {early:?} before it");
+    lease.release().await?;
     Ok(())
 }
 
-/// I9: with every notification lost a waiter is granted all the same when the holder's time is over.
+/// I9: a waiter that gets no notifications is still granted the name when the holder's grant would have expired.
 pub(crate) async fn lost_notifications_only_delay(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     b.store.lose_wakes();
@@ -98,23 +117,29 @@ pub(crate) async fn lost_notifications_only_delay(bench: Bench) -> Result<(), Fa
     Ok(())
 }
 
-/// A dropped waiter leaves nothing that waits.
+/// A dropped waiter leaves the queue and does not block the name.
 pub(crate) async fn dropped_waiter_leaves_nothing(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
-    let waiter = b.store.waiter(&b.request(&name, b.ttl())).await?;
+    let request = b.request(&name, b.ttl());
+    let waiter = b.store.waiter(&request).await?;
     let seen = a.store_inspect(&name).await?.waiting;
-    check!(seen.is_none_or(|waiting| waiting >= 1), "nobody waits beside a waiter");
+    check_until!(
+        bench,
+        request.sent_at + b.ttl(),
+        seen.is_none_or(|waiting| waiting >= 1),
+        "expected `inspect` to count the waiter or give no count, got 0"
+    );
     drop(waiter);
     let nobody = async || Ok((a.store_inspect(&name).await?.waiting.unwrap_or(0) == 0).then_some(()));
-    bench.until("nobody waits", SOON, nobody).await?;
+    bench.until("`inspect` shows no waiter", SOON, nobody).await?;
     a.release(&grant.claim()).await?;
-    check!(b.is_free(&name).await?.is_some(), "a dropped waiter holds the name");
+    check!(b.is_free(&name).await?.is_some(), "expected a free name, but the dropped waiter still blocks it");
     Ok(())
 }
 
-/// A wait that is over says so, with the holder that was seen; not before its time, and soon after.
+/// A wait with a time limit fails with `TimedOut` soon after that limit, not before, and names the holder.
 pub(crate) async fn wait_ends_with_the_holder_seen(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -123,20 +148,22 @@ pub(crate) async fn wait_ends_with_the_holder_seen(bench: Bench) -> Result<(), F
     let start = bench.now();
     let acquire = acquiring(&b, &name, b.settings(), Wait::AtMost(limit));
     bench.until_true("the wait ends", limit + SOON, || acquire.is_finished()).await?;
-    check!(bench.now() >= start + limit, "ended {:?} early", (start + limit).since(bench.now()));
-    let error = take!(acquire.await?, Err(error) => error, "granted beside a holder");
-    let (waited, seen) =
-        take!(error, AcquireError::TimedOut { waited, seen, .. } => (waited, seen), "another error");
-    check!(waited >= limit, "waited {waited:?} of {limit:?}");
+    let early = (start + limit).since(bench.now());
+    let (waited, seen) = match take!(acquire.await?, Err(error) => error, "expected `TimedOut`, got") {
+        AcquireError::TimedOut { waited, seen, .. } => (waited, seen),
+        other => return Err(Failed::unexpected("`TimedOut`", &other)),
+    };
+    check!(early.is_zero(), "expected a wait of {limit:?}, but it ended {early:?} early");
+    check!(waited >= limit, "expected a reported wait of at least {limit:?}, got {waited:?}");
     let holder = seen.holder.map(|h| h.token);
-    check!(holder == Some(grant.token), "the holder seen is {holder:?}");
+    check!(holder == Some(grant.token), "expected the error to show the holder's token, got {holder:?}");
     // B91: nothing of it comes back when the name is free.
     a.release(&grant.claim()).await?;
-    check!(a.is_free(&name).await?.is_some(), "the wait that ended took the name");
+    check!(a.is_free(&name).await?.is_some(), "expected a free name, but the timed-out waiter took it");
     Ok(())
 }
 
-/// A leader that resigns and stands again at once does not win every time against another process that waits.
+/// A holder that releases and immediately acquires again does not always win against a waiter in another process.
 pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Result<(), Failed> {
     /// A waiter on a busy machine may be too slow for a yield or two.
     const TERMS: u32 = 10;
@@ -152,7 +179,8 @@ pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Resu
         bench.pass(a.ttl()).await;
         let has_rival_finished = rival.is_finished();
         lease.check()?;
-        check!(!has_rival_finished, "granted beside a holder");
+        let rival =
+            if has_rival_finished { still_waiting(rival, "while the name is held").await? } else { rival };
         let again = tokio::spawn({
             let (client, name, settings) = (a.client.clone(), name.clone(), a.settings());
             async move {
@@ -161,18 +189,20 @@ pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Resu
             }
         });
         let granted = || rival.is_finished() || again.is_finished();
-        bench.until_true("somebody is granted", SOON, granted).await?;
+        bench.until_true("the former holder or the rival is granted", SOON, granted).await?;
         if rival.is_finished() {
             rival.await??.release().await?;
-            bench.until_true("the leader again", SOON, || again.is_finished()).await?;
+            bench.until_true("the former holder is granted again", SOON, || again.is_finished()).await?;
             stood_again(again.await?).await?;
             return Ok(());
         }
         stood_again(again.await?).await?;
-        bench.until_true("the rival", SOON, || rival.is_finished()).await?;
+        bench.until_true("the rival is granted", SOON, || rival.is_finished()).await?;
         rival.await??.release().await?;
     }
-    Err(Failed::timing(format!("the holder that resigned was granted first {TERMS} times")))
+    Err(Failed::timing(format!(
+        "expected the waiting rival to win once, but the former holder won {TERMS} times"
+    )))
 }
 
 async fn stood_again(
@@ -183,23 +213,27 @@ async fn stood_again(
     Ok(())
 }
 
-/// B40: a wait may be longer than the ttl, and the grant at its end has a whole one.
+/// B40: a wait may last longer than the TTL, and the grant at its end still has its full TTL.
 pub(crate) async fn wait_may_exceed_the_ttl(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let acquire = acquiring(&b, &name, b.settings(), Wait::AtMost(a.long_ttl()));
     bench.pass(b.ttl() * 2).await;
-    check!(!acquire.is_finished(), "granted beside a holder");
+    let acquire = still_waiting(acquire, "while the name is held").await?;
     a.release(&grant.claim()).await?;
     bench.until_true("the waiter is granted", SOON, || acquire.is_finished()).await?;
     let lease = acquire.await??;
-    in_time!(lease.remaining() > b.ttl() / 2, "{:?} left of {:?}", lease.remaining(), b.ttl());
+    in_time!(
+        lease.remaining() > b.ttl() / 2,
+        "got {:?} remaining after a long wait, expected most of the TTL of {:?}",
+        lease.remaining(),
+        b.ttl()
+    );
     Ok(())
 }
 
-/// B37: fifty tasks of one client that wait for one name are served first come, first served, and
-/// cost the store one waiter.
+/// B37: fifty tasks of one client that wait for one name are served in arrival order, with one waiter in the store.
 pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<(), Failed> {
     const WAITERS: usize = 50;
     let a = bench.node().await?;
@@ -234,20 +268,29 @@ pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<()
         in_line.await?;
     }
     let asked = a.store.count(Op::Acquire);
-    in_time!(asked <= 4, "{asked} attempts for one place in the store's line");
+    in_time!(asked <= 4, "expected one waiter in the store for all tasks, but they made {asked} attempts");
     first.release().await?;
-    bench.until_true("all are served", a.long_ttl(), || tasks.iter().all(JoinHandle::is_finished)).await?;
+    bench
+        .until_true("all waiters are granted", a.long_ttl(), || tasks.iter().all(JoinHandle::is_finished))
+        .await?;
     for task in tasks {
         task.await??;
     }
     let served = served.lock().expect("no panic under it");
     let in_order = served.iter().enumerate().all(|(place, (i, _))| place == *i);
-    check!(in_order, "served in the order {:?}", served.iter().map(|(i, _)| i).collect::<Vec<_>>());
-    check!(served.windows(2).all(|pair| pair[0].1 < pair[1].1), "tokens do not rise along the line");
+    check!(
+        in_order,
+        "expected grants in arrival order, got {:?}",
+        served.iter().map(|(i, _)| i).collect::<Vec<_>>()
+    );
+    check!(
+        served.windows(2).all(|pair| pair[0].1 < pair[1].1),
+        "expected each waiter to get a larger token than the one before, but one did not"
+    );
     Ok(())
 }
 
-/// Every waiter gets its turn when several processes wait for one name.
+/// Every waiter is eventually granted the name when several processes wait for it.
 pub(crate) async fn waiters_of_two_processes_are_all_granted(bench: Bench) -> Result<(), Failed> {
     const ROUNDS: usize = 5;
     let (a, b) = bench.pair().await?;
@@ -266,7 +309,7 @@ pub(crate) async fn waiters_of_two_processes_are_all_granted(bench: Bench) -> Re
     waits(&bench, &b).await?;
     a.release(&grant.claim()).await?;
     let all = || tasks.iter().all(JoinHandle::is_finished);
-    bench.until_true("all are granted", SOON * 2 * ROUNDS as u32, all).await?;
+    bench.until_true("all waiters are granted", SOON * 2 * ROUNDS as u32, all).await?;
     for task in tasks {
         task.await??;
     }

@@ -91,6 +91,9 @@ pub(super) fn disjoint(held: &[Held<'_>], report: &mut impl FnMut(Property, Stri
     takeovers
 }
 
+/// Marks the one violation of H5 that is a missed time bound. `Violation` is exhaustive, so it cannot get a field.
+pub(super) const TOLD_LATE: &str = "was told of its loss late";
+
 /// H5; returns how many losses were told.
 pub(super) fn told(one: &Held<'_>, bounds: Bounds, report: &mut impl FnMut(Property, String)) -> usize {
     let (deadline, release) = (one.deadline(), one.release_begins());
@@ -110,7 +113,7 @@ pub(super) fn told(one: &Held<'_>, bounds: Bounds, report: &mut impl FnMut(Prope
                     wrong(format!("was told of a loss at {at} ns, after its release at {} ns", release.ns));
                 }
                 if at > deadline.saturating_add(slack) {
-                    wrong(format!("was told of its loss at {at} ns, its deadline being {deadline} ns"));
+                    wrong(format!("{TOLD_LATE}, at {at} ns, its deadline being {deadline} ns"));
                 }
                 over_since.get_or_insert(moment.at());
             }

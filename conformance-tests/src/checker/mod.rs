@@ -124,6 +124,30 @@ pub enum Property {
     H18,
 }
 
+impl Property {
+    /// The property as a clause, for a failure report.
+    pub(crate) fn rule(self) -> &'static str {
+        match self {
+            Property::H1 => "no token is granted to two owners",
+            Property::H2 => "a later grant has a larger token",
+            Property::H3 => "a fence accepts no token below its highest, and loses no write",
+            Property::H4 => "no two holders consider their leases valid at the same time",
+            Property::H5 => {
+                "a lease is invalid after its deadline, and its loss is reported once and promptly"
+            }
+            Property::H6 => "only the owner can renew or release a grant",
+            Property::H7 => "a grant that has ended is never renewed, released or shown again",
+            Property::H8 => "a waiter is granted a free name promptly",
+            Property::H9 => "no waiter sleeps while the name is free",
+            Property::H10 => "waiters in a queue are served in arrival order",
+            Property::H11 => "abandoned acquires and queue entries are cleaned up promptly",
+            Property::H14 => "the old store grants nothing after a migration",
+            Property::H17 => "the grants, renewals and kept periods of a name never overlap",
+            Property::H18 => "the store shows only a holder that it granted the name, with its current token",
+        }
+    }
+}
+
 /// One violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
@@ -133,6 +157,17 @@ pub struct Violation {
     pub name: String,
     /// What happened, with owners, tokens and times.
     pub what: String,
+}
+
+impl Violation {
+    /// Whether only one of the upper time bounds in [`Bounds`] was missed, which a slow machine can cause.
+    pub(crate) fn is_late(&self) -> bool {
+        match self.property {
+            Property::H8 | Property::H9 | Property::H11 => true,
+            Property::H5 => self.what.contains(grants::TOLD_LATE),
+            _ => false,
+        }
+    }
 }
 
 impl fmt::Display for Violation {
@@ -145,7 +180,7 @@ impl fmt::Display for Violation {
 /// faults, so check the counts too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The violations that were found.
+    /// The violations that were found. Those that only miss a time bound come last.
     pub violations: Vec<Violation>,
     /// Grants that were acknowledged.
     pub grants: usize,
@@ -214,6 +249,8 @@ pub fn judge(history: &History, bounds: Bounds) -> Verdict {
             });
         }
     }
+    // A case reports the first violation, and a missed time bound must not hide a worse one.
+    verdict.violations.sort_by_key(Violation::is_late);
     verdict
 }
 

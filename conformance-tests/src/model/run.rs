@@ -157,7 +157,7 @@ impl Run {
         let calls: Vec<String> = calls.iter().map(|call| format!("\n  {call:?}")).collect();
         let seed = self.seed;
         Failed::new(format!(
-            "sequence {number} of seed {seed} (LEASEHOLD_TEST_SEED={seed}), cut down to:{}\n{failed}",
+            "{failed}\nin the last call of sequence {number} (LEASEHOLD_TEST_SEED={seed}), shrunk to:{}",
             calls.concat()
         ))
         .of_kind(failed.kind())

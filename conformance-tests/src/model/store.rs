@@ -165,33 +165,39 @@ impl<'a> Store<'a> {
         }
         let attempt = self.nodes[node].attempt(&request).await?;
         if held && model.is_elsewhere(node, owner) {
-            take!(attempt, Attempt::Held(_) => (), "granted to another session");
+            take!(attempt, Attempt::Held(_) => (), "expected `Held` for another session with the same owner ID, got");
             agreed.refusals += 1;
             return Ok(());
         }
         if after.holder(name) != Some(owner) {
-            let seen = take!(attempt, Attempt::Held(seen) => seen, "granted beside {:?}", model.names[name]);
+            let seen = take!(attempt, Attempt::Held(seen) => seen, "expected `Held` for a name that is {:?}, got", model.names[name]);
             let shown = seen.holder.map(|holder| holder.fingerprint);
             let holder = model.holder(name).map(|holder| self.owners[holder].0.fingerprint());
-            check!(shown == holder, "refused by {shown:?} instead of {holder:?}");
+            check!(shown == holder, "expected the refusal to show the holder {holder:?}, got {shown:?}");
             agreed.refusals += 1;
             agreed.kept += u32::from(model.is_kept(name));
             return Ok(());
         }
         agreed.ended += u32::from(!held && model.names[name] != Taken::Never);
-        let grant = take!(attempt, Attempt::Granted(grant) => grant, "refused where nobody else holds");
-        check!(grant.owner == request.owner, "granted to another owner");
+        let grant = take!(attempt, Attempt::Granted(grant) => grant, "expected a grant of a name that nobody else holds, got");
+        check!(grant.owner == request.owner, "expected a grant to the requesting owner, got another owner's");
         self.counted_from_now("the grant", grant.anchor, grant.ttl, request.store_ttl)?;
-        check!(request.token_floor < Some(grant.token), "token {} at its floor", grant.token);
+        check!(
+            request.token_floor < Some(grant.token),
+            "expected a token above the request's floor, got {}",
+            grant.token
+        );
         // Another client of a quorum cannot know the token where the nodes that answer disagree: it writes a larger one.
         let may_rise =
             held && self.nodes[node].profile().name == "quorum" && model.owners[owner].home != node;
         match self.owners[owner].1.filter(|_| held && !floor) {
             Some(token) if may_rise && grant.token > token => {}
-            Some(token) => check!(grant.token == token, "token {} after {token}: it was held", grant.token),
+            Some(token) => {
+                check!(grant.token == token, "expected the holder's token {token} again, got {}", grant.token)
+            }
             None => {
                 let floor = self.floors[name];
-                check!(Some(grant.token) > floor, "token {} after {floor:?}", grant.token);
+                check!(Some(grant.token) > floor, "expected a token above {floor:?}, got {}", grant.token);
             }
         }
         self.owners[owner].1 = Some(grant.token);
@@ -219,28 +225,35 @@ impl<'a> Store<'a> {
             renewals.push(renewal);
         }
         let answers = self.nodes[node].store.renew(&renewals).await;
-        check!(answers.len() == renewals.len(), "{} answers to {}", answers.len(), renewals.len());
+        check!(
+            answers.len() == renewals.len(),
+            "got {} results for {} renewals, expected one each",
+            answers.len(),
+            renewals.len()
+        );
         for ((&(owner, ..), renewal), answer) in batch.iter().zip(&renewals).zip(answers) {
             let name = model.owners[owner].name;
             if model.holder(name) != Some(owner) {
-                take!(answer?, RenewAnswer::Lost(_) => (), "renewed beside {:?}", model.names[name]);
+                take!(answer?, RenewAnswer::Lost(_) => (), "expected `Lost` for a non-holder of a name that is {:?}, got", model.names[name]);
                 agreed.late += 1;
                 continue;
             }
             if model.is_elsewhere(node, owner) {
-                let error = take!(answer, Err(error) => error, "another session renewed it");
-                check!(error.kind() == ErrorKind::Unsupported, "another session says {error:?}");
+                let error = take!(answer, Err(error) => error, "expected an error for a renewal by another session, got");
+                if error.kind() != ErrorKind::Unsupported {
+                    return Err(Failed::unexpected("`Unsupported` for a renewal by another session", &error));
+                }
                 continue;
             }
             let answer = answer?;
             let (anchor, ttl) = take!(
-                answer, RenewAnswer::Renewed { anchor, ttl, .. } => (anchor, ttl), "the holder was not renewed"
+                answer, RenewAnswer::Renewed { anchor, ttl, .. } => (anchor, ttl), "expected `Renewed` for the holder, got"
             );
             self.counted_from_now("the renewal", anchor, ttl, renewal.store_ttl)?;
             if let Some(floor) = renewal.token_floor {
                 let seen = self.nodes[node].store_inspect(&self.names[name]).await?;
-                let token = take!(seen.holder(), Some(holder) => holder.token, "renewed and not shown");
-                check!(token > floor, "token {token} at a floor of {floor}");
+                let token = take!(seen.holder(), Some(holder) => holder.token, "expected the renewed holder to be shown, got");
+                check!(token > floor, "expected a token above the floor {floor}, got {token}");
                 self.owners[owner].1 = Some(token);
                 self.floors[name] = self.floors[name].max(Some(token));
             }
@@ -256,7 +269,7 @@ impl<'a> Store<'a> {
         ttl: Duration,
         asked: Duration,
     ) -> Result<(), Failed> {
-        check!(ttl >= asked, "{what} lasts {ttl:?} of {asked:?}");
+        check!(ttl >= asked, "expected {what} to last at least {asked:?}, got {ttl:?}");
         let now = self.bench.now();
         check!(anchor <= now, "the anchor of {what} lies {:?} in the future", anchor.since(now));
         let exact = self.bench.manual().is_none() || anchor == now;
@@ -279,7 +292,7 @@ impl<'a> Store<'a> {
         let answer = self.nodes[node].store.release(&request).await?;
         let holder = model.holder(name);
         if holder == Some(owner) {
-            take!(answer, Released::Released => (), "the holder's release");
+            take!(answer, Released::Released => (), "expected `Released` from the holder's release, got");
             return Ok(());
         }
         agreed.late += 1;
@@ -288,9 +301,10 @@ impl<'a> Store<'a> {
             Released::AlreadyReleased if holder.is_none() => Ok(()),
             // Its own, which ran out, and nobody came after it.
             Released::Released if model.has_run_out(owner) => Ok(()),
-            other => {
-                Err(Failed::new(format!("a late release beside {:?} says {other:?}", model.names[name])))
-            }
+            other => Err(Failed::new(format!(
+                "expected a non-holder's release of a name that is {:?} to do nothing, got {other:?}",
+                model.names[name]
+            ))),
         }
     }
 
@@ -300,12 +314,17 @@ impl<'a> Store<'a> {
         let holding = model.holder(name);
         let holder = holding.map(|holder| self.owners[holder]);
         let holder = holder.and_then(|(id, token)| Some((id.fingerprint(), token?)));
-        check!(shown == holder, "{shown:?} is shown instead of {holder:?}");
+        check!(shown == holder, "expected `inspect` to show {holder:?}, got {shown:?}");
         if let (Some(owner), Some(holder)) = (holding, seen.holder()) {
-            check!(holder.info == info(owner)?, "it says of itself {:?}", holder.info);
+            check!(holder.info == info(owner)?, "expected the holder's own metadata, got {:?}", holder.info);
         }
         let taken = holder.is_some() || model.is_kept(name);
-        check!(seen.free_in.is_some() == taken, "free in {:?} with {:?}", seen.free_in, model.names[name]);
+        check!(
+            seen.free_in.is_some() == taken,
+            "got a `free_in` of {:?} for a name that is {:?}, expected one exactly if it is taken",
+            seen.free_in,
+            model.names[name]
+        );
         if let (Some(left_ms), Some(times)) = (model.free_in_ms(name), self.abilities.times) {
             let left = Duration::from_millis(left_ms);
             let granularity = self.nodes[node].profile().ttl_granularity;
@@ -317,7 +336,10 @@ impl<'a> Store<'a> {
             let (least, most) =
                 (left.saturating_sub(early), if times.are_shared { self.ttl(ttl) } else { left });
             let shown = seen.free_in.unwrap_or_default();
-            check!(shown + off >= least && shown <= most + off, "free in {shown:?} instead of {left:?}");
+            check!(
+                shown + off >= least && shown <= most + off,
+                "expected a `free_in` of {left:?}, got {shown:?}"
+            );
         }
         Ok(())
     }
@@ -334,7 +356,9 @@ impl<'a> Store<'a> {
             (Released::Released, Some(_)) if right => Ok(()),
             (Released::NotHeld { .. }, Some(_)) if !right => Ok(()),
             (Released::AlreadyReleased, None) => Ok(()),
-            (other, _) => Err(Failed::new(format!("a forced release of {holder:?} says {other:?}"))),
+            (other, _) => Err(Failed::new(format!(
+                "expected a forced release to end exactly the grant with its token; with the holder {holder:?} and a matching token {right}, got {other:?}"
+            ))),
         }
     }
 
@@ -378,12 +402,15 @@ impl<'a> Store<'a> {
                 let highest = Some(stale.highest.get());
                 check!(
                     highest == model.marks[name],
-                    "stale by {highest:?} instead of {:?}",
+                    "expected `Stale` to report the highest token {:?}, got {highest:?}",
                     model.marks[name]
                 );
                 Ok(())
             }
-            other => Err(Failed::new(format!("{other:?} for {token} at {:?}", model.marks[name]))),
+            other => Err(Failed::new(format!(
+                "expected `Stale` exactly below the highest token {:?}, got {other:?} for {token}",
+                model.marks[name]
+            ))),
         }
     }
 
@@ -394,7 +421,7 @@ impl<'a> Store<'a> {
             let read = fenced.get(of, &key.to_string()).await?;
             let read = read.map(|read| (read.token.get(), read.value));
             let written = model.values.get(&(name, key)).map(|(token, value)| (*token, vec![*value]));
-            check!(read == written, "{read:?} was read and {written:?} written under key {key}");
+            check!(read == written, "expected {written:?} under the key {key}, got {read:?}");
         }
         Ok(())
     }
@@ -405,7 +432,7 @@ impl<'a> Store<'a> {
             self.look(model, 0, name).await?;
             if let Some(holder) = model.holder(name) {
                 let released = self.nodes[0].release(&self.claim(model, holder)).await?;
-                take!(released, Released::Released => (), "the last release");
+                take!(released, Released::Released => (), "expected `Released` from the holder's last release, got");
             }
         }
         Ok(())

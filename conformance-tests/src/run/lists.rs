@@ -28,7 +28,7 @@ fn log_of_a_passing_run(list: &'static str) -> String {
         Arguments::from_iter(["test", "--logfile", &scratch.join("log").display().to_string()]);
     let unaffected = CASES.iter().filter(|case| presence.skips(case).is_none() && !list.contains(case.name));
     arguments.skip = unaffected.map(|case| case.name.to_owned()).collect();
-    let code = table(arguments, factory);
+    let code = table(arguments, factory, None);
     let log = scratch.read("log");
     assert_eq!(code, ExitCode::SUCCESS, "{log}");
     log

@@ -9,7 +9,7 @@ use leasehold_core::{MemoryBackend, Watchdog};
 use leasehold_testkit::own_process;
 
 use super::*;
-use crate::{FailureKind, Outcome, Store, Suite};
+use crate::{Store, Suite};
 
 /// Stops this whole process for a moment.
 fn stall() {
@@ -43,10 +43,11 @@ fn results(case: &'static Case, store: impl Fn() -> Factory) -> [Result<Option<S
     let presence = Presence::of(Arc::from(factory()), CONNECT_LIMIT);
     let run = Run::new(factory, presence, Limits::default());
     let table = run.outcome(case).map(|_| run.retries.flaky().pop().map(|(_, why)| why));
-    let said = report::text(&run.presence, &run.retries.flaky(), |_| true);
+    let said = report::text(&run.presence, &run.rows());
     let is_flaky = matches!(table, Ok(Some(_)));
     assert_eq!(said.contains(&format!("\nFLAKY test/{}: timing failure", case.name)), is_flaky, "{said}");
-    assert_eq!(report::json("test", &run.retries.flaky()).contains(r#""event":"flaky""#), is_flaky);
+    assert_eq!(said.contains("the case was repeated after: timing failure"), is_flaky, "{said}");
+    assert_eq!(report::json("test", &run.rows()).contains(r#""event":"flaky""#), is_flaky);
 
     let (factory, mut rows) = (store(), Vec::new());
     let suite = Suite::new(move || factory()).expect("it connects");

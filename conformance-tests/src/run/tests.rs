@@ -188,7 +188,11 @@ fn a_required_store_that_is_not_there_fails_unless_the_filter_selects_nothing() 
     let scratch = leasehold_testkit::Scratch::new();
     let log = scratch.join("log").display().to_string();
     let code = |filter| {
-        table(Arguments::from_iter(["test", "--logfile", &log, filter]), Arc::new(|| Box::new(Required)))
+        table(
+            Arguments::from_iter(["test", "--logfile", &log, filter]),
+            Arc::new(|| Box::new(Required)),
+            None,
+        )
     };
     assert_eq!(code("a_test_of_another_binary"), ExitCode::SUCCESS);
     assert_ne!(code("mutex/"), ExitCode::SUCCESS);

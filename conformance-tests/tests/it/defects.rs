@@ -10,9 +10,9 @@ use std::time::Duration;
 use leasehold_conformance::{CASES, Case, Factory, Limits, run_case};
 
 #[path = "../stranger/client.rs"]
-mod client;
+pub(crate) mod client;
 #[path = "../stranger/server.rs"]
-mod server;
+pub(crate) mod server;
 #[path = "../stranger/store.rs"]
 mod store;
 
@@ -23,12 +23,16 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
     (
         Defect::NeverReconnects,
         "StrangerNeverReconnects",
-        &["is answered after its connection was", "has ended (lost: "],
+        &["succeeds again after its connection was", "has ended (lost: "],
     ),
-    (Defect::WaitsForEver, "StrangerWaitsForEver", &["ends although the store hangs"]),
-    (Defect::CallsErrorsHarmless, "StrangerCallsErrorsHarmless", &["its error says that nothing was done"]),
-    (Defect::AnchorsAtReply, "StrangerAnchorsAtReply", &["after the store's own answer"]),
-    (Defect::AwaitsNoAnswer, "StrangerAwaitsNoAnswer", &["somebody else began while the work went on"]),
+    (Defect::WaitsForEver, "StrangerWaitsForEver", &["times out while the store hangs"]),
+    (
+        Defect::CallsErrorsHarmless,
+        "StrangerCallsErrorsHarmless",
+        &["was applied, but its error has `Effect::None`"],
+    ),
+    (Defect::AnchorsAtReply, "StrangerAnchorsAtReply", &["after the store sent its response"]),
+    (Defect::AwaitsNoAnswer, "StrangerAwaitsNoAnswer", &["a rival was granted the name while it still ran"]),
     (Defect::ConnectsForEachCall, "StrangerConnectsForEachCall", &["has ended (lost: "]),
 ];
 

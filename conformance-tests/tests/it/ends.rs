@@ -111,7 +111,10 @@ fn a_store_that_ends_on_time_agrees() {
 fn an_expired_name_that_stays_taken_is_found() {
     let why = judged(Some(Defect::ExpiredNameStaysTaken)).expect_err("a defect");
     println!("{why}");
-    assert!(why.contains("Pass {") && why.contains("refused where nobody else holds"), "{why}");
+    assert!(
+        why.contains("Pass {") && why.contains("expected a grant of a name that nobody else holds"),
+        "{why}"
+    );
 }
 
 #[test]

@@ -5,5 +5,7 @@ mod defects;
 mod ends;
 mod histories;
 mod migrating;
+mod polling;
 mod quorum_nodes;
 mod suite;
+mod verdict;

@@ -234,5 +234,5 @@ fn a_client_that_is_never_granted_anything_does_not_pass_for_one_that_was_droppe
     // Once, also on a busy machine: a run of the table would try it again, for half a minute each time.
     let why = run_case(cases[0], &factory, Limits::default()).expect_err("every acquire hangs");
     assert!(*hung.lock().expect("no panic under it") > 100, "nothing hung");
-    assert!(why.contains("an acquire that was let go on ended with"), "{why}");
+    assert!(why.contains("expected an acquire that was not dropped to be granted"), "{why}");
 }
