@@ -376,6 +376,9 @@ pub(crate) struct ConformanceArgs {
     /// Write one JSON object per line
     #[arg(long)]
     pub(crate) json: bool,
+    /// Also write the results to FILE as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    pub(crate) junit: Option<std::path::PathBuf>,
     /// Number of cases to run concurrently
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: u8,

@@ -13,13 +13,14 @@
 //!   what is left.
 
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use leasehold::{BackendContext, BackendError, LeaseBackend, StoreUrl, Watchdog};
 use leasehold_conformance::proxy::{Framing, Proxy};
-use leasehold_conformance::{Case, Cleaned, FailureKind, Outcome, Row, Store, Suite};
+use leasehold_conformance::{Capability, Case, Cleaned, FailureKind, Outcome, Row, Store, Suite, junit};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -54,28 +55,36 @@ fn judge(store: Option<&str>, op_timeout: Duration, args: &ConformanceArgs) -> R
     }
     let store = Surroundings::of_process().store(store)?;
     reach(&store, op_timeout)?;
+    // A path that cannot be written should fail before the run, not after it.
+    write_junit(args.junit.as_deref(), "")?;
     let interruption = Interruption::watch()?;
     let (url, link) = (store.url.clone(), link(&store.url));
     let suite = Suite::new(move || Box::new(harness(url.clone(), link)))
         .map_err(|why| Failure::new(Exit::Unavailable, format_args!("{}: {why}", store.url)))?;
-    let (failures, flaky) = (Vec::new(), Vec::new());
-    let mut results = Results { json: args.json, started: Instant::now(), failures, flaky, counts: [0; 3] };
+    let mut results = Results { json: args.json, started: Instant::now(), rows: Vec::new() };
     results.begin(&store.url, &suite, &cases)?;
     let mut trouble = Ok(());
     suite.run(&cases, usize::from(args.threads), &interruption.stop, |row| {
         if trouble.is_ok() {
             trouble = results.row(&row);
         }
+        results.rows.push(row);
     });
     let cleaned = suite.clean_up(CLEAN_UP_LIMIT);
+    write_junit(args.junit.as_deref(), &junit(store.url.scheme(), &results.rows))?;
     trouble?;
-    let ending = match (interruption.signal(), results.failures.is_empty()) {
+    let ending = match (interruption.signal(), results.failures().next().is_none()) {
         (Some(signal), _) => Ending::Interrupted(signal),
         (None, true) => Exit::Ok.into(),
         (None, false) => Exit::Failed.into(),
     };
     results.end(&suite, &cleaned, ending)?;
     Ok(ending)
+}
+
+fn write_junit(path: Option<&Path>, xml: &str) -> Result<(), Failure> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, xml).map_err(|e| Failure::usage(format_args!("--junit: cannot write {path:?}: {e}")))
 }
 
 /// Connects once, in the program's own way: its errors have codes.
@@ -180,14 +189,18 @@ impl Interruption {
 struct Results {
     json: bool,
     started: Instant,
-    failures: Vec<(&'static str, String)>,
-    /// Cases that passed only on a retry, and why. They count as passed too.
-    flaky: Vec<(&'static str, String)>,
-    /// Passed, failed, ignored.
-    counts: [usize; 3],
+    rows: Vec<Row>,
 }
 
 impl Results {
+    /// Each case that failed, and why.
+    fn failures(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.rows.iter().filter_map(|row| match &row.outcome {
+            Outcome::Failed(why) => Some((row.case.name, why.as_str())),
+            _ => None,
+        })
+    }
+
     fn line(&self, json: impl FnOnce() -> Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
         let line = if self.json { json().to_string() } else { text() };
         print(&(line + "\n")).map(drop)
@@ -213,24 +226,20 @@ impl Results {
         )
     }
 
-    fn row(&mut self, row: &Row) -> Result<(), Failure> {
+    fn row(&self, row: &Row) -> Result<(), Failure> {
         let (name, took_ms) = (row.case.name, millis(row.took));
-        let (place, word, result, why) = match &row.outcome {
-            Outcome::Passed if row.flaky.is_some() => (0, "ok (flaky)".to_owned(), "passed", None),
-            Outcome::Passed => (0, "ok".to_owned(), "passed", None),
-            Outcome::Failed(why) => (1, "FAILED".to_owned(), "failed", Some(why)),
-            Outcome::Ignored(why) => (2, format!("ignored ({why})"), "ignored", Some(why)),
+        let (word, result, why) = match &row.outcome {
+            Outcome::Passed if row.flaky.is_some() => ("ok (flaky)".to_owned(), "passed", None),
+            Outcome::Passed => ("ok".to_owned(), "passed", None),
+            Outcome::Failed(why) => ("FAILED".to_owned(), "failed", Some(why)),
+            Outcome::Ignored(why) => (format!("ignored ({why})"), "ignored", Some(why)),
         };
-        self.counts[place] += 1;
-        if let Outcome::Failed(why) = &row.outcome {
-            self.failures.push((name, why.clone()));
-        }
-        self.flaky.extend(row.flaky.clone().map(|why| (name, why)));
         self.line(
             || {
                 json!({
                     "event": "case", "case": name, "result": result, "reason": why, "took_ms": took_ms,
                     "failure": row.failure.map(FailureKind::word), "flaky": row.flaky,
+                    "rule": row.case.rule(), "retries": row.retries,
                 })
             },
             || format!("test {name} ... {word}"),
@@ -238,9 +247,13 @@ impl Results {
     }
 
     fn end(&self, suite: &Suite, cleaned: &Cleaned, ending: Ending) -> Result<(), Failure> {
-        if !self.json && !self.failures.is_empty() {
-            let failures = self.failures.iter().map(|(name, why)| format!("\n---- {name} ----\n{why}\n"));
+        let failed = self.failures().count();
+        if !self.json && failed > 0 {
+            let failures = self.failures().map(|(name, why)| format!("\n---- {name} ----\n{why}\n"));
             print(format!("\nfailures:\n{}", failures.collect::<String>()))?;
+        }
+        if !self.json {
+            print(format!("\n{}", suite.summary(&self.rows)))?;
         }
         let Cleaned { freed, purged, marks, left, .. } = cleaned;
         let prefix = suite.prefix();
@@ -258,20 +271,27 @@ impl Results {
                 )
             },
         )?;
-        for (name, why) in &self.flaky {
+        let flaky: Vec<_> =
+            self.rows.iter().filter_map(|row| Some((row.case.name, row.flaky.as_ref()?))).collect();
+        for (name, why) in &flaky {
             write_line(&format!("FLAKY store/{name}: {why}"));
         }
         for what in left {
             write_line(&format!("leasehold: left under {prefix}/: {what}"));
         }
-        let [passed, failed, ignored] = self.counts;
-        let flaky = self.flaky.len();
+        let passed = self.rows.iter().filter(|row| row.outcome == Outcome::Passed).count();
+        let (ignored, flaky) = (self.rows.len() - passed - failed, flaky.len());
+        let retries: usize = self.rows.iter().map(|row| row.retries.len()).sum();
+        let capability =
+            |it: &Capability| json!({"name": it.name, "coverage": it.coverage.word(), "detail": it.detail});
+        let capabilities: Vec<Value> = suite.capabilities(&self.rows).iter().map(capability).collect();
         let took = self.started.elapsed();
         self.line(
             || {
                 json!({
                     "event": "exit", "code": ending.code(), "name": ending.name(), "passed": passed,
                     "failed": failed, "ignored": ignored, "flaky": flaky, "took_ms": millis(took),
+                    "retries": retries, "capabilities": capabilities,
                 })
             },
             || {

@@ -157,6 +157,42 @@ fn a_store_that_breaks_a_promise_fails_with_what_it_was_asked() {
     assert!(ran.stdout.contains("... FAILED\n"), "{}", ran.stdout);
     assert!(ran.stdout.contains("lines of the history"), "{}", ran.stdout);
     assert!(ran.stdout.contains("test result: FAILED. 0 passed; 1 failed;"), "{}", ran.stdout);
+    for expected in [
+        "expected a grant, but the name was refused",
+        "\n  rule: While a grant is unexpired, every other owner is refused the name.\n  name: \"conformance-",
+        "\n  failed         exclusive leases (1 of ",
+        "\n0 of 1 cases skipped\n",
+        "\n1 of 1 cases failed:\n  safety  mutex/second_holder_is_refused\n",
+    ] {
+        assert!(ran.stdout.contains(expected), "no {expected:?} in\n{}", ran.stdout);
+    }
+}
+
+#[test]
+fn results_are_written_as_junit_and_json_has_rules_and_capabilities() {
+    let (bench, scratch) = (Bench::new(), leasehold_testkit::Scratch::new());
+    let run = |file: &str| {
+        let path = scratch.join(file).display().to_string();
+        bench.ran(&["conformance", "--json", "--filter", "mutex/second_holder", "--junit", &path])
+    };
+    let ran = run("report.xml");
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let xml = scratch.read("report.xml");
+    assert!(xml.contains(r#"<testcase classname="sqlite" name="mutex/second_holder_is_refused""#), "{xml}");
+    let events = lines(&ran.stdout);
+    let (case, exit) = (event(&events, "case"), event(&events, "exit"));
+    assert!(
+        case["rule"].is_string() && case["retries"].is_array() && exit["retries"].is_u64(),
+        "{case} {exit}"
+    );
+    let first = &exit["capabilities"][0];
+    assert!(first["name"] == "exclusive leases" && first["coverage"] == "tested", "{exit}");
+
+    let ran = run("missing/report.xml");
+    assert!(
+        ran.code == 64 && ran.stdout.is_empty() && ran.stderr.contains("--junit: cannot write"),
+        "{ran:?}"
+    );
 }
 
 #[test]
