@@ -134,7 +134,7 @@ impl LeaseAdmin for PostgresBackend {
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
-        crate::schema::ensure("prepare", &self.store, Purpose::Calls, self.store.give_up()).await
+        crate::schema::prepare("prepare", &self.store).await
     }
 
     async fn probe(&self) -> Result<(), BackendError> {

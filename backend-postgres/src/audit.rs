@@ -8,22 +8,12 @@ use crate::error::{Does, ERRORS};
 use crate::lease::record::get;
 use crate::schema;
 
-impl PostgresBackend {
-    /// Whether this role may write the table; none if it is missing.
-    pub(crate) async fn may_write_history(&self, op: &'static str) -> Result<Option<bool>, BackendError> {
-        let store = &self.store;
-        let query = || store.statements.history_found.query();
-        let rows = store.run(op, Does::Read, Purpose::Calls, store.give_up(), query).await?;
-        rows.first().map(|row| get(op, row, "writable")).transpose()
-    }
-}
-
 #[async_trait]
 impl AuditLog for PostgresBackend {
     async fn create(&self) -> Result<(), BackendError> {
         const OP: &str = "create_history";
         schema::refuse_foreign_history(OP, &self.store).await?;
-        match self.may_write_history(OP).await? {
+        match schema::may_write_history(OP, &self.store).await? {
             Some(true) => Ok(()),
             Some(false) => {
                 let message = "this role needs SELECT, INSERT and DELETE on the table history";
@@ -47,7 +37,7 @@ impl AuditLog for PostgresBackend {
 
     async fn records(&self, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "history";
-        if self.may_write_history(OP).await?.is_none() {
+        if schema::may_write_history(OP, &self.store).await?.is_none() {
             return Ok(Vec::new());
         }
         let store = &self.store;

@@ -187,6 +187,10 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         "53300" => told(Unavailable, FULL),
         // Raised by schema.sql.
         "LH004" => (ConfigInvalid, format!("{detail}. {FOREIGN}")),
+        "LH005" => {
+            (ConfigInvalid, format!("{detail}. {}", one_line(error.hint().unwrap_or_default(), SAID_MAX)))
+        }
+        "LH006" => (Unavailable, detail),
         "57P01" | "57P02" => {
             told(Unavailable, "the server, or an operator, ended the connection; the client reconnects")
         }

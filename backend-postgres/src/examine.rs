@@ -7,17 +7,18 @@ use std::time::{Duration, SystemTime};
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_trait};
 
-use crate::Pooler;
 use crate::backend::PostgresBackend;
 use crate::conn::login::Purpose;
 use crate::error::{Does, strange};
 use crate::lease::record::get;
+use crate::{Pooler, schema};
 
 const OP: &str = "examine";
 const SETTINGS: &str = include_str!("sql/examine.sql");
 
 /// All diagnoses that this backend can report.
-pub const DIAGNOSES: &[&Diagnosis] = &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY];
+pub const DIAGNOSES: &[&Diagnosis] =
+    &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY, &NO_QUEUE];
 
 const NO_FSYNC: Diagnosis = Diagnosis::new(
     "LH301",
@@ -52,6 +53,12 @@ const NO_HISTORY: Diagnosis = Diagnosis::new(
     "Leases work; this role may not keep the audit trail.",
     "Grant what the message names, if this role is to keep it.",
 );
+const NO_QUEUE: Diagnosis = Diagnosis::new(
+    "LH306",
+    Severity::Note,
+    "The tables have no queue. Leases work, but waiters are not served in order, and each release wakes all of them.",
+    "Run `leasehold init` as the owner of the tables.",
+);
 
 /// What the server tells.
 #[derive(Clone, Copy, Debug)]
@@ -84,8 +91,11 @@ impl Examine for PostgresBackend {
         if store.config.pooler == Pooler::Transaction {
             found.push(POOLED.found(if store.found_pooler { "a pooler was found and is used as with pooler=transaction; in session mode, pooler=session is faster" } else { "pooler=transaction" }));
         }
-        if self.may_write_history(OP).await? == Some(false) {
+        if schema::may_write_history(OP, &self.store).await? == Some(false) {
             found.push(NO_HISTORY.found("it needs SELECT, INSERT and DELETE on the table history"));
+        }
+        if !schema::has_queue(OP, store).await? {
+            found.push(NO_QUEUE.found("the table leases or locks lacks the column queue"));
         }
         let server = Duration::from_micros(u64::try_from(server_us).unwrap_or(0));
         found.extend(clock_offset(server, asked, answered));

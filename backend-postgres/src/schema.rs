@@ -1,5 +1,5 @@
-//! Tables: made on first use, brought forward, mended where one is missing, and refused when they are newer than this
-//! version.
+//! Tables: made on first use, mended where one is missing, and refused when they are newer than this version. Only
+//! [`prepare`] alters a table that exists.
 //!
 //! A table or function that has one of our names but was not created by leasehold is never used or altered
 //! (`sql/foreign.sql`).
@@ -18,7 +18,7 @@ use crate::conn::session::Session;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, FOREIGN, bad_floor, strange};
 use crate::lease::record::get;
-use crate::statements::{ADD_QUEUE, in_schema};
+use crate::statements::in_schema;
 use crate::{Namespace, Pooler, SchemaMode};
 
 /// The version that this code writes and reads. The statements of the fence name it too.
@@ -29,9 +29,13 @@ const TABLES: [&str; 5] = ["meta", "leases", "locks", "fence", "fence_values"];
 const LOCK: i64 = 0x6c65_6173_6568_6f6c;
 
 const SCHEMA: &str = include_str!("sql/schema.sql");
+const ADD_QUEUE: &str = include_str!("sql/add_queue.sql");
 const RIGHTS: &str = include_str!("sql/rights.sql");
 
 /// The SQL that creates everything leasehold needs in `namespace`, for an operator to run. It is idempotent.
+///
+/// It also upgrades tables of an earlier release. It fails instead of making renewals wait behind a lock, and instead of
+/// changing tables that are published for logical replication, unless `leasehold_schema.subscribers_ready` is `on`.
 ///
 /// ```
 /// use leasehold_postgres::{Namespace, rights_sql, schema_sql};
@@ -41,7 +45,7 @@ const RIGHTS: &str = include_str!("sql/rights.sql");
 /// # Ok::<(), leasehold_postgres::ConfigError>(())
 /// ```
 pub fn schema_sql(namespace: &Namespace) -> String {
-    in_schema(SCHEMA, namespace)
+    in_schema(&SCHEMA.replace("{add_queue}", ADD_QUEUE), namespace)
 }
 
 /// The SQL that grants `role` the minimum privileges on the objects that [`schema_sql`] creates.
@@ -61,6 +65,51 @@ pub(crate) async fn ensure(
     purpose: Purpose,
     give_up: BootTime,
 ) -> Result<(), BackendError> {
+    let found = usable(op, store, purpose, give_up).await?;
+    // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
+    if found.has_queue && store.config.pooler == Pooler::None {
+        store.statements.use_queue(&store.config.namespace, store.config.mode);
+    }
+    Ok(())
+}
+
+/// As [`ensure`], and adds what leases can do without: the queue, and the audit table if this role owns the others.
+pub(crate) async fn prepare(op: &'static str, store: &Arc<Store>) -> Result<(), BackendError> {
+    let found = usable(op, store, Purpose::Calls, store.give_up()).await?;
+    let may_create = found.is_owner && store.config.schema != SchemaMode::Refuse && found.foreign.is_empty();
+    if may_create && may_write_history(op, store).await?.is_none() {
+        create(op, store, Purpose::Calls, store.give_up(), "the table of the audit trail is missing").await?;
+    }
+    if found.has_queue {
+        return Ok(());
+    }
+    let block = format!("DO $queue$ {} $queue$;", in_schema(ADD_QUEUE, &store.config.namespace));
+    let what = "the tables of leasehold lack the columns for the queue of waiters";
+    change(op, store, Purpose::Calls, store.give_up(), what, &block).await
+}
+
+/// Whether the tables have the queue now.
+pub(crate) async fn has_queue(op: &'static str, store: &Arc<Store>) -> Result<bool, BackendError> {
+    Ok(Found::look(op, store, Purpose::Calls, store.give_up()).await?.has_queue)
+}
+
+/// Whether this role may write the table `history`; none if it is missing.
+pub(crate) async fn may_write_history(
+    op: &'static str,
+    store: &Arc<Store>,
+) -> Result<Option<bool>, BackendError> {
+    let query = || store.statements.history_found.query();
+    let rows = store.run(op, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+    rows.first().map(|row| get(op, row, "writable")).transpose()
+}
+
+/// Creates what leases need, and returns what is there then.
+async fn usable(
+    op: &'static str,
+    store: &Arc<Store>,
+    purpose: Purpose,
+    give_up: BootTime,
+) -> Result<Found, BackendError> {
     let mut found = Found::look(op, store, purpose, give_up).await?;
     store.upkeep.names.store(found.names, Ordering::Relaxed);
     if let Some(what) = found.judge(op)? {
@@ -70,22 +119,7 @@ pub(crate) async fn ensure(
             return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what));
         }
     }
-    let may_alter = found.is_owner && store.config.schema != SchemaMode::Refuse;
-    let has_queue = found.has_queue || (may_alter && add_queue(op, store, purpose, give_up).await);
-    // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
-    if has_queue && store.conn.is_new() && store.config.pooler == Pooler::None {
-        store.statements.use_queue(&store.config.namespace, store.config.mode);
-    }
-    Ok(())
-}
-
-/// Adds the queue to tables of an earlier release. Renewals wait behind the table lock, so it gives up quickly: a later
-/// client tries again.
-async fn add_queue(op: &'static str, store: &Arc<Store>, purpose: Purpose, give_up: BootTime) -> bool {
-    let alter = in_schema(ADD_QUEUE, &store.config.namespace);
-    let text = format!("SET LOCAL lock_timeout = '50ms'; {alter}");
-    let run = async |session: &mut Session| session.run_text(op, Does::Write, text).await;
-    store.with_session(op, Does::Write, purpose, give_up, run).await.is_ok()
+    Ok(found)
 }
 
 /// Creates the tables that are missing; `what` says which, for an error.
@@ -96,15 +130,24 @@ pub(crate) async fn create(
     give_up: BootTime,
     what: &str,
 ) -> Result<(), BackendError> {
+    let sql = in_schema(&SCHEMA.replace("{add_queue}", ""), &store.config.namespace);
+    change(op, store, purpose, give_up, what, &sql).await
+}
+
+/// Runs DDL, one client at a time.
+async fn change(
+    op: &'static str,
+    store: &Arc<Store>,
+    purpose: Purpose,
+    give_up: BootTime,
+    what: &str,
+    sql: &str,
+) -> Result<(), BackendError> {
     if store.config.schema == SchemaMode::Refuse {
         let message = format!("{what}, and schema=refuse forbids creating them: run `leasehold init`");
         return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
     }
-    let text = format!(
-        "{}; SELECT pg_advisory_xact_lock({LOCK}); {} COMMIT",
-        store.conn.begin,
-        schema_sql(&store.config.namespace)
-    );
+    let text = format!("{}; SELECT pg_advisory_xact_lock({LOCK}); {sql} COMMIT", store.conn.begin);
     let made = store
         .with_session(op, Does::Write, purpose, give_up, async |session: &mut Session| {
             session.run_text(op, Does::Write, text).await.map(drop)

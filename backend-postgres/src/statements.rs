@@ -11,8 +11,6 @@ use sqlx::query::Query;
 
 use crate::{Mode, Namespace};
 
-pub(crate) const ADD_QUEUE: &str = include_str!("sql/add_queue.sql");
-
 /// A statement, ready to be bound and sent.
 pub(crate) type PgQuery = Query<'static, Postgres, PgArguments>;
 
@@ -72,7 +70,7 @@ impl fmt::Display for Literal<'_> {
 pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
     let name = namespace.as_str();
     sql.replace("{foreign}", include_str!("sql/foreign.sql").trim_end())
-        .replace("{add_queue}", ADD_QUEUE.trim_end())
+        .replace("{refuse_published}", include_str!("sql/refuse_published.sql").trim_end())
         .replace("{schema}", name)
         .replace("SCHEMA IF NOT EXISTS leasehold;", &format!("SCHEMA IF NOT EXISTS \"{name}\";"))
         .replace("ON SCHEMA leasehold ", &format!("ON SCHEMA \"{name}\" "))

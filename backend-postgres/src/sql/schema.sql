@@ -1,9 +1,14 @@
 -- The tables of leasehold, version 1. Everything is in one schema, which is the namespace; nothing else is touched.
--- Running it again changes nothing. It is one statement, so that a refusal leaves nothing behind.
+-- Running it again changes nothing and blocks no lease. It is one statement, so that a refusal leaves nothing behind.
 DO $schema$
 DECLARE
     taken text := array_to_string(ARRAY(
     {foreign}), ', ');
+    changed text[] := ARRAY(
+        SELECT t FROM unnest('{meta,leases,locks,fence,fence_values,history}'::text[]) AS t
+         WHERE to_regclass('leasehold.' || t) IS NULL);
+    published text;
+    callers_lock_timeout text := current_setting('lock_timeout');
 BEGIN
 IF taken <> '' THEN
     RAISE EXCEPTION 'the schema {schema} has objects that leasehold did not create: %', taken
@@ -43,7 +48,9 @@ CREATE TABLE IF NOT EXISTS leasehold.leases (
     revoked_owner  bytea,
     revoked_by     text,
     revoked_reason text,
-    revoked_at     timestamptz
+    revoked_at     timestamptz,
+    -- The waiters in order: each entry is its expiry (ms since 1970, 13 digits) and the waiter's ticket (8).
+    queue          text[] COLLATE "C"
 ) WITH (fillfactor = 70); -- Room on each page for the next version of a row: renewals then touch no index.
 
 -- The same for leases that are session-level locks: the number is the lock's, so that two names never share one. The
@@ -64,10 +71,9 @@ CREATE TABLE IF NOT EXISTS leasehold.locks (
     revoked_owner  bytea,
     revoked_by     text,
     revoked_reason text,
-    revoked_at     timestamptz
+    revoked_at     timestamptz,
+    queue          text[] COLLATE "C"
 ) WITH (fillfactor = 70);
-
-{add_queue}
 
 -- The marks of resources, in tables of their own: a user's open transaction that holds a mark touches no lease.
 CREATE TABLE IF NOT EXISTS leasehold.fence (
@@ -90,6 +96,8 @@ CREATE TABLE IF NOT EXISTS leasehold.history (
     record text NOT NULL
 );
 
+{refuse_published}
+
 -- Whoever deletes a lease, leasehold or a person, raises the floor to its token in the same transaction.
 CREATE OR REPLACE FUNCTION leasehold.keep_floor() RETURNS trigger LANGUAGE plpgsql AS $body$
 BEGIN
@@ -100,12 +108,6 @@ BEGIN
 END
 $body$;
 
-CREATE OR REPLACE TRIGGER keep_floor AFTER DELETE ON leasehold.leases
-    REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION leasehold.keep_floor();
-
-CREATE OR REPLACE TRIGGER keep_floor AFTER DELETE ON leasehold.locks
-    REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION leasehold.keep_floor();
-
 -- The floor of tables that have lost theirs lies above every token that is still there.
 INSERT INTO leasehold.meta (key, value)
 SELECT 'floor', coalesce(max(t.token), 0)
@@ -114,5 +116,23 @@ SELECT 'floor', coalesce(max(t.token), 0)
 
 INSERT INTO leasehold.meta (key, value) VALUES ('schema', 1)
     ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE meta.value < excluded.value;
+
+-- Last come the steps that lock the tables of leases. Renewals queue behind them, so they wait only briefly.
+PERFORM set_config('lock_timeout', '50ms', true);
+
+IF NOT EXISTS (SELECT FROM pg_trigger AS t
+                WHERE t.tgrelid = 'leasehold.locks'::regclass AND t.tgname = 'keep_floor' AND t.tgenabled <> 'D') THEN
+    CREATE OR REPLACE TRIGGER keep_floor AFTER DELETE ON leasehold.locks
+        REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION leasehold.keep_floor();
+END IF;
+
+IF NOT EXISTS (SELECT FROM pg_trigger AS t
+                WHERE t.tgrelid = 'leasehold.leases'::regclass AND t.tgname = 'keep_floor' AND t.tgenabled <> 'D') THEN
+    CREATE OR REPLACE TRIGGER keep_floor AFTER DELETE ON leasehold.leases
+        REFERENCING OLD TABLE AS gone FOR EACH STATEMENT EXECUTE FUNCTION leasehold.keep_floor();
+END IF;
+
+{add_queue}
+PERFORM set_config('lock_timeout', callers_lock_timeout, true);
 END
 $schema$;

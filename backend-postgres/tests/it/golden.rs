@@ -1,7 +1,7 @@
 //! Rows as released versions wrote them: they are read for ever, and a newer format is refused (`docs/compat.md`).
 
-use leasehold_core::{ErrorKind, LeaseBackend, Order, Token};
-use leasehold_postgres::{PostgresBackend, SchemaMode};
+use leasehold_core::{ErrorKind, LeaseAdmin, LeaseBackend, Order, Token};
+use leasehold_postgres::PostgresBackend;
 
 use crate::support::*;
 
@@ -31,15 +31,16 @@ async fn rows_are_read_as_ever_and_a_newer_format_is_refused() {
     assert_eq!(refused.kind(), ErrorKind::ConfigInvalid, "{refused}");
 }
 
-/// The queue is added where that is allowed. Elsewhere waiting works as it did.
+/// Only `prepare` adds the queue. Until then, waiting works without one.
 #[tokio::test(flavor = "multi_thread")]
 async fn tables_without_a_queue_get_one_or_work_without() {
     let fixture = Fixture::new().await;
     fixture.server.sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
-    for (schema, order) in [(SchemaMode::Refuse, Order::Unordered), (SchemaMode::Auto, Order::Fifo)] {
-        let mut config = config(fixture.server.addr());
-        config.schema = schema;
-        let backend = PostgresBackend::connect(config, fixture.watchdog.context()).await.expect("connected");
+    for order in [Order::Unordered, Order::Fifo] {
+        if order == Order::Fifo {
+            fixture.backend.prepare().await.expect("added");
+        }
+        let backend = fixture.rival().await;
         assert_eq!(backend.profile().order, order);
         let held = grant(&backend, "n", TTL).await;
         let mut waiter = backend.waiter(&request("n", TTL)).await.expect("listening");

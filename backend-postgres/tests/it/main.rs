@@ -11,5 +11,6 @@ mod fence;
 mod from_sqlx;
 mod golden;
 mod reacquire;
+mod schema_changes;
 mod secrets;
 mod shared_database;
