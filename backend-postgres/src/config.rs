@@ -37,7 +37,7 @@ pub struct PostgresConfig {
     /// each. In [`Mode::Advisory`], the maximum number of leases held at once. Default 8, or 64 in that mode.
     pub connections: Option<u32>,
     /// Timeout for connecting and logging in to one host. An unresponsive host delays the next by a quarter
-    /// of a second. Default 2 s.
+    /// of a second. Default 4 s.
     pub connect_timeout: Duration,
     /// Timeout of one call; an acquire is also limited to its ttl. Keep it no longer than the client's
     /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
@@ -176,8 +176,9 @@ impl Default for Namespace {
 }
 
 impl PostgresConfig {
-    /// Default of [`PostgresConfig::connect_timeout`].
-    pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
+    /// Default of [`PostgresConfig::connect_timeout`]. A database that was scaled to zero may take 3 s to wake up, and
+    /// a second attempt still fits into the client's default operation timeout.
+    pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
     /// Default of [`PostgresConfig::op_timeout`].
     pub const OP_TIMEOUT: Duration = timeout::OP;
     /// Default of [`PostgresConfig::connections`] in [`Mode::Rows`]: as many as a small server can work on at once.
@@ -245,7 +246,7 @@ impl PostgresConfig {
     /// | `pooler` | `none`, `session`, `transaction` | `none` |
     /// | `schema` | `auto`, `refuse` | `auto` |
     /// | `connections` | 1 to 1000 | `8`, with `mode=advisory` `64` |
-    /// | `connect_timeout` | `5s`, `250ms`, or seconds, as in libpq | `2s` |
+    /// | `connect_timeout` | `5s`, `250ms`, or seconds, as in libpq | `4s` |
     /// | `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
     /// | `password_file` | a file whose first line is the password | |
     /// | `target_session_attrs` | `read-write`, `primary` | `read-write` |

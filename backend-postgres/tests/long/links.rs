@@ -361,8 +361,11 @@ async fn ended_connections_and_restarts_cost_no_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reconnects_are_bounded() {
     const WAIT: Duration = Duration::from_secs(3);
-    let fixture =
-        Fixture::with(PostgresOptions::new(), |config| config.op_timeout = Duration::from_secs(1)).await;
+    let fixture = Fixture::with(PostgresOptions::new(), |config| {
+        // One try to listen lasts as long as its timeout, and two must fit into the wait.
+        (config.op_timeout, config.connect_timeout) = (Duration::from_secs(1), Duration::from_secs(2));
+    })
+    .await;
     let held = grant(&fixture.backend, "n", TTL).await;
     let waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
     let before = fixture.backend.counters();
