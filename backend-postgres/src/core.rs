@@ -22,12 +22,11 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
-use leasehold_core::{BackendContext, BackendError, BootTime, QueueEntries};
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
 use sqlx::postgres::PgRow;
 
 use crate::conn::connector::Connector;
@@ -35,6 +34,7 @@ use crate::conn::login::Purpose;
 use crate::conn::pool::{Asking, Pool};
 use crate::conn::session::Session;
 use crate::error::{Does, ERRORS, Spoiled};
+use crate::lease::overdue::{self, Overdue};
 use crate::lease::released::ReleasedNames;
 use crate::lease::sessions::Sessions;
 use crate::statements::{Dialect, Literal, PgQuery, Statement};
@@ -94,6 +94,7 @@ pub(crate) struct Store {
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
     pub(crate) renewals: Arc<Pool>,
+    pub(crate) overdue: Overdue,
     calls: PerRuntime<Arc<Pool>>,
     pub(crate) budget: Budget,
     /// A pooler was found that the configuration does not name. It may be in session mode.
@@ -117,8 +118,9 @@ impl Store {
             hub: Arc::default(),
             upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
-            // One for the batches of a period, and one for the next period where those are late.
-            renewals: Pool::new(Purpose::Renewals, 2),
+            // Overdue calls always leave one for the next try.
+            renewals: Pool::new(Purpose::Renewals, overdue::POOLED_MAX + 1),
+            overdue: Overdue::default(),
             calls: PerRuntime::default(),
             sent: AtomicU64::new(0),
             past_connects: AtomicU64::new(0),
@@ -245,10 +247,17 @@ impl Store {
             Purpose::Calls | Purpose::Waiting => self.pool(),
         };
         let started = self.now();
-        let mut taken = pool.take(op, &self.conn, give_up).await?;
+        let mut taken = pool.take(op, &self.conn, give_up).await.inspect_err(|error| {
+            if error.kind() == ErrorKind::Timeout {
+                self.give_up_idle();
+            }
+        })?;
         let mut asking = Asking { pool: &pool, is_answered: purpose != Purpose::Renewals };
         let answer = {
-            let acting = std::pin::pin!(act(taken.session()));
+            let acting = std::pin::pin!(async {
+                taken.session().reap(op, &self.conn).await?;
+                act(taken.session()).await
+            });
             match select(acting, self.context.sleep_until(give_up)).await {
                 Either::Left((answer, _)) => Some(answer),
                 Either::Right(_) => None,
@@ -295,14 +304,6 @@ impl Store {
     /// Gives up every connection that lies idle.
     pub(crate) fn give_up_idle(&self) {
         self.all_pools().iter().for_each(|pool| pool.give_up_idle());
-    }
-
-    /// Closes connections in order, or drops them after `limit`.
-    pub(crate) async fn close_all(&self, sessions: Vec<Session>, limit: Duration) {
-        let limit = self.now() + limit;
-        for session in sessions {
-            select(std::pin::pin!(session.close()), self.context.sleep_until(limit)).await;
-        }
     }
 }
 

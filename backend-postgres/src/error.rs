@@ -79,6 +79,14 @@ pub(crate) fn is_exhausted(error: &BackendError) -> bool {
     error.kind() == ErrorKind::TokenRegression
 }
 
+const LOCKED: &str = "the name's row, or its table, is locked by another transaction; nothing was changed. Look for \
+     a long transaction on the tables of leasehold (pg_locks, pg_stat_activity)";
+
+/// Whether a statement was rolled back because it waited too long for a lock.
+pub(crate) fn is_lock_timeout(error: &BackendError) -> bool {
+    error.message() == LOCKED
+}
+
 const DISK_FULL: &str = "the server's disk is full; nothing was changed. Free some space";
 
 /// Whether a statement was rolled back because a table could not grow.
@@ -170,11 +178,7 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
             "this server is read-only now and may be a standby; nothing was changed. The client reconnects \
              to find the primary",
         ),
-        "55P03" => told(
-            Unavailable,
-            "the name's row, or its table, is locked by another transaction; nothing was changed. Look for \
-             a long transaction on the tables of leasehold (pg_locks, pg_stat_activity)",
-        ),
+        "55P03" => told(Unavailable, LOCKED),
         "57014" => told(
             ErrorKind::Timeout,
             "the server cancelled the statement: it timed out, or another session cancelled it",
@@ -221,6 +225,8 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
     }
 }
 
+const REFUSED: &str = "the server refuses the connection: see its log for the reason";
+
 /// What stood in the way of a connection. Nothing was asked on it yet.
 pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) -> BackendError {
     let (kind, message) = match (&error, said(&error)) {
@@ -242,6 +248,10 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
         // sqlx takes the end of the stream for an answer of zero.
         (sqlx::Error::Protocol(text), _) if text.contains("SSLRequest: 0x00") => {
             (ErrorKind::Unavailable, "the server closed the connection before it answered; retry".to_owned())
+        }
+        // An error message in place of the answer: the server could not start a process.
+        (sqlx::Error::Protocol(text), _) if text.contains("SSLRequest: 0x45") => {
+            (ErrorKind::Unavailable, REFUSED.to_owned())
         }
         (sqlx::Error::Protocol(_), _) => (
             ErrorKind::ConfigInvalid,
@@ -290,7 +300,7 @@ fn judge_login(error: &PgDatabaseError) -> (ErrorKind, String) {
             "the server refuses a setting of the session: check the parameter options and PGOPTIONS. PostgreSQL 14 or later is needed",
         ),
         "53300" | "57P01" | "57P02" | "57P03" => return judge(error),
-        _ => (Unavailable, "the server refuses the connection: see its log for the reason"),
+        _ => (Unavailable, REFUSED),
     };
     (kind, message.to_owned())
 }

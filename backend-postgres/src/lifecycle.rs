@@ -13,6 +13,8 @@ use crate::error::behind_pooler;
 use crate::lease::upkeep;
 use crate::{Mode, Pooler, PostgresConfig, Secret};
 
+/// How long closing waits for calls, logins, the listener and TLS relays to end in order.
+const CLOSE_LIMIT: Duration = Duration::from_millis(250);
 /// How long closing may spend on ending abandoned server processes.
 const REAP_LIMIT: Duration = Duration::from_millis(400);
 
@@ -76,16 +78,20 @@ impl Store {
         self.conn.close();
         self.hub.close();
         self.sessions.close();
-        let sessions = self.all_pools().iter().flat_map(|pool| pool.close()).collect();
+        self.overdue.clear();
+        let pools = self.all_pools();
+        pools.iter().for_each(|pool| pool.close());
         self.forget_pools();
-        self.close_all(sessions, self.config.op_timeout).await;
-        if !self.conn.abandoned.is_empty() {
+        select(std::pin::pin!(self.conn.unused()), self.context.sleep_until(self.now() + CLOSE_LIMIT)).await;
+        pools.iter().for_each(|pool| pool.abort_logins());
+        self.conn.abandoned.add_unanswered();
+        if !self.conn.abandoned.all().is_empty() {
             let conn = Arc::clone(&self.conn);
-            let reaping = self.context.io().spawn(async move {
-                if let Ok(session) = Session::open("close", &conn, Purpose::Calls).await {
-                    session.close().await;
-                }
-            });
+            // A login ends them.
+            let reaping = self
+                .context
+                .io()
+                .spawn(async move { drop(Session::open("close", &conn, Purpose::Calls).await) });
             let task = reaping.abort_handle();
             select(reaping, self.context.sleep_until(self.now() + REAP_LIMIT)).await;
             task.abort();

@@ -1,18 +1,17 @@
 //! Server processes whose connection was closed in the middle of a write.
 //!
 //! A commit that waits for a synchronous standby ignores both `statement_timeout` and the end of its connection. While
-//! the standby is away, each try would leave a process behind until `max_connections` is reached. So the next login
-//! ends them.
+//! the standby is away, each try would leave a process behind until `max_connections` is reached. So the next call or
+//! login ends them.
 
-use std::sync::{Arc, Mutex, PoisonError};
-
-use crate::statements::{PgQuery, Statement};
+use std::collections::HashSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// More are not remembered.
 const REMEMBERED_MAX: usize = 1_024;
 
 /// Identifies a server process, also after its pid was reused or the server was replaced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
     pub(crate) login_us: i64,
@@ -20,47 +19,59 @@ pub(crate) struct Process {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Abandoned(Arc<Mutex<Vec<Process>>>);
+pub(crate) struct Abandoned(Arc<Mutex<Processes>>);
+
+#[derive(Debug, Default)]
+struct Processes {
+    writing: HashSet<Process>,
+    abandoned: Vec<Process>,
+}
 
 impl Abandoned {
-    fn list(&self) -> std::sync::MutexGuard<'_, Vec<Process>> {
+    fn processes(&self) -> MutexGuard<'_, Processes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.list().is_empty()
+    pub(crate) fn all(&self) -> Vec<Process> {
+        self.processes().abandoned.clone()
     }
 
-    pub(crate) fn add(&self, process: Process) {
-        let mut list = self.list();
-        if list.len() < REMEMBERED_MAX {
-            list.push(process);
-        }
+    /// Call it once the server has answered the request to end them: a caller that is cancelled must leave them here.
+    pub(crate) fn forget(&self, ended: &[Process]) {
+        self.processes().abandoned.retain(|process| !ended.contains(process));
     }
 
-    /// The statement that ends them all; none if there are none. They are forgotten.
-    pub(crate) fn take(&self, reap: &Statement) -> Option<PgQuery> {
-        let all = std::mem::take(&mut *self.list());
-        let pids: Vec<i32> = all.iter().map(|process| process.pid).collect();
-        let logins: Vec<i64> = all.iter().map(|process| process.login_us).collect();
-        let starts: Vec<i64> = all.iter().map(|process| process.server_started_us).collect();
-        (!all.is_empty()).then(|| reap.query().bind(pids).bind(logins).bind(starts))
+    /// Abandons the writes that are under way.
+    pub(crate) fn add_unanswered(&self) {
+        let Processes { writing, abandoned } = &mut *self.processes();
+        abandoned.extend(writing.drain());
+    }
+
+    /// Notes the start of a write.
+    pub(crate) fn in_flight(&self, process: Process) -> InFlight<'_> {
+        self.processes().writing.insert(process);
+        InFlight { of: self, process, is_answered: false }
     }
 }
 
-/// A statement under way. Dropped before [`InFlight::answered`], it marks its process as abandoned.
-pub(crate) struct InFlight<'a>(pub(crate) Option<(&'a Abandoned, Process)>);
+/// A write under way. Dropped before [`InFlight::answered`], it marks its process as abandoned.
+pub(crate) struct InFlight<'a> {
+    of: &'a Abandoned,
+    process: Process,
+    is_answered: bool,
+}
 
 impl InFlight<'_> {
     pub(crate) fn answered(mut self) {
-        self.0 = None;
+        self.is_answered = true;
     }
 }
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        if let Some((abandoned, process)) = self.0 {
-            abandoned.add(process);
+        let mut all = self.of.processes();
+        if all.writing.remove(&self.process) && !self.is_answered && all.abandoned.len() < REMEMBERED_MAX {
+            all.abandoned.push(self.process);
         }
     }
 }

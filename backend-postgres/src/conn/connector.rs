@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use leasehold_core::{BackendContext, BackendError, BootTime};
+use tokio::sync::watch;
 
 use crate::PostgresConfig;
 use crate::conn::abandoned::Abandoned;
@@ -11,6 +12,9 @@ use crate::conn::login::begin;
 use crate::conn::server::ServerClock;
 use crate::error::ERRORS;
 use crate::statements::Dialect;
+
+/// Held by whatever keeps a socket open, so that closing the backend can wait for an orderly end.
+pub(crate) type InUse = watch::Receiver<()>;
 
 /// Shared by all connections of a backend.
 pub(crate) struct Connector {
@@ -23,6 +27,8 @@ pub(crate) struct Connector {
     /// Which of the hosts was the primary last.
     pub(super) primary: AtomicUsize,
     pub(crate) abandoned: Abandoned,
+    /// Has a receiver for each [`InUse`].
+    in_use: watch::Sender<()>,
     is_new: AtomicBool,
     closed: AtomicBool,
 }
@@ -35,6 +41,7 @@ impl Connector {
             begin: begin(&config).into(),
             primary: AtomicUsize::new(0),
             abandoned: Abandoned::default(),
+            in_use: watch::Sender::new(()),
             is_new: AtomicBool::new(true),
             closed: AtomicBool::new(false),
             config: Arc::new(config),
@@ -57,6 +64,15 @@ impl Connector {
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
         if self.closed.load(Ordering::Acquire) { Err(ERRORS.closed(op)) } else { Ok(()) }
+    }
+
+    pub(crate) fn in_use(&self) -> InUse {
+        self.in_use.subscribe()
+    }
+
+    /// Returns when every connection has ended.
+    pub(crate) async fn unused(&self) {
+        self.in_use.closed().await;
     }
 
     pub(crate) fn close(&self) {

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use sqlx::ConnectOptions as _;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 
+use crate::conn::connector::Connector;
 use crate::{Host, Pooler, PostgresConfig, SslMode};
 
 /// What a connection is for, as an operator sees it in `pg_stat_activity`.
@@ -38,15 +39,16 @@ const CLIENT_LOOKED_AT_EVERY: &str = "500ms";
 
 /// Connects to `host` through `connect`, which is given the options and opens one connection with them.
 pub(crate) async fn log_in<T, F: Future<Output = Result<T, sqlx::Error>>>(
-    config: &PostgresConfig,
+    conn: &Connector,
     host: &Host,
     purpose: Purpose,
     mark: &str,
     connect: impl FnOnce(PgConnectOptions) -> F,
 ) -> Result<T, sqlx::Error> {
+    let config = &conn.config;
     let options = options(config, host, purpose, mark)?;
     match crate::conn::tls::Tunnel::of(config, host) {
-        Some(tunnel) => tunnel.connect(options, connect).await,
+        Some(tunnel) => tunnel.connect(options, conn.in_use(), connect).await,
         None => connect(options).await,
     }
 }

@@ -9,6 +9,8 @@
 //!    caller takes what is there first: that connection, or the one that he opens himself, since the other may hang.
 //! 4. When one connection breaks, or is silent, those that lie idle are given up, in every place: they lead to the same
 //!    server.
+//! 5. A connection that was idle for [`CHECK_AFTER`] is checked before its next use, and replaced if a proxy or the server
+//!    has closed it. Repeating the call instead would leave open whether its first copy was applied.
 //!
 //! Renewals have no time for a connection that may be dead, nor for a long pause: a lease of 2 s that is renewed after
 //! a third has 1.3 s left, and a command that runs under it is stopped before its end. So a renewal that had no answer
@@ -17,6 +19,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::reconnect::Reconnect;
@@ -29,13 +32,15 @@ use crate::SCHEME;
 use crate::conn::connector::Connector;
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
-use crate::error::{ERRORS, unconnected};
+use crate::error::{Does, ERRORS, unconnected};
 
 /// Idle connections that [`Pool::trim`] leaves: the next leases need not open theirs.
 const IDLE_KEPT: usize = 8;
 /// Logins that go on without their callers at most. Of the time after a ttl's third, each try of a renewal takes a
 /// quarter.
 const LEFT_MAX: usize = 4;
+/// Shorter than the idle timeout of any proxy, and long enough that busy clients and short leases pay no round trip.
+const CHECK_AFTER: Duration = Duration::from_secs(2);
 
 /// A place for a few connections.
 #[derive(Debug)]
@@ -53,7 +58,8 @@ pub(crate) struct Pool {
 
 #[derive(Debug, Default)]
 struct Idle {
-    sessions: Vec<Session>,
+    /// Each with the time at which it was put back.
+    sessions: Vec<(Session, Instant)>,
     /// So many at the start of `sessions` were not used since the last trim.
     unused: usize,
     /// Counts what was given up, so that a connection from before is not put back.
@@ -103,9 +109,15 @@ impl Pool {
         !self.idle().sessions.is_empty()
     }
 
-    /// Takes out the idle connections, to be closed in order.
-    pub(crate) fn drain(&self) -> Vec<Session> {
-        std::mem::take(&mut self.idle().sessions)
+    pub(crate) fn close_idle(&self) {
+        let idle = std::mem::take(&mut self.idle().sessions);
+        drop(idle);
+    }
+
+    /// A connection did not answer in time. The idle ones may be as silent; those in use prove themselves by their answers.
+    pub(crate) fn went_silent(&self) {
+        self.was_lost.store(true, Ordering::Relaxed);
+        self.close_idle();
     }
 
     /// Gives up what lies idle, and what is in use when it comes back.
@@ -119,16 +131,17 @@ impl Pool {
         drop(given_up);
     }
 
-    /// Ends everything; returns the connections, to be closed in order.
-    pub(crate) fn close(&self) -> Vec<Session> {
+    /// Closes the idle connections, and the others when they come back.
+    pub(crate) fn close(&self) {
         self.room.close();
-        let (sessions, left) = {
-            let mut idle = self.idle();
-            idle.is_closed = true;
-            (std::mem::take(&mut idle.sessions), std::mem::take(&mut idle.left))
-        };
+        self.idle().is_closed = true;
+        self.close_idle();
+    }
+
+    /// Ends the logins that go on without their callers.
+    pub(crate) fn abort_logins(&self) {
+        let left = std::mem::take(&mut self.idle().left);
         left.iter().for_each(AbortHandle::abort);
-        sessions
     }
 
     /// A connection, made where none lies idle, until `give_up`.
@@ -164,14 +177,42 @@ impl Pool {
     ) -> Result<Option<Taken>, BackendError> {
         let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return Ok(None) };
         // The ordinary way arms no timer.
-        let (session, generation) = self.take_idle();
-        if let Some(session) = session {
-            return Ok(Some(Taken { pool: Arc::clone(self), session, generation, _room: room }));
+        if let (Some((mut session, since)), generation) = self.pop_idle() {
+            if since.elapsed() < CHECK_AFTER || self.check(op, conn, give_up, &mut session).await? {
+                return Ok(Some(Taken { pool: Arc::clone(self), session, generation, _room: room }));
+            }
+            // The others have been idle for longer.
+            self.close_idle();
         }
         self.within(op, conn, give_up, self.make(op, conn, room)).await.map(Some)
     }
 
+    /// Whether an idle connection is still open.
+    async fn check(
+        &self,
+        op: &'static str,
+        conn: &Connector,
+        give_up: BootTime,
+        session: &mut Session,
+    ) -> Result<bool, BackendError> {
+        let (limit, mut asking) = (give_up.since(conn.now()), Asking { pool: self, is_answered: false });
+        match select(std::pin::pin!(session.is_open()), conn.context.sleep_until(give_up)).await {
+            Either::Left((is_open, _)) => {
+                asking.is_answered = true;
+                Ok(is_open)
+            }
+            Either::Right(_) if conn.now() < give_up => Err(ERRORS.closed(op)),
+            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Read, limit)),
+        }
+    }
+
+    /// A connection that was put back while the caller waited.
     fn take_idle(&self) -> (Option<Session>, u64) {
+        let (idle, generation) = self.pop_idle();
+        (idle.map(|(session, _)| session), generation)
+    }
+
+    fn pop_idle(&self) -> (Option<(Session, Instant)>, u64) {
         let mut idle = self.idle();
         let session = idle.sessions.pop();
         idle.unused = idle.unused.min(idle.sessions.len());
@@ -185,7 +226,7 @@ impl Pool {
         let mut idle = self.idle();
         let surplus = idle.sessions.len().saturating_sub(IDLE_KEPT);
         let unused = idle.unused.min(surplus);
-        let closed: Vec<Session> = idle.sessions.drain(..unused).collect();
+        let closed: Vec<_> = idle.sessions.drain(..unused).collect();
         idle.unused = idle.sessions.len();
         drop(idle);
         closed.len() < surplus
@@ -195,7 +236,7 @@ impl Pool {
     fn put(&self, session: Session, generation: u64) {
         let mut idle = self.idle();
         if idle.generation == generation && !idle.is_closed && idle.sessions.len() < self.idle_max {
-            idle.sessions.push(session);
+            idle.sessions.push((session, Instant::now()));
         }
     }
 
@@ -369,10 +410,7 @@ pub(crate) struct Asking<'a> {
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.pool.was_lost.store(true, Ordering::Relaxed);
-            // Those in use prove themselves by their answers.
-            let silent = std::mem::take(&mut self.pool.idle().sessions);
-            drop(silent);
+            self.pool.went_silent();
         }
     }
 }

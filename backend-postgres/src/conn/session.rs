@@ -4,24 +4,26 @@
 //! on the server. With them it is given a mark of its own (`leasehold.session`), which is read back: a pooler that
 //! hands out sessions of its own knows nothing of it, and is found by that.
 
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use leasehold_core::BackendError;
 use sqlx::postgres::{PgConnection, PgListener, PgRow};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 
 use crate::conn::abandoned::{Abandoned, InFlight, Process};
-use crate::conn::connector::Connector;
+use crate::conn::connector::{Connector, InUse};
 use crate::conn::hosts::first_primary;
 use crate::conn::login::{Purpose, log_in, set_up};
 use crate::conn::server::Server;
 use crate::error::{Does, Spoiled, connecting, is_locked, is_retried, native, spoils, strange};
-use crate::statements::PgQuery;
+use crate::statements::{Literal, PgQuery};
 use crate::{Host, Pooler, SslMode};
 
 /// A connection whose session is ours.
 pub(crate) struct Session {
-    connection: PgConnection,
+    connection: Connection,
     /// The server's process for it; behind a pooler one of those.
     pub(crate) process: Process,
     /// The answer of `sql/found.sql`, which a backend's first connection asks for along with its settings.
@@ -30,6 +32,34 @@ pub(crate) struct Session {
     pooler: Pooler,
     /// What each transaction is told first, where a pooler stands between.
     begin: Arc<str>,
+}
+
+/// Says goodbye when it is dropped. The server logs a TLS connection that just ends as an error.
+struct Connection {
+    /// None only during the drop.
+    inner: Option<PgConnection>,
+    _in_use: InUse,
+}
+
+impl Deref for Connection {
+    type Target = PgConnection;
+
+    fn deref(&self) -> &PgConnection {
+        self.inner.as_ref().expect("taken only by drop")
+    }
+}
+
+impl DerefMut for Connection {
+    fn deref_mut(&mut self) -> &mut PgConnection {
+        self.inner.as_mut().expect("taken only by drop")
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        // Closing only writes a few bytes, so one poll completes it unless the link is congested.
+        self.inner.take().map(|connection| connection.close().now_or_never());
+    }
 }
 
 /// Why a statement has no answer.
@@ -65,11 +95,11 @@ impl Session {
         purpose: Purpose,
     ) -> Result<Self, BackendError> {
         let mark = format!("{:016x}", fastrand::u64(..));
-        let config = &conn.config;
+        let (config, in_use) = (&conn.config, conn.in_use());
         let is_encrypted = config.ssl_mode_of(host) != SslMode::Disable;
-        let connected =
-            log_in(config, host, purpose, &mark, |options| async move { options.connect().await });
-        let mut connection = connected.await.map_err(|e| connecting(op, is_encrypted, e))?;
+        let connected = log_in(conn, host, purpose, &mark, |options| async move { options.connect().await });
+        let inner = Some(connected.await.map_err(|e| connecting(op, is_encrypted, e))?);
+        let mut connection = Connection { inner, _in_use: in_use };
         let mut text = greeting(conn);
         if conn.is_new() && purpose != Purpose::Renewals {
             text = format!("{text}; {}", conn.statements.look_sql());
@@ -83,14 +113,36 @@ impl Session {
             pooler: config.pooler,
             begin: Arc::clone(&conn.begin),
         };
-        if let Some(reap) = conn.abandoned.take(&conn.statements.reap) {
-            match session.run(op, Does::Read, reap).await {
-                Err(failure) if failure.spoiled != Spoiled::No => return Err(failure.error),
-                // A role that may not end them can still keep leases.
-                _ => {}
-            }
-        }
+        session.reap(op, conn).await.map_err(|failure| failure.error)?;
         Ok(session)
+    }
+
+    /// Ends the server processes that this client has abandoned, if there are any.
+    pub(crate) async fn reap(&mut self, op: &'static str, conn: &Connector) -> Result<(), Failure> {
+        let all = conn.abandoned.all();
+        if all.is_empty() {
+            return Ok(());
+        }
+        let array = |field: fn(&Process) -> i64| {
+            let numbers: Vec<String> = all.iter().map(|process| field(process).to_string()).collect();
+            format!("{{{}}}", numbers.join(","))
+        };
+        let is_direct = (self.pooler == Pooler::None).to_string();
+        let arguments =
+            [array(|p| p.pid.into()), array(|p| p.login_us), array(|p| p.server_started_us), is_direct];
+        // As text: preparing it would take a second round trip from the call that follows.
+        let text = conn.statements.reap.with(&arguments.each_ref().map(|text| Literal::Text(text)));
+        match self.connection.execute(AssertSqlSafe(text)).await {
+            Err(error) if spoils(&error) != Spoiled::No => return Err(Failure::of(op, Does::Read, error)),
+            // A role that may not end them can still keep leases.
+            _ => conn.abandoned.forget(&all),
+        }
+        Ok(())
+    }
+
+    /// Whether the other end still has the connection: one round trip.
+    pub(crate) async fn is_open(&mut self) -> bool {
+        self.connection.ping().await.is_ok()
     }
 
     /// Sets up the session of a listener, and looks at its server.
@@ -111,9 +163,7 @@ impl Session {
         does: Does,
         query: PgQuery,
     ) -> Result<Vec<PgRow>, Failure> {
-        // Behind a pooler in transaction mode the process is not ours.
-        let is_ours = matches!(does, Does::Write) && self.pooler != Pooler::Transaction;
-        let in_flight = InFlight(is_ours.then_some((&self.abandoned, self.process)));
+        let in_flight = self.is_tracked(does).then(|| self.abandoned.in_flight(self.process));
         let run = async {
             match self.pooler {
                 Pooler::None | Pooler::Session => self.connection.fetch_all(query).await,
@@ -126,7 +176,7 @@ impl Session {
             }
         };
         let answer = run.await;
-        in_flight.answered();
+        in_flight.into_iter().for_each(InFlight::answered);
         let error = match answer {
             Ok(rows) => return Ok(rows),
             Err(error) => error,
@@ -145,7 +195,9 @@ impl Session {
         does: Does,
         text: String,
     ) -> Result<Vec<PgRow>, Failure> {
+        let in_flight = self.is_tracked(does).then(|| self.abandoned.in_flight(self.process));
         let ran = self.connection.fetch_all(AssertSqlSafe(text)).await;
+        in_flight.into_iter().for_each(InFlight::answered);
         ran.map_err(|error| Failure {
             spoiled: spoils(&error).max(Spoiled::ThisOne),
             retried: is_retried(&error),
@@ -161,14 +213,13 @@ impl Session {
         op: &'static str,
         text: &str,
     ) -> Result<Vec<PgRow>, Failure> {
-        let is_ours = self.pooler != Pooler::Transaction;
-        let in_flight = InFlight(is_ours.then_some((&self.abandoned, self.process)));
+        let in_flight = self.is_tracked(Does::Write).then(|| self.abandoned.in_flight(self.process));
         let run = async {
             self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
             self.connection.fetch_all(AssertSqlSafe(format!("{text}; COMMIT"))).await
         };
         let answer = run.await;
-        in_flight.answered();
+        in_flight.into_iter().for_each(InFlight::answered);
         let error = match answer {
             Ok(rows) => return Ok(rows),
             Err(error) => error,
@@ -195,10 +246,9 @@ impl Session {
         }
     }
 
-    /// Ends it in order.
-    pub(crate) async fn close(self) {
-        // The server notices by itself where this fails.
-        let _ = self.connection.close().await;
+    /// Whether a statement may leave a process behind. Behind a pooler in transaction mode the process is not ours.
+    fn is_tracked(&self, does: Does) -> bool {
+        matches!(does, Does::Write) && self.pooler != Pooler::Transaction
     }
 }
 

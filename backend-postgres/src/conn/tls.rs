@@ -24,6 +24,7 @@ use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
+use crate::conn::connector::InUse;
 use crate::sys::RelayListener;
 use crate::{Host, PostgresConfig, SslMode};
 
@@ -65,6 +66,7 @@ impl<'a> Tunnel<'a> {
     pub(crate) async fn connect<T, F: Future<Output = Result<T, sqlx::Error>>>(
         self,
         options: PgConnectOptions,
+        in_use: InUse,
         connect: impl FnOnce(PgConnectOptions) -> F,
     ) -> Result<T, sqlx::Error> {
         let connector = TlsConnector::from(Arc::new(self.client_config()?));
@@ -75,10 +77,10 @@ impl<'a> Tunnel<'a> {
         stream.write_all(&SSL_REQUEST).await?;
         let options = options.ssl_mode(PgSslMode::Disable);
         match stream.read_u8().await? {
-            b'S' => relay(connector.connect(name, stream).await?, options, connect).await,
-            b'N' if self.mode == SslMode::Prefer => relay(stream, options, connect).await,
+            b'S' => relay(connector.connect(name, stream).await?, options, in_use, connect).await,
+            b'N' if self.mode == SslMode::Prefer => relay(stream, options, in_use, connect).await,
             b'N' => Err(sqlx::Error::Tls("server does not support TLS".into())),
-            _ => Err(sqlx::Error::Protocol("unexpected answer to the request for TLS".to_owned())),
+            other => Err(sqlx::Error::Protocol(format!("unexpected response from SSLRequest: {other:#04x}"))),
         }
     }
 
@@ -135,6 +137,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, sqlx::Error
 async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
     mut server: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     options: PgConnectOptions,
+    in_use: InUse,
     connect: impl FnOnce(PgConnectOptions) -> F,
 ) -> Result<T, sqlx::Error> {
     let listener = RelayListener::bind(options.get_port())?;
@@ -146,6 +149,7 @@ async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
         Either::Right((ended, _)) => return ended,
     };
     let copying = tokio::spawn(async move {
+        let _copying = in_use;
         let (mut from_local, mut to_local) = local.split();
         let (mut from_server, mut to_server) = tokio::io::split(&mut server);
         // The end of either direction ends both: a silent server must not keep the connection open.
@@ -241,7 +245,9 @@ mod tests {
             peer.read_u8().await?;
             Ok(tokio::net::UnixListener::bind(&name).map(drop).map_err(|error| error.kind()))
         };
-        let taken = relay(server, PgConnectOptions::new(), login).await.expect("relayed");
+        let taken = relay(server, PgConnectOptions::new(), tokio::sync::watch::channel(()).1, login)
+            .await
+            .expect("relayed");
         assert_eq!(taken, Err(io::ErrorKind::AddrInUse));
     }
 }

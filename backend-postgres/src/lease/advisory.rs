@@ -36,9 +36,10 @@ use sqlx::postgres::PgRow;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, strange};
-use crate::lease::calls::{Renewed, Tried, acquire_query, micros, or_zero, release_query, renew_query};
+use crate::lease::calls::{Tried, acquire_query, micros, or_zero, release_query};
 use crate::lease::record::{Look, get};
 use crate::lease::released::Hint;
+use crate::lease::renew::{Renewed, waiting_query};
 use crate::lease::sessions::Seat;
 use crate::statements::{Literal, Statements};
 
@@ -247,10 +248,11 @@ impl Store {
                 held.cut_off_ms = cut_off_ms;
             }
         }
-        let query = renew_query(&self.statements.renew, &[&renewal]);
+        let query =
+            waiting_query(&self.statements.renew_waiting, &renewal, self.lock_wait(renewal.store_ttl));
         match self.ask(op, &seat, &mut session, end, query).await {
             Ok(Some(rows)) => {
-                let answer = renewed(op, &renewal, &rows)?;
+                let answer = Renewed::first(op, &renewal, &rows).answer(op)?;
                 if matches!(answer, RenewAnswer::Lost(_)) {
                     // What is lost is not held any more: the lock goes with its session.
                     *session = None;
@@ -283,9 +285,10 @@ impl Store {
         if !get::<bool>(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "stands")? {
             return self.ended(op, renewal).await;
         }
-        let query = || renew_query(&self.statements.renew, &[renewal]);
+        let query =
+            || waiting_query(&self.statements.renew_waiting, renewal, self.lock_wait(renewal.store_ttl));
         let rows = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?;
-        let answer = renewed(op, renewal, &rows)?;
+        let answer = Renewed::first(op, renewal, &rows).answer(op)?;
         // A renewal that failed moved no end. If the server's clock stepped, only the lock still protects the holder.
         if matches!(answer, RenewAnswer::Renewed { .. }) {
             self.disown(op, &renewal.claim, give_up).await;
@@ -313,22 +316,21 @@ impl Store {
         }))
     }
 
-    /// Ends a grant on its own session; none when there is no such session, or it does not answer, so that the row alone is to
+    /// Ends a grant on its own session; none when there is no such session. Then, and after an error, the row alone is to
     /// be released.
     pub(crate) async fn release_lock(
         self: &Arc<Self>,
         op: &'static str,
         request: &ReleaseRequest,
         give_up: BootTime,
-    ) -> Option<Released> {
-        let seat = self.sessions.held(request.claim.owner)?;
+    ) -> Result<Option<Released>, BackendError> {
+        let Some(seat) = self.sessions.held(request.claim.owner) else { return Ok(None) };
         // What is left is for the other way.
         let half = self.now() + give_up.since(self.now()) / 2;
         let releasing = Arc::clone(self).release_on(op, Arc::clone(&seat), request.clone(), half);
         let released = self.to_its_end(op, half, releasing).await;
         self.sessions.forget(request.claim.owner, &seat);
-        // Whether the row was released, where there is no answer, asking it again tells.
-        released.ok().flatten().inspect(|_| self.after_release(request))
+        Ok(released?.inspect(|_| self.after_release(request)))
     }
 
     async fn release_on(
@@ -363,16 +365,5 @@ impl Store {
         let query = || self.statements.lock_evict.query().bind(name.as_str().to_owned()).bind(owner.clone());
         // Where this fails, the session is closed by its holder's next renewal, or cut off by the server.
         let _ = self.run(op, Does::Write, Purpose::Calls, self.give_up(), query).await;
-    }
-}
-
-/// The answer to one renewal.
-fn renewed(op: &'static str, renewal: &Renewal, rows: &[PgRow]) -> Result<RenewAnswer, BackendError> {
-    match Renewed::read(op, renewal, rows.first().ok_or_else(|| strange(op, Does::Write))?) {
-        Renewed::Answer(answer) => answer,
-        Renewed::Locked => {
-            let message = "the name's row is locked by another transaction: the renewal is retried";
-            Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message))
-        }
     }
 }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, QueueEntry,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Token,
+    ReleaseRequest, Released, Token,
 };
 use sqlx::postgres::PgRow;
 
 use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
-use crate::error::{Does, ERRORS, bad_floor, is_disk_full, is_exhausted, strange};
+use crate::error::{Does, ERRORS, bad_floor, strange};
 use crate::lease::record::{Look, get};
 use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
@@ -26,10 +26,7 @@ const DATINGS_MAX: u32 = 2;
 const RACES_MAX: u32 = 16;
 /// The same where a lock may be held beside the row, for as long as a transaction of a user's lasts.
 const LOCK_RACES_MAX: u32 = 4;
-/// How often rows are asked for again that somebody had locked for a moment: a waiter that joins the queue, another
-/// owner's late release.
-const LOCKED_TRIES_MAX: u32 = 4;
-/// The pause before that, and before a lock is tried again that has no holder yet.
+/// The pause before a lock is tried again that has no holder yet.
 const LOCKED_PAUSE: Duration = Duration::from_millis(10);
 
 /// Whole microseconds, rounded up.
@@ -59,15 +56,6 @@ pub(crate) fn acquire_query(statement: &Statement, request: &AcquireRequest, not
         .bind(not_after)
 }
 
-/// A batch's statement.
-pub(crate) fn renew_query(statement: &Statement, renewals: &[&Renewal]) -> PgQuery {
-    let names: Vec<String> = renewals.iter().map(|r| r.claim.name.as_str().to_owned()).collect();
-    let owners: Vec<Vec<u8>> = renewals.iter().map(|r| r.claim.owner.as_bytes().to_vec()).collect();
-    let ttls: Vec<i64> = renewals.iter().map(|r| micros(r.store_ttl)).collect();
-    let floors: Vec<i64> = renewals.iter().map(|r| or_zero(r.token_floor)).collect();
-    statement.query().bind(names).bind(owners).bind(ttls).bind(floors)
-}
-
 /// A release's statement.
 pub(crate) fn release_query(statement: &Statement, request: &ReleaseRequest, channel: &str) -> PgQuery {
     statement
@@ -94,6 +82,7 @@ impl Store {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
         let give_up = self.now() + limit;
+        self.overdue.forget(&request.name, request.owner);
         let (mut late, mut raced) = (0, 0);
         loop {
             match self.attempt_once(OP, request, give_up).await? {
@@ -193,79 +182,6 @@ impl Store {
         Ok(if is_late { Tried::Late } else { Tried::Raced })
     }
 
-    /// Renews a batch.
-    pub(crate) async fn renew_all(
-        self: &Arc<Self>,
-        renewals: &[Renewal],
-    ) -> Vec<Result<RenewAnswer, BackendError>> {
-        const OP: &str = "renew";
-        let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
-        self.renewals.reconnect.pauses.hurry(shortest);
-        self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
-        if self.config.mode == Mode::Advisory {
-            return self.renew_locks(OP, renewals).await;
-        }
-        let give_up = self.now() + self.config.op_timeout.min(shortest);
-        let all: Vec<&Renewal> = renewals.iter().collect();
-        let mut answers = self.renew_some(&all, give_up).await;
-        for _ in 1..LOCKED_TRIES_MAX {
-            let locked: Vec<usize> =
-                (0..answers.len()).filter(|&i| matches!(answers[i], Renewed::Locked)).collect();
-            if locked.is_empty() || self.now() + LOCKED_PAUSE >= give_up {
-                break;
-            }
-            self.context.sleep_until(self.now() + LOCKED_PAUSE).await;
-            let again: Vec<&Renewal> = locked.iter().map(|&i| &renewals[i]).collect();
-            for (i, answer) in locked.into_iter().zip(self.renew_some(&again, give_up).await) {
-                answers[i] = answer;
-            }
-        }
-        let answer = |(renewal, renewed): (&Renewal, Renewed)| {
-            let answer = match renewed {
-                Renewed::Answer(answer) => answer,
-                Renewed::Locked => {
-                    let message = "the name's row is locked by another transaction, and was skipped: the renewal is \
-                         retried. Look for a long transaction on the tables of leasehold";
-                    Err(ERRORS.unanswered(OP, Does::Write, ErrorKind::Unavailable, message))
-                }
-            };
-            answer.map_err(|e| e.with_name(&renewal.claim.name))
-        };
-        renewals.iter().zip(answers).map(answer).collect()
-    }
-
-    async fn renew_some(self: &Arc<Self>, renewals: &[&Renewal], give_up: BootTime) -> Vec<Renewed> {
-        const OP: &str = "renew";
-        let query = || renew_query(&self.statements.renew, renewals);
-        let rows = self.run(OP, Does::Write, Purpose::Renewals, give_up, query).await;
-        match rows {
-            Ok(rows) if rows.len() == renewals.len() => {
-                renewals.iter().zip(&rows).map(|(renewal, row)| Renewed::read(OP, renewal, row)).collect()
-            }
-            Ok(_) => renewals.iter().map(|_| Renewed::Answer(Err(strange(OP, Does::Write)))).collect(),
-            // One exhausted token fails the whole statement, and so does one row without room.
-            Err(e)
-                if (is_exhausted(&e) || is_disk_full(&e)) && renewals.len() > 1 && self.now() < give_up =>
-            {
-                Box::pin(self.renew_halves(renewals, give_up)).await
-            }
-            // One statement carried them all: nobody knows of any.
-            Err(e) => renewals.iter().map(|_| Renewed::Answer(Err(e.clone()))).collect(),
-        }
-    }
-
-    /// Renews a batch that failed as a whole in two halves, each of which may be split again.
-    ///
-    /// A page has room for new versions of some of its rows, and the server reclaims the old versions after each commit.
-    /// So smaller batches fit into a table that cannot grow. Neighbours in a batch tend to share a page, which is why each
-    /// half takes every second renewal.
-    async fn renew_halves(self: &Arc<Self>, renewals: &[&Renewal], give_up: BootTime) -> Vec<Renewed> {
-        let half = |first| renewals.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
-        let even = self.renew_some(&half(0), give_up).await;
-        let mut odd = self.renew_some(&half(1), give_up).await.into_iter();
-        even.into_iter().flat_map(|answer| std::iter::once(answer).chain(odd.next())).collect()
-    }
-
     /// Ends the grant of one owner.
     pub(crate) async fn release(
         self: &Arc<Self>,
@@ -273,10 +189,14 @@ impl Store {
     ) -> Result<Released, BackendError> {
         const OP: &str = "release";
         let give_up = self.give_up();
-        if self.config.mode == Mode::Advisory
-            && let Some(released) = self.release_lock(OP, request, give_up).await
-        {
-            return Ok(released);
+        self.overdue.forget(&request.claim.name, request.claim.owner);
+        let mut timed_out = None;
+        if self.config.mode == Mode::Advisory {
+            match self.release_lock(OP, request, give_up).await {
+                Ok(Some(released)) => return Ok(released),
+                Err(error) if error.kind() == ErrorKind::Timeout => timed_out = Some(error),
+                Ok(None) | Err(_) => {}
+            }
         }
         let query = |text: &Statement| release_query(text, request, &self.channel);
         let rows =
@@ -292,6 +212,10 @@ impl Store {
         if get::<i64>(OP, row, "ended")? > 0 {
             self.evict(OP, &request.claim.name, None).await;
             return Ok(Released::Released);
+        }
+        // The release on the session may be what ended the grant.
+        if let Some(error) = timed_out {
+            return Err(error);
         }
         let seen = Look::read(OP, row)?.contention().and_then(|seen| seen.holder);
         Ok(match seen {
@@ -325,30 +249,6 @@ impl Store {
             None => self.run(op, Does::Read, Purpose::Calls, give_up, query).await?,
         };
         Ok(rows.iter().map(|row| Look::read(op, row)).collect())
-    }
-}
-
-/// What became of one renewal.
-pub(crate) enum Renewed {
-    Answer(Result<RenewAnswer, BackendError>),
-    /// Skipped: somebody has locked the row.
-    Locked,
-}
-
-impl Renewed {
-    pub(crate) fn read(op: &'static str, renewal: &Renewal, row: &PgRow) -> Self {
-        match get::<bool>(op, row, "renewed") {
-            Ok(true) => return Renewed::Answer(Ok(RenewAnswer::renewed(renewal))),
-            Ok(false) => {}
-            Err(e) => return Renewed::Answer(Err(e)),
-        }
-        match Look::read(op, row) {
-            Ok(look) => match look.lost(renewal.claim.owner) {
-                Some(cause) => Renewed::Answer(Ok(RenewAnswer::Lost(cause))),
-                None => Renewed::Locked,
-            },
-            Err(e) => Renewed::Answer(Err(e)),
-        }
     }
 }
 

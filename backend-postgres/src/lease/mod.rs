@@ -3,10 +3,12 @@
 pub(crate) mod advisory;
 pub(crate) mod calls;
 pub(crate) mod lookout;
+pub(crate) mod overdue;
 #[cfg(leasehold_mutants)]
 pub(crate) mod planted;
 pub(crate) mod record;
 pub(crate) mod released;
+pub(crate) mod renew;
 pub(crate) mod session_calls;
 pub(crate) mod sessions;
 pub(crate) mod upkeep;

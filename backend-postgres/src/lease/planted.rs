@@ -16,7 +16,7 @@ pub(crate) fn instead_of(name: &str, sql: &str) -> String {
         "release" | "lock_release" if leasehold_core::mutant!(PostgresReleaseIgnoresOwner) => {
             change("AND l.owner = $2 AND", "AND $2::bytea IS NOT NULL AND")
         }
-        "renew" if leasehold_core::mutant!(PostgresRenewIgnoresOwner) => {
+        "renew" | "renew_waiting" if leasehold_core::mutant!(PostgresRenewIgnoresOwner) => {
             change("l.owner = w.owner", "l.owner IS NOT NULL")
         }
         "acquire" if leasehold_core::mutant!(PostgresLateAttemptGranted) => {

@@ -10,9 +10,9 @@ UPDATE leasehold.leases AS l
                   FROM (SELECT ARRAY(SELECT CASE WHEN right(e, 8) = {ticket} THEN w.entry ELSE e END -- queue
                                        FROM unnest(l.queue) AS e -- queue
                                       WHERE right(e, 8) = {ticket} -- queue
-                                         OR e BETWEEN w.now::text AND (w.now + 10000)::text) AS live) AS q), -- queue
+                                         OR e BETWEEN w.now::text AND (w.now + {entry_ms_max})::text) AS live) AS q), -- queue
        waited = true
-  FROM (SELECT n.now, (n.now + $3)::text || {ticket} AS entry FROM (SELECT {now_ms} AS now) AS n) AS w
+  FROM (SELECT n.now, (n.now + $3)::text || {ticket} AS entry FROM (SELECT {now_ms} AS now FROM {gate}) AS n) AS w
  WHERE l.name = $1 AND l.format = 1 AND l.owner IS DISTINCT FROM $2
 RETURNING CASE WHEN l.expires_at > clock_timestamp()
                THEN ceil(1000 * extract(epoch FROM LEAST(l.expires_at, now() + interval '1 hour') - clock_timestamp()))::bigint

@@ -10,7 +10,7 @@ SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.valu
            LEAST(extract(epoch FROM l.expires_at - clock_timestamp()) * 1000000, 9000000000000000000)::bigint
        END AS remaining_us,
        (extract(epoch FROM l.acquired_at) * 1000)::bigint AS acquired_ms,
-       (SELECT count(*) FROM unnest(l.queue) AS e WHERE e > {now_ms}::text) AS waiting, -- queue
+       (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting, -- queue
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM leasehold.leases AS l
  WHERE l.name >= $1 AND l.name <= $2 AND starts_with(l.name, $1) AND l.name > $3

@@ -9,7 +9,7 @@ SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.valu
            LEAST(extract(epoch FROM l.expires_at - clock_timestamp()) * 1000000, 9000000000000000000)::bigint
        END AS remaining_us,
        (extract(epoch FROM l.acquired_at) * 1000)::bigint AS acquired_ms,
-       (SELECT count(*) FROM unnest(l.queue) AS e WHERE e > {now_ms}::text) AS waiting, -- queue
+       (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting, -- queue
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM unnest($1::text[]) WITH ORDINALITY AS w (name, nr)
   LEFT JOIN leasehold.leases AS l ON l.name = w.name

@@ -1,6 +1,6 @@
 -- A release that found nothing, once more and with a lock: an acquire of the same owner may be about to commit, and a
 -- plain update does not see it. The insert waits for it. Where the name has no row, a free one is left, whose token is
--- below every other.
+-- below every other. It commits as `release.sql` does.
 --
 -- $1 name  $2 owner  $3 how long the name stays taken, µs, or 0  $4 channel
 -- Returns: whether a grant was ended, and the name as it was before.
@@ -16,6 +16,7 @@ WITH settled AS (
 )
 SELECT (SELECT count(*) FROM settled WHERE token <> 1) AS ended,
        (SELECT pg_notify($4, $1) FROM settled WHERE waited),
+       CASE WHEN $3 = 0 THEN set_config('synchronous_commit', 'off', true) END AS unflushed,
        0::bigint AS floor,
        l.name IS NOT NULL AS present,
        coalesce(l.expires_at > clock_timestamp(), false) AS live,

@@ -9,11 +9,11 @@ use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::{Pauses, WithoutSecret as _};
 use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId, events};
 use sqlx::Executor as _;
-use sqlx::postgres::{PgListener, PgNotification, PgPoolOptions};
+use sqlx::postgres::{PgListener, PgNotification, PgPool, PgPoolOptions};
 use tokio::sync::mpsc;
 
 use crate::SCHEME;
-use crate::conn::abandoned::{InFlight, Process};
+use crate::conn::abandoned::Process;
 use crate::conn::hosts::first_primary;
 use crate::conn::login::{Purpose, log_in};
 use crate::conn::session::{Failure, Session};
@@ -63,10 +63,12 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
             return;
         }
         hub.connects.fetch_add(1, Ordering::Relaxed);
+        let in_use = strong.conn.in_use();
         let connected = connect(&strong).await;
+        let (context, op_timeout) = (strong.context.clone(), strong.config.op_timeout);
         drop(strong);
         let end = match connected {
-            Ok((listener, process)) => {
+            Ok((listener, pool, process)) => {
                 failures = 0;
                 let (sender, mut calls) = mpsc::channel(1);
                 hub.accept_calls(sender);
@@ -80,12 +82,19 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
                 while let Some(unsent) = calls.recv().await {
                     let _ = unsent.answer.send(None);
                 }
+                // The dropped listener returns its connection to the pool, and closing that says goodbye to the server.
+                let (in_use, limit) = (in_use.clone(), context.sleep_until(context.now() + op_timeout));
+                tokio::spawn(async move {
+                    select(std::pin::pin!(pool.close()), limit).await;
+                    drop(in_use);
+                });
                 // A try that failed loses none.
                 was_lost = matches!(end, End::Broken(_));
                 end
             }
             Err(error) => End::Broken(error),
         };
+        drop(in_use);
         let End::Broken(error) = end else { continue };
         let Some(strong) = store.upgrade() else { return };
         hub.down(error.without_secret(strong.config.password.as_ref()));
@@ -102,11 +111,11 @@ async fn listen(store: Weak<Store>, hub: Arc<Hub>) {
 }
 
 /// Opens the connection and has it listen. Only a primary tells of releases.
-async fn connect(store: &Arc<Store>) -> Result<(PgListener, Process), BackendError> {
+async fn connect(store: &Arc<Store>) -> Result<(PgListener, PgPool, Process), BackendError> {
     const OP: &str = "waiter";
     first_primary(OP, &store.conn, |host| async move {
         let mark = format!("{:016x}", fastrand::u64(..));
-        let connected = log_in(&store.config, host, Purpose::Waiting, &mark, |options| async move {
+        let connected = log_in(&store.conn, host, Purpose::Waiting, &mark, |options| async move {
             let pool = PgPoolOptions::new()
                 .max_connections(1)
                 .acquire_timeout(store.config.connect_timeout)
@@ -114,13 +123,13 @@ async fn connect(store: &Arc<Store>) -> Result<(PgListener, Process), BackendErr
                 .idle_timeout(None)
                 .test_before_acquire(false)
                 .connect_lazy_with(options);
-            PgListener::connect_with(&pool).await
+            Ok((PgListener::connect_with(&pool).await?, pool))
         });
-        let mut listener = connected.await.map_err(|e| connecting(OP, false, e))?;
+        let (mut listener, pool) = connected.await.map_err(|e| connecting(OP, false, e))?;
         listener.eager_reconnect(false);
         let process = Session::prove_primary(OP, &store.conn, &mut listener, &mark).await?;
         listener.listen(&store.channel).await.map_err(|e| native(OP, Does::Read, e))?;
-        Ok((listener, process))
+        Ok((listener, pool, process))
     })
     .await
 }
@@ -228,7 +237,7 @@ async fn serve(
         return Ok(());
     }
     store.sent.fetch_add(1, Ordering::Relaxed);
-    let (limit, in_flight) = (give_up.since(store.now()), InFlight(Some((&store.conn.abandoned, process))));
+    let (limit, in_flight) = (give_up.since(store.now()), store.conn.abandoned.in_flight(process));
     let result = match select(listener.fetch_all(query), store.context.sleep_until(give_up)).await {
         Either::Left((result, _)) => {
             in_flight.answered();

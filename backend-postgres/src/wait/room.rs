@@ -20,8 +20,6 @@ use crate::{Mode, Pooler};
 const FREE_MIN: i64 = 3;
 /// Listeners stay until the server is this much fuller than when they were admitted, in percent.
 const HYSTERESIS: i64 = 15;
-/// How long idle connections may take to close.
-const CLOSE_LIMIT: Duration = Duration::from_millis(100);
 
 impl Store {
     /// Notes a grant or a renewal.
@@ -38,13 +36,12 @@ impl Store {
     }
 
     /// Closes all idle connections, unless a lease may need them.
-    pub(crate) async fn shed(&self) {
+    pub(crate) fn shed(&self) {
         if self.may_hold() {
             return;
         }
         self.budget.is_lean.store(true, Ordering::Relaxed);
-        let idle = self.all_pools().iter().flat_map(|pool| pool.drain()).collect();
-        self.close_all(idle, CLOSE_LIMIT).await;
+        self.all_pools().iter().for_each(|pool| pool.close_idle());
     }
 
     /// Opens the connections that a holder needs, before it needs them.

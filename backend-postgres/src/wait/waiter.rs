@@ -93,7 +93,7 @@ impl PostgresWaiter {
         if store.config.pooler != Pooler::None && store.now() < self.began + POOLED_FOR {
             return self.poll.wait(seen).await;
         }
-        store.shed().await;
+        store.shed();
         let pause = jittered(self.backoff);
         self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         let pause = seen.remaining.map_or(pause, |left| pause.min(left.saturating_add(EXPIRY_STEP)));
@@ -110,7 +110,7 @@ async fn enqueue(
         if !store.has_room().await? {
             return Ok(None);
         }
-        store.shed().await;
+        store.shed();
         let subscription =
             listener::join(store, request.name.as_str(), &request.owner, store.give_up()).await?;
         let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
@@ -138,7 +138,7 @@ impl Waiter for PostgresWaiter {
         }
         let Some((entry, subscription)) = &mut self.queued else { return self.back_off(seen).await };
         // An attempt may have opened a connection of its own.
-        self.store.shed().await;
+        self.store.shed();
         self.was_notified = entry.wait(seen, subscription.wakeup.woken()).await;
         if self.was_notified && self.store.statements.has_queue() {
             self.store.released.add(&self.request.name, Hint::Notified);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use leasehold_core::{FencedStore, LeaseBackend, LeaseClient, Settings, Wait, Watchdog};
-use leasehold_postgres::{Mode, Namespace, PostgresBackend, schema_sql};
-use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
+use leasehold_core::{LeaseBackend, LeaseClient, Settings, Wait, Watchdog};
+use leasehold_postgres::{Mode, Namespace, PostgresBackend};
+use leasehold_testkit::postgres::PostgresServer;
 
 use crate::support::*;
 
@@ -78,23 +78,6 @@ async fn a_waiter_keeps_no_connection_near_the_limit() {
     until_connections(&server, "waiter", "").await;
     release(&holder, &held).await;
     assert!(waiting.await.expect("no panic").expect("granted").token() > held.token);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_process_stays_behind_waiting_for_a_standby() {
-    const WAITING: &str = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    let options = PostgresOptions::new().set("synchronous_standby_names", "away");
-    let server = options.set("synchronous_commit", "local").start().expect("a server");
-    server.sql(&schema_sql(&Namespace::default()));
-    let watchdog = Watchdog::start().expect("threads");
-    let backend = connect(&server, &watchdog, Mode::Rows, "postgres").await;
-    let caller = backend.clone();
-    let writing = tokio::spawn(async move { caller.advance(&name("n"), token(1)).await });
-    until("the commit waits", SOON, async || (server.sql(WAITING) == "1").then_some(())).await;
-    writing.abort();
-    writing.await.expect_err("given up");
-    backend.inspect(&name("n")).await.expect("answered on a new connection");
-    until("the process ends", SOON, async || (server.sql(WAITING) == "0").then_some(())).await;
 }
 
 #[tokio::test]

@@ -59,6 +59,26 @@ async fn a_connection_that_ends_in_the_handshake_is_an_outage() {
     says(&refused(config).await, ErrorKind::Unavailable, "closed the connection");
 }
 
+/// A server that cannot fork answers the request for TLS with an error message.
+#[tokio::test]
+async fn an_error_before_the_handshake_is_an_outage() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let mut config = config(listener.local_addr().expect("bound"));
+    // Ends with the test program.
+    std::thread::spawn(move || {
+        use std::io::{Read, Write};
+        for mut stream in listener.incoming().flatten() {
+            let _ = stream.write_all(b"Ecould not fork new process for connection\n\0");
+            let _ = stream.read_to_end(&mut Vec::new());
+        }
+    });
+    let pki = Pki::new().expect("certificates");
+    for ca in [None, Some(pki.ca())] {
+        config.tls.ca = ca;
+        says(&refused(config.clone()).await, ErrorKind::Unavailable, "its log");
+    }
+}
+
 /// What is not there, or is something else, says so.
 #[tokio::test]
 async fn addresses() {

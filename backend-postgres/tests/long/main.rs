@@ -4,10 +4,12 @@
 mod support;
 
 mod advisory;
+mod crowd;
 mod full_disk;
 mod links;
 mod native;
 mod pooler;
 mod sessions;
 mod setup_standby;
+mod slow_server;
 mod waiting;

@@ -1,0 +1,158 @@
+//! Renewals of leases in rows.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use leasehold_core::{BackendError, BootTime, ErrorKind, RenewAnswer, Renewal};
+use sqlx::postgres::PgRow;
+
+use crate::conn::login::Purpose;
+use crate::core::Store;
+use crate::error::{Does, ERRORS, is_disk_full, is_exhausted, is_lock_timeout, strange};
+use crate::lease::calls::{micros, or_zero};
+use crate::lease::record::{Look, get};
+use crate::statements::{PgQuery, Statement};
+
+const OP: &str = "renew";
+/// How long a call waits for locked rows at most. A waiter locks a row for milliseconds.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
+/// The least that one of many locked rows is waited for.
+const LOCK_WAIT_MIN: Duration = Duration::from_millis(10);
+
+/// One call of [`LeaseBackend::renew`](leasehold_core::LeaseBackend::renew).
+pub(crate) struct Call {
+    pub(crate) renewals: Vec<Renewal>,
+    pub(crate) give_up: BootTime,
+    /// Whether it has had a connection.
+    pub(crate) is_sent: AtomicBool,
+}
+
+/// A batch's statement.
+pub(crate) fn renew_query(statement: &Statement, renewals: &[&Renewal]) -> PgQuery {
+    let names: Vec<String> = renewals.iter().map(|r| r.claim.name.as_str().to_owned()).collect();
+    let owners: Vec<Vec<u8>> = renewals.iter().map(|r| r.claim.owner.as_bytes().to_vec()).collect();
+    let ttls: Vec<i64> = renewals.iter().map(|r| micros(r.store_ttl)).collect();
+    let floors: Vec<i64> = renewals.iter().map(|r| or_zero(r.token_floor)).collect();
+    statement.query().bind(names).bind(owners).bind(ttls).bind(floors)
+}
+
+/// The statement for one renewal that waits for the lock of its row.
+pub(crate) fn waiting_query(statement: &Statement, renewal: &Renewal, wait: Duration) -> PgQuery {
+    renew_query(statement, &[renewal]).bind(wait.max(LOCK_WAIT_MIN).as_millis().to_string())
+}
+
+impl Store {
+    /// How long a call waits for locked rows: at most half of the time that the watchdog gives a try.
+    pub(crate) fn lock_wait(&self, ttl: Duration) -> Duration {
+        LOCK_WAIT_MAX.min(ttl / 12).min(self.config.op_timeout / 2)
+    }
+
+    /// Renews the rows that are not locked in one statement, and then waits for each of the others.
+    pub(crate) async fn renew_rows(self: &Arc<Self>, call: &Call) -> Vec<Result<RenewAnswer, BackendError>> {
+        let renewals: Vec<&Renewal> = call.renewals.iter().collect();
+        let mut answers = self.renew_some(&renewals, call).await;
+        let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
+        let end = call.give_up.min(self.now() + self.lock_wait(shortest));
+        let mut locked: VecDeque<usize> =
+            (0..answers.len()).filter(|&i| matches!(answers[i], Renewed::Locked)).collect();
+        while let Some(i) = locked.pop_front().filter(|_| self.now() < end) {
+            // A row that stays locked must leave time for the others.
+            let share = end.since(self.now()) / (locked.len() as u32 + 1);
+            let query = || waiting_query(&self.statements.renew_waiting, renewals[i], share);
+            answers[i] = match self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await {
+                Ok(rows) => Renewed::first(OP, renewals[i], &rows),
+                Err(e) if is_lock_timeout(&e) => continue,
+                Err(e) => Renewed::Answer(Err(e)),
+            };
+            // The grant ended during the wait, which only a new statement sees.
+            if matches!(answers[i], Renewed::Locked) {
+                locked.push_back(i);
+            }
+        }
+        let answer = |(renewal, renewed): (&Renewal, Renewed)| {
+            renewed.answer(OP).map_err(|e| e.with_name(&renewal.claim.name))
+        };
+        renewals.into_iter().zip(answers).map(answer).collect()
+    }
+
+    async fn renew_some(self: &Arc<Self>, renewals: &[&Renewal], call: &Call) -> Vec<Renewed> {
+        let query = || {
+            call.is_sent.store(true, Ordering::Relaxed);
+            renew_query(&self.statements.renew, renewals)
+        };
+        let rows = self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await;
+        match rows {
+            Ok(rows) if rows.len() == renewals.len() => {
+                renewals.iter().zip(&rows).map(|(renewal, row)| Renewed::read(OP, renewal, row)).collect()
+            }
+            Ok(_) => renewals.iter().map(|_| Renewed::Answer(Err(strange(OP, Does::Write)))).collect(),
+            // One exhausted token fails the whole statement, and so does one row without room.
+            Err(e)
+                if (is_exhausted(&e) || is_disk_full(&e))
+                    && renewals.len() > 1
+                    && self.now() < call.give_up =>
+            {
+                Box::pin(self.renew_halves(renewals, call)).await
+            }
+            // One statement carried them all: nobody knows of any.
+            Err(e) => renewals.iter().map(|_| Renewed::Answer(Err(e.clone()))).collect(),
+        }
+    }
+
+    /// Renews a batch that failed as a whole in two halves, each of which may be split again.
+    ///
+    /// A page has room for new versions of some of its rows, and the server reclaims the old versions after each commit.
+    /// So smaller batches fit into a table that cannot grow. Neighbours in a batch tend to share a page, which is why each
+    /// half takes every second renewal.
+    async fn renew_halves(self: &Arc<Self>, renewals: &[&Renewal], call: &Call) -> Vec<Renewed> {
+        let half = |first| renewals.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
+        let even = self.renew_some(&half(0), call).await;
+        let mut odd = self.renew_some(&half(1), call).await.into_iter();
+        even.into_iter().flat_map(|answer| std::iter::once(answer).chain(odd.next())).collect()
+    }
+}
+
+/// What became of one renewal.
+pub(crate) enum Renewed {
+    Answer(Result<RenewAnswer, BackendError>),
+    /// Skipped: somebody has locked the row.
+    Locked,
+}
+
+impl Renewed {
+    /// Reads the response to a statement with one renewal.
+    pub(crate) fn first(op: &'static str, renewal: &Renewal, rows: &[PgRow]) -> Self {
+        match rows.first() {
+            Some(row) => Renewed::read(op, renewal, row),
+            None => Renewed::Answer(Err(strange(op, Does::Write))),
+        }
+    }
+
+    pub(crate) fn answer(self, op: &'static str) -> Result<RenewAnswer, BackendError> {
+        match self {
+            Renewed::Answer(answer) => answer,
+            Renewed::Locked => {
+                let message = "the name's row is locked by another transaction: the renewal is retried. Look \
+                     for a long transaction on the tables of leasehold";
+                Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message))
+            }
+        }
+    }
+
+    fn read(op: &'static str, renewal: &Renewal, row: &PgRow) -> Self {
+        match get::<bool>(op, row, "renewed") {
+            Ok(true) => return Renewed::Answer(Ok(RenewAnswer::renewed(renewal))),
+            Ok(false) => {}
+            Err(e) => return Renewed::Answer(Err(e)),
+        }
+        match Look::read(op, row) {
+            Ok(look) => match look.lost(renewal.claim.owner) {
+                Some(cause) => Renewed::Answer(Ok(RenewAnswer::Lost(cause))),
+                None => Renewed::Locked,
+            },
+            Err(e) => Renewed::Answer(Err(e)),
+        }
+    }
+}
