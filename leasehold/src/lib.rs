@@ -13,7 +13,7 @@
 //! ```
 //!
 //! [`Lock::run`] waits for the lock, stops the work if the lease is lost, and releases. See also [`Lock::shared`],
-//! [`Lock::limit`], [`Lock::once_per`], [`LockAll`] and [`Election`].
+//! [`Lock::limit`], [`Lock::once_per`], [`Lock::once_for`], [`LockAll`] and [`Election`].
 //!
 //! | URL | store | feature |
 //! |---|---|---|

@@ -140,7 +140,12 @@ pub use examine::{Diagnosis, Examine, Finding, Severity};
 pub use fence::FencePost;
 pub use holder::{HolderInfo, HolderInfoError};
 pub use lease::{Lease, RenewError};
-pub use lock::{Election, Error, InvalidLock, Leases, Lock, LockAll, OncePer};
+#[cfg(feature = "calendar")]
+pub use lock::Zone;
+pub use lock::{
+    CalendarUnit, Election, Error, FinishedPeriod, InvalidLock, Leases, Lock, LockAll, OncePer, Period,
+    Schedule,
+};
 pub use memory::MemoryBackend;
 pub use migrate::MigratingBackend;
 pub use name::{LeaseName, NameError};

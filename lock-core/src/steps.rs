@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use crate::revoke::{OWN_KEYS, REQUEST};
 use crate::{
     BackendError, Effect, ErrorKind, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Fenced, FencedStore,
-    FencedValue, Lease, LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Stale, Token,
+    FencedValue, HolderInfo, Lease, LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Stale, Token,
 };
 
 /// The key of the head of a log, and what it begins with.
@@ -41,6 +41,9 @@ const BLANK: [u8; RUN_BYTES] = [b'-'; RUN_BYTES];
 /// A store that does not answer is asked again for so long: a holder with the default ttl has lost its lease by then.
 const ASK_FOR: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
+
+/// The metadata that marks a shared grant: a group of readers, or one reader on ZooKeeper.
+const SHARED_MARKS: [&str; 2] = [HolderInfo::READERS_KEY, "leasehold.shared"];
 
 /// Why a step was not run, or not recorded.
 #[derive(thiserror::Error)]
@@ -64,6 +67,15 @@ pub enum StepError {
         found: String,
         /// The requested job.
         wanted: String,
+    },
+    /// The lease is a permit or a shared lock. Permits would each have their own log, and readers would share one.
+    #[error(
+        "steps need an exclusive lease, and {name:?} is held as a permit or a shared lock: nothing was run. Lock a name of the job's own"
+    )]
+    #[non_exhaustive]
+    NotExclusive {
+        /// The lease.
+        name: LeaseName,
     },
     /// Two steps of one job have the same key, so the second would be mistaken for done.
     #[error(
@@ -133,8 +145,9 @@ impl StepLog {
     /// missing. Former holders can no longer record steps.
     ///
     /// # Errors
-    /// [`StepError::Stale`], [`StepError::OtherJob`], [`StepError::BadKey`], [`StepError::Unreadable`], and
-    /// [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no fenced values.
+    /// [`StepError::Stale`], [`StepError::OtherJob`], [`StepError::BadKey`], [`StepError::Unreadable`],
+    /// [`StepError::NotExclusive`], and [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no
+    /// fenced values.
     ///
     /// # Cancel safety
     /// If the future is dropped, an empty log may have been created.
@@ -145,6 +158,7 @@ impl StepLog {
         job: &str,
     ) -> Result<Self, StepError> {
         let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
+        log.refuse_unless_exclusive().await?;
         if !log.look(job).await? {
             log.run = OwnerId::random().to_hex();
             let head = format!("{FORMAT}{VERSION}\n{}\n{job}", log.run);
@@ -167,6 +181,7 @@ impl StepLog {
         job: &str,
     ) -> Result<(), StepError> {
         let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
+        log.refuse_unless_exclusive().await?;
         log.look(job).await.map(drop)
     }
 
@@ -174,7 +189,7 @@ impl StepLog {
     /// values stay.
     ///
     /// # Errors
-    /// As [`StepLog::open`].
+    /// As [`StepLog::open`], except that the lease need not be exclusive.
     ///
     /// # Cancel safety
     /// If the future is dropped, the log may have been deleted in whole or in part. Any remainder is ignored.
@@ -186,6 +201,17 @@ impl StepLog {
     ) -> Result<(), StepError> {
         let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
         if log.look(job).await? { log.clear().await } else { Ok(()) }
+    }
+
+    /// Asks the store, because a caller may have only the name and the token.
+    async fn refuse_unless_exclusive(&self) -> Result<(), StepError> {
+        let seen = self.retrying(|_| self.client.inspect(&self.name)).await?;
+        let own = seen.holders.iter().filter(|holder| holder.token == self.token);
+        let is_shared = own.flat_map(|holder| holder.info.meta()).any(|(key, _)| SHARED_MARKS.contains(&key));
+        if is_shared || crate::lock::is_slot(&self.name) {
+            return Err(StepError::NotExclusive { name: self.name.clone() });
+        }
+        Ok(())
     }
 
     async fn clear(&self) -> Result<(), StepError> {

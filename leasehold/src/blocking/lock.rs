@@ -10,8 +10,8 @@ use super::{Lease, LeaseClient};
 #[derive(Clone, Debug)]
 #[must_use = "nothing is locked until `run` or `acquire` is called"]
 pub struct Lock {
-    lock: crate::Lock,
-    client: LeaseClient,
+    pub(super) lock: crate::Lock,
+    pub(super) client: LeaseClient,
 }
 
 impl LeaseClient {

@@ -33,8 +33,10 @@ use tokio::runtime::Handle;
 use crate::OpenError;
 
 mod lock;
+mod once;
 
 pub use lock::Lock;
+pub use once::OncePer;
 
 /// Creates a client for the store at `url`, using the process-wide watchdog.
 ///

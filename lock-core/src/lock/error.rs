@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Lock;
+use super::{Lock, Schedule};
 use crate::{
     AcquireError, BackendError, Contention, HolderInfoError, LeaseName, LeaseOver, NameError, RenewError,
     RevokeError, RunError, SettingsError, Stale, StepError, TokenError, WatchdogError,
@@ -56,7 +56,7 @@ pub enum Error {
     },
     /// The last run of a periodic job is recorded far in the future.
     #[error(
-        "the last run of {name:?} is recorded {} s ahead of this host's clock: nothing was started. Correct this host's clock; if the recording host's clock was wrong, use a new name",
+        "the last run of {name:?} is recorded {} s ahead of this host's clock: nothing was started. Correct this host's clock; if the recording host's clock was wrong, reset the record",
         .ahead.as_secs()
     )]
     #[non_exhaustive]
@@ -65,6 +65,19 @@ pub enum Error {
         name: LeaseName,
         /// How far the record is ahead.
         ahead: Duration,
+    },
+    /// The last run of a calendar job was recorded in a time zone with other rules.
+    #[error(
+        "the last run of {name:?} is recorded in the time zone {recorded:?}, and this host uses {requested:?}: nothing was started. Use the same zone on every host; to change it, reset the record"
+    )]
+    #[non_exhaustive]
+    ZoneMismatch {
+        /// The job's name.
+        name: LeaseName,
+        /// This client's zone.
+        requested: String,
+        /// The zone of the last run.
+        recorded: String,
     },
     /// The acquisition failed for another reason.
     #[error(transparent)]
@@ -112,6 +125,21 @@ pub enum InvalidLock {
     /// A periodic job was combined with `shared` or `limit`.
     #[error("a job that runs once per period needs an exclusive lock: remove `shared` or `limit`")]
     PeriodNotExclusive,
+    /// The key of a period is blank, too long, or has a control character.
+    #[error(
+        "the key of a period must not be blank, and has at most {} bytes and no control characters",
+        Schedule::KEY_BYTES_MAX
+    )]
+    PeriodKey,
+    /// The host's time zone database has no zone of that name.
+    #[error("unknown time zone: use a name such as Europe/Athens or UTC, and check that tzdata is installed")]
+    UnknownZone,
+    /// The host's own time zone cannot be determined.
+    #[error("this host's time zone is not set or not known: correct TZ or /etc/localtime, or name a zone")]
+    NoLocalZone,
+    /// The period would end after the year 9999.
+    #[error("the calendar ends with the year 9999: correct this host's clock")]
+    BeyondCalendar,
 }
 
 crate::debug_as_display!(InvalidLock);

@@ -5,6 +5,8 @@
 mod options;
 
 mod all;
+#[cfg(feature = "calendar")]
+mod calendar;
 mod election;
 mod error;
 mod exclusive;
@@ -12,6 +14,8 @@ mod group;
 mod names;
 mod native;
 mod once;
+mod period;
+mod period_record;
 mod permits;
 mod shared;
 mod waiting;
@@ -19,13 +23,18 @@ mod waiting;
 use std::time::Duration;
 
 pub use all::{Leases, LockAll};
+#[cfg(feature = "calendar")]
+pub use calendar::Zone;
 pub use election::Election;
 pub use error::{Error, InvalidLock};
 pub use once::OncePer;
+pub use period::{CalendarUnit, Period, Schedule};
+pub use period_record::FinishedPeriod;
 
 use crate::{
     Contention, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError, Released,
 };
+pub(crate) use names::is_slot;
 use options::Options;
 use waiting::Waiting;
 
@@ -167,6 +176,15 @@ async fn run_and_release<T>(lease: Lease, work: impl AsyncFnOnce(&Lease) -> T) -
 }
 
 impl Lease {
+    /// Releases a lease under which no work was started, without keeping the name for its
+    /// [`min_hold`](crate::Settings::min_hold). If the store does not respond, the release continues in the background.
+    ///
+    /// # Cancel safety
+    /// As [`Lease::release`].
+    pub async fn decline(self) {
+        self.release_unused().await;
+    }
+
     /// Ends the work under this lease: fires [`Lease::cancelled`], releases, and reports whether the lease
     /// lasted. It is not an error if the store does not respond: the release then continues in the
     /// background.

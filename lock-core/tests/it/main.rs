@@ -6,13 +6,16 @@ mod moody;
 mod support;
 
 mod bounds;
+mod calendar;
 mod callbacks;
 mod events;
 mod handshake;
 mod holding;
 mod lock_delay;
 mod locks;
+mod periods;
 mod recorder;
+mod steps;
 mod supervision;
 mod test_store;
 mod trust;

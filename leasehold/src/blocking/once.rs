@@ -1,0 +1,87 @@
+//! The blocking form of [`crate::OncePer`].
+
+use std::time::{Duration, SystemTime};
+
+use leasehold_core::{Error, FinishedPeriod, Period, Schedule};
+
+use super::{Lease, LeaseClient, Lock};
+
+/// A periodic job. See [`leasehold::OncePer`](crate::OncePer).
+#[derive(Clone, Debug)]
+#[must_use = "nothing runs until `run` is called"]
+pub struct OncePer {
+    job: crate::OncePer,
+    client: LeaseClient,
+}
+
+impl Lock {
+    /// See [`leasehold::Lock::once_per`](crate::Lock::once_per).
+    pub fn once_per(self, period: Duration) -> OncePer {
+        OncePer { job: self.lock.once_per(period), client: self.client }
+    }
+
+    /// See [`leasehold::Lock::once_per_calendar`](crate::Lock::once_per_calendar).
+    #[cfg(feature = "calendar")]
+    pub fn once_per_calendar(self, unit: crate::CalendarUnit, zone: crate::Zone) -> OncePer {
+        OncePer { job: self.lock.once_per_calendar(unit, zone), client: self.client }
+    }
+
+    /// See [`leasehold::Lock::once_for`](crate::Lock::once_for).
+    pub fn once_for(self, key: impl Into<String>) -> OncePer {
+        OncePer { job: self.lock.once_for(key), client: self.client }
+    }
+
+    /// The recorded runs of this name.
+    ///
+    /// # Errors
+    /// As [`leasehold::Lock::finished_periods`](crate::Lock::finished_periods).
+    pub fn finished_periods(&self) -> Result<Vec<FinishedPeriod>, Error> {
+        self.client.io.block_on(self.lock.finished_periods())
+    }
+
+    /// Forgets the recorded run of `schedule`, or of all schedules, and returns what it forgot.
+    ///
+    /// # Errors
+    /// As [`leasehold::Lock::reset_periods`](crate::Lock::reset_periods).
+    pub fn reset_periods(&self, schedule: Option<Schedule>) -> Result<Vec<FinishedPeriod>, Error> {
+        self.client.io.block_on(self.lock.reset_periods(schedule))
+    }
+}
+
+impl OncePer {
+    /// See [`leasehold::OncePer::at`](crate::OncePer::at).
+    pub fn at(self, time: SystemTime) -> Self {
+        OncePer { job: self.job.at(time), ..self }
+    }
+
+    /// Waits for the lock, and runs `work` unless the period is done. Returns `None` if it was skipped.
+    ///
+    /// The period is recorded only if `work` succeeds while the lease is valid, and was not
+    /// [cut off](crate::Lease::mark_cut_off).
+    ///
+    /// # Errors
+    /// As [`leasehold::OncePer::run`](crate::OncePer::run).
+    pub fn run<T, E: From<Error>>(&self, work: impl FnOnce(&Lease) -> Result<T, E>) -> Result<Option<T>, E> {
+        self.run_with_period(|lease, _| work(lease))
+    }
+
+    /// As [`OncePer::run`], and tells `work` its period. After a wait, that may no longer be the current one.
+    ///
+    /// # Errors
+    /// As [`OncePer::run`].
+    pub fn run_with_period<T, E: From<Error>>(
+        &self,
+        work: impl FnOnce(&Lease, Period) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let (job, io) = (self.job.current(), &self.client.io);
+        let period = job.period()?;
+        let Some(lease) = io.block_on(job.acquire())? else { return Ok(None) };
+        let lease = self.client.guard(lease);
+        let output = work(&lease, period).and_then(|output| {
+            io.block_on(job.finish(&lease))?;
+            Ok(Some(output))
+        });
+        io.block_on(lease.lease.complete()).map_err(Error::from)?;
+        output
+    }
+}
