@@ -118,6 +118,8 @@ impl Question {
             | Command::Top(_)
             | Command::History(_)
             | Command::Timeline(_)
+            | Command::Periods(_)
+            | Command::ResetPeriods(_)
             | Command::Step(_)
             | Command::Explain { .. } => {
                 return Err(Failure::new(Exit::Internal, "this command does not use a store"));

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use leasehold::{LeaseName, Lock, Token};
+use leasehold::{LeaseName, Lock, Schedule, Token, Zone};
 use rustix::process::Signal;
 
 use crate::duration::{parse, parse_positive};
@@ -50,6 +50,10 @@ pub(crate) enum Command {
     History(crate::trail::HistoryArgs),
     /// Draw the recorded history as an SVG
     Timeline(crate::trail::TimelineArgs),
+    /// Show the periods and keys that a periodic job has finished
+    Periods(crate::period::PeriodsArgs),
+    /// Forget finished periods and keys, so that the job runs again
+    ResetPeriods(crate::period::ResetArgs),
     /// Release another holder's lease, by token or fingerprint
     ForceRelease(ForceReleaseArgs),
     /// Request the release of a lease, and wait for it
@@ -141,6 +145,10 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     pub(crate) mode: ModeArgs,
+
+    /// Time zone of a calendar period, such as Europe/Athens; the same on every host [default: the local zone]
+    #[arg(long, value_name = "ZONE", value_parser = crate::period::zone, help_heading = "Sharing")]
+    pub(crate) tz: Option<Zone>,
 
     #[arg(skip)]
     pub(crate) is_election: bool,
@@ -284,9 +292,14 @@ pub(crate) struct ModeArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(Lock::LIMIT_MAX)), help_heading = "Sharing")]
     pub(crate) limit: Option<u32>,
 
-    /// Skip the command if it has already succeeded in this period, on any host. Periods are aligned to UTC
-    #[arg(long, value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true, help_heading = "Sharing")]
-    pub(crate) once_per: Option<Duration>,
+    /// Skip the command if it has already succeeded in this period, on any host. PERIOD is hour, day, week or month in
+    /// the calendar of --tz, or a duration, which is aligned to UTC
+    #[arg(long, value_name = "PERIOD", value_parser = crate::period::per, allow_hyphen_values = true, help_heading = "Sharing")]
+    pub(crate) once_per: Option<Schedule>,
+
+    /// Skip the command if it has already succeeded for this key, on any host. A name remembers its last 200 keys
+    #[arg(long, value_name = "KEY", value_parser = crate::period::key, help_heading = "Sharing")]
+    pub(crate) once_for: Option<Schedule>,
 }
 
 /// How answers are written.

@@ -72,14 +72,14 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Internal,
         code: 70,
         name: "internal",
-        meaning: "leasehold itself failed. Causes: no threads, processes or file descriptors are left, /proc is missing, the guardian was killed or did not start, or the store contains an unreadable record. A running command was killed. The code is also used after a successful command if its step log could not be deleted, if its --once-per period could not be recorded, or if leftover processes could not be killed; in the latter case the lease is left to expire.",
+        meaning: "leasehold itself failed. Causes: no threads, processes or file descriptors are left, /proc is missing, the guardian was killed or did not start, or the store contains an unreadable record. A running command was killed. The code is also used after a successful command if its step log could not be deleted, if its --once-per period or --once-for key could not be recorded, or if leftover processes could not be killed; in the latter case the lease is left to expire.",
         advice: "Read the message. Resource limits (`ulimit -u`, `ulimit -n`) are the usual cause.",
     },
     Row {
         exit: Exit::Busy,
         code: 75,
         name: "busy",
-        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. From `revoke`, the holder refused or did not release in time.",
+        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. From `revoke`, the holder refused or did not release in time. From `reset-periods`, the job is running.",
         advice: "Retry later, or wait longer.",
     },
     Row {
@@ -100,8 +100,8 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Config,
         code: 78,
         name: "config",
-        meaning: "The store URL or configuration file is invalid, or the store does not support the request. This includes a store that cannot issue a token: a migration has sealed it, or its epoch is exhausted.",
-        advice: "Fix the URL or the file that the message names.",
+        meaning: "The store URL or configuration file is invalid, or the store does not support the request. This includes a store that cannot issue a token: a migration has sealed it, or its epoch is exhausted. A periodic job also gets this code if its record has another time zone or lies in the future.",
+        advice: "Fix the URL, file or setting that the message names.",
     },
     Row {
         exit: Exit::CannotExecute,

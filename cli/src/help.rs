@@ -12,8 +12,8 @@ use crate::run::report::write_line;
 /// Headings of the subcommands. clap has headings only for options.
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run jobs", &["run", "elect", "check", "fence", "step"]),
-    ("Observe leases", &["list", "inspect", "watch", "top", "history", "timeline"]),
-    ("Manage holders", &["revoke", "force-release", "supervise"]),
+    ("Observe leases", &["list", "inspect", "watch", "top", "history", "timeline", "periods"]),
+    ("Manage holders", &["revoke", "force-release", "supervise", "reset-periods"]),
     ("Manage stores", &["init", "doctor", "conformance", "migrate", "epoch", "gc"]),
     ("Reference", &["explain", "completions", "man"]),
 ];
@@ -24,13 +24,16 @@ const EXAMPLES: &[&str] = &[
     "run --store redis://cache -n deploy -- ./deploy.sh",
     "run --wait 2m --ttl 10s --max-hold 1h backup -- ./backup.sh",
     "run --limit 3 encode -- ./encode.sh",
-    "run --once-per 1h report -- ./report.sh",
+    "run --once-per day --tz Europe/Athens report -- ./report.sh",
+    "run --once-for v1.4.2 migrate -- ./migrate.sh",
     "elect scheduler -- ./scheduler",
     "fence reports --replace report.csv",
     "step import download -- ./download.sh",
     "list jobs/ --json",
     "inspect nightly",
     "history nightly -f web-1.jsonl -f web-2.jsonl",
+    "periods report",
+    "reset-periods --once-per day report",
     "revoke backup --within 5m --reason maintenance",
     "force-release backup --token 1796075596524000 --reason crashed",
     "init --store postgres://admin@db/app --print --role app",

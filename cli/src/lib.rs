@@ -25,6 +25,7 @@
 // | `admin` | list, inspect, force-release, check, fence, init, epoch, gc |
 // | `doctor` | what is wrong with a store's set-up |
 // | `step` | one step of a shell job |
+// | `period` | shows and resets the record of a periodic job |
 // | `explain` | codes, ids and the tables of the book |
 // | `migrate` | moves a fleet to another store |
 // | `conformance` | the suite against somebody's own server |
@@ -47,6 +48,7 @@ mod exit;
 mod explain;
 mod help;
 mod migrate;
+mod period;
 mod pin;
 mod revoke;
 #[cfg_attr(not(target_os = "linux"), path = "run/unsupported.rs")]
@@ -120,6 +122,8 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
         Command::Top(args) => top::run(store, cli.op_timeout, &args),
         Command::History(args) => trail::list(store, cli.op_timeout, &args),
         Command::Timeline(args) => trail::timeline(store, cli.op_timeout, &args),
+        Command::Periods(args) => period::show(store, cli.op_timeout, &args),
+        Command::ResetPeriods(args) => period::reset(store, cli.op_timeout, &args),
         Command::Completions { shell } => help::completions(shell),
         Command::Man { dir } => help::man(dir.as_deref()),
         Command::Explain { word } => match explain::explain(&word) {

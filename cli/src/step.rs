@@ -41,6 +41,13 @@ pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &StepArgs) ->
 
 fn step(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<Ending, Failure> {
     let token = args.token.map_or_else(token_of_job, Ok)?;
+    // The lease of a permit has another name, so the store would only report that this one is not held.
+    if std::env::var("LEASEHOLD_NAME").is_ok_and(|held| held.starts_with(&format!("{}#permit-", args.name))) {
+        return Err(Failure::usage(format_args!(
+            "steps need an exclusive lease, and {:?} is held with --limit: nothing was run",
+            args.name
+        )));
+    }
     let job = std::env::var(JOB_VAR).map_err(|_| {
         Failure::usage(format_args!(
             "{JOB_VAR} is not set: a step belongs to a job of `leasehold run --steps JOB`. Nothing was run"
@@ -178,7 +185,7 @@ fn split(record: &[u8]) -> (&[u8], &[u8]) {
 fn failed(error: StepError) -> Failure {
     let exit = match &error {
         StepError::Stale(_) | StepError::Over(_) => Exit::Lost,
-        StepError::KeyTaken(_) | StepError::BadKey(_) => Exit::Usage,
+        StepError::KeyTaken(_) | StepError::BadKey(_) | StepError::NotExclusive { .. } => Exit::Usage,
         StepError::OtherJob { .. } => Exit::Config,
         StepError::Backend(e) => of_kind(e.kind()),
         _ => Exit::Internal,

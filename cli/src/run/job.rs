@@ -143,8 +143,14 @@ impl Wrapper<'_> {
             ("LEASEHOLD_TTL_MS", Some(crate::show::millis(lease.ttl()).to_string())),
             ("LEASEHOLD_DEADLINE_UNIX_MS", Some(crate::show::millis(now + lease.remaining()).to_string())),
         ];
-        // Not that of a run around this one.
-        environment.push((crate::step::JOB_VAR, self.args.steps.clone()));
+        let span = self.period().and_then(|period| period.unix_ms.as_ref());
+        // Not those of a run around this one.
+        environment.extend([
+            (crate::step::JOB_VAR, self.steps_job()),
+            ("LEASEHOLD_PERIOD", self.period().map(|period| period.label.clone())),
+            ("LEASEHOLD_PERIOD_START_UNIX_MS", span.map(|span| span.start.to_string())),
+            ("LEASEHOLD_PERIOD_END_UNIX_MS", span.map(|span| span.end.to_string())),
+        ]);
         if let Some(place) = crate::trail::Place::chosen(self.args.history.as_deref()) {
             environment.push((crate::trail::HISTORY_VAR, place.for_job()));
         }

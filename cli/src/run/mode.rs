@@ -1,10 +1,32 @@
 //! The kind of lock that a run takes: exclusive, shared, a permit, or once per period.
 
-use leasehold::{Error, Lease, LeaseClient, Lock, Settings};
+use std::time::SystemTime;
+
+use leasehold::{Error, Lease, LeaseClient, Lock, Period, Schedule, Settings, Zone};
 
 use super::Wrapper;
-use crate::duration::show;
+use crate::args::RunArgs;
 use crate::exit::{Exit, Failure};
+use crate::period::option;
+use crate::text::quoted;
+
+/// Rejects the combinations that clap cannot express.
+pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
+    if args.is_election && args.mode.once_for.is_some() {
+        return Err(Failure::usage("elect does not take --once-for: use `leasehold run`"));
+    }
+    if args.tz.is_some() && !matches!(args.mode.once_per, Some(Schedule::Calendar(_))) {
+        return Err(Failure::usage(
+            "--tz needs --once-per hour, day, week or month; a duration such as 1d is counted in UTC",
+        ));
+    }
+    if args.steps.is_some() && (args.mode.shared || args.mode.limit.is_some()) {
+        return Err(Failure::usage(
+            "--steps needs an exclusive lease, or runs would skip and repeat each other's steps: remove --shared or --limit, and give each job its own name",
+        ));
+    }
+    Ok(())
+}
 
 impl Wrapper<'_> {
     pub(super) fn lock(&self, client: &LeaseClient, settings: &Settings) -> Lock {
@@ -16,26 +38,52 @@ impl Wrapper<'_> {
         }
     }
 
-    /// Ends the run with exit code 0 if its period is done. The first call fixes the period.
-    pub(super) async fn skip_if_done(&self, client: &LeaseClient) -> Result<(), Failure> {
-        let Some(length) = self.args.mode.once_per else { return Ok(()) };
-        let period = self.period.get_or_init(|| client.lock(&self.args.name).once_per(length));
-        match self.unless_interrupted(period.is_done()).await?.map_err(|e| self.not_acquired(e))? {
-            false => Ok(()),
-            true => Err(Failure::new(
+    /// Takes the period from the start of the run, so that a slow connection does not move it into the next one.
+    pub(super) fn fix_period(&self, client: &LeaseClient, started: SystemTime) -> Result<(), Failure> {
+        let (lock, mode) = (client.lock(&self.args.name), &self.args.mode);
+        let job = match mode.once_per.as_ref().or(mode.once_for.as_ref()) {
+            None => return Ok(()),
+            Some(Schedule::Every(length)) => lock.once_per(*length),
+            Some(Schedule::Calendar(unit)) => {
+                let zone = self.args.tz.clone().map_or_else(Zone::local, Ok);
+                lock.once_per_calendar(
+                    *unit,
+                    zone.map_err(|e| Failure::config(format_args!("{e} with --tz")))?,
+                )
+            }
+            Some(Schedule::Key(key)) => lock.once_for(key),
+            Some(other) => return Err(Failure::usage(format_args!("{other:?} is not supported"))),
+        };
+        let job = job.at(started);
+        let period = job.period().map_err(Failure::config)?;
+        self.period.get_or_init(|| (job, period));
+        Ok(())
+    }
+
+    pub(super) fn period(&self) -> Option<&Period> {
+        self.period.get().map(|(_, period)| period)
+    }
+
+    /// Ends the run with exit code 0 if its period is done.
+    pub(super) async fn skip_if_done(&self) -> Result<(), Failure> {
+        let Some((job, period)) = self.period.get() else { return Ok(()) };
+        let (name, option) = (&self.args.name, option(&period.schedule));
+        match self.unless_interrupted(job.is_done()).await? {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(Failure::new(
                 Exit::Ok,
-                format_args!(
-                    "{:?} has already succeeded in this period of {}; skipped",
-                    self.args.name,
-                    show(length)
-                ),
+                format_args!("{name:?} has already succeeded in this period ({}); skipped", period.label),
             )),
+            Err(e @ (Error::ZoneMismatch { .. } | Error::ClockSkew { .. })) => Err(Failure::config(
+                format_args!("{e}: `leasehold reset-periods {option} {}`", quoted(name.as_str())),
+            )),
+            Err(e) => Err(self.not_acquired(e)),
         }
     }
 
     pub(super) async fn mark_done(&self, lease: &Lease) -> Result<(), Failure> {
-        let Some(period) = self.period.get() else { return Ok(()) };
-        period.mark_done(lease).await.map_err(|e: Error| {
+        let Some((job, _)) = self.period.get() else { return Ok(()) };
+        job.mark_done(lease).await.map_err(|e: Error| {
             let message = "the command succeeded, but its period could not be recorded, so it may run again";
             Failure::new(Exit::Internal, format_args!("{message}: {e}"))
         })

@@ -55,6 +55,15 @@ impl Wrapper<'_> {
         }
     }
 
+    /// Gives back a lease under which nothing was started. `--min-hold` does not apply to it.
+    pub(super) async fn release_unused(&self, lease: Lease) {
+        if self.args.min_hold.is_zero() {
+            self.release(lease, false).await;
+        } else {
+            lease.decline().await;
+        }
+    }
+
     /// Gives the lease back; how it was lost, if the store had it no more.
     pub(super) async fn release(&self, lease: Lease, lost: bool) -> Option<LeaseState> {
         let (name, token) = (lease.name().clone(), lease.token());

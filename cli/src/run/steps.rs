@@ -1,33 +1,28 @@
 //! `run --steps`: the job's log before and after the command.
 
-use leasehold::{Lease, LeaseClient};
-use serde_json::json;
+use leasehold::{Lease, LeaseClient, Schedule};
 
 use super::Wrapper;
-use super::outcome::Outcome;
-use super::report::Weight;
 use crate::exit::Failure;
 
 impl Wrapper<'_> {
-    pub(super) async fn verify_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
-        let Some(job) = &self.args.steps else { return Ok(()) };
-        self.unless_interrupted(crate::step::verify(client, lease, job)).await?
+    /// The job that owns the log. It includes a calendar period or a key, so that no period skips another's steps. A
+    /// duration shares its log with earlier releases.
+    pub(super) fn steps_job(&self) -> Option<String> {
+        let job = self.args.steps.as_ref()?;
+        Some(match self.period().filter(|period| !matches!(period.schedule, Schedule::Every(_))) {
+            Some(period) => format!("{job}@{}", period.label),
+            None => job.clone(),
+        })
     }
 
-    /// The command has exited with 0.
-    pub(super) async fn finish_steps(
-        &self,
-        client: &LeaseClient,
-        lease: &Lease,
-        job: &str,
-        outcome: &Outcome,
-    ) -> Result<(), Failure> {
-        if !outcome.was_stopped {
-            return crate::step::finish(client, lease, job).await;
-        }
-        let message = format!("the command was stopped, so the next run of the job {job:?} resumes it");
-        let fields = json!({ "lease": lease.name().as_str(), "message": message });
-        self.reporter.say(Weight::Warning, "warning", fields, format_args!("{message}"));
-        Ok(())
+    pub(super) async fn verify_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
+        let Some(job) = self.steps_job() else { return Ok(()) };
+        self.unless_interrupted(crate::step::verify(client, lease, &job)).await?
+    }
+
+    pub(super) async fn finish_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
+        let Some(job) = self.steps_job() else { return Ok(()) };
+        crate::step::finish(client, lease, &job).await
     }
 }

@@ -3,7 +3,7 @@
 //! The lease is released, and the store closed, only when nothing of the command runs any more: closing a store ends its
 //! sessions, and their leases with them.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use leasehold::{Lease, LeaseClient, OwnerId, Settings, Watchdog};
 use serde_json::json;
@@ -59,12 +59,13 @@ pub(super) struct Wrapper<'a> {
     pub(super) progress: Progress,
     pub(super) observers: Observers,
     pub(super) op_timeout: Duration,
-    /// The period of `--once-per`.
-    pub(super) period: std::sync::OnceLock<leasehold::OncePer>,
+    /// The job and period of `--once-per` or `--once-for`.
+    pub(super) period: std::sync::OnceLock<(leasehold::OncePer, leasehold::Period)>,
 }
 
 impl Wrapper<'_> {
     pub(super) async fn run(&self, store: &Store, settings: Settings) -> Result<Ending, Failure> {
+        super::mode::check(self.args)?;
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
         #[cfg(feature = "otel")]
         if let Some(otel) = &self.observers.otel {
@@ -107,16 +108,17 @@ impl Wrapper<'_> {
         store: &Store,
         settings: Settings,
     ) -> Result<Ending, Failure> {
-        let mut waited = Duration::ZERO;
+        let (started, mut waited) = (SystemTime::now(), Duration::ZERO);
         let client = self.when_admitted(&mut waited, async |_| self.connect(store, watchdog).await).await?;
         let acquiring = async {
             self.refuse_what_the_store_cannot_do(&client, store)
                 .map_err(|failure| self.with_server_limit(failure, &client))?;
             self.observers.subscribe(self.args, &client).await?;
-            self.skip_if_done(&client).await?;
+            self.fix_period(&client, started)?;
+            self.skip_if_done().await?;
             let lease = self.acquired(&client, watchdog, &settings, &mut waited).await?;
             if let Err(failure) = self.check_under(&client, &lease).await {
-                self.release(lease, false).await;
+                self.release_unused(lease).await;
                 return Err(failure);
             }
             Ok(lease)
@@ -145,7 +147,7 @@ impl Wrapper<'_> {
 
     /// The checks whose answers hold only under the lease.
     async fn check_under(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
-        self.skip_if_done(client).await?;
+        self.skip_if_done().await?;
         self.verify_steps(client, lease).await
     }
 
@@ -205,14 +207,7 @@ impl Wrapper<'_> {
                 outcome
             }
             Ok(mut outcome) => {
-                if let Some(job) = &self.args.steps
-                    && outcome.ending() == Ending::Command(0)
-                {
-                    finished = self.finish_steps(client, &lease, job, &outcome).await;
-                }
-                if outcome.ending() == Ending::Command(0) && finished.is_ok() {
-                    finished = self.mark_done(&lease).await;
-                }
+                finished = self.record_finish(client, &lease, &outcome).await;
                 let name = lease.name().clone();
                 if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
                     self.observers.stopped(&lease, end);
@@ -227,7 +222,7 @@ impl Wrapper<'_> {
                 outcome
             }
             Err(failure) => {
-                self.release(lease, false).await;
+                self.release_unused(lease).await;
                 return Err(failure);
             }
         };
@@ -238,6 +233,32 @@ impl Wrapper<'_> {
             }
         }
         finished.map(|()| outcome)
+    }
+
+    /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,
+    /// whatever it exits with.
+    async fn record_finish(
+        &self,
+        client: &LeaseClient,
+        lease: &Lease,
+        outcome: &Outcome,
+    ) -> Result<(), Failure> {
+        if outcome.ending() != Ending::Command(0) {
+            return Ok(());
+        }
+        if !outcome.was_stopped {
+            self.finish_steps(client, lease).await?;
+            return self.mark_done(lease).await;
+        }
+        let consequence = match (self.steps_job(), self.period()) {
+            (Some(job), _) => format!("the next run of the job {job:?} resumes it"),
+            (None, Some(period)) => format!("its period ({}) is not recorded as done", period.label),
+            (None, None) => return Ok(()),
+        };
+        let message = format!("the command was stopped, so {consequence}");
+        let fields = json!({ "lease": lease.name().as_str(), "message": message });
+        self.reporter.say(Weight::Warning, "warning", fields, format_args!("{message}"));
+        Ok(())
     }
 
     /// Completes at a signal that ends a wait.

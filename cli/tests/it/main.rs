@@ -16,6 +16,7 @@ mod orphans;
 mod otel;
 mod outages;
 mod own_backend;
+mod periods;
 mod progress;
 mod reach;
 mod revoke;
