@@ -8,6 +8,8 @@
 mod mortal;
 #[path = "paired.rs"]
 mod paired;
+#[path = "unsealed.rs"]
+mod unsealed;
 
 use std::sync::Arc;
 use std::task::{Context, Waker};

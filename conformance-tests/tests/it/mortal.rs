@@ -57,6 +57,8 @@ pub(crate) struct Mortal {
     life: Arc<Life>,
     /// Whether its login has the right to raise floors.
     pub(crate) may_raise: bool,
+    /// Whether it acknowledges a seal without applying it.
+    pub(crate) ignores_seals: bool,
     /// A name that this store cannot keep.
     pub(crate) illegal: Option<LeaseName>,
     /// Whether reads of fenced values, the migration's record among them, get no answer.
@@ -69,6 +71,7 @@ impl Mortal {
             store: store.clone(),
             life: Arc::clone(life),
             may_raise: true,
+            ignores_seals: false,
             illegal: None,
             is_unreadable: false,
         }
@@ -136,6 +139,9 @@ impl LeaseAdmin for Mortal {
             // why: it was refused.
             let (kind, name) = (ErrorKind::PermissionDenied, self.store.profile().name);
             return Err(BackendError::new(kind, Effect::None, name, "raise_floor", "this login may not"));
+        }
+        if self.ignores_seals && token.native() == Token::NATIVE_MAX {
+            return Ok(());
         }
         passing!(self, self.store.raise_floor(name, token))
     }

@@ -80,7 +80,7 @@ impl Migration {
     }
 
     /// A request for a short lease under a name of the migration's own.
-    fn trial(&self, store: &dyn LeaseBackend, mark: &str) -> AcquireRequest {
+    pub(super) fn trial(&self, store: &dyn LeaseBackend, mark: &str) -> AcquireRequest {
         let name = LeaseName::new(format!("{RESERVED}:trial:{mark}")).unwrap_or_else(|_| Place::name());
         let ttl = TRIAL_TTL.clamp(store.profile().ttl_min, store.profile().ttl_max);
         AcquireRequest::new(name, OwnerId::random(), ttl, self.context.now())

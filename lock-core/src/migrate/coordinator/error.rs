@@ -115,6 +115,11 @@ pub enum MigrationError {
     /// A store failed or refused a request. The message says which.
     #[error(transparent)]
     Store(#[from] BackendError),
+    /// The source was sealed, and did not refuse a trial acquire. Clients were not switched to the target.
+    #[error(
+        "the source was sealed, but did not refuse a trial acquire; clients were not switched. If its epoch was raised meanwhile, repeat the command. Otherwise its backend does not enforce a floor at the last token of an epoch: run the conformance cases `movable/` against it"
+    )]
+    SealIgnored,
 }
 
 crate::debug_as_display!(MigrationError);

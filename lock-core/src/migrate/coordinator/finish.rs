@@ -48,6 +48,7 @@ impl Migration {
         let epoch = self.movable(Side::Source)?.epoch().await?.max(there.epoch);
         self.place(Side::Source)?.confirm(&change).await?;
         self.admin(Side::Source)?.raise_floor(None, last_of(epoch)?).await?;
+        self.refuse_open_source(Some(&change)).await?;
         let Strangers { count, names } = self.strangers().await?;
         if count > 0 {
             return Ok(Moved::Waiting(Waiting::Strangers { count, names }));
@@ -74,7 +75,7 @@ impl Migration {
     /// # Errors
     /// [`MigrationError::NotBegun`], [`MigrationError::SourceThere`], [`MigrationError::SourceInUse`],
     /// [`MigrationError::SourceNotEmpty`], [`MigrationError::IdRequired`], [`MigrationError::WrongId`],
-    /// [`MigrationError::AnotherMigration`] if the source is the target of one, and a store's error.
+    /// [`MigrationError::SealIgnored`], [`MigrationError::AnotherMigration`] if the source is the target of one, and a store's error.
     ///
     /// # Cancel safety
     /// If the future is dropped, clients may or may not have been switched. Repeat the call, which waits
@@ -115,6 +116,7 @@ impl Migration {
             }
             let epoch = self.movable(Side::Source)?.epoch().await?;
             self.admin(Side::Source)?.raise_floor(None, last_of(epoch)?).await?;
+            self.refuse_open_source(None).await?;
             emptied = Some(epoch);
         }
         if record.stage != Stage::Target {

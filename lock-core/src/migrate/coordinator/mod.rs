@@ -11,6 +11,7 @@ mod error;
 mod finish;
 mod pairing;
 mod plan;
+mod seal;
 mod start;
 mod status;
 mod values;
@@ -259,6 +260,7 @@ impl Migration {
                 (to, self.unused_epoch(&change, next == Move::Seal).await?)
             }
             Move::Switch => {
+                self.refuse_open_source(Some(&change)).await?;
                 // Once more: strangers have written to the source alone, as long as they held a name.
                 if let Some(waiting) = self.copy_values(&change).await? {
                     return Ok(Moved::Waiting(waiting));
