@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::{
-    BootTime, Clock, Declared, LeaseBackend, LeaseClient, LeaseName, ManualClock, OwnerId, Profile,
-    SystemClock, Watchdog,
+    BackendContext, BootTime, Clock, Declared, LeaseBackend, LeaseClient, LeaseName, ManualClock, OwnerId,
+    Profile, SystemClock, Watchdog,
 };
 
 use leasehold_fault_proxy::{Framing, Proxy};
@@ -35,6 +35,13 @@ const CLOCK_DRIFT: Duration = Duration::from_millis(12);
 const STEPS_PER_TTL: u32 = 60;
 /// Rounds of one settling before the bench gives up on calls that do not end: then they hang.
 const SETTLE_ROUNDS_MAX: u32 = 2_000;
+/// While virtual time flows, it advances by this much in twice as much real time.
+const FLOW_STEP: Duration = Duration::from_millis(10);
+
+/// A new name for [`Harness::isolated`].
+pub(crate) fn scratch_namespace() -> String {
+    format!("scratch{}", &OwnerId::random().to_hex()[..12])
+}
 
 /// The test environment of one case. Clones share all state.
 #[derive(Clone)]
@@ -42,6 +49,8 @@ pub struct Bench(Arc<Inner>);
 
 struct Inner {
     harness: Box<dyn Harness>,
+    /// Replaces `harness` once the case has moved to a namespace of its own.
+    isolated: OnceLock<Box<dyn Harness>>,
     case: &'static str,
     prefix: String,
     names: AtomicU32,
@@ -67,6 +76,7 @@ impl Bench {
         let clock = harness.on_context_clock().then(ManualClock::new);
         Bench(Arc::new(Inner {
             harness,
+            isolated: OnceLock::new(),
             case,
             prefix: format!("{prefix}/{case}/{}", &OwnerId::random().to_hex()[..6]),
             names: AtomicU32::new(0),
@@ -93,13 +103,76 @@ impl Bench {
     /// # Errors
     /// [`Failed`] if the store is unreachable.
     pub async fn node_with(&self, change: impl FnOnce(Profile) -> Profile) -> Result<Node, Failed> {
+        let watchdog = self.watchdog()?;
+        let inner = self.store().connect(watchdog.context()).await?;
+        Ok(self.made(watchdog, inner, change))
+    }
+
+    /// Creates another simulated process, with the backend that `connect` returns.
+    pub(crate) async fn node_over(
+        &self,
+        connect: impl AsyncFnOnce(BackendContext) -> Result<Arc<dyn LeaseBackend>, Failed>,
+    ) -> Result<Node, Failed> {
+        let watchdog = self.watchdog()?;
+        let inner = connect(watchdog.context()).await?;
+        Ok(self.made(watchdog, inner, |profile| profile))
+    }
+
+    fn watchdog(&self) -> Result<Watchdog, Failed> {
         self.go_on()?;
-        let watchdog = match &self.0.clock {
+        Ok(match &self.0.clock {
             Some(clock) => Watchdog::with_clock(Arc::new(clock.clone())),
             None => Watchdog::start(),
-        }?;
-        let inner = self.0.harness.connect(watchdog.context()).await?;
-        Ok(self.made(watchdog, inner, change))
+        }?)
+    }
+
+    /// Ends a process before the case does, which frees its connections and threads.
+    pub(crate) async fn retire(&self, node: &Node) {
+        node.store.close().await;
+        self.nodes().retain(|other| !other.store.is_same(&node.store));
+    }
+
+    /// The harness that new processes connect through.
+    pub(crate) fn store(&self) -> &dyn Harness {
+        &**self.0.isolated.get().unwrap_or(&self.0.harness)
+    }
+
+    /// Whether [`Bench::isolate`] is supported.
+    pub(crate) fn can_isolate(&self) -> bool {
+        self.0.harness.isolated(&scratch_namespace()).is_ok()
+    }
+
+    /// Moves the case to a namespace of its own, which it may seal. Fails if that namespace shares its leases with
+    /// the harness's, so that a mistake in a harness seals nothing.
+    pub(crate) async fn isolate(&self) -> Result<(), Failed> {
+        let isolated = self.0.harness.isolated(&scratch_namespace()).map_err(Failed::new)?;
+        let outside = self.node().await?;
+        let inside = self.node_over(async |context| Ok(isolated.connect(context).await?)).await?;
+        let grant = outside.grant(&self.name(), outside.long_ttl()).await?;
+        let is_shared = inside.store_inspect(&grant.name).await?.holder().is_some();
+        outside.release(&grant.claim()).await?;
+        self.retire(&outside).await;
+        self.retire(&inside).await;
+        if is_shared {
+            return Err(Failed::new(format!(
+                "expected `Harness::isolated` to give a separate namespace, but it shows {}, which was acquired outside; \
+                 nothing was sealed",
+                grant.name
+            )));
+        }
+        self.0.isolated.set(isolated).map_err(|_| Failed::new("the case is isolated already"))
+    }
+
+    /// Runs `work` while virtual time passes slowly by itself, for calls that wait on the context's timers.
+    pub(crate) async fn flowing<T>(&self, work: impl Future<Output = T>) -> T {
+        let Some(clock) = &self.0.clock else { return work.await };
+        let mut work = std::pin::pin!(work);
+        loop {
+            match tokio::time::timeout(FLOW_STEP * 2, work.as_mut()).await {
+                Ok(done) => return done,
+                Err(_) => clock.advance(FLOW_STEP),
+            }
+        }
     }
 
     /// Another process, which stands still for `d` whenever the function is called. Nothing of it has run when that is
@@ -116,7 +189,7 @@ impl Bench {
         } else {
             self.go_on()?;
             let watchdog = Watchdog::with_clock(Arc::new(alarms.clone()))?;
-            let inner = self.0.harness.connect(watchdog.context()).await?;
+            let inner = self.store().connect(watchdog.context()).await?;
             self.made(watchdog, inner, |profile| profile)
         };
         let bench = self.clone();
@@ -134,7 +207,7 @@ impl Bench {
     /// [`Failed`] if the store is unreachable, or cannot be reached through a proxy.
     pub async fn linked_node(&self) -> Result<(Node, Proxy), Failed> {
         self.go_on()?;
-        let over_tcp = self.0.harness.over_tcp().map_err(Failed::new)?;
+        let over_tcp = self.store().over_tcp().map_err(Failed::new)?;
         let proxy = Proxy::start(over_tcp.server(), Framing::Reads)?;
         let watchdog = Watchdog::start()?;
         let inner = over_tcp.connect_at(watchdog.context(), proxy.addr()).await?;
@@ -190,7 +263,7 @@ impl Bench {
     /// # Errors
     /// The injector's error.
     pub async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), Failed> {
-        let Some(injector) = self.0.harness.fault() else {
+        let Some(injector) = self.store().fault() else {
             return Err(Failed::new("the harness has no fault hooks"));
         };
         let context = self.nodes().first().map(Node::context);
@@ -241,7 +314,7 @@ impl Bench {
 
     /// How much earlier than it promised the store may let a grant end: its margin, and in real time what
     /// the core allows for the drift of two clocks.
-    fn store_slack(&self) -> Duration {
+    pub(crate) fn store_slack(&self) -> Duration {
         let margin = self.nodes().first().map_or(Duration::ZERO, |node| node.store.margin());
         if self.0.clock.is_some() { margin } else { margin + CLOCK_DRIFT }
     }
@@ -252,7 +325,8 @@ impl Bench {
         let _ = self.0.stop.set(stop);
     }
 
-    fn go_on(&self) -> Result<(), Failed> {
+    /// Fails if the run was interrupted.
+    pub(crate) fn go_on(&self) -> Result<(), Failed> {
         match self.0.stop.get() {
             Some(stop) if stop.load(Ordering::Relaxed) => Err(Failed::new("the run was interrupted")),
             _ => Ok(()),
@@ -287,17 +361,17 @@ impl Bench {
 
     /// Whether the store is reached over connections.
     pub(crate) fn is_over_tcp(&self) -> bool {
-        self.0.harness.over_tcp().is_ok()
+        self.store().over_tcp().is_ok()
     }
 
     /// See [`OverTcp::leases_outlive_connections`].
     pub(crate) fn leases_outlive_connections(&self) -> bool {
-        self.0.harness.over_tcp().map_or(true, <dyn OverTcp>::leases_outlive_connections)
+        self.store().over_tcp().map_or(true, <dyn OverTcp>::leases_outlive_connections)
     }
 
     /// See [`OverTcp::calls_are_one_request`].
     pub(crate) fn calls_are_one_request(&self) -> bool {
-        self.0.harness.over_tcp().map_or(true, <dyn OverTcp>::calls_are_one_request)
+        self.store().over_tcp().map_or(true, <dyn OverTcp>::calls_are_one_request)
     }
 
     /// Whether others use the store too.

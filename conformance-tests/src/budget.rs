@@ -31,6 +31,17 @@ const HEAVY: &[(&str, Connections)] = &[
     ("link/terminated_connection_is_made_anew", [12, 12]),
     ("wait/waiters_of_two_processes_are_all_granted", [10, 12]),
     ("renew/full_batch_is_answered", [10, 8]),
+    // Three stalled clients and their rival.
+    ("atomic/stalled_acquire_displaces_no_rival", [12, 16]),
+    ("atomic/stalled_acquire_gets_no_older_token", [12, 16]),
+    ("atomic/stalled_renewal_spares_the_next_holder", [12, 16]),
+    ("atomic/stalled_release_spares_the_next_holder", [12, 16]),
+    ("atomic/stalled_forced_release_spares_the_next_holder", [12, 16]),
+    ("atomic/stalled_inspection_spares_the_next_holder", [12, 16]),
+    ("atomic/stalled_write_changes_no_newer_value", [12, 16]),
+    ("atomic/stalled_advance_or_purge_undoes_no_newer_write", [12, 16]),
+    ("movable/clients_move_out_of_the_store", [12, 16]),
+    ("movable/clients_move_into_the_store", [12, 16]),
 ];
 
 /// While one case waits for room no other is admitted, so that light ones do not starve a heavy one.

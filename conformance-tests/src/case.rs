@@ -5,7 +5,8 @@ use std::pin::Pin;
 
 use leasehold_core::{Declared, LeaseBackend, Profile, TokenSource, TtlChange};
 
-use crate::{Bench, Failed, Fault, Harness};
+use crate::bench::scratch_namespace;
+use crate::{Bench, Failed, Fault, Harness, system_clock};
 
 /// The future of a case. It runs on a thread of its own and need not be `Send`.
 pub type CaseFuture = Pin<Box<dyn Future<Output = Result<(), Failed>>>>;
@@ -47,6 +48,23 @@ pub enum Need {
 }
 
 impl Need {
+    /// A client can be stalled at any request: [`Harness::over_tcp`] or [`Harness::gated`].
+    pub const STALL: Need = Need::Fault(Fault::Stall);
+    /// Clients can be on different hosts: [`Harness::spans_hosts`].
+    pub const HOSTS: Need = Need::Fault(Fault::Hosts);
+    /// The suite can shift the system clock of one client in this program.
+    pub const SYSTEM_CLOCK: Need = Need::Fault(Fault::SystemClock);
+    /// A namespace that the case may ruin: [`Harness::isolated`].
+    pub const ISOLATED: Need = Need::Fault(Fault::Isolated);
+    /// [`leasehold_core::migrate::Movable`].
+    pub const MOVABLE: Need = Need::Fault(Fault::Movable);
+    /// [`leasehold_core::quorum::Member`].
+    pub const MEMBER: Need = Need::Fault(Fault::Member);
+    /// [`leasehold_core::AuditLog`].
+    pub const AUDIT: Need = Need::Fault(Fault::Audit);
+    /// [`leasehold_core::Examine`].
+    pub const EXAMINE: Need = Need::Fault(Fault::Examine);
+
     /// Checks whether the store meets this requirement.
     ///
     /// # Errors
@@ -73,6 +91,31 @@ impl Need {
                 "the store is shared, and this case would affect all of its names",
             ),
             Need::Link => harness.over_tcp().map(drop).map_err(|why| format!("no proxy in between: {why}")),
+            Need::STALL => match (harness.gated(), harness.over_tcp()) {
+                (Err(gate), Err(proxy)) => Err(format!("no client can be stalled: {proxy}, and {gate}")),
+                _ => Ok(()),
+            },
+            Need::HOSTS => {
+                declared(harness.spans_hosts(), "the harness does not say that the store spans hosts")
+            }
+            Need::SYSTEM_CLOCK => {
+                system_clock::available().map_err(|why| format!("the system clock cannot be shifted: {why}"))
+            }
+            Need::ISOLATED => match harness.isolated(&scratch_namespace()) {
+                Ok(_) => Ok(()),
+                Err(_) if harness.is_shared() => {
+                    Err("the store is shared, and this case would seal or alter its namespace".to_owned())
+                }
+                Err(why) => Err(format!("this case needs a namespace of its own: {why}")),
+            },
+            Need::MOVABLE => {
+                declared(backend.facets().movable.is_some(), "the store offers no movable facet")
+            }
+            Need::MEMBER => declared(backend.facets().member.is_some(), "the store offers no member facet"),
+            Need::AUDIT => declared(backend.facets().audit.is_some(), "the store offers no audit log"),
+            Need::EXAMINE => {
+                declared(backend.facets().examine.is_some(), "the store offers no examine facet")
+            }
             Need::Fault(fault) => match harness.fault() {
                 None => Err(format!("the harness has no hook for {fault:?}")),
                 Some(injector) => injector.offers(fault).map_err(|why| format!("no {fault:?}: {why}")),

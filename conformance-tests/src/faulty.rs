@@ -123,6 +123,11 @@ impl Faulty {
         &self.inner
     }
 
+    /// Whether `other` is a clone of this one.
+    pub(crate) fn is_same(&self, other: &Faulty) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
     /// The margin of the store itself, whatever profile is shown.
     pub(crate) fn margin(&self) -> Duration {
         self.inner.profile().margin

@@ -5,6 +5,10 @@ use std::sync::Arc;
 
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 
+use crate::Gate;
+
+pub(crate) const NOT_ISOLATED: &str = "the harness provides none (`Harness::isolated`)";
+
 /// A store under test. The suite creates a new harness for every case, so an in-memory store or a private
 /// file starts empty. A shared server does not, so every case uses fresh names.
 #[async_trait]
@@ -62,6 +66,35 @@ pub trait Harness: Send + Sync + 'static {
         Err("the harness does not say how to reach the store at another address")
     }
 
+    /// How to stall a client of a store that is not reached over TCP. The `atomic/` cases need this or
+    /// [`Harness::over_tcp`].
+    ///
+    /// # Errors
+    /// Why a client cannot be stalled this way.
+    fn gated(&self) -> Result<&dyn Gated, &'static str> {
+        Err("the harness has no gate")
+    }
+
+    /// Whether clients on different hosts can use the store. If so, their boot clocks differ in one case. The
+    /// default is true for a store that is reached [over TCP](Harness::over_tcp).
+    fn spans_hosts(&self) -> bool {
+        !self.on_context_clock() && self.over_tcp().is_ok()
+    }
+
+    /// A harness for a new, empty namespace of the same store, which nothing else uses. The cases that seal or
+    /// migrate a store run there and leave it unusable. Without it they are ignored.
+    ///
+    /// `namespace` is unique, and consists of `scratch` and twelve hexadecimal digits. A harness that creates a
+    /// store for each case can ignore it and return another such harness. The suite also calls this only to
+    /// see whether it is supported, so create nothing on a server before the first `connect`.
+    ///
+    /// # Errors
+    /// Why there is no such namespace.
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        let _ = namespace;
+        Err(NOT_ISOLATED)
+    }
+
     /// A list of skipped cases, as earlier releases required it. It skips nothing and fails nothing: skips
     /// follow from the profile, the facets and the harness.
     fn ignored(&self) -> &'static str {
@@ -95,6 +128,18 @@ pub trait OverTcp: Send + Sync {
     }
 }
 
+/// A store whose clients can be stalled without a proxy.
+#[async_trait]
+pub trait Gated: Send + Sync {
+    /// As [`Harness::connect`], for a client that passes `gate` before each separate step on the store. The
+    /// suite can find a race only between steps that the gate separates.
+    async fn connect_gated(
+        &self,
+        context: BackendContext,
+        gate: Gate,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError>;
+}
+
 /// A fault that a harness may be able to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -106,6 +151,23 @@ pub enum Fault {
     /// The store applies the next acquire, renewal or release of one name, but the response never reaches the
     /// backend, as if the connection broke.
     LoseNextReply,
+    // The rest stand for the constants of `Need`, which is exhaustive and cannot get new variants. No injector sees them.
+    #[doc(hidden)]
+    Stall,
+    #[doc(hidden)]
+    Hosts,
+    #[doc(hidden)]
+    SystemClock,
+    #[doc(hidden)]
+    Isolated,
+    #[doc(hidden)]
+    Movable,
+    #[doc(hidden)]
+    Member,
+    #[doc(hidden)]
+    Audit,
+    #[doc(hidden)]
+    Examine,
 }
 
 /// Injects faults into a store.

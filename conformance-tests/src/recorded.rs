@@ -256,6 +256,10 @@ impl LeaseAdmin for Recorded {
         self.admin()?.raise_epoch().await
     }
 
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        self.admin()?.collect_garbage().await
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.admin()?.prepare().await
     }

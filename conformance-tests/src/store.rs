@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, async_trait};
 
-use crate::{Harness, OverTcp};
+use crate::harness::NOT_ISOLATED;
+use crate::{Gate, Gated, Harness, OverTcp};
 
 type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send>>;
 type Connect = Box<dyn Fn(BackendContext) -> Connecting + Send + Sync>;
@@ -30,6 +31,25 @@ pub struct Store {
     on_context_clock: bool,
     shared: bool,
     over_tcp: Result<AtAddress, &'static str>,
+    gated: Option<ThroughGate>,
+    spans_hosts: bool,
+    isolated: Option<Isolate>,
+}
+
+type Isolate = Box<dyn Fn(&str) -> Store + Send + Sync>;
+
+/// How to connect through a gate.
+struct ThroughGate(Box<dyn Fn(BackendContext, Gate) -> Connecting + Send + Sync>);
+
+#[async_trait]
+impl Gated for ThroughGate {
+    async fn connect_gated(
+        &self,
+        context: BackendContext,
+        gate: Gate,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        (self.0)(context, gate).await
+    }
 }
 
 type ConnectAt = Box<dyn Fn(BackendContext, SocketAddr) -> Connecting + Send + Sync>;
@@ -87,7 +107,17 @@ impl Store {
     {
         let connect: Connect = Box::new(move |context| Box::pin(connect(context)));
         let over_tcp = Err("the harness does not say how to reach the store at another address");
-        Store { name, connect, ignored: "", on_context_clock: false, shared: false, over_tcp }
+        Store {
+            name,
+            connect,
+            ignored: "",
+            on_context_clock: false,
+            shared: false,
+            over_tcp,
+            gated: None,
+            spans_hosts: false,
+            isolated: None,
+        }
     }
 
     /// Declares that the server listens at `server`, and that `connect` reaches it through any given address.
@@ -128,6 +158,47 @@ impl Store {
     #[must_use]
     pub fn without_a_link(mut self, why: &'static str) -> Self {
         self.over_tcp = Err(why);
+        self
+    }
+
+    /// Declares how to connect a client that the suite can stall without a proxy. See [`Harness::gated`].
+    #[must_use]
+    pub fn through_gate<C, F>(mut self, connect: C) -> Self
+    where
+        C: Fn(BackendContext, Gate) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send + 'static,
+    {
+        self.gated = Some(ThroughGate(Box::new(move |context, gate| Box::pin(connect(context, gate)))));
+        self
+    }
+
+    /// Declares that clients can be on different hosts, which [`Store::over_tcp`] implies. See
+    /// [`Harness::spans_hosts`].
+    #[must_use]
+    pub fn across_hosts(mut self) -> Self {
+        self.spans_hosts = true;
+        self
+    }
+
+    /// Declares how to get a harness for a new namespace with the given name. See [`Harness::isolated`].
+    ///
+    /// ```
+    /// use leasehold_conformance::Store;
+    /// # async fn connect(_: String, context: leasehold_core::BackendContext)
+    /// # -> Result<leasehold_core::MemoryBackend, leasehold_core::BackendError> {
+    /// #     Ok(leasehold_core::MemoryBackend::new(context))
+    /// # }
+    ///
+    /// fn in_namespace(namespace: &str) -> Store {
+    ///     let namespace = namespace.to_owned();
+    ///     Store::new("mine", move |context| connect(namespace.clone(), context))
+    /// }
+    ///
+    /// let store = in_namespace("conformance").isolating(in_namespace);
+    /// ```
+    #[must_use]
+    pub fn isolating(mut self, in_namespace: impl Fn(&str) -> Store + Send + Sync + 'static) -> Self {
+        self.isolated = Some(Box::new(in_namespace));
         self
     }
 
@@ -173,6 +244,18 @@ impl Harness for Store {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         self.over_tcp.as_ref().map(|at| at as &dyn OverTcp).map_err(|why| *why)
+    }
+
+    fn gated(&self) -> Result<&dyn Gated, &'static str> {
+        self.gated.as_ref().map(|gated| gated as &dyn Gated).ok_or("the harness has no gate")
+    }
+
+    fn spans_hosts(&self) -> bool {
+        !self.on_context_clock && (self.spans_hosts || self.over_tcp.is_ok())
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(self.isolated.as_ref().ok_or(NOT_ISOLATED)?(namespace)))
     }
 
     fn ignored(&self) -> &'static str {

@@ -5,10 +5,11 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, bounds, cancel, clock, config, expiry, fault, fence, history, link, lock, model, mutex, name,
-    order, release, renew, revoke, semaphore, shared, wait,
+    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, config, expiry, facet, fault, fence,
+    history, link, lock, migrate, model, movable, mutex, name, order, release, renew, revoke, semaphore,
+    shared, skew, wait,
 };
-use crate::{Case, Fault};
+use crate::{Case, Fault, Need};
 
 /// All cases, with their requirements and the mutants that they detect.
 #[rustfmt::skip]
@@ -250,6 +251,29 @@ pub const CASES: &[Case] = cases! {
     "link/late_reply_moves_no_anchor" needs [Link] proven_by [StrangerAnchorsAtReply]
         => link::late_reply_moves_no_anchor;
 
+    "atomic/stalled_acquire_displaces_no_rival" needs [Need::STALL] proven_by [AcquireInTwoSteps, StalledLockBlocksTheName]
+        => atomic::stalled_acquire_displaces_no_rival;
+    "atomic/stalled_acquire_gets_no_older_token" needs [Need::STALL] proven_by [TokenChosenBeforeTheGrant]
+        => atomic::stalled_acquire_gets_no_older_token;
+    "atomic/stalled_renewal_spares_the_next_holder" needs [Need::STALL] proven_by [RenewInTwoSteps]
+        => atomic::stalled_renewal_spares_the_next_holder;
+    "atomic/stalled_release_spares_the_next_holder" needs [Need::STALL] proven_by [ReleaseInTwoSteps, StrangerReadsThenDeletes]
+        => atomic::stalled_release_spares_the_next_holder;
+    "atomic/stalled_forced_release_spares_the_next_holder" needs [Admin, Need::STALL] proven_by [ForceReleaseInTwoSteps]
+        => atomic::stalled_forced_release_spares_the_next_holder;
+    "atomic/stalled_inspection_spares_the_next_holder" needs [Need::STALL] proven_by [InspectDeletesExpired]
+        => atomic::stalled_inspection_spares_the_next_holder;
+    "atomic/stalled_collection_spares_the_next_holder" needs [Admin, Need::STALL, Need::ISOLATED] proven_by [CollectionInTwoSteps]
+        => atomic::stalled_collection_spares_the_next_holder;
+    "atomic/stalled_write_changes_no_newer_value" needs [Fenced, Need::STALL] proven_by [PutInTwoSteps]
+        => atomic_fence::stalled_write_changes_no_newer_value;
+    "atomic/stalled_advance_or_purge_undoes_no_newer_write" needs [Fenced, Need::STALL] proven_by [AdvanceInTwoSteps, PurgeInTwoSteps]
+        => atomic_fence::stalled_advance_or_purge_undoes_no_newer_write;
+    "atomic/stalled_raise_lowers_no_floor" needs [Admin, Need::STALL, Need::ISOLATED] proven_by [RaiseInTwoSteps]
+        => atomic_floor::stalled_raise_lowers_no_floor;
+    "atomic/stalled_acquire_slips_past_no_seal" needs [Need::MOVABLE, Admin, Need::STALL, Need::ISOLATED] proven_by [AcquireInTwoSteps]
+        => atomic_floor::stalled_acquire_slips_past_no_seal;
+
     "clock/step_back_repeats_no_token" needs [ContextClock] proven_by [ReleasedTokenForgotten, StuckToken]
         => clock::step_back_repeats_no_token;
     "clock/step_back_after_an_expiry_repeats_no_token" needs [ContextClock] proven_by [ExpiredTokenForgotten, StuckToken]
@@ -262,6 +286,12 @@ pub const CASES: &[Case] = cases! {
         => clock::step_moves_no_expiry;
     "clock/sleep_past_the_deadline_loses_the_lease" needs [ContextClock] proven_by [PauseUnnoticed]
         => clock::sleep_past_the_deadline_loses_the_lease;
+    "clock/skewed_wall_clock_moves_no_expiry" needs [] proven_by [ExpiryByWallClock]
+        => skew::skewed_wall_clock_moves_no_expiry;
+    "clock/skewed_boot_clock_moves_no_expiry" needs [Need::HOSTS] proven_by [StrangerSendsItsBootTime]
+        => skew::skewed_boot_clock_moves_no_expiry;
+    "clock/shifted_system_clock_moves_no_expiry" needs [Need::SYSTEM_CLOCK] proven_by [ExpiryBySystemClock]
+        => skew::shifted_system_clock_moves_no_expiry;
 
     "name/distinct_names_are_independent" needs [] proven_by [NamesCollapse, NamesCutBehind, NamesCutInFront]
         => name::distinct_names_are_independent;
@@ -337,6 +367,30 @@ pub const CASES: &[Case] = cases! {
     "admin/prepare_and_probe_change_nothing" needs [Admin] proven_by [PrepareEmpties]
         => admin::prepare_and_probe_change_nothing;
 
+    "movable/sealed_store_grants_nothing" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch, RaisedFloorIgnored]
+        => movable::sealed_store_grants_nothing;
+    "movable/later_epoch_reopens_a_sealed_store" needs [Need::MOVABLE, Admin, Need::ISOLATED] proven_by [SealIsPermanent, FloorIsOverwritten]
+        => movable::later_epoch_reopens_a_sealed_store;
+    "movable/floor_at_the_limit_overflows_no_token" needs [ValueTokens, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch]
+        => movable::floor_at_the_limit_overflows_no_token;
+    "movable/epoch_covers_every_token_and_floor" needs [Need::MOVABLE, Admin] proven_by [EpochIsCached]
+        => movable::epoch_covers_every_token_and_floor;
+    "movable/fenced_names_lists_values_and_marks" needs [Need::MOVABLE, Fenced, OwnStore] proven_by [FencedNamesOmitMarks]
+        => movable::fenced_names_lists_values_and_marks;
+    "movable/clients_move_out_of_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch]
+        => migrate::clients_move_out_of_the_store;
+    "movable/clients_move_into_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [RaisedFloorIgnored]
+        => migrate::clients_move_into_the_store;
+
+    "member/highest_token_covers_every_grant" needs [Need::MEMBER] proven_by [HighestTokenOfHoldersOnly]
+        => facet::highest_token_covers_every_grant;
+    "member/floor_rises_only_while_the_grant_is_held" needs [Need::MEMBER, Need::ISOLATED] proven_by [MemberRaisesBlindly]
+        => facet::floor_rises_only_while_the_grant_is_held;
+    "audit/records_return_in_order_by_prefix" needs [Need::AUDIT, Need::ISOLATED] proven_by [AuditIgnoresPrefix]
+        => facet::records_return_in_order_by_prefix;
+    "examine/examination_ends_no_grant" needs [Need::EXAMINE] proven_by [ExaminationEmpties]
+        => facet::examination_ends_no_grant;
+
     "lock/run_releases_whatever_the_work_returns" needs [] proven_by [RunKeepsTheLock]
         => lock::run_releases_whatever_the_work_returns;
     "lock/deposed_leader_stops_early_and_campaigns_again" needs [] proven_by [LeaderDoesNotReturn, LeaderHasNoMargin]
@@ -390,6 +444,11 @@ mod tests {
         "lock",
         "semaphore",
         "shared",
+        "atomic",
+        "movable",
+        "member",
+        "audit",
+        "examine",
     ];
 
     #[test]

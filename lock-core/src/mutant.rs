@@ -435,6 +435,54 @@ mutants! {
     ZkFloorNotWritten,
     /// ZooKeeper: a name that is to stay taken is freed.
     ZkKeptIsFreed,
+
+    // Stalled calls, skewed clocks and facets, in the memory backend.
+    /// An acquire reads the record, and then writes without comparing it.
+    AcquireInTwoSteps,
+    /// An acquire chooses its token, and then only checks that the name is free.
+    TokenChosenBeforeTheGrant,
+    /// An acquire locks the record between two requests, without a timeout.
+    StalledLockBlocksTheName,
+    /// A renewal reads the owner, and then writes the expiry without comparing it.
+    RenewInTwoSteps,
+    /// A release reads the owner, and then deletes without comparing it.
+    ReleaseInTwoSteps,
+    /// A forced release reads the token, and then deletes without comparing it.
+    ForceReleaseInTwoSteps,
+    /// An inspection finds an expired record, and then deletes whatever is there.
+    InspectDeletesExpired,
+    /// A garbage collection finds expired records, and then deletes whatever is there.
+    CollectionInTwoSteps,
+    /// A fenced write reads the mark, and then writes without comparing it.
+    PutInTwoSteps,
+    /// An advance reads the mark, and then overwrites it.
+    AdvanceInTwoSteps,
+    /// A purge reads the mark, and then deletes without comparing it.
+    PurgeInTwoSteps,
+    /// A raise reads the floor, and then overwrites it.
+    RaiseInTwoSteps,
+    /// A rival judges expiry by the wall clock of its context.
+    ExpiryByWallClock,
+    /// A rival judges expiry by its system clock.
+    ExpiryBySystemClock,
+    /// The token after the last one of an epoch is the first one of the next.
+    TokenOverflowsItsEpoch,
+    /// A sealed store cannot be reopened.
+    SealIsPermanent,
+    /// A lower floor replaces a higher one.
+    FloorIsOverwritten,
+    /// A client reads the epoch only once.
+    EpochIsCached,
+    /// A name with a high-water mark and no value is not listed.
+    FencedNamesOmitMarks,
+    /// The highest token leaves out released grants.
+    HighestTokenOfHoldersOnly,
+    /// A member raises its floor although the grant is not held.
+    MemberRaisesBlindly,
+    /// The audit log returns the records of all names.
+    AuditIgnoresPrefix,
+    /// An examination empties the store.
+    ExaminationEmpties,
 }
 
 /// Nothing planted: beyond every index.

@@ -53,20 +53,26 @@ fn restrict(server: &EtcdServer) {
     server.enable_auth();
 }
 
+/// Another prefix within the user's rights.
+fn scratch(namespace: &str) -> String {
+    format!("{PREFIX}/{namespace}")
+}
+
 /// A stock server.
 pub struct Etcd {
     name: &'static str,
     place: &'static LazyLock<Result<Place, String>>,
+    prefix: String,
 }
 
 /// The plain one.
 pub fn plain() -> Etcd {
-    Etcd { name: "etcd", place: &PLAIN }
+    Etcd { name: "etcd", place: &PLAIN, prefix: PREFIX.to_owned() }
 }
 
 /// The one with TLS and authentication.
 pub fn tls() -> Etcd {
-    Etcd { name: "etcd-tls", place: &TLS }
+    Etcd { name: "etcd-tls", place: &TLS, prefix: PREFIX.to_owned() }
 }
 
 impl Etcd {
@@ -102,6 +108,10 @@ impl Harness for Etcd {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Etcd { prefix: scratch(namespace), ..*self }))
+    }
 }
 
 #[async_trait]
@@ -116,7 +126,7 @@ impl OverTcp for Etcd {
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let place = self.place().expect("looked at before");
-        connect_to(context, &[addr], place.pki.as_ref()).await
+        connect_to(context, &self.prefix, &[addr], place.pki.as_ref()).await
     }
 }
 
@@ -133,7 +143,7 @@ impl FaultInjector for Etcd {
 
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
         let place = self.place()?;
-        let key = format!("{PREFIX}/lease/{name}");
+        let key = format!("{}/lease/{name}", self.prefix);
         match fault {
             Fault::LoseRecord => drop(place.server.must(["del", &key])),
             Fault::CorruptRecord => drop(place.server.must(["put", &key, "{\"owner\":1}"])),
@@ -157,11 +167,13 @@ static THREE: LazyLock<Result<EtcdCluster, String>> = LazyLock::new(|| {
 });
 
 /// Three members, of which a client knows all.
-pub struct Cluster;
+pub struct Cluster {
+    prefix: String,
+}
 
 /// The one with three members.
 pub fn cluster() -> Cluster {
-    Cluster
+    Cluster { prefix: PREFIX.to_owned() }
 }
 
 impl Cluster {
@@ -173,12 +185,13 @@ impl Cluster {
 /// A client of the members at `addrs`.
 async fn connect_to(
     context: BackendContext,
+    prefix: &str,
     addrs: &[SocketAddr],
     pki: Option<&Pki>,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
     let endpoint = |addr: &SocketAddr| Endpoint { host: addr.ip().to_string(), port: addr.port() };
     let mut config = EtcdConfig::new(addrs.iter().map(endpoint));
-    config.prefix = PREFIX.to_owned();
+    config.prefix = prefix.to_owned();
     // The suite connects eight at a time, on a machine that may be busy.
     config.connect_timeout = Duration::from_secs(20);
     if let Some(pki) = pki {
@@ -207,7 +220,8 @@ impl Harness for Cluster {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_to(context, &self.members().expect("looked at before").addrs(), Some(&PKI)).await
+        connect_to(context, &self.prefix, &self.members().expect("looked at before").addrs(), Some(&PKI))
+            .await
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
@@ -216,6 +230,10 @@ impl Harness for Cluster {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Cluster { prefix: scratch(namespace) }))
     }
 }
 
@@ -231,7 +249,7 @@ impl OverTcp for Cluster {
         context: BackendContext,
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_to(context, &[addr], Some(&PKI)).await
+        connect_to(context, &self.prefix, &[addr], Some(&PKI)).await
     }
 }
 
@@ -247,7 +265,7 @@ impl FaultInjector for Cluster {
 
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
         let server = &self.members()?.members()[0];
-        let key = format!("{PREFIX}/lease/{name}");
+        let key = format!("{}/lease/{name}", self.prefix);
         match fault {
             Fault::LoseRecord => drop(server.must(["del", &key])),
             Fault::CorruptRecord => drop(server.must(["put", &key, "{\"owner\":1}"])),

@@ -2,7 +2,7 @@
 #![allow(dead_code, unreachable_pub)] // each test binary uses a part of it
 
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp};
@@ -76,23 +76,25 @@ pub struct Postgres {
     /// A way of its own to the pooler: the end of a transaction says nothing of the name that it is about, so that only
     /// this case's may pass there.
     own_link: Option<Proxy>,
+    /// A namespace other than the default one, and whether its tables have been created.
+    scratch: Option<(Namespace, Once)>,
 }
 
 /// Leases in rows.
 pub fn rows() -> Postgres {
-    Postgres { name: "postgres", mode: Mode::Rows, place: &PLAIN, own_link: None }
+    Postgres { name: "postgres", mode: Mode::Rows, place: &PLAIN, own_link: None, scratch: None }
 }
 
 /// Leases that are session-level locks.
 pub fn advisory() -> Postgres {
-    Postgres { name: "postgres-advisory", mode: Mode::Advisory, place: &PLAIN, own_link: None }
+    Postgres { name: "postgres-advisory", mode: Mode::Advisory, place: &PLAIN, own_link: None, scratch: None }
 }
 
 /// Leases in rows, behind a pooler in transaction mode.
 pub fn pooled() -> Postgres {
     let place = POOLED.as_ref().ok();
     let own_link = place.and_then(|place| Proxy::start(place.addr(), Framing::Reads).ok());
-    Postgres { name: "postgres-pooler", mode: Mode::Rows, place: &POOLED, own_link }
+    Postgres { name: "postgres-pooler", mode: Mode::Rows, place: &POOLED, own_link, scratch: None }
 }
 
 /// Leases in rows, on a primary whose commits wait for a standby.
@@ -114,6 +116,12 @@ impl Postgres {
         let host = Host::Tcp { host: "127.0.0.1".to_owned(), port };
         let mut config = PostgresConfig::new(host, "postgres", ROLE);
         config.mode = self.mode;
+        if let Some((namespace, created)) = &self.scratch {
+            // The role may not create tables.
+            let sql = || format!("{}{}", schema_sql(namespace), rights_sql(namespace, ROLE));
+            created.call_once(|| drop(self.place().expect("looked at before").server.sql(&sql())));
+            config.namespace = namespace.clone();
+        }
         config.pooler = if self.is_pooled() { Pooler::Transaction } else { Pooler::None };
         // The suite connects eight at a time, on a machine that may be busy.
         config.connect_timeout = Duration::from_secs(20);
@@ -121,7 +129,7 @@ impl Postgres {
     }
 
     fn is_pooled(&self) -> bool {
-        self.own_link.is_some()
+        std::ptr::eq(self.place, &POOLED)
     }
 
     fn table(&self) -> &'static str {
@@ -153,11 +161,16 @@ impl Harness for Postgres {
     }
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
-        Some(self)
+        self.scratch.is_none().then_some(self)
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        let scratch = Some((Namespace::new(namespace).expect("legal"), Once::new()));
+        Ok(Box::new(Postgres { own_link: None, scratch, ..*self }))
     }
 }
 

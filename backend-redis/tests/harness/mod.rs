@@ -34,6 +34,11 @@ fn rights_in(line: &str) -> String {
     rights.trim().replace("NAMESPACE", NAMESPACE)
 }
 
+/// The least rights, in the suite's scratch namespaces too.
+fn suite_rights() -> String {
+    format!("{} ~lh:scratch*:* &lh:scratch*:*", least_rights())
+}
+
 /// Client certificate and login.
 fn log_in(config: &mut RedisConfig, pki: &Pki) {
     let client = pki.client();
@@ -58,7 +63,7 @@ static TLS: LazyLock<Result<Place, String>> = LazyLock::new(|| {
     let pki = Pki::new().map_err(|e| e.to_string())?;
     let server = RedisOptions::new()
         .tls(&pki, &pki.server(), ClientAuth::Required)
-        .user(USER, PASSWORD, least_rights())
+        .user(USER, PASSWORD, suite_rights())
         .start()
         .map_err(|e| e.to_string())?;
     Ok(Place { server, proxy: None, pki: Some(pki) })
@@ -68,16 +73,17 @@ static TLS: LazyLock<Result<Place, String>> = LazyLock::new(|| {
 pub struct Redis {
     name: &'static str,
     place: &'static LazyLock<Result<Place, String>>,
+    namespace: String,
 }
 
 /// The plain one.
 pub fn plain() -> Redis {
-    Redis { name: "redis", place: &PLAIN }
+    Redis { name: "redis", place: &PLAIN, namespace: NAMESPACE.to_owned() }
 }
 
 /// The one with TLS and an access list.
 pub fn tls() -> Redis {
-    Redis { name: "redis-tls", place: &TLS }
+    Redis { name: "redis-tls", place: &TLS, namespace: NAMESPACE.to_owned() }
 }
 
 impl Redis {
@@ -102,7 +108,7 @@ impl Redis {
         if let Some(pki) = &place.pki {
             log_in(&mut config, pki);
         }
-        config.namespace = NAMESPACE.parse().expect("legal");
+        config.namespace = self.namespace.parse().expect("legal");
         config
     }
 }
@@ -133,6 +139,10 @@ impl Harness for Redis {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Redis { namespace: namespace.to_owned(), ..*self }))
     }
 }
 
@@ -165,7 +175,7 @@ impl FaultInjector for Redis {
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
         let place = self.place()?;
         if fault != Fault::LoseNextReply {
-            return spoil(&place.server, fault, name);
+            return spoil(&place.server, &self.namespace, fault, name);
         }
         let proxy = place.proxy.as_ref().ok_or("no proxy")?;
         let tag = format!("{{{}}}", name.percent_encoded());
@@ -176,8 +186,8 @@ impl FaultInjector for Redis {
 }
 
 /// Takes the record of a name away, or puts something else there.
-fn spoil(server: &RedisServer, fault: Fault, name: &LeaseName) -> Result<(), String> {
-    let key = format!("lh:{NAMESPACE}:{{{}}}:l", name.percent_encoded());
+fn spoil(server: &RedisServer, namespace: &str, fault: Fault, name: &LeaseName) -> Result<(), String> {
+    let key = format!("lh:{namespace}:{{{}}}:l", name.percent_encoded());
     match fault {
         Fault::LoseRecord => drop(server.must(["DEL", &key])),
         Fault::CorruptRecord => drop(server.must(["SET", &key, "{\"owner\":1}"])),
@@ -202,7 +212,7 @@ fn secured(rights: String) -> RedisOptions {
 
 /// A primary or replica whose user has the least rights, and those that docs.md adds for the set-up.
 fn replicated(more_rights: &str) -> RedisOptions {
-    let options = secured(format!("{} +wait +config|get {more_rights}", least_rights()));
+    let options = secured(format!("{} +wait +config|get {more_rights}", suite_rights()));
     options.config("masterauth", PEERS).persistence(Persistence::AppendAlways)
 }
 
@@ -212,11 +222,13 @@ static WATCHED: LazyLock<Result<RedisSentinels, String>> = LazyLock::new(|| {
 });
 
 /// The primary that Sentinels tell, whose replica has each grant before it is told.
-pub struct Watched;
+pub struct Watched {
+    namespace: String,
+}
 
 /// The one that Sentinels watch.
 pub fn watched() -> Watched {
-    Watched
+    Watched { namespace: NAMESPACE.to_owned() }
 }
 
 impl Watched {
@@ -233,11 +245,12 @@ impl Watched {
 /// A client that waits for the one replica that each primary has.
 async fn connect_waiting(
     context: BackendContext,
+    namespace: &str,
     address: Address,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
     let mut config = RedisConfig::new(address);
     config.connect_timeout = Duration::from_secs(20);
-    config.namespace = NAMESPACE.parse().expect("legal");
+    config.namespace = namespace.parse().expect("legal");
     config.wait_replicas = 1;
     log_in(&mut config, &PKI);
     Ok(Arc::new(RedisBackend::connect(config, context).await?))
@@ -262,7 +275,8 @@ impl Harness for Watched {
         let addrs = self.servers().expect("looked at before").addrs();
         let sentinels = addrs.iter().map(|addr| (addr.ip().to_string(), addr.port())).collect();
         let primary = RedisSentinels::NAME.to_owned();
-        connect_waiting(context, Address::Sentinel { sentinels, primary, encrypted: true }).await
+        connect_waiting(context, &self.namespace, Address::Sentinel { sentinels, primary, encrypted: true })
+            .await
     }
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
@@ -271,6 +285,10 @@ impl Harness for Watched {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Watched { namespace: namespace.to_owned() }))
     }
 }
 
@@ -286,7 +304,12 @@ impl OverTcp for Watched {
         context: BackendContext,
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_waiting(context, Address::Tls { host: addr.ip().to_string(), port: addr.port() }).await
+        connect_waiting(
+            context,
+            &self.namespace,
+            Address::Tls { host: addr.ip().to_string(), port: addr.port() },
+        )
+        .await
     }
 }
 
@@ -301,7 +324,7 @@ impl FaultInjector for Watched {
     }
 
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
-        spoil(self.primary(), fault, name)
+        spoil(self.primary(), &self.namespace, fault, name)
     }
 }
 
@@ -310,11 +333,13 @@ static CLUSTER: LazyLock<Result<RedisCluster, String>> = LazyLock::new(|| {
 });
 
 /// Three primaries, whose replicas have each grant before it is told.
-pub struct Clustered;
+pub struct Clustered {
+    namespace: String,
+}
 
 /// The cluster.
 pub fn clustered() -> Clustered {
-    Clustered
+    Clustered { namespace: NAMESPACE.to_owned() }
 }
 
 impl Clustered {
@@ -342,7 +367,8 @@ impl Harness for Clustered {
         // One of them is enough to find the others.
         let addr = self.cluster().expect("looked at before").addrs()[0];
         let nodes = vec![(addr.ip().to_string(), addr.port())];
-        let backend = connect_waiting(context, Address::Cluster { nodes, encrypted: true }).await?;
+        let backend =
+            connect_waiting(context, &self.namespace, Address::Cluster { nodes, encrypted: true }).await?;
         // One name on each primary. The first call to a node includes a handshake, for which a call with the shortest ttl
         // has no time while eight cases start at once.
         for name in ["a", "b", "c"] {
@@ -358,6 +384,14 @@ impl Harness for Clustered {
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Err("nodes tell each other's own addresses")
     }
+
+    fn spans_hosts(&self) -> bool {
+        true
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Clustered { namespace: namespace.to_owned() }))
+    }
 }
 
 #[async_trait]
@@ -372,6 +406,6 @@ impl FaultInjector for Clustered {
 
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
         let key = format!("{{{}}}", name.percent_encoded());
-        spoil(self.cluster()?.primary_of(&key), fault, name)
+        spoil(self.cluster()?.primary_of(&key), &self.namespace, fault, name)
     }
 }

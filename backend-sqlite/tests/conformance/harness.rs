@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_conformance::{Fault, FaultInjector, Harness};
+use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_sqlite::{SqliteBackend, SqliteConfig};
 use sqlx::ConnectOptions;
@@ -41,6 +41,14 @@ impl Harness for Sqlite {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
+
+    fn gated(&self) -> Result<&dyn Gated, &'static str> {
+        Ok(self)
+    }
+
+    fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Sqlite::default()))
+    }
 }
 
 #[async_trait]
@@ -68,5 +76,17 @@ impl FaultInjector for Sqlite {
             .map_err(|e| e.to_string())?;
         let done = sqlx::query(sql).bind(name.as_str()).execute(&mut raw).await.map_err(|e| e.to_string())?;
         if done.rows_affected() == 1 { Ok(()) } else { Err(format!("{name:?} has no row")) }
+    }
+}
+
+/// A call is held as a whole. A process that freezes inside a transaction blocks the file, as docs.md says.
+#[async_trait]
+impl Gated for Sqlite {
+    async fn connect_gated(
+        &self,
+        context: BackendContext,
+        gate: Gate,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        Ok(gate.wrap(self.connect(context).await?))
     }
 }

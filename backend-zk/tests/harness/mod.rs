@@ -202,6 +202,11 @@ impl Harness for Zk {
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
     }
+
+    fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
+        let created = self.created.as_ref().map(|_| tokio::sync::OnceCell::new());
+        Ok(Box::new(Zk { root: root(), created, ..*self }))
+    }
 }
 
 #[async_trait]

@@ -1,17 +1,23 @@
 //! The bodies of the cases, one file an area. Each has one sentence: the rule it checks.
 
 pub(crate) mod admin;
+pub(crate) mod atomic;
+pub(crate) mod atomic_fence;
+pub(crate) mod atomic_floor;
 pub(crate) mod bounds;
 pub(crate) mod cancel;
 pub(crate) mod clock;
 pub(crate) mod config;
 pub(crate) mod expiry;
+pub(crate) mod facet;
 pub(crate) mod fault;
 pub(crate) mod fence;
 pub(crate) mod history;
 pub(crate) mod link;
 pub(crate) mod lock;
+pub(crate) mod migrate;
 pub(crate) mod model;
+pub(crate) mod movable;
 pub(crate) mod mutex;
 pub(crate) mod name;
 pub(crate) mod order;
@@ -20,6 +26,7 @@ pub(crate) mod renew;
 pub(crate) mod revoke;
 pub(crate) mod semaphore;
 pub(crate) mod shared;
+pub(crate) mod skew;
 pub(crate) mod wait;
 
 use std::time::Duration;

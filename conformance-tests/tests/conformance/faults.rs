@@ -1,5 +1,8 @@
 //! Faults on the way to the memory backend: replies that are lost, and records that cannot be read.
 
+#[path = "log.rs"]
+mod log;
+
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -8,9 +11,9 @@ use leasehold_core::{
     MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
 };
 
-/// What is broken, for all connections of one store.
+/// What is broken, and the audit log, for all connections of one store.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Faults(Arc<Mutex<Broken>>);
+pub(crate) struct Faults(Arc<Mutex<Broken>>, log::Log);
 
 #[derive(Debug, Default)]
 struct Broken {
@@ -106,7 +109,9 @@ impl LeaseBackend for Breakable {
     }
 
     fn facets(&self) -> Facets<'_> {
-        self.store.facets()
+        let mut facets = self.store.facets();
+        facets.audit = Some(&self.faults.1);
+        facets
     }
 
     async fn close(&self) {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use leasehold_conformance::{Fault, FaultInjector, Harness};
+use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, async_trait};
 
 use crate::faults::{Breakable, Faults};
@@ -13,6 +13,23 @@ pub(crate) struct Memory {
     faults: Faults,
 }
 
+impl Memory {
+    /// A client that reaches each store through `wrap`.
+    async fn connect_through(
+        &self,
+        context: BackendContext,
+        wrap: impl Fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let mut store = self.store.lock().expect("no case panics in here");
+        let store = store.get_or_insert_with(|| MemoryBackend::new(context.clone()));
+        let store = store.shared_with(context.clone());
+        let front = wrap(Arc::new(Breakable { store: store.clone(), faults: self.faults.clone() }));
+        #[cfg(leasehold_mutants)]
+        let front = wrap(Arc::new(leasehold_core::mutant::Defective::new(store, front, context)));
+        Ok(front)
+    }
+}
+
 #[async_trait]
 impl Harness for Memory {
     fn name(&self) -> &'static str {
@@ -20,13 +37,7 @@ impl Harness for Memory {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        let mut store = self.store.lock().expect("no case panics in here");
-        let store = store.get_or_insert_with(|| MemoryBackend::new(context.clone()));
-        let store = store.shared_with(context.clone());
-        let front = Arc::new(Breakable { store: store.clone(), faults: self.faults.clone() });
-        #[cfg(leasehold_mutants)]
-        let front = Arc::new(leasehold_core::mutant::Defective::new(store, front, context));
-        Ok(front)
+        self.connect_through(context, |store| store).await
     }
 
     fn on_context_clock(&self) -> bool {
@@ -35,6 +46,14 @@ impl Harness for Memory {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn gated(&self) -> Result<&dyn Gated, &'static str> {
+        Ok(self)
+    }
+
+    fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Memory::default()))
     }
 }
 
@@ -56,5 +75,17 @@ impl FaultInjector for Memory {
             _ => store.lose_record(name),
         }
         Ok(())
+    }
+}
+
+/// Each call is one request, unless a mutant splits it.
+#[async_trait]
+impl Gated for Memory {
+    async fn connect_gated(
+        &self,
+        context: BackendContext,
+        gate: Gate,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        self.connect_through(context, |store| gate.wrap(store)).await
     }
 }

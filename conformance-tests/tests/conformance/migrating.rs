@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_conformance::{Fault, FaultInjector, Harness};
+use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
 use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Movable, Moved, Stage, decide};
 use leasehold_core::{
     BackendContext, BackendError, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, async_trait,
@@ -48,6 +48,29 @@ async fn move_to(
     Ok(())
 }
 
+impl Migrating {
+    /// A client that reaches each store through `wrap`.
+    async fn connect_through(
+        &self,
+        context: BackendContext,
+        wrap: impl Fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let mut stores = self.stores.lock().await;
+        if stores.is_none() {
+            let made = [MemoryBackend::new(context.clone()), MemoryBackend::new(context.clone())];
+            move_to(self.stage, &made, &context).await?;
+            *stores = Some(made);
+        }
+        let made = stores.as_ref().expect("made above");
+        let front = |at: usize| {
+            let (store, faults) = (made[at].shared_with(context.clone()), self.faults[at].clone());
+            wrap(Arc::new(Breakable { store, faults }))
+        };
+        let (source, target) = (front(0), front(1));
+        Ok(Arc::new(MigratingBackend::new(source, target, context)?))
+    }
+}
+
 #[async_trait]
 impl Harness for Migrating {
     fn name(&self) -> &'static str {
@@ -60,19 +83,7 @@ impl Harness for Migrating {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        let mut stores = self.stores.lock().await;
-        if stores.is_none() {
-            let made = [MemoryBackend::new(context.clone()), MemoryBackend::new(context.clone())];
-            move_to(self.stage, &made, &context).await?;
-            *stores = Some(made);
-        }
-        let made = stores.as_ref().expect("made above");
-        let front = |at: usize| {
-            let (store, faults) = (made[at].shared_with(context.clone()), self.faults[at].clone());
-            Arc::new(Breakable { store, faults }) as Arc<dyn LeaseBackend>
-        };
-        let (source, target) = (front(0), front(1));
-        Ok(Arc::new(MigratingBackend::new(source, target, context)?))
+        self.connect_through(context, |store| store).await
     }
 
     fn on_context_clock(&self) -> bool {
@@ -81,6 +92,14 @@ impl Harness for Migrating {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn gated(&self) -> Result<&dyn Gated, &'static str> {
+        Ok(self)
+    }
+
+    fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Migrating::new(self.stage)))
     }
 }
 
@@ -107,5 +126,17 @@ impl FaultInjector for Migrating {
             }
         }
         Ok(())
+    }
+}
+
+/// Each call to one of the two stores is one request.
+#[async_trait]
+impl Gated for Migrating {
+    async fn connect_gated(
+        &self,
+        context: BackendContext,
+        gate: Gate,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        self.connect_through(context, |store| gate.wrap(store)).await
     }
 }

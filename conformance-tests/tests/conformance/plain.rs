@@ -35,4 +35,8 @@ impl Harness for Plain {
     fn on_context_clock(&self) -> bool {
         true
     }
+
+    fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Plain::default()))
+    }
 }

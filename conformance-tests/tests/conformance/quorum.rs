@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_conformance::{Fault, FaultInjector, Harness};
+use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
 use leasehold_core::{
     BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, QuorumBackend, async_trait,
 };
@@ -17,6 +17,26 @@ pub(crate) struct Quorum {
     nodes: Mutex<Vec<(MemoryBackend, Faults)>>,
 }
 
+impl Quorum {
+    /// A client that reaches each store through `wrap`.
+    async fn connect_through(
+        &self,
+        context: BackendContext,
+        wrap: impl Fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let mut nodes = self.nodes.lock().await;
+        if nodes.is_empty() {
+            nodes.extend((0..NODES).map(|_| (MemoryBackend::new(context.clone()), Faults::default())));
+        }
+        let connect = |(store, faults): &(MemoryBackend, Faults)| {
+            let store = store.shared_with(context.clone());
+            wrap(Arc::new(Breakable { store, faults: faults.clone() }))
+        };
+        let stores = nodes.iter().map(connect).collect();
+        Ok(Arc::new(QuorumBackend::connect(stores, QuorumBackend::MAX_TTL, context).await?))
+    }
+}
+
 #[async_trait]
 impl Harness for Quorum {
     fn name(&self) -> &'static str {
@@ -24,16 +44,7 @@ impl Harness for Quorum {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        let mut nodes = self.nodes.lock().await;
-        if nodes.is_empty() {
-            nodes.extend((0..NODES).map(|_| (MemoryBackend::new(context.clone()), Faults::default())));
-        }
-        let connect = |(store, faults): &(MemoryBackend, Faults)| {
-            let store = store.shared_with(context.clone());
-            Arc::new(Breakable { store, faults: faults.clone() }) as Arc<dyn LeaseBackend>
-        };
-        let stores = nodes.iter().map(connect).collect();
-        Ok(Arc::new(QuorumBackend::connect(stores, QuorumBackend::MAX_TTL, context).await?))
+        self.connect_through(context, |store| store).await
     }
 
     fn on_context_clock(&self) -> bool {
@@ -42,6 +53,14 @@ impl Harness for Quorum {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn gated(&self) -> Result<&dyn Gated, &'static str> {
+        Ok(self)
+    }
+
+    fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Quorum::default()))
     }
 }
 
@@ -64,5 +83,17 @@ impl FaultInjector for Quorum {
             }
         }
         Ok(())
+    }
+}
+
+/// Each call to a node is one request.
+#[async_trait]
+impl Gated for Quorum {
+    async fn connect_gated(
+        &self,
+        context: BackendContext,
+        gate: Gate,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        self.connect_through(context, |store| gate.wrap(store)).await
     }
 }

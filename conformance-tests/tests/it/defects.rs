@@ -34,6 +34,8 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
     (Defect::AnchorsAtReply, "StrangerAnchorsAtReply", &["after the store sent its response"]),
     (Defect::AwaitsNoAnswer, "StrangerAwaitsNoAnswer", &["a rival was granted the name while it still ran"]),
     (Defect::ConnectsForEachCall, "StrangerConnectsForEachCall", &["has ended (lost: "]),
+    (Defect::ReadsThenDeletes, "StrangerReadsThenDeletes", &["was stalled at its request 2"]),
+    (Defect::SendsItsBootTime, "StrangerSendsItsBootTime", &["must not depend on a client's clock"]),
 ];
 
 /// With and without a defect. More patience only makes the wait for what never comes longer.

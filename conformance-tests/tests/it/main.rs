@@ -4,6 +4,7 @@ mod client;
 mod defects;
 mod ends;
 mod histories;
+mod isolation;
 mod migrating;
 mod polling;
 mod quorum_nodes;

@@ -38,6 +38,10 @@ pub(crate) enum Defect {
     AwaitsNoAnswer,
     /// Each call has a connection of its own.
     ConnectsForEachCall,
+    /// A release reads the owner, and then deletes without comparing it.
+    ReadsThenDeletes,
+    /// An acquire is decided by the client's boot clock.
+    SendsItsBootTime,
 }
 
 #[derive(Debug)]
@@ -174,7 +178,11 @@ impl LeaseBackend for Stranger {
         self.profile.refuse(request)?;
         let (name, owner) = (request.name.percent_encoded(), request.owner.to_hex());
         let (ttl, info) = (request.store_ttl.as_nanos(), request.holder_info.to_json());
-        let line = format!("acquire\t{name}\t{owner}\t{ttl}\t{}\t{info}", floor(request.token_floor));
+        let op = match self.defect == Some(Defect::SendsItsBootTime) {
+            true => format!("acquire@{}", self.context.now().as_nanos()),
+            false => "acquire".to_owned(),
+        };
+        let line = format!("{op}\t{name}\t{owner}\t{ttl}\t{}\t{info}", floor(request.token_floor));
         let answer = self.call("acquire", line).await?;
         if let Some((held, now)) = record(&answer) {
             return Ok(Attempt::Held(Contention::new(held.view(now), Some(held.expires.since(now)))));
@@ -219,6 +227,13 @@ impl LeaseBackend for Stranger {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let (name, owner) = (request.claim.name.percent_encoded(), request.claim.owner.to_hex());
+        if self.defect == Some(Defect::ReadsThenDeletes)
+            && let Some(holder) = self.inspect(&request.claim.name).await?.holder()
+            && holder.fingerprint == request.claim.owner.fingerprint()
+        {
+            self.call("release", format!("delete\t{name}\t{owner}\t0\t-\t-")).await?;
+            return Ok(Released::Released);
+        }
         let line = format!("release\t{name}\t{owner}\t{}\t-\t-", request.keep_for.as_nanos());
         let answer = self.call("release", line).await?;
         Ok(match record(&answer) {

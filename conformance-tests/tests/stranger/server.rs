@@ -51,7 +51,11 @@ impl State {
     fn answer(&mut self, line: &str) -> Option<String> {
         let fields: Vec<&str> = line.split('\t').collect();
         let [op, name, owner, nanos, floor, info] = fields[..] else { return None };
-        let (now, clock_us) = (SystemClock.now(), SystemClock.unix_micros());
+        let (op, now) = match op.split_once('@') {
+            Some((op, clients_nanos)) => (op, BootTime::from_nanos(clients_nanos.parse().ok()?)),
+            None => (op, SystemClock.now()),
+        };
+        let clock_us = SystemClock.unix_micros();
         let (key, name) = (name.to_owned(), LeaseName::new("a name of the client's").ok()?);
         let found = self.records.get(&key).cloned();
         let (duration, token_floor) = (Duration::from_nanos(nanos.parse().ok()?), floor.parse().ok());
@@ -91,6 +95,9 @@ impl State {
                     (Released::NotHeld { .. }, write) => (shown("taken", &found?, now, "-"), write),
                     (Released::AlreadyReleased, write) => ("nothing".to_owned(), write),
                 }
+            }
+            "delete" => {
+                ("released".to_owned(), found.map_or(Write::Nothing, |found| Write::Remove(found.token)))
             }
             _ => return None,
         };

@@ -44,11 +44,14 @@ async fn connect(
 /// A migration of its own for each case.
 fn fleet(name: &'static str, servers: Servers, pair: [&'static str; 2], phase: Phase) -> Store {
     let (urls, moved) = (OnceLock::new(), Arc::default());
-    Store::new(name, move |context| {
+    let others = Arc::clone(&servers);
+    let store = Store::new(name, move |context| {
         let urls = urls.get_or_init(|| servers.urls(&format!("case{}", fastrand::u64(..))));
         let url = |scheme| urls.iter().find(|url| url.starts_with(scheme)).expect("a known store").clone();
         connect(pair.map(url), phase, Arc::clone(&moved), context)
-    })
+    });
+    let store = store.isolating(move |_| fleet(name, Arc::clone(&others), pair, phase));
+    if pair.contains(&"sqlite") { store } else { store.across_hosts() }
 }
 
 /// Adds `redis-etcd-both` and so on.

@@ -15,8 +15,13 @@ static REDIS: LazyLock<RedisServer> =
 
 /// Five Redis servers.
 pub(crate) fn redis() -> Store {
-    let url = || support::redis_quorum(&NODES, "connect_timeout=20s");
-    Store::of_any("quorum-redis", move |context| support::connect_in(url(), context))
+    redis_in("default").isolating(redis_in)
+}
+
+fn redis_in(namespace: &str) -> Store {
+    let options = format!("connect_timeout=20s&namespace={namespace}");
+    let url = move || support::redis_quorum(&NODES, &options);
+    Store::of_any("quorum-redis", move |context| support::connect_in(url(), context)).across_hosts()
 }
 
 /// Redis, memory and SQLite; a new quorum for each case.
@@ -31,5 +36,5 @@ pub(crate) fn mixed() -> Store {
         let nodes = nodes.map(|url| format!("node={}", utf8_percent_encode(&url, NON_ALPHANUMERIC)));
         support::connect_in(format!("quorum:?{}", nodes.join("&")), context)
     };
-    Store::of_any("quorum-mixed", connect)
+    Store::of_any("quorum-mixed", connect).isolating(|_| mixed())
 }

@@ -4,8 +4,11 @@
 //! that the call will find; after it, what was written and what is answered. So the backend itself reads as it
 //! should be.
 
-use std::sync::Arc;
+mod facets;
+mod races;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,10 +16,11 @@ use async_trait::async_trait;
 use super::{Mutant, planted};
 use crate::memory::Contents;
 use crate::{
-    AcquireRequest, Admission, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared,
-    Effect, ErrorKind, Facets, FencePost, Fenced, FencedStore, FencedValue, ForceRelease, HolderInfo,
-    HolderView, Inspection, LeaseAdmin, LeaseBackend, LeaseName, LostCause, MemoryBackend, Mode, Page,
-    Profile, Record, ReleaseRequest, Released, RenewAnswer, Renewal, Stale, Token, Waiter, refuse_fenced,
+    AcquireRequest, Admission, Attempt, BackendContext, BackendError, BootTime, Claim, Clock, Contention,
+    Declared, Effect, ErrorKind, Facets, FencePost, Fenced, FencedStore, FencedValue, ForceRelease,
+    HolderInfo, HolderView, Inspection, LeaseAdmin, LeaseBackend, LeaseName, LostCause, MemoryBackend, Mode,
+    Page, Profile, Record, ReleaseRequest, Released, RenewAnswer, Renewal, Stale, SystemClock, Token, Waiter,
+    refuse_fenced,
 };
 
 /// Later than every store's clock.
@@ -33,6 +37,8 @@ pub struct Defective {
     profile: Profile,
     /// The only connection, of a store that renews behind calls.
     connection: tokio::sync::Mutex<()>,
+    /// The epoch that this client read first.
+    first_epoch: OnceLock<u64>,
 }
 
 /// What a call found.
@@ -56,7 +62,14 @@ impl Defective {
             Some(Mutant::MarginEatsTtl) => profile.margin = profile.ttl_min,
             _ => {}
         }
-        Defective { store, front, context, profile, connection: tokio::sync::Mutex::default() }
+        Defective {
+            store,
+            front,
+            context,
+            profile,
+            connection: tokio::sync::Mutex::default(),
+            first_epoch: OnceLock::new(),
+        }
     }
 
     fn now(&self) -> BootTime {
@@ -91,7 +104,17 @@ impl Defective {
         let left = before.record.as_ref().map_or(Duration::ZERO, |record| record.expires.since(now));
         let expire =
             || self.edit(&request.name, |record| record.into_iter().for_each(|r| r.expires = BootTime::ZERO));
+        let is_over_by = |clock: &dyn Clock| {
+            let began_ms = before.record.as_ref().map_or(0, |record| record.acquired_unix_ms);
+            Duration::from_micros(clock.unix_micros()) > Duration::from_millis(began_ms) + left
+        };
         match planted() {
+            Some(Mutant::ExpiryByWallClock) if rival && is_over_by(&**self.context.clock()) => expire(),
+            Some(Mutant::ExpiryBySystemClock) if rival && is_over_by(&SystemClock) => expire(),
+            Some(Mutant::TokenOverflowsItsEpoch) => {
+                let floor = before.floor.max(request.token_floor.take());
+                self.store.contents().floor = floor.and_then(|floor| Token::new(floor.get() + 1).ok());
+            }
             Some(Mutant::GrantsTwice) if rival => expire(),
             Some(Mutant::ShorterTtlSteals) if rival && request.store_ttl < left => expire(),
             Some(Mutant::GrantsOnRace) if !before.live => {
@@ -157,6 +180,7 @@ impl Defective {
         grant.token = token.unwrap_or(grant.token);
         record.token = grant.token;
         match planted() {
+            Some(Mutant::ExpiryBySystemClock) => record.acquired_unix_ms = SystemClock.unix_micros() / 1_000,
             Some(Mutant::GrantAnchorLate) => grant.anchor = grant.anchor + LATE,
             Some(Mutant::ReacquireKeepsExpiry) if !new => {
                 record.expires = before.record.as_ref().map_or(record.expires, |before| before.expires);
@@ -168,6 +192,9 @@ impl Defective {
 
     /// One renewal of a batch.
     async fn renew_one(&self, first: &Renewal, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
+        if let Some(answer) = self.racy_renewal(renewal).await {
+            return Ok(answer);
+        }
         let now = self.now();
         let mut asked = renewal.clone();
         let name = &renewal.claim.name;
@@ -296,6 +323,9 @@ impl LeaseBackend for Defective {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        if let Some(attempt) = self.racy_acquire(request).await {
+            return attempt;
+        }
         let mut taken = None;
         if planted() == Some(Mutant::RenewsBehindCalls) {
             taken = Some(self.connection.lock().await);
@@ -348,6 +378,9 @@ impl LeaseBackend for Defective {
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        if let Some(released) = self.racy_release(request).await {
+            return Ok(released);
+        }
         let mut asked = request.clone();
         self.edit(&request.claim.name, |record| {
             let Some(record) = record else { return };
@@ -374,6 +407,7 @@ impl LeaseBackend for Defective {
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.racy_removal(Mutant::InspectDeletesExpired, Some(name)).await;
         match self.front.inspect(name).await {
             Ok(mut inspection) => {
                 self.misdescribe_inspection(&mut inspection);
@@ -402,7 +436,15 @@ impl LeaseBackend for Defective {
     }
 
     fn facets(&self) -> Facets<'_> {
-        Facets { admin: Some(self), fenced: Some(self), ..Facets::default() }
+        Facets {
+            admin: Some(self),
+            fenced: Some(self),
+            examine: Some(self),
+            movable: Some(self),
+            member: Some(self),
+            audit: self.front.facets().audit.map(|_| self as _),
+            ..Facets::default()
+        }
     }
 
     async fn close(&self) {
@@ -454,6 +496,9 @@ impl LeaseAdmin for Defective {
     }
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
+        if let Some(released) = self.racy_forced_release(request).await {
+            return Ok(released);
+        }
         let mut asked = request.clone();
         match planted() {
             Some(Mutant::ForceReleaseBlind) => {
@@ -474,8 +519,17 @@ impl LeaseAdmin for Defective {
     }
 
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
+        if self.racy_raise(token).await.is_some() {
+            return Ok(());
+        }
+        let is_sealed = self.store.contents().floor.is_some_and(|floor| floor.native() == Token::NATIVE_MAX);
         match planted() {
             Some(Mutant::RaisedFloorIgnored) => Ok(()),
+            Some(Mutant::SealIsPermanent) if is_sealed => Ok(()),
+            Some(Mutant::FloorIsOverwritten) => {
+                self.store.contents().floor = Some(token);
+                Ok(())
+            }
             _ => self.store.raise_floor(name, token).await,
         }
     }
@@ -487,6 +541,11 @@ impl LeaseAdmin for Defective {
             self.store.contents().floor = floor;
         }
         Ok(epoch)
+    }
+
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        self.racy_removal(Mutant::CollectionInTwoSteps, None).await;
+        self.store.collect_garbage().await
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
@@ -521,6 +580,9 @@ impl Defective {
 #[async_trait]
 impl FencedStore for Defective {
     async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        if let Some(fenced) = self.racy_fence(Mutant::AdvanceInTwoSteps, name, token, None).await {
+            return Ok(fenced);
+        }
         match self.mistake(name, token) {
             Some(fenced) => Ok(fenced),
             None => self.store.advance(name, token).await,
@@ -534,6 +596,9 @@ impl FencedStore for Defective {
         value: &[u8],
         token: Token,
     ) -> Result<Fenced, BackendError> {
+        if let Some(fenced) = self.racy_fence(Mutant::PutInTwoSteps, name, token, Some((key, value))).await {
+            return Ok(fenced);
+        }
         if planted() == Some(Mutant::FencedBoundsIgnored) && refuse_fenced("memory", key, value).is_err() {
             return Ok(Fenced::Accepted);
         }
@@ -569,6 +634,9 @@ impl FencedStore for Defective {
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        if let Some(fenced) = self.racy_fence(Mutant::PurgeInTwoSteps, name, token, None).await {
+            return Ok(fenced);
+        }
         if let Some(fenced) = self.mistake(name, token) {
             return Ok(fenced);
         }

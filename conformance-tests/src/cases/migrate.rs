@@ -1,0 +1,174 @@
+//! Whole migrations between the store and a memory store, under clients that keep working.
+
+use std::sync::Arc;
+
+use leasehold_core::migrate::{Goal, MigratingBackend, Migration, MigrationError, Moved, Property};
+use leasehold_core::{
+    Attempt, BackendContext, ErrorKind, Fenced, FencedValue, Lease, LeaseBackend, LeaseName, MemoryBackend,
+    Token, TokenSource,
+};
+
+use crate::case::{check, in_time};
+use crate::{Bench, Failed, Node};
+
+const KEY: &str = "state";
+/// The TTL of the lease that is held throughout, in TTLs of the suite: a renewal may take a busy machine a while.
+const HELD_TTLS: u32 = 4;
+/// The migration takes at most this many of those TTLs. Clients follow each phase with their next renewal.
+const DONE_WITHIN_TTLS: u32 = 4;
+
+/// A live migration out of the store keeps its holders, tokens and fenced values, and leaves it sealed.
+pub(crate) async fn clients_move_out_of_the_store(bench: Bench) -> Result<(), Failed> {
+    migrate(&bench, true).await
+}
+
+/// A live migration into the store keeps its holders and fenced values, and continues above all earlier tokens.
+pub(crate) async fn clients_move_into_the_store(bench: Bench) -> Result<(), Failed> {
+    migrate(&bench, false).await
+}
+
+async fn migrate(bench: &Bench, is_source: bool) -> Result<(), Failed> {
+    bench.isolate().await?;
+    let plain = bench.node().await?;
+    let first = plain.is_free(&bench.name()).await?;
+    if let (Some(clock), Some(first), TokenSource::Value) = (bench.manual(), first, plain.profile().token) {
+        // The store may take its tokens from the real clock, and a migration refuses stores whose clocks disagree.
+        clock.set_unix_micros(first.native());
+    }
+    let memory = MemoryBackend::new(plain.context());
+    let stores = async |context: &BackendContext| {
+        let store = bench.store().connect(context.clone()).await?;
+        let memory: Arc<dyn LeaseBackend> = Arc::new(memory.shared_with(context.clone()));
+        Ok::<_, Failed>(if is_source { (store, memory) } else { (memory, store) })
+    };
+    let client = async |context: BackendContext| {
+        let (source, target) = stores(&context).await?;
+        Ok(Arc::new(MigratingBackend::new(source, target, context)?) as Arc<dyn LeaseBackend>)
+    };
+    let whole = async {
+        let (holder, rival) = (bench.node_over(&client).await?, bench.node_over(&client).await?);
+        let (source, target) = stores(&plain.context()).await?;
+        let migration = Migration::new(Arc::clone(&source), Arc::clone(&target), plain.context())?;
+        let mut fleet = Fleet::start(bench, &holder, &rival).await?;
+        fleet.follow(&migration.accepting(Property::ALL)).await?;
+        fleet.has_arrived(&*source, &*target).await
+    };
+    bench.flowing(whole).await
+}
+
+/// Two clients: one holds a lease throughout, and both take turns with another name.
+struct Fleet<'a> {
+    bench: &'a Bench,
+    holder: &'a Node,
+    rival: &'a Node,
+    lease: Lease,
+    busy: LeaseName,
+    first: Token,
+    last: Token,
+}
+
+impl<'a> Fleet<'a> {
+    async fn start(bench: &'a Bench, holder: &'a Node, rival: &'a Node) -> Result<Self, Failed> {
+        let lease = holder.lease(&bench.name(), &holder.settings().ttl(holder.ttl() * HELD_TTLS)).await?;
+        let grant = rival.grant(&bench.name(), rival.ttl() * HELD_TTLS).await?;
+        // This value has no holder when it moves.
+        rival.fenced()?.put(&grant.name, KEY, b"idle", grant.token).await?;
+        rival.release(&grant.claim()).await?;
+        holder.fenced()?.put(lease.name(), KEY, b"held", lease.token()).await?;
+        Ok(Fleet { bench, holder, rival, lease, busy: grant.name, first: grant.token, last: grant.token })
+    }
+
+    /// Finishes the migration, and works after every step.
+    async fn follow(&mut self, migration: &Migration) -> Result<(), Failed> {
+        let (bench, ttl) = (self.bench, self.holder.ttl());
+        let within = bench.patient(ttl * HELD_TTLS * DONE_WITHIN_TTLS);
+        let end = bench.now() + within;
+        loop {
+            bench.go_on()?;
+            let moved = match migration.step(Goal::Finish { over_strangers: false }).await {
+                Ok(moved) => moved,
+                Err(MigrationError::Store(error)) => return Err(error.into()),
+                Err(error) => {
+                    return Err(Failed::new(format!("expected the migration to go on, but: {error}")));
+                }
+            };
+            self.work(&format!("after the step {moved:?}")).await?;
+            in_time!(
+                bench.now() < end,
+                "expected the migration to end within {within:?}, but it is at {moved:?}"
+            );
+            match moved {
+                Moved::Done => return Ok(()),
+                Moved::Waiting(_) => bench.pass(ttl / 4).await,
+                _ => {}
+            }
+        }
+    }
+
+    async fn work(&mut self, when: &str) -> Result<(), Failed> {
+        let held = self.lease.name();
+        let granted = self.rival.is_free(held).await?;
+        self.lease.check()?;
+        check!(
+            granted.is_none(),
+            "expected {held} to stay with its holder {when}, but a rival was granted it"
+        );
+        for node in [self.rival, self.holder] {
+            let (busy, last) = (&self.busy, self.last);
+            let acquire = async || {
+                let request = node.request(busy, node.ttl() * HELD_TTLS);
+                let Attempt::Granted(grant) = node.attempt(&request).await? else { return Ok(None) };
+                node.release(&grant.claim()).await?;
+                Ok(Some(grant.token))
+            };
+            let what = format!("the free name {busy} is granted {when}");
+            let token = self.bench.until(&what, node.ttl() * 2, acquire).await?.0;
+            check!(token > last, "expected a token of {busy} above {last} {when}, but got {token}");
+            self.last = token;
+        }
+        Ok(())
+    }
+
+    async fn has_arrived(self, source: &dyn LeaseBackend, target: &dyn LeaseBackend) -> Result<(), Failed> {
+        let (held, busy) = (self.lease.name().clone(), &self.busy);
+        let (first, last) = (self.first, self.last);
+        check!(
+            last.epoch() > first.epoch(),
+            "expected the target to grant {busy} in a later epoch than the source's token {first}, but got {last}"
+        );
+        let serving = self.rival.store.facets().serving.ok_or_else(|| Failed::new("no store is serving"))?;
+        for (store, which) in [(target, "the target"), (serving, "the serving store")] {
+            let is_held = store.inspect(&held).await?.holder().is_some();
+            self.lease.check()?;
+            check!(
+                is_held,
+                "expected {which} to show the holder of {held} after the migration, but it shows none"
+            );
+        }
+        let values = target.facets().fenced.ok_or_else(|| Failed::new("no fenced values"))?;
+        for (name, value, token) in [(&held, b"held", self.lease.token()), (busy, b"idle", first)] {
+            let found = values.get(name, KEY).await?;
+            let is_there = matches!(&found, Some(FencedValue { value: found, .. }) if found == value);
+            check!(is_there, "expected the fenced value of {name} in the target, but found {found:?}");
+            let older = values.advance(name, Token::new(token.get() - 1)?).await?;
+            check!(
+                older != Fenced::Accepted,
+                "expected the target to refuse a token of {name} below the moved mark {token}, but it accepted one"
+            );
+        }
+        let written = self.holder.fenced()?.put(&held, KEY, b"moved", self.lease.token()).await?;
+        self.lease.check()?;
+        check!(
+            written == Fenced::Accepted,
+            "expected the holder of {held} to write after the move, but got {written:?}"
+        );
+        self.lease.release().await?;
+        match source.acquire(&self.rival.request(busy, self.rival.ttl())).await {
+            Err(error) if error.kind() == ErrorKind::TokenRegression => Ok(()),
+            Err(error) => Err(error.into()),
+            Ok(got) => Err(Failed::new(format!(
+                "expected the source to be sealed, but an acquire of {busy} got {got:?}"
+            ))),
+        }
+    }
+}
