@@ -8,12 +8,16 @@
 //!
 //! An id ends with the founder's terms: the number of nodes and the longest ttl. A client with other terms would count
 //! majorities that do not intersect, or readmit a node too early.
+//!
+//! A node whose ids could not be read at connect time is checked before its first response counts.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::fenced::values_of;
+use super::nodes::{NAME, Nodes};
 use super::view::reserved;
-use crate::{BackendError, LeaseBackend, OwnerId, Token};
+use crate::{BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, Token};
 
 /// The ids are the keys of this name's fenced values.
 const IDS: &str = "ids";
@@ -40,7 +44,7 @@ pub(super) fn commonest(ids: &[Vec<String>]) -> Option<&String> {
 }
 
 /// The terms that the quorum was founded with, if no founder had `ours`.
-pub(super) fn other_terms<'a>(ids: &'a [Vec<String>], ours: &str) -> Option<&'a str> {
+fn other_terms<'a>(ids: &'a [Vec<String>], ours: &str) -> Option<&'a str> {
     let founded = || ids.iter().flatten().filter_map(|id| Some(id.split_once('/')?.1));
     founded().next().filter(|_| founded().all(|terms| terms != ours))
 }
@@ -56,10 +60,68 @@ pub(super) async fn write(store: &dyn LeaseBackend, id: &str) -> Result<(), Back
 }
 
 /// Two nodes that belong to different quorums, given the ids of each.
-pub(super) fn mismatch(ids: &[Vec<String>]) -> Option<(usize, usize)> {
+fn mismatch(ids: &[Vec<String>]) -> Option<(usize, usize)> {
     let known = || ids.iter().enumerate().filter(|(_, ids)| !ids.is_empty());
     known().find_map(|(one, ours)| {
         let (other, _) = known().find(|(_, theirs)| !theirs.iter().any(|id| ours.contains(id)))?;
         Some((one, other))
     })
+}
+
+/// The ids of each node, once they were read and accepted.
+#[derive(Debug)]
+pub(super) struct CheckedIds(Mutex<Vec<Option<Vec<String>>>>);
+
+impl CheckedIds {
+    pub(super) fn new(nodes: usize) -> Self {
+        CheckedIds(Mutex::new(vec![None; nodes]))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Option<Vec<String>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Nodes {
+    /// Checks a member's ids, unless that was done.
+    pub(super) async fn refuse_stranger(&self, node: usize) -> Result<(), BackendError> {
+        if self.checked_ids.lock()[node].is_some() {
+            return Ok(());
+        }
+        let ids = match read(&*self.stores[node]).await {
+            // A login for leases alone cannot read the ids.
+            Err(e) if e.kind() == ErrorKind::PermissionDenied => Vec::new(),
+            ids => ids?,
+        };
+        self.accept_ids([(node, ids)].into_iter())
+    }
+
+    /// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once. Refuses
+    /// other terms than the founder's, too.
+    pub(super) fn accept_ids(
+        &self,
+        read: impl Iterator<Item = (usize, Vec<String>)>,
+    ) -> Result<(), BackendError> {
+        let mut checked = self.checked_ids.lock();
+        let mut all = checked.clone();
+        read.for_each(|(node, ids)| all[node] = Some(ids));
+        let ids: Vec<Vec<String>> = all.iter().cloned().map(Option::unwrap_or_default).collect();
+        let ours = terms(self.stores.len(), self.quarantine.max_ttl);
+        let message = if let Some(founded) = other_terms(&ids, &ours) {
+            format!(
+                "this quorum was founded with {founded}, and this client has {ours}: two clients could hold one name. Use the same URL as the other clients"
+            )
+        } else if let Some((one, other)) = mismatch(&ids) {
+            format!(
+                "nodes {} and {} belong to different quorums: correct the list of nodes, or empty the one that is to join",
+                one + 1,
+                other + 1
+            )
+        } else {
+            *checked = all;
+            return Ok(());
+        };
+        // why: the caller releases what the node has granted.
+        Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, NAME, "connect", message))
+    }
 }

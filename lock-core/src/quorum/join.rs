@@ -59,7 +59,8 @@ pub(super) async fn join(
 ) -> Result<(Arc<Nodes>, Vec<Finding>), BackendError> {
     let (quarantine, restarts) =
         (Quarantine::new(stores.len(), max_ttl, margin), Restarts::new(stores.len()));
-    let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts });
+    let checked_ids = identity::CheckedIds::new(stores.len());
+    let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts, checked_ids });
     let (mut findings, mut has_readmitted) = (Vec::new(), false);
     let mut names = PROBED;
     fastrand::shuffle(&mut names);
@@ -200,9 +201,10 @@ async fn check_identity(
     let is_member = |node: usize| epochs[node] >= Some(MEMBER_EPOCH);
     let of_node = |node: usize| said[node].as_ref()?.as_ref().ok();
     // A node in quarantine may have received only some of its ids yet.
-    let ids =
-        (0..said.len()).map(|node| of_node(node).filter(|_| is_member(node)).cloned().unwrap_or_default());
-    refuse_foreign(nodes, &ids.collect::<Vec<_>>())?;
+    let ids = (0..said.len())
+        .filter(|node| is_member(*node))
+        .filter_map(|node| Some((node, of_node(node)?.clone())));
+    nodes.accept_ids(ids)?;
     let Some(pin) = pin else { return Ok(()) };
     let known = || (0..said.len()).filter_map(of_node).flatten();
     if let Some(id) = known().find(|id| identity::pin(id) == pin) {
@@ -226,25 +228,6 @@ async fn check_identity(
             Err(error(ErrorKind::ConfigInvalid, message))
         }
     }
-}
-
-/// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once. Refuses
-/// other terms than the founder's, too.
-fn refuse_foreign(nodes: &Nodes, ids: &[Vec<String>]) -> Result<(), BackendError> {
-    let ours = identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl);
-    if let Some(founded) = identity::other_terms(ids, &ours) {
-        let message = format!(
-            "this quorum was founded with {founded}, and this client has {ours}: two clients could hold one name. Use the same URL as the other clients"
-        );
-        return Err(error(ErrorKind::ConfigInvalid, message));
-    }
-    let Some((one, other)) = identity::mismatch(ids) else { return Ok(()) };
-    let message = format!(
-        "nodes {} and {} belong to different quorums: correct the list of nodes, or empty the one that is to join",
-        one + 1,
-        other + 1
-    );
-    Err(error(ErrorKind::ConfigInvalid, message))
 }
 
 /// Refuses a node that serves clients of its own URL: a majority of the others would grant their names again.

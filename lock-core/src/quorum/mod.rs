@@ -47,6 +47,8 @@ mod quarantine;
 mod renew;
 mod restart;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 mod view;
 
 pub use backend::QuorumBackend;

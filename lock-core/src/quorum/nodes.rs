@@ -12,6 +12,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::ballot::Ballot;
 use super::decide::{Countdown, majority, remembers};
+use super::identity::CheckedIds;
 use super::quarantine::Quarantine;
 use super::restart::Restarts;
 use super::{movable, view};
@@ -41,6 +42,7 @@ pub(super) struct Nodes {
     pub(super) margin: Duration,
     pub(super) quarantine: Quarantine,
     pub(super) restarts: Restarts,
+    pub(super) checked_ids: CheckedIds,
 }
 
 /// Answers in the order in which they come, with the node's place.
@@ -228,14 +230,15 @@ impl Nodes {
         Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "vote", message))
     }
 
-    /// Refuses the response of a node in quarantine, given a token or floor in that response.
+    /// Refuses the response of a node in quarantine or of another quorum, given a token or floor in that response.
     pub(super) async fn refuse_outsider(
         self: &Arc<Self>,
         node: usize,
         shown: Token,
     ) -> Result<(), BackendError> {
         self.refuse_forgetful(shown).inspect_err(|_| self.look_after(node))?;
-        self.refuse_restarted(node).await
+        self.refuse_restarted(node).await?;
+        self.refuse_stranger(node).await
     }
 
     /// Asks one node for the name, in a task. What it grants once the ballot is over is given back. A grant is late when
