@@ -20,6 +20,7 @@ use zookeeper_client::Client;
 use crate::SCHEME;
 use crate::ZkConfig;
 use crate::conn::link::{CONNECT, Link, Wanted};
+use crate::conn::login::follow_password;
 use crate::conn::pool::Pool;
 use crate::conn::session::{Session, Slack};
 use crate::error::{Does, Failure, exhausted, refused};
@@ -148,6 +149,7 @@ impl Store {
         drop(context.io().spawn(sweep(Arc::downgrade(&store), Arc::clone(&store.table), context.clone())));
         drop(context.io().spawn(mend(Arc::downgrade(&store), Arc::clone(&store.link))));
         drop(context.io().spawn(recheck(Arc::downgrade(&store), Arc::clone(&store.link))));
+        drop(context.io().spawn(follow_password(Arc::downgrade(&store), Arc::clone(&store.link))));
         Ok(store)
     }
 
@@ -330,6 +332,7 @@ impl Drop for Store {
         self.table.ring();
         self.link.unanswered.notify_one();
         self.link.reconnected.notify_one();
+        self.link.denied.notify_one();
     }
 }
 

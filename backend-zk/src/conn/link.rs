@@ -36,6 +36,7 @@ use leasehold_core::{BackendContext, BackendError, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 
+use crate::conn::login::logins;
 use crate::conn::relay::Relay;
 use crate::conn::servers::{Health, full, refusal};
 use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
@@ -69,6 +70,8 @@ pub(crate) struct Link {
     logs_in_at_once: AtomicBool,
     /// Rings when a call had no answer in time, or a session has lost its connection.
     pub(crate) unanswered: Arc<Notify>,
+    /// Notified when an ACL denies a call.
+    pub(crate) denied: Notify,
     closed: AtomicBool,
     calls: AtomicU64,
     sessions: AtomicU64,
@@ -101,6 +104,7 @@ impl Link {
             relay,
             logs_in_at_once: AtomicBool::new(false),
             unanswered: Arc::default(),
+            denied: Notify::new(),
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
             sessions: AtomicU64::new(0),
@@ -127,6 +131,7 @@ impl Link {
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.reconnected.notify_one();
+        self.denied.notify_one();
     }
 
     /// Calls that were made so far, and sessions.
@@ -159,6 +164,9 @@ impl Link {
     pub(crate) fn told(&self, op: &'static str, does: Does, error: zookeeper_client::Error) -> Failure {
         if matches!(error, zookeeper_client::Error::AuthFailed) && self.config.user.is_some() {
             return login_refused(op).into();
+        }
+        if matches!(error, zookeeper_client::Error::NoAuth) {
+            self.denied.notify_one();
         }
         match native(op, does, error) {
             Failure::Error(error) => error.without_secret(self.config.password.as_ref()).into(),
@@ -356,17 +364,13 @@ impl Link {
 
     /// Logs a session in that did not come with its login.
     async fn log_in(&self, op: &'static str, client: Client, give_up: BootTime) -> Result<Client, Failure> {
-        let Some(login) = self.login().filter(|_| !self.logs_in_at_once.load(Ordering::Acquire)) else {
-            return Ok(client);
-        };
-        let asking = async { client.auth("digest", login.as_bytes()).await };
-        self.call(op, Does::Read, give_up, asking).await?;
+        if !self.logs_in_at_once.load(Ordering::Acquire) {
+            for login in logins(&self.config) {
+                let asking = async { client.auth("digest", login.as_bytes()).await };
+                self.call(op, Does::Read, give_up, asking).await?;
+            }
+        }
         Ok(client)
-    }
-
-    fn login(&self) -> Option<String> {
-        let (user, password) = (self.config.user.as_ref()?, self.config.password.as_ref()?);
-        Some(format!("{user}:{}", password.expose()))
     }
 
     fn connector(&self, wanted: Wanted) -> zookeeper_client::Connector {
@@ -380,8 +384,10 @@ impl Link {
         if wanted.is_detached {
             connector = connector.with_detached();
         }
-        if let Some(login) = self.login().filter(|_| self.logs_in_at_once.load(Ordering::Acquire)) {
-            connector = connector.with_auth("digest", login.as_bytes());
+        if self.logs_in_at_once.load(Ordering::Acquire) {
+            for login in logins(&self.config) {
+                connector = connector.with_auth("digest", login.as_bytes());
+            }
         }
         connector
     }

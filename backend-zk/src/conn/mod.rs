@@ -3,6 +3,7 @@
 pub(crate) mod acl;
 mod deletes;
 pub(crate) mod link;
+pub(crate) mod login;
 pub(crate) mod pool;
 pub(crate) mod relay;
 pub(crate) mod servers;

@@ -15,8 +15,9 @@ use crate::conn::link::{Link, Wanted};
 use crate::core::Store;
 use crate::lease::sweep::retire;
 
-/// Tries for a server that gives no session, for example because it is at its connection limit.
-const TRIES: u32 = 8;
+/// A server that gives no session, for example at its connection limit, is asked until it does: it may be the one that
+/// shortened ours. The pause doubles so many times.
+const DOUBLINGS: u32 = 7;
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until the backend is gone.
@@ -32,14 +33,19 @@ pub(crate) async fn recheck(store: Weak<Store>, link: Arc<Link>) {
 }
 
 async fn check(store: &Weak<Store>, link: &Link, endpoint: &str) {
-    for tried in 0..TRIES {
+    for tried in (0..DOUBLINGS).chain(std::iter::repeat(DOUBLINGS)) {
         let Some(timeout) = store.upgrade().and_then(|store| store.pool.longest_timeout()) else { return };
         let wanted = Wanted { timeout, silence: None, is_detached: false };
         let give_up = link.now() + link.config.connect_timeout;
         let Some(given) =
             link.connect_to(endpoint, wanted, give_up).await.map(|client| client.session_timeout())
         else {
-            link.context.sleep_until(link.now() + jittered(PAUSE * (1 << tried))).await;
+            let next = link.now() + jittered(PAUSE * (1 << tried));
+            link.context.sleep_until(next).await;
+            // Sleeps end at once when the watchdog has stopped.
+            if link.now() < next {
+                return;
+            }
             continue;
         };
         let Some(store) = store.upgrade() else { return };

@@ -10,4 +10,5 @@ mod events;
 mod limits;
 mod operating;
 mod readers;
+mod reconnecting;
 mod secrets;
