@@ -164,8 +164,10 @@ impl Store {
                 self.keep(OP, &request.name, found, request.keep_for, give_up).await?
             };
             match ended {
-                Ended::Done => return Ok(Released::Released),
                 Ended::Instead(Some(found)) if found.token == request.token => {}
+                Ended::Unclear(Some(found)) if found.token == request.token => {}
+                // The grant was there when this call began, and is gone.
+                Ended::Done | Ended::Unclear(_) => return Ok(Released::Released),
                 Ended::Instead(other) => return Ok(not_ours(other)),
             }
         }

@@ -177,14 +177,24 @@ impl Store {
         other: Option<HolderView>,
         give_up: BootTime,
     ) -> LostCause {
-        let note = match self.link.get(op, give_up, &self.keys.note(name), None).await {
-            Ok(read) => read.kvs().first().and_then(|kv| Note::from_text(SCHEME, kv.value())),
-            Err(_) => None,
-        };
-        match note.filter(|note| token.is_none_or(|token| token == note.token)) {
-            Some(note) => note.cause(),
-            None => other.as_ref().map_or(LostCause::ExpiredInStore, LostCause::taken),
+        match self.note_for(op, name, token, give_up).await {
+            Ok(Some(note)) => note.cause(),
+            _ => other.as_ref().map_or(LostCause::ExpiredInStore, LostCause::taken),
         }
+    }
+
+    /// The note of a forced release of the grant with this token.
+    pub(crate) async fn note_for(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        token: Option<Token>,
+        give_up: BootTime,
+    ) -> Result<Option<Note>, BackendError> {
+        let read = self.link.get(op, give_up, &self.keys.note(name), None).await;
+        let read = read.map_err(|failure| failure.into_error(op))?;
+        let note = read.kvs().first().and_then(|kv| Note::from_text(SCHEME, kv.value()));
+        Ok(note.filter(|note| token.is_none_or(|token| token == note.token)))
     }
 }
 

@@ -365,6 +365,7 @@ mod tests {
             (8, "etcdserver: too many requests", Unavailable, Effect::None, "overloaded"),
             (3, "etcdserver: too many operations in txn request", ConfigInvalid, Effect::None, "max-txn-ops"),
             (14, "tcp connect error: Connection refused", Unavailable, Effect::None, "running"),
+            (14, "dns error: failed to lookup address information", Unavailable, Effect::None, "address"),
             (14, "etcdserver: no leader", Unavailable, Effect::Unknown, "start those"),
             (14, "etcdserver: request timed out", Unavailable, Effect::Unknown, "timed out"),
             (4, "context deadline exceeded", Timeout, Effect::Unknown, "too long"),

@@ -39,14 +39,15 @@ use etcd_client::{
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use leasehold_backend_common::WithoutSecret as _;
-use leasehold_core::{BackendContext, BackendError, BootTime, Effect};
+use leasehold_core::{BackendContext, BackendError, BootTime, Effect, ErrorKind};
 use tokio::sync::Semaphore;
 
 use crate::EtcdConfig;
 use crate::conn::members::{Conn, HUNG_AFTER, Members};
 use crate::conn::runtimes::Abort;
 use crate::error::{
-    Does, Failure, closed, cut_off, is_away, is_stale_login, native, other_cluster, stopped, timed_out,
+    Does, Failure, closed, cut_off, is_away, is_stale_login, native, other_cluster, refused, stopped,
+    timed_out,
 };
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
@@ -194,7 +195,7 @@ impl Link {
             Ok(Answered { value, may_come_again }) => {
                 Ok(Answered { value, may_come_again: may_come_again || unknown })
             }
-            Err(failure) => Err(unsettled(failure, unknown)),
+            Err(failure) => Err(refusal_of_a_copy(op, does, failure, unknown)),
         }
     }
 
@@ -339,7 +340,7 @@ impl Link {
                     let failure = native(op, does, error);
                     let Failure::Error(told) = &failure else {
                         copies.is_open = false;
-                        return Err(failure);
+                        return Err(refusal_of_a_copy(op, does, failure, unknown || !flights.is_empty()));
                     };
                     unknown |= told.effect() == Effect::Unknown;
                     let leaves = (is_away && self.members.are_several()) || self.members.is_outdated(&from);
@@ -415,6 +416,18 @@ fn unsettled(failure: Failure, unknown: bool) -> Failure {
     match failure {
         Failure::Error(error) if unknown => error.with_unknown_effect().into(),
         failure => failure,
+    }
+}
+
+/// As [`unsettled`]. A missing etcd lease refuses only this copy of a write: an `unknown` one may have preceded its expiry.
+fn refusal_of_a_copy(op: &'static str, does: Does, failure: Failure, unknown: bool) -> Failure {
+    match failure {
+        Failure::LeaseGone if unknown && does != Does::Read => {
+            let message =
+                "the request was resent, and its etcd lease has expired since the first copy; retry it";
+            refused(op, ErrorKind::Unavailable, message).with_unknown_effect().into()
+        }
+        failure => unsettled(failure, unknown),
     }
 }
 

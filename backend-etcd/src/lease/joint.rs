@@ -37,9 +37,9 @@ impl Store {
             }
             let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
             let put = TxnOp::put(key.as_str(), &*found.value, Some(PutOptions::new().with_lease(lease)));
-            match self.replace(op, &key, found.is_same(&key), put, give_up).await?.0 {
+            match self.replace(op, &key, found.is_same(&key), put, give_up).await? {
                 Ended::Done => return Ok(kept),
-                Ended::Instead(other) => (seen, races) = (other, races + 1),
+                Ended::Instead(other) | Ended::Unclear(other) => (seen, races) = (other, races + 1),
             }
         }
         let other = seen.as_ref().and_then(Found::view);

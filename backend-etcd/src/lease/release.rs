@@ -6,6 +6,8 @@
 //!    in between is deleted too: the tombstone comes second, so that a full database, which takes no tombstone, still
 //!    lets the key go.
 //! 3. A release whose outcome is unknown, or that is dropped, is carried out by the sweeper, `keep_for` and all.
+//! 4. A resent delete may find the key gone because its first copy was applied. That counts as released, unless the grant
+//!    had expired or was released by force.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +31,8 @@ pub(crate) enum Ended {
     Done,
     /// What stands there instead.
     Instead(Option<Found>),
+    /// The same, where an unanswered copy of this write may be what replaced the record.
+    Unclear(Option<Found>),
 }
 
 impl Store {
@@ -85,6 +89,7 @@ impl Store {
         let key = self.keys.lease(&claim.name);
         // What we wrote last needs no look.
         let held = self.table.held(&claim.owner, &claim.name);
+        let had_expired = held.as_ref().is_some_and(|held| held.expires <= self.link.now());
         let mut compares = held.map(|held| is_same(&key, held.modified, &held.value));
         for _ in 0..TRIES_MAX {
             let ended = match compares.take() {
@@ -104,13 +109,24 @@ impl Store {
             };
             match ended {
                 Ended::Done => return Ok(Released::Released),
-                Ended::Instead(Some(found)) if found.record.owner == Some(claim.owner) => {
+                Ended::Instead(Some(found)) | Ended::Unclear(Some(found))
+                    if found.record.owner == Some(claim.owner) =>
+                {
                     compares = Some(found.is_same(&key));
                 }
-                Ended::Instead(other) => return Ok(not_ours(other)),
+                Ended::Unclear(_) if !had_expired && !self.was_forced(claim, give_up).await? => {
+                    return Ok(Released::Released);
+                }
+                Ended::Instead(other) | Ended::Unclear(other) => return Ok(not_ours(other)),
             }
         }
         Err(busy(OP))
+    }
+
+    /// Whether a forced release has left its note for this grant.
+    async fn was_forced(&self, claim: &Claim, give_up: BootTime) -> Result<bool, BackendError> {
+        let note = self.note_for(OP, &claim.name, claim.token, give_up).await;
+        Ok(note.map_err(BackendError::with_unknown_effect)?.is_some())
     }
 
     /// Deletes a key that is as `compares` say.
@@ -125,7 +141,7 @@ impl Store {
         if leasehold_core::mutant!(EtcdReleaseIgnoresOwner) {
             compares.clear();
         }
-        Ok(self.replace(op, &key, compares, TxnOp::delete(key.as_str(), None), give_up).await?.0)
+        self.replace(op, &key, compares, TxnOp::delete(key.as_str(), None), give_up).await
     }
 
     /// Leaves the name taken without an owner, on a lease of its own.
@@ -149,9 +165,9 @@ impl Store {
         let put = TxnOp::put(key.as_str(), found.record.to_text(), Some(PutOptions::new().with_lease(lease)));
         match self.replace(op, &key, compares, put, give_up).await? {
             // An earlier copy of the same request.
-            (Ended::Instead(Some(found)), _) if found.lease == lease => Ok(Ended::Done),
-            (ended, may_come_again) => {
-                if matches!(ended, Ended::Instead(_)) && !may_come_again {
+            Ended::Unclear(Some(found)) if found.lease == lease => Ok(Ended::Done),
+            ended => {
+                if matches!(ended, Ended::Instead(_)) {
                     revoke(&self.link, op, lease, give_up).await;
                 }
                 Ok(ended)
@@ -159,7 +175,7 @@ impl Store {
         }
     }
 
-    /// Does one thing to a key, or reads what stands there instead. True when another copy of it may arrive yet.
+    /// Does one thing to a key, or reads what stands there instead.
     pub(crate) async fn replace(
         &self,
         op: &'static str,
@@ -167,22 +183,18 @@ impl Store {
         compares: Vec<etcd_client::Compare>,
         then: TxnOp,
         give_up: BootTime,
-    ) -> Result<(Ended, bool), BackendError> {
+    ) -> Result<Ended, BackendError> {
         let txn = Txn::new().when(compares).and_then([then]).or_else([TxnOp::get(key, None)]);
         let answered = self.link.write(op, key, txn, give_up).await;
         let answered = answered.map_err(|failure| failure.into_error(op))?;
-        let (answer, may_come_again) = (answered.response, answered.may_come_again);
-        let ended = if answer.succeeded() {
-            Ended::Done
-        } else {
-            match answer.op_responses().into_iter().next() {
-                Some(TxnOpResponse::Get(get)) => {
-                    Ended::Instead(get.kvs().first().map(|kv| found(op, kv)).transpose()?)
-                }
-                _ => Ended::Instead(None),
-            }
+        if answered.response.succeeded() {
+            return Ok(Ended::Done);
+        }
+        let other = match answered.response.op_responses().into_iter().next() {
+            Some(TxnOpResponse::Get(get)) => get.kvs().first().map(|kv| found(op, kv)).transpose()?,
+            _ => None,
         };
-        Ok((ended, may_come_again))
+        Ok(if answered.may_come_again { Ended::Unclear(other) } else { Ended::Instead(other) })
     }
 }
 

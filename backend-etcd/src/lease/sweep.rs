@@ -106,7 +106,7 @@ impl Store {
             match ended {
                 // Where a move of our own had no answer, the key may be on another lease of ours. A key that was
                 // created anew is a later grant to the same owner.
-                Ok(Ended::Instead(Some(found)))
+                Ok(Ended::Instead(Some(found)) | Ended::Unclear(Some(found)))
                     if found.record.owner == Some(due.owner)
                         && found.created == due.created
                         && self.pool.has(found.lease) =>

@@ -103,6 +103,7 @@ pub(crate) struct Held {
     pub(crate) created: i64,
     pub(crate) modified: i64,
     pub(crate) chunk: Arc<Chunk>,
+    pub(crate) expires: BootTime,
     pub(crate) is_ending: bool,
 }
 
@@ -162,6 +163,7 @@ impl Table {
             created: entry.created,
             modified: entry.modified,
             chunk: Arc::clone(&entry.seat.chunk),
+            expires: entry.expires,
             is_ending: entry.is_ending,
         })
     }

@@ -24,7 +24,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use etcd_client::{Compare, CompareOp, Txn, TxnOp};
+use etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse};
 use leasehold_core::{BackendError, BootTime, Token};
 
 use crate::SCHEME;
@@ -258,10 +258,21 @@ impl Tokens {
                 Some((meta, modified)) => is_same(&self.key, modified, meta.to_text(SCHEME).as_bytes()),
                 None => vec![Compare::create_revision(self.key.as_str(), CompareOp::Equal, 0)],
             };
-            let txn =
-                Txn::new().when(same).and_then([TxnOp::put(self.key.as_str(), lifted.to_text(SCHEME), None)]);
-            let written = link.txn(op, Does::Guarded, give_up, txn).await;
-            let written = written.map_err(|failure| failure.into_error(op))?.value;
+            let text = lifted.to_text(SCHEME);
+            let txn = Txn::new()
+                .when(same)
+                .and_then([TxnOp::put(self.key.as_str(), text.as_str(), None)])
+                .or_else([TxnOp::get(self.key.as_str(), None)]);
+            let answered = link.txn(op, Does::Guarded, give_up, txn).await;
+            let answered = answered.map_err(|failure| failure.into_error(op))?;
+            let written = answered.value;
+            // The first copy of a resent write was applied. Another round would apply `change` twice.
+            if answered.may_come_again
+                && let Some(TxnOpResponse::Get(get)) = written.op_responses().first()
+                && let Some(kv) = get.kvs().first().filter(|kv| kv.value() == text.as_bytes())
+            {
+                return Ok(Known { meta: lifted, modified: kv.mod_revision(), revision: kv.mod_revision() });
+            }
             if written.succeeded() {
                 let revision = written.header().map_or(0, |header| header.revision());
                 let known = Known { meta: lifted, modified: revision, revision };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::{LeaseBackend, RenewAnswer, Watchdog};
-use leasehold_etcd::{EtcdBackend, Secret};
+use leasehold_etcd::{EtcdBackend, EtcdConfig, Secret};
 use leasehold_testkit::Scratch;
 use leasehold_testkit::etcd::EtcdServer;
 
@@ -51,4 +51,33 @@ async fn a_change_of_users_ends_nobody() {
         server.must(["role", "grant-permission", "app", "--prefix=true", "readwrite", "leasehold/"]);
         assert!(matches!(renew(&backend, &held).await, RenewAnswer::Renewed { .. }), "{option}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_waiter_connects_again_when_the_password_file_follows() {
+    let (files, watchdog) = (Scratch::new(), Watchdog::start().expect("a watchdog"));
+    let server = with_logins().start().expect("apt-get install etcd-server etcd-client");
+    server.add_user("app", PASSWORD, "leasehold/");
+    server.enable_auth();
+    let file = files.join("password");
+    std::fs::write(&file, PASSWORD).expect("own directory");
+    let params = [("user", "app"), ("password_file", file.to_str().expect("text"))];
+    let config = EtcdConfig::from_params(
+        "etcd",
+        [(server.addr().ip().to_string(), Some(server.addr().port()))],
+        "",
+        None,
+        params,
+    );
+    let backend = EtcdBackend::connect(config.expect("legal"), watchdog.context()).await.expect("let in");
+
+    // `user passwd` reads standard input.
+    server.must(["user", "delete", "app"]);
+    server.must(["role", "delete", "app"]);
+    server.add_user("app", "another password", "leasehold/");
+    let error = backend.waiter(&request("n", TTL)).await.expect_err("the old password");
+    assert_eq!(error.kind(), leasehold_core::ErrorKind::PermissionDenied, "{error}");
+    std::fs::write(&file, "another password").expect("own directory");
+    until("a waiter", SOON, async || backend.waiter(&request("m", TTL)).await.ok()).await;
+    grant(&backend, "free", TTL).await;
 }

@@ -9,4 +9,5 @@ mod errors;
 mod events;
 mod fence;
 mod joint;
+mod resending;
 mod secrets;

@@ -1,0 +1,60 @@
+//! A write is applied, its reply is late, and the client sends it again.
+
+use leasehold_core::{ForceRelease, LeaseAdmin, Released, RenewAnswer};
+use leasehold_testkit::proxy::{Action, Proxy, Rule, When};
+
+use crate::support::*;
+
+/// Withholds the reply to the next write that compares the present value of `key`.
+fn withhold_reply(fixture: &Fixture, key: &str) -> Rule {
+    let value = fixture.server.must(["get", "--print-value-only", key]);
+    fixture.proxy.once(When::reply_to_request().containing(value.trim()), Action::Hold)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_release_is_no_loss_and_hides_none() {
+    let fixture = Fixture::new().await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    let late = withhold_reply(&fixture, &key("n"));
+    let released = release(&fixture.backend, &held).await;
+    assert!(matches!(released, Released::Released) && late.hits() == 1, "{released:?}");
+
+    let held = grant(&fixture.backend, "n", TTL).await;
+    let late = withhold_reply(&fixture, &key("n"));
+    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+    fixture.rival().await.force_release(&force).await.expect("forced");
+    let released = release(&fixture.backend, &held).await;
+    assert!(matches!(released, Released::AlreadyReleased) && late.hits() == 1, "{released:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_forced_release_reports_that_it_ended_the_grant() {
+    let fixture = Fixture::new().await;
+    let rival = fixture.rival().await;
+    let held = grant(&rival, "n", TTL).await;
+    // The note compares the same value, so the rule matches the protobuf of a delete of the key.
+    let delete = When::reply_to_request().containing("\x1a\x13\x0a\x11leasehold/lease/n");
+    let late = fixture.proxy.once(delete, Action::Hold);
+    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+    let released = fixture.backend.force_release(&force).await.expect("forced");
+    assert!(matches!(released, Released::Released) && late.hits() == 1, "{released:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_raise_adds_one_epoch() {
+    let fixture = Fixture::new().await;
+    let late = withhold_reply(&fixture, "leasehold/meta");
+    assert_eq!((fixture.backend.raise_epoch().await.expect("raised"), late.hits()), (1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_closed_while_idle_fails_no_renewal() {
+    let fixture = Fixture::new().await;
+    let held = grant(&fixture.backend, "n", TTL).await;
+    renew(&fixture.backend, &held).await;
+    for close in [Proxy::cut, Proxy::reset] {
+        assert!(close(&fixture.proxy) > 0);
+        until("it reconnects unasked", TTL, async || (fixture.proxy.connections() > 0).then_some(())).await;
+        assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }));
+    }
+}
