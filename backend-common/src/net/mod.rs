@@ -4,18 +4,17 @@
 //! whole process, and never panics for want of a choice.
 
 mod certificate;
+mod dial;
 mod stream;
 mod sys;
 mod tls;
 mod trouble;
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use leasehold_core::BackendError;
-use tokio::net::{TcpStream, lookup_host};
+use leasehold_core::{BackendContext, BackendError};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 pub use stream::Stream;
@@ -46,14 +45,14 @@ pub struct Schemes {
 
 #[derive(Clone)]
 enum Target {
-    Tcp { host: String, port: u16 },
+    Tcp { host: String, port: u16, fallbacks: Option<dial::Fallbacks> },
     Unix(PathBuf),
 }
 
 impl Transport {
     /// A TCP port without TLS. `host` is a name or an address; an IPv6 address may stand in brackets.
     pub fn tcp(params: &Params, schemes: Schemes, host: &str, port: u16) -> Self {
-        let target = Target::Tcp { host: bare(host).to_owned(), port };
+        let target = Target::Tcp { host: bare(host).to_owned(), port, fallbacks: None };
         Transport { store: params.store(), schemes, target, tls: None }
     }
 
@@ -69,7 +68,7 @@ impl Transport {
         port: u16,
         tls: &TlsConfig,
     ) -> Result<Self, ConfigError> {
-        let config = tls::Reloading::new(params, tls)?;
+        let config = tls::Reloading::new(params, tls, Vec::new())?;
         let name = tls.server_name.as_deref().unwrap_or(bare(host)).to_owned();
         let name = ServerName::try_from(name).map_err(|_| {
             params.contradiction(
@@ -83,6 +82,21 @@ impl Transport {
     /// A socket in the file system. On Windows, [`Transport::connect`] refuses it.
     pub fn unix(params: &Params, schemes: Schemes, path: impl Into<PathBuf>) -> Self {
         Transport { store: params.store(), schemes, target: Target::Unix(path.into()), tls: None }
+    }
+
+    /// Adds other hosts of the same server. Each is tried when those before it fail or are silent for 250 ms. The server's
+    /// certificate may name any of its hosts, unless `tls_server_name` is set. Reads certificates and keys.
+    ///
+    /// # Errors
+    /// As [`Transport::tls`].
+    pub fn with_fallbacks(mut self, hosts: &[String], context: &BackendContext) -> Result<Self, ConfigError> {
+        if let (Target::Tcp { fallbacks, .. }, [_, ..]) = (&mut self.target, hosts) {
+            *fallbacks = Some(dial::Fallbacks { hosts: hosts.to_vec(), context: context.clone() });
+            if let Some((tls, _)) = &mut self.tls {
+                *tls = Arc::new(tls.also_named(hosts)?);
+            }
+        }
+        Ok(self)
     }
 
     /// Whether streams are encrypted.
@@ -103,15 +117,10 @@ impl Transport {
     }
 
     async fn open(&self) -> io::Result<Stream> {
-        let (host, port) = match &self.target {
+        let stream = match &self.target {
             Target::Unix(path) => return sys::connect_unix(path).await,
-            Target::Tcp { host, port } => (host.as_str(), *port),
+            Target::Tcp { host, port, fallbacks } => dial::first(host, fallbacks.as_ref(), *port).await?,
         };
-        let found = lookup_host((host, port)).await;
-        let addresses: Vec<SocketAddr> = found.map_err(|e| io::Error::new(UNKNOWN_HOST, e))?.collect();
-        let stream = TcpStream::connect(&addresses[..]).await?;
-        // A call is one small packet: it must not wait for the acknowledgement of the one before.
-        stream.set_nodelay(true)?;
         match &self.tls {
             None => Ok(Stream::Tcp(stream)),
             Some((tls, name)) => {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -17,11 +18,17 @@ use crate::{ConfigError, Params, Stamp, TlsConfig, TlsPem};
 pub(super) struct Reloading {
     params: Params,
     files: TlsConfig,
+    /// Other names that the server's certificate may have.
+    aliases: Vec<ServerName<'static>>,
     loaded: Mutex<(Stamp, Arc<ClientConfig>)>,
 }
 
 impl Reloading {
-    pub(super) fn new(params: &Params, files: &TlsConfig) -> Result<Self, ConfigError> {
+    pub(super) fn new(
+        params: &Params,
+        files: &TlsConfig,
+        aliases: Vec<ServerName<'static>>,
+    ) -> Result<Self, ConfigError> {
         let mut files = files.clone();
         // A change of the working directory must not change who is trusted.
         for path in [&mut files.ca, &mut files.cert, &mut files.key].into_iter().flatten() {
@@ -29,8 +36,15 @@ impl Reloading {
                 *path = absolute;
             }
         }
-        let loaded = Mutex::new((Stamp::of(&files, None), files.client_config(params)?));
-        Ok(Reloading { params: *params, files, loaded })
+        let loaded = Mutex::new((Stamp::of(&files, None), files.load(params, &aliases)?));
+        Ok(Reloading { params: *params, files, aliases, loaded })
+    }
+
+    /// The same for a server that also has these hosts.
+    pub(super) fn also_named(&self, hosts: &[String]) -> Result<Self, ConfigError> {
+        let hosts = hosts.iter().filter(|_| self.files.server_name.is_none());
+        let aliases = hosts.filter_map(|host| ServerName::try_from(host.clone()).ok());
+        Reloading::new(&self.params, &self.files, aliases.collect())
     }
 
     /// In the middle of a rotation a file may be missing, or the key may not match the certificate. The last usable
@@ -42,7 +56,7 @@ impl Reloading {
         if loaded.0 != stamp
             // Opening a pipe again would block.
             && [ca, cert, key].into_iter().flatten().all(|path| path.is_file())
-            && let Ok(config) = self.files.client_config(&self.params)
+            && let Ok(config) = self.files.load(&self.params, &self.aliases)
         {
             *loaded = (stamp, config);
         }
@@ -58,6 +72,14 @@ impl TlsConfig {
     /// [`ConfigError`]: a file that cannot be read or holds something else, a key of another certificate, or a system
     /// that trusts nobody.
     pub fn client_config(&self, params: &Params) -> Result<Arc<ClientConfig>, ConfigError> {
+        self.load(params, &[])
+    }
+
+    fn load(
+        &self,
+        params: &Params,
+        aliases: &[ServerName<'static>],
+    ) -> Result<Arc<ClientConfig>, ConfigError> {
         let pem = self.pem(params)?;
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -65,8 +87,17 @@ impl TlsConfig {
             .map_err(|_| params.contradiction("this build offers no version of TLS"))?;
         let builder = if self.insecure {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(TrustAnybody(provider)))
-        } else {
+        } else if aliases.is_empty() {
             builder.with_root_certificates(roots(pem.ca.as_deref(), params)?)
+        } else {
+            let roots = Arc::new(roots(pem.ca.as_deref(), params)?);
+            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
+            let verifier = verifier.map_err(|_| {
+                params.contradiction("no certificate authority is trusted: give one with tls_ca")
+            })?;
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(AnyName { verifier, aliases: aliases.to_vec() }))
         };
         let config = match identity(&pem, params)? {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
@@ -175,5 +206,48 @@ impl ServerCertVerifier for TrustAnybody {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Full verification, against the server's name or one of its aliases.
+#[derive(Debug)]
+struct AnyName {
+    verifier: Arc<WebPkiServerVerifier>,
+    aliases: Vec<ServerName<'static>>,
+}
+
+impl ServerCertVerifier for AnyName {
+    fn verify_server_cert(
+        &self,
+        cert: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verify = |name: &ServerName<'_>| self.verifier.verify_server_cert(cert, chain, name, ocsp, now);
+        verify(name).or_else(|error| self.aliases.iter().find_map(|alias| verify(alias).ok()).ok_or(error))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.verifier.verify_tls12_signature(message, cert, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.verifier.verify_tls13_signature(message, cert, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.verifier.supported_verify_schemes()
     }
 }

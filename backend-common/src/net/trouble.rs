@@ -120,6 +120,15 @@ mod tests {
     const SCHEMES: Schemes = Schemes { plain: "tests://", tls: "testss://" };
 
     #[test]
+    fn a_timeout_and_a_failed_look_up_are_retryable() {
+        for kind in [io::ErrorKind::TimedOut, UNKNOWN_HOST, io::ErrorKind::HostUnreachable] {
+            for encrypted in [false, true] {
+                assert_eq!(io_trouble(kind, encrypted, SCHEMES).0, ErrorKind::Unavailable, "{kind}");
+            }
+        }
+    }
+
+    #[test]
     fn a_tls_error_is_found_below_others() {
         let tls = Error::AlertReceived(AlertDescription::CertificateRequired);
         let wrapped = io::Error::other(io::Error::other(tls));
