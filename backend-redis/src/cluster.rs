@@ -13,6 +13,8 @@
 //! * Nobody answers: what was known last is tried again.
 //! * Many callers fail at once: one asks for all, and not more often than every [`LOOK_EVERY`].
 
+mod node;
+
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,8 +25,9 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
-use redis::Value;
 
+use self::node::Endpoint;
+pub(crate) use self::node::Node;
 use crate::conn::guides::{Told, newest};
 use crate::conn::wire::Wire;
 use crate::core::{Store, code};
@@ -41,19 +44,8 @@ const NEXT_PRIMARY_AFTER: Duration = Duration::from_millis(250);
 /// A slot that nobody has.
 const NOBODY: u16 = u16::MAX;
 
-/// Host and port of a node.
-type Node = (String, u16);
 /// By node, and by whether it is asked for slots that it imports.
 type Stores = HashMap<(Node, bool), Arc<Store>>;
-
-/// The cluster's `cluster-preferred-endpoint-type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Endpoint {
-    Ip,
-    Hostname,
-    /// The host that was asked, with the node's own port.
-    Unknown,
-}
 
 /// What is known of a cluster, and a store for each of its primaries.
 #[derive(Debug)]
@@ -78,8 +70,6 @@ pub(crate) struct Cluster {
 struct Places {
     /// Primaries and replicas.
     nodes: Vec<Node>,
-    /// The IP address of each.
-    ips: Vec<String>,
     /// For each slot its primary among the nodes, or [`NOBODY`]; empty before the first answer.
     owners: Vec<u16>,
     /// The most replicas that a primary has.
@@ -94,11 +84,12 @@ impl Cluster {
     ) -> Result<Option<(Arc<Store>, Arc<Self>)>, BackendError> {
         const OP: &str = "connect";
         let Address::Cluster { nodes, .. } = &config.address else { return Ok(None) };
+        let nodes: Vec<Node> = nodes.iter().map(|(host, port)| Node::at(host, *port)).collect();
         let cluster = Arc::new(Cluster {
             config: config.clone(),
             context: context.clone(),
             named: nodes.clone(),
-            places: Mutex::new(Arc::new(Places { nodes: nodes.clone(), ..Places::default() })),
+            places: Mutex::new(Arc::new(Places { nodes, ..Places::default() })),
             stores: Mutex::new(Some(HashMap::new())),
             ways: Mutex::default(),
             doubted: Mutex::default(),
@@ -175,13 +166,12 @@ impl Cluster {
     /// The node that imports a slot, if the error is an `ASK`.
     pub(crate) fn importing(&self, slot: u16, error: &BackendError) -> Option<Arc<Store>> {
         let (places, (host, port)) = (self.places(), asked_node(error)?);
-        let by_ip = places.nodes.iter().zip(&places.ips).find(|(node, ip)| *ip == host && node.1 == port);
-        let host = match by_ip {
-            _ if matches!(host, "" | "?") => &places.nodes.get(usize::from(places.owner(slot)))?.0,
-            Some((node, _)) => &node.0,
-            None => host,
+        let host = match host {
+            "" | "?" => &places.nodes.get(usize::from(places.owner(slot)))?.host,
+            host => host,
         };
-        self.store_at(error.op(), &(host.to_owned(), port), true).ok()
+        let known = places.nodes.iter().find(|node| node.is_at(host, port));
+        self.store_at(error.op(), known.unwrap_or(&Node::at(host, port)), true).ok()
     }
 
     /// As [`Store::drop_idle_connections`], on all nodes.
@@ -229,7 +219,7 @@ impl Cluster {
         if let Some(store) = stores.get(&key) {
             return Ok(Arc::clone(store));
         }
-        let store = Store::new(self.config.for_node(&node.0, node.1, is_importing), self.context.clone())?;
+        let store = Store::new(self.config.for_node(node, is_importing), self.context.clone())?;
         stores.insert(key, Arc::clone(&store));
         Ok(store)
     }
@@ -239,7 +229,7 @@ impl Cluster {
         if let Some(way) = ways.get(node) {
             return Ok(way.clone());
         }
-        let way = self.config.transport_to(&node.0, node.1)?;
+        let way = self.config.for_node(node, false).transport(&self.context)?;
         ways.insert(node.clone(), way.clone());
         Ok(way)
     }
@@ -301,10 +291,10 @@ impl Cluster {
     async fn ask_all(&self, op: &'static str) -> Result<Places, BackendError> {
         let known = self.places();
         let nodes: BTreeSet<&Node> = known.nodes.iter().chain(&self.named).collect();
-        let ways = nodes.into_iter().map(|node| self.way_to(node).map(|way| (node.0.as_str(), way)));
+        let ways = nodes.into_iter().map(|node| self.way_to(node).map(|way| (node, way)));
         let ways = ways.collect::<Result<Vec<_>, _>>()?;
         let asked: FuturesUnordered<_> =
-            ways.iter().map(|(host, way)| ask(op, host, way, &self.config)).collect();
+            ways.iter().map(|(node, way)| ask(op, node, way, &self.config)).collect();
         let is_first = known.owners.is_empty();
         let limit = if is_first { self.config.connect_timeout } else { self.config.op_timeout };
         newest(op, &self.context, limit, ways.len(), asked).await
@@ -412,36 +402,18 @@ fn moving(op: &'static str) -> BackendError {
 /// What one node tells.
 async fn ask(
     op: &'static str,
-    host: &str,
+    node: &Node,
     way: &Transport,
     config: &RedisConfig,
 ) -> Result<Told<Places>, BackendError> {
-    let question = redis::cmd("CLUSTER").arg("NODES").take();
     let wire = Wire::connect(op, way).await?;
-    let answer = wire.ask(op, way, config, &[question]).await?.pop();
-    let text: Option<String> = answer.and_then(|answer| redis::from_redis_value(answer).ok());
+    let text = node.members(op, &wire, way, config).await?;
     // Only this command shows the preference, and the user may lack the right to it.
     let slots = wire.ask(op, way, config, &[redis::cmd("CLUSTER").arg("SLOTS").take()]).await;
-    let endpoint = match slots.ok().and_then(|slots| preferred_endpoint(slots.first()?)) {
-        // A certificate is more likely to have the name.
-        Some(Endpoint::Ip) | None if config.is_encrypted() => Endpoint::Hostname,
-        preferred => preferred.unwrap_or(Endpoint::Ip),
-    };
-    text.and_then(|text| Places::read(&text, host, endpoint)).ok_or_else(|| strange(op, Does::Read))
-}
-
-/// The kind of the first endpoint in an answer to `CLUSTER SLOTS`: `[[first, last, [endpoint, port, …], …], …]`.
-fn preferred_endpoint(slots: &Value) -> Option<Endpoint> {
-    let primary = slots.as_sequence()?.first()?.as_sequence()?.get(2)?;
-    match primary.as_sequence()?.first()? {
-        Value::Nil => Some(Endpoint::Unknown),
-        Value::BulkString(text) => {
-            let is_ip =
-                text.is_empty() || std::str::from_utf8(text).ok()?.parse::<std::net::IpAddr>().is_ok();
-            Some(if is_ip { Endpoint::Ip } else { Endpoint::Hostname })
-        }
-        _ => None,
-    }
+    // Without it, a certificate is more likely to have the name.
+    let guessed = if config.is_encrypted() { Endpoint::Hostname } else { Endpoint::Ip };
+    let endpoint = slots.ok().and_then(|slots| Endpoint::preferred(slots.first()?)).unwrap_or(guessed);
+    Places::read(&text, &node.host, endpoint).ok_or_else(|| strange(op, Does::Read))
 }
 
 impl Places {
@@ -457,7 +429,7 @@ impl Places {
         let (mut epoch, mut replicas) = (0_u64, HashMap::<&str, u32>::new());
         for line in text.lines() {
             let fields: Vec<&str> = line.split(' ').collect();
-            let [_, address, flags, primary, _, _, number, _, slots @ ..] = fields.as_slice() else {
+            let [id, address, flags, primary, _, _, number, _, slots @ ..] = fields.as_slice() else {
                 return None;
             };
             let is = |flag: &str| flags.split(',').any(|known| known == flag);
@@ -469,9 +441,7 @@ impl Places {
                 continue;
             }
             let at = u16::try_from(places.nodes.len()).ok()?;
-            let (node, ip) = node(address, asked, endpoint)?;
-            places.nodes.push(node);
-            places.ips.push(ip.to_owned());
+            places.nodes.push(Node::read(id, address, asked, endpoint)?);
             if is("master") {
                 epoch = epoch.max(number.parse().ok()?);
                 for slots in slots.iter().filter(|slots| !slots.starts_with('[')) {
@@ -482,19 +452,6 @@ impl Places {
         places.replicas = replicas.into_values().max().unwrap_or(0);
         Some(Told { epoch, what: places })
     }
-}
-
-/// Reads `ip:port@bus[,hostname]`: where to connect, and the IP address.
-fn node<'a>(address: &'a str, asked: &str, endpoint: Endpoint) -> Option<(Node, &'a str)> {
-    let (address, more) = address.split_once(',').unwrap_or((address, ""));
-    let (ip, port) = address.split('@').next()?.rsplit_once(':')?;
-    let name = more.split(',').next().filter(|name| !name.is_empty() && !name.contains('='));
-    let host = match (endpoint, name) {
-        (Endpoint::Hostname, Some(name)) => name,
-        _ if endpoint == Endpoint::Unknown || ip.is_empty() => asked,
-        _ => ip,
-    };
-    Some(((host.to_owned(), port.parse().ok()?), ip))
 }
 
 #[cfg(test)]
@@ -514,17 +471,20 @@ e7d1eec :30001@31001 myself,master - 0 0 7 connected 0-5460
     fn the_places_of_names_are_read() {
         let Told { epoch, what: places } =
             Places::read(NODES, "asked", Endpoint::Ip).expect("an answer of a node");
-        let here = |port: u16| ("127.0.0.1".to_owned(), port);
-        assert_eq!(places.nodes, [here(30004), here(30002), here(30003), ("asked".to_owned(), 30001)]);
+        let addresses: Vec<_> = places.nodes.iter().map(|node| (node.host.as_str(), node.port)).collect();
+        assert_eq!(
+            addresses,
+            [("127.0.0.1", 30004), ("127.0.0.1", 30002), ("127.0.0.1", 30003), ("asked", 30001)]
+        );
         let owners = [0, 5460, 5461, 10922, 10923, 16383].map(|slot: usize| places.owners[slot]);
         assert_eq!(owners, [3, 3, 1, 1, 2, 2]);
         assert_eq!((epoch, places.replicas), (7, 2), "a replica that is away may be back");
 
         let named = Places::read(NODES, "asked", Endpoint::Hostname).expect("an answer of a node").what;
-        let hosts: Vec<&str> = named.nodes.iter().map(|(host, _)| host.as_str()).collect();
+        let hosts: Vec<&str> = named.nodes.iter().map(|node| node.host.as_str()).collect();
         assert_eq!(hosts, ["h4", "h2", "h3", "asked"]);
         let unknown = Places::read(NODES, "asked", Endpoint::Unknown).expect("an answer of a node").what;
-        assert!(unknown.nodes.iter().all(|(host, _)| host == "asked"), "{:?}", unknown.nodes);
+        assert!(unknown.nodes.iter().all(|node| node.host == "asked"), "{:?}", unknown.nodes);
 
         // A primary that is down and has no replica.
         let down = NODES.replace("master - 0 1426238316232", "master,fail - 0 1426238316232");

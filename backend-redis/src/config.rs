@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use leasehold_backend_common::net::{Schemes, Transport};
 use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
-use leasehold_core::LeaseName;
+use leasehold_core::{BackendContext, LeaseName};
 
 use self::aliases::Aliases;
 use crate::SCHEME;
+use crate::cluster::Node;
 
 /// Connection settings. Create them with [`RedisConfig::new`] or [`RedisConfig::from_params`]. `Debug` shows
 /// no secret.
@@ -48,8 +49,8 @@ pub struct RedisConfig {
     pub wait_replicas: u32,
     /// For connections with TLS.
     pub tls: TlsConfig,
-    /// Whether the address is that of one node of a cluster.
-    is_node: bool,
+    /// The cluster node that the address belongs to.
+    pub(crate) node: Option<Node>,
     /// Whether that node is asked for a slot that it imports.
     pub(crate) is_importing: bool,
     /// Whether the URL asks for RESP2 on all connections.
@@ -161,7 +162,7 @@ impl RedisConfig {
             allow_eviction: false,
             wait_replicas: 0,
             tls: TlsConfig::default(),
-            is_node: false,
+            node: None,
             is_importing: false,
             forbids_resp3: false,
         }
@@ -308,7 +309,7 @@ impl RedisConfig {
 
     /// Whether names have slots.
     pub(crate) fn in_cluster(&self) -> bool {
-        self.is_node || matches!(self.address, Address::Cluster { .. })
+        self.node.is_some() || matches!(self.address, Address::Cluster { .. })
     }
 
     /// The same with the login of the Sentinels.
@@ -321,19 +322,22 @@ impl RedisConfig {
     }
 
     /// The same for one node of a cluster.
-    pub(crate) fn for_node(&self, host: &str, port: u16, is_importing: bool) -> Self {
-        let host = host.to_owned();
+    pub(crate) fn for_node(&self, node: &Node, is_importing: bool) -> Self {
+        let (host, port) = (node.host.clone(), node.port);
         let address = match self.is_encrypted() {
             true => Address::Tls { host, port },
             false => Address::Tcp { host, port },
         };
-        RedisConfig { address, is_node: true, is_importing, ..self.clone() }
+        RedisConfig { address, node: Some(node.clone()), is_importing, ..self.clone() }
     }
 
     /// How to make streams to the server, or to whoever has to be asked for it first. Reads certificates and keys.
-    pub(crate) fn transport(&self) -> Result<Transport, ConfigError> {
+    pub(crate) fn transport(&self, context: &BackendContext) -> Result<Transport, ConfigError> {
         match &self.address {
-            Address::Tcp { host, port } | Address::Tls { host, port } => self.transport_to(host, *port),
+            Address::Tcp { host, port } | Address::Tls { host, port } => {
+                let fallbacks = self.node.as_ref().map_or(&[][..], |node| &node.fallbacks);
+                self.transport_to(host, *port)?.with_fallbacks(fallbacks, context)
+            }
             Address::Unix(path) => Ok(Transport::unix(&PARAMS, SCHEMES, path)),
             Address::Sentinel { sentinels: hosts, .. } | Address::Cluster { nodes: hosts, .. } => {
                 let (host, port) = hosts.first().ok_or(PARAMS.contradiction("no host is named"))?;

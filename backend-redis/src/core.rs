@@ -34,12 +34,11 @@ use redis::{Cmd, Value};
 use crate::RedisConfig;
 use crate::conn::connector::{Connector, Purpose};
 use crate::conn::link::Link;
-use crate::conn::sentinel::{Follower, Reports, Sentinels};
+use crate::conn::reports::Reports;
+use crate::conn::sentinel::Follower;
 use crate::conn::server::{Look, setting};
 use crate::conn::wire::{Unanswered, Wire};
-use crate::error::{
-    Does, code_and_detail, cut_off, few_replicas, in_failover, native, stopped, strange, timed_out,
-};
+use crate::error::{Does, code_and_detail, cut_off, few_replicas, native, stopped, strange, timed_out};
 use crate::keys::Keys;
 use crate::lease::record::{is_refusal, millis};
 use crate::lease::scripts::Script;
@@ -149,9 +148,12 @@ impl Store {
         let replicated = self.replicated(OP, Does::Read, &wire, patience, give_up).await;
         replicated.without_secret(self.config.password.as_ref())?;
         self.is_replicated.store(self.forgets_nothing(&wire, give_up).await, Ordering::Relaxed);
-        self.link().0.put(Some(Arc::new(wire)));
+        let wire = Arc::new(wire);
+        self.link().0.put(Some(Arc::clone(&wire)));
         // Renewals begin within a third of a ttl: their connection is there by then, and tells now what is wrong.
-        self.renewals.wire(OP, &self.conn, Purpose::Renewals, give_up).await.map(drop)
+        self.renewals.wire(OP, &self.conn, Purpose::Renewals, give_up).await?;
+        Box::pin(self.rehearse_confirmation(OP, &wire)).await;
+        Ok(())
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -338,23 +340,6 @@ impl Store {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Fails if a replica may have been promoted before the last write of this connection.
-    async fn confirmed(
-        &self,
-        op: &'static str,
-        sentinels: &Sentinels,
-        wire: &Wire,
-        answer: &Value,
-        give_up: BootTime,
-    ) -> Result<(), BackendError> {
-        let reports = sentinels.ask_now(give_up, &self.context).await;
-        if !reports.doubt(&wire.watched) {
-            return Ok(());
-        }
-        self.leave_replaced(&reports);
-        Err(in_failover(op, answer))
     }
 
     /// Returns when as many replicas as are asked for have everything that was done before the last command of this

@@ -292,8 +292,7 @@ pub(crate) fn timed_out(op: &'static str, does: Does, after: std::time::Duration
 
 /// The server has done it, and the Sentinels may have promoted a replica that lacks it. A numeric answer is kept for
 /// [`unconfirmed_answer`].
-pub(crate) fn in_failover(op: &'static str, answer: &redis::Value) -> BackendError {
-    let message = "the Sentinels are replacing the primary, and the new one may lack this write. Try again when the failover is over, which takes a few seconds";
+pub(crate) fn unconfirmed(op: &'static str, message: &str, answer: &redis::Value) -> BackendError {
     let number = if let redis::Value::Int(number) = answer { *number } else { -1 };
     let source = redis::make_extension_error(IN_FAILOVER.to_owned(), Some(number.to_string()));
     ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message).with_source(source)
@@ -301,7 +300,7 @@ pub(crate) fn in_failover(op: &'static str, answer: &redis::Value) -> BackendErr
 
 const IN_FAILOVER: &str = "FAILOVER";
 
-/// What the old primary answered, if this is an error of [`in_failover`].
+/// What the old primary answered, if this is an error of [`unconfirmed`].
 pub(crate) fn unconfirmed_answer(error: &BackendError) -> Option<i64> {
     let native = std::error::Error::source(error)?.downcast_ref()?;
     code_and_detail(native).filter(|(code, _)| *code == IN_FAILOVER)?.1.parse().ok()

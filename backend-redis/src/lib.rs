@@ -6,6 +6,7 @@ mod admin;
 mod backend;
 mod cluster;
 mod config;
+mod confirm;
 mod conn;
 mod core;
 mod error;

@@ -51,7 +51,7 @@ impl Connector {
         wakeups: Weak<Wakeups>,
     ) -> Result<Self, BackendError> {
         Ok(Connector {
-            transport: config.transport()?,
+            transport: config.transport(&context)?,
             sentinels: Sentinels::of(&config)?,
             clock: ServerClock::default(),
             generation: Generation::default(),
@@ -147,6 +147,9 @@ impl Connector {
             let wakeups = subscribes.then(|| Weak::clone(&conn.wakeups));
             let mut wire =
                 Wire::open(op, &way, &conn.config, look, &conn.clock, &conn.context, wakeups).await?;
+            if let Some(node) = conn.config.node.as_ref().filter(|node| !node.fallbacks.is_empty()) {
+                node.members(op, &wire, &way, &conn.config).await?;
+            }
             wire.watched = watched;
             conn.generation.connected_to(&wire.server.run_id);
             Ok(wire)

@@ -3,6 +3,8 @@
 pub(crate) mod connector;
 pub(crate) mod guides;
 pub(crate) mod link;
+pub(crate) mod replicas;
+pub(crate) mod reports;
 pub(crate) mod sentinel;
 pub(crate) mod server;
 pub(crate) mod wire;

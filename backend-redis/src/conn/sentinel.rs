@@ -6,11 +6,11 @@
 //! 2. A replaced primary goes on answering until the Sentinels demote it, about ten seconds later. Connections to it are
 //!    closed as soon as a poll shows the failover.
 //! 3. The Sentinel that leads a failover flags it before it promotes a replica. So a write is confirmed by asking all
-//!    Sentinels *after* it: if none reports a failover, the write happened before any promotion.
+//!    Sentinels *after* it ([`crate::confirm`]).
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
 use crate::conn::guides::OTHERS_AWAITED;
+use crate::conn::replicas::{Progress, Replication};
+use crate::conn::reports::{Report, Reports};
 use crate::conn::server::Watched;
 use crate::conn::wire::Wire;
 use crate::error::{Does, closed, refused, strange};
@@ -31,49 +33,6 @@ use crate::{Address, RedisConfig};
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The same for a backend that only waits. It keeps no connection between two polls.
 const WAITING_POLL_EVERY: Duration = Duration::from_secs(5);
-
-/// One Sentinel's answer.
-#[derive(Clone, Debug)]
-struct Report {
-    primary: Watched,
-    /// It leads a failover, and has not seen the promotion yet.
-    is_replacing: bool,
-    /// The highest epoch that it ever reported. Tells a Sentinel that was set up anew from one that lags.
-    highest_epoch: u64,
-}
-
-/// The answers of the Sentinels that can be reached.
-#[derive(Debug)]
-pub(crate) struct Reports {
-    reports: Vec<Report>,
-    majority: usize,
-}
-
-impl Reports {
-    /// The primary of the latest failover; within one epoch the one that most Sentinels name.
-    fn primary(&self) -> Option<&Watched> {
-        let all = || self.reports.iter().map(|report| &report.primary);
-        all().max_by_key(|one| (one.epoch, all().filter(|other| other.address == one.address).count()))
-    }
-
-    /// Those that have known the epoch of `used`. The others lag.
-    fn informed(&self, used: &Watched) -> impl Iterator<Item = &Report> {
-        self.reports.iter().filter(|report| report.highest_epoch >= used.epoch)
-    }
-
-    /// Whether connections that were opened under `used` are to be closed.
-    pub(crate) fn replace(&self, used: &Watched) -> bool {
-        let differs = |named: &Watched| (named.epoch, &named.address) != (used.epoch, &used.address);
-        let Some(named) = self.primary().filter(|named| differs(named)) else { return false };
-        named.epoch > used.epoch
-            || self.informed(used).filter(|report| differs(&report.primary)).count() >= self.majority
-    }
-
-    /// Whether a replica may have been promoted in place of `used`.
-    pub(crate) fn doubt(&self, used: &Watched) -> bool {
-        self.replace(used) || self.informed(used).any(|report| report.is_replacing)
-    }
-}
 
 /// The owner of the connections to the primary.
 pub(crate) trait Follower: Send + Sync {
@@ -93,7 +52,13 @@ pub(crate) struct Sentinels {
     last: Mutex<Option<((String, u16), Transport)>>,
     /// One task for each Sentinel. They end with this.
     polls: Mutex<JoinSet<()>>,
+    progress: Mutex<Progress>,
+    /// Remembered, because each refusal is an entry in the primary's ACL log.
+    is_wait_forbidden: AtomicBool,
 }
+
+/// One demand of each Sentinel.
+pub(crate) struct Round(Vec<u64>);
 
 #[derive(Debug)]
 struct Sentinel {
@@ -101,6 +66,8 @@ struct Sentinel {
     /// Counts demands. A question serves all that were made before it was sent.
     demands: AtomicU64,
     demanded: Notify,
+    /// Whether the next question includes its list of replicas.
+    wants_replicas: AtomicBool,
     state: watch::Sender<State>,
 }
 
@@ -111,6 +78,8 @@ struct State {
     answer: Option<Result<Report, BackendError>>,
     /// When the question under way was sent.
     asked_at: Option<BootTime>,
+    /// When the last question that it answered was sent.
+    heard_at: BootTime,
 }
 
 impl Sentinel {
@@ -136,18 +105,23 @@ impl Sentinel {
         }
     }
 
-    /// A report that is newer than this call. A Sentinel that is down or hangs is left to the polls, so that it delays
-    /// only the calls that find this out.
-    async fn fresh_report(&self, patience: Duration, context: &BackendContext) -> Option<Report> {
-        let now = context.now();
-        let silent_since = match &*self.state.borrow() {
-            State { answer: Some(Err(_)), .. } => return None,
-            State { asked_at, .. } => asked_at.unwrap_or(now),
-        };
-        if now.since(silent_since) >= patience {
-            return None;
+    fn has_failed(&self) -> bool {
+        matches!(self.state.borrow().answer, Some(Err(_)))
+    }
+
+    /// Demands an answer, and waits for it up to `patience`. A Sentinel that is down or hangs is left to the polls, so that
+    /// it delays only the calls that find this out.
+    async fn ask(&self, patience: Duration, context: &BackendContext) -> u64 {
+        if self.has_failed() {
+            return self.demands.fetch_add(1, Ordering::SeqCst) + 1;
         }
-        self.answer(self.demand(), now + patience, context).await?.ok()
+        let now = context.now();
+        let silent_for = now.since(self.state.borrow().asked_at.unwrap_or(now));
+        let demand = self.demand();
+        if silent_for < patience {
+            self.answer(demand, now + patience, context).await;
+        }
+        demand
     }
 }
 
@@ -161,10 +135,18 @@ impl Sentinels {
                 way: config.transport_to(host, *port)?,
                 demands: AtomicU64::new(0),
                 demanded: Notify::new(),
+                wants_replicas: AtomicBool::new(false),
                 state: watch::Sender::default(),
             }));
         }
-        Ok(Some(Sentinels { all, primary: primary.clone(), last: Mutex::default(), polls: Mutex::default() }))
+        Ok(Some(Sentinels {
+            all,
+            primary: primary.clone(),
+            last: Mutex::default(),
+            polls: Mutex::default(),
+            progress: Mutex::default(),
+            is_wait_forbidden: AtomicBool::new(false),
+        }))
     }
 
     /// The way to the primary.
@@ -218,16 +200,51 @@ impl Sentinels {
     /// What each Sentinel answered last.
     pub(crate) fn latest(&self) -> Reports {
         let reports = self.all.iter().filter_map(|one| one.state.borrow().answer.clone()?.ok());
-        Reports { reports: reports.collect(), majority: self.majority() }
+        Reports { reports: reports.collect(), listed: self.all.len() }
     }
 
-    /// Asks all Sentinels that answer, within a part of the time until `give_up`.
-    pub(crate) async fn ask_now(&self, give_up: BootTime, context: &BackendContext) -> Reports {
-        // Less than the sixth of a ttl after which the core abandons a renewal.
-        let patience = OTHERS_AWAITED.min(give_up.since(context.now()) / 8);
-        join_all(self.all.iter().map(|one| one.fresh_report(patience, context))).await;
-        // A Sentinel that is slow now may have reported a failover just before.
-        self.latest()
+    /// Asks all Sentinels, and waits up to `patience` for those that usually answer.
+    pub(crate) async fn ask(&self, patience: Duration, context: &BackendContext) -> Round {
+        Round(join_all(self.all.iter().map(|one| one.ask(patience, context))).await)
+    }
+
+    /// Asks again, also for the lists of replicas. Does not wait.
+    pub(crate) fn ask_for_replicas(&self) {
+        for one in self.all.iter().filter(|one| !one.has_failed()) {
+            one.wants_replicas.store(true, Ordering::SeqCst);
+            one.demand();
+        }
+    }
+
+    /// The answers to questions that were sent in `round` or later.
+    pub(crate) fn since(&self, round: &Round) -> Reports {
+        let reports = self.all.iter().zip(&round.0).filter_map(|(one, demand)| {
+            let state = one.state.borrow();
+            state.answer.clone().filter(|_| state.served >= *demand)?.ok()
+        });
+        Reports { reports: reports.collect(), listed: self.all.len() }
+    }
+
+    /// As [`Progress::missing_since`], counting only the time since all Sentinels last answered.
+    pub(crate) fn missing_since(
+        &self,
+        primary: &Watched,
+        seen: &Replication,
+        offset: Option<u64>,
+        now: BootTime,
+    ) -> BootTime {
+        let all_heard = self.all.iter().map(|one| one.state.borrow().heard_at).min().unwrap_or(now);
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        progress.missing_since(primary, seen, offset, (all_heard, now))
+    }
+
+    /// Whether the primary has not refused `WAIT` so far.
+    pub(crate) fn may_wait(&self) -> bool {
+        !self.is_wait_forbidden.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn forbid_wait(&self) {
+        self.is_wait_forbidden.store(true, Ordering::Relaxed);
     }
 
     fn polls(&self) -> MutexGuard<'_, JoinSet<()>> {
@@ -249,7 +266,7 @@ impl Sentinels {
         self.polls().abort_all();
         for sentinel in &self.all {
             let answer = Some(Err(closed(OP)));
-            sentinel.state.send_replace(State { served: u64::MAX, answer, asked_at: None });
+            sentinel.state.send_replace(State { served: u64::MAX, answer, ..State::default() });
         }
     }
 }
@@ -265,6 +282,7 @@ async fn poll(
     context: BackendContext,
 ) {
     let (mut kept, mut highest_epoch, mut pause) = (None::<Wire>, 0, POLL_EVERY);
+    let (mut heard_at, mut may_list) = (BootTime::ZERO, true);
     loop {
         let due = context.now() + pause;
         let demanded = pin!(sentinel.demanded.notified());
@@ -274,13 +292,21 @@ async fn poll(
             return;
         }
         let served = sentinel.demands.load(Ordering::SeqCst);
-        sentinel.state.send_modify(|state| state.asked_at = Some(context.now()));
+        let asked_at = context.now();
+        sentinel.state.send_modify(|state| state.asked_at = Some(asked_at));
         let asked = Box::pin(async {
             let wire = match kept.take().filter(Wire::is_open) {
                 Some(wire) => wire,
                 None => Wire::connect(OP, &sentinel.way).await?,
             };
-            let told = ask(&wire, &sentinel.way, &config, &primary).await?;
+            let mut told = ask(&wire, &sentinel.way, &config, &primary).await?;
+            if sentinel.wants_replicas.swap(false, Ordering::SeqCst) && may_list {
+                match candidates(&wire, &sentinel.way, &config, &primary).await {
+                    Ok(candidates) => told.candidates = candidates,
+                    // The list is optional, and each refusal is an entry in the ACL log.
+                    Err(error) => may_list = error.is_retryable(),
+                }
+            }
             kept = Some(wire);
             Ok(told)
         });
@@ -288,11 +314,11 @@ async fn poll(
             Either::Left((told, _)) => told.without_secret(config.password.as_ref()),
             Either::Right(_) => Err(sentinel.way.trouble(OP, std::io::ErrorKind::TimedOut.into())),
         };
-        let answer = told.map_err(with_login_advice).map(|(primary, is_replacing): (Watched, bool)| {
-            highest_epoch = highest_epoch.max(primary.epoch);
-            Report { primary, is_replacing, highest_epoch }
+        let answer = told.map_err(with_login_advice).map(|told: Report| {
+            (highest_epoch, heard_at) = (highest_epoch.max(told.primary.epoch), asked_at);
+            Report { highest_epoch, asked_at, ..told }
         });
-        sentinel.state.send_replace(State { served, answer: Some(answer), asked_at: None });
+        sentinel.state.send_replace(State { served, answer: Some(answer), asked_at: None, heard_at });
         let Some(follower) = follower.upgrade() else { return };
         follower.polled();
         pause = POLL_EVERY;
@@ -319,7 +345,7 @@ async fn ask(
     way: &Transport,
     config: &RedisConfig,
     primary: &str,
-) -> Result<(Watched, bool), BackendError> {
+) -> Result<Report, BackendError> {
     let question = |what: &str| redis::cmd("SENTINEL").arg(what).arg(primary).take();
     // In this order: a failover in between must not give its number to the old address.
     let questions = [question("MASTER"), question("GET-MASTER-ADDR-BY-NAME")];
@@ -333,50 +359,25 @@ async fn ask(
     // The flag stays while the other replicas are reconfigured. Epoch and address are the new ones by then.
     let is_promoted = ["reconf", "update"].iter().any(|step| field("failover-state").starts_with(step));
     let is_replacing = field("flags").contains("failover_in_progress") && !is_promoted;
-    Ok((Watched { address, epoch: epoch.unwrap_or(0), replicas: replicas.unwrap_or(0) }, is_replacing))
+    let primary = Watched { address, epoch: epoch.unwrap_or(0), replicas: replicas.unwrap_or(0) };
+    Ok(Report { primary, is_replacing, ..Report::default() })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(port: u16, epoch: u64) -> Watched {
-        Watched { address: ("h".to_owned(), port), epoch, replicas: 1 }
-    }
-
-    /// Of three Sentinels: port, epoch and highest epoch of those that answer.
-    fn reports(answers: &[(u16, u64, u64)]) -> Reports {
-        let report = |&(port, epoch, highest_epoch): &(u16, u64, u64)| Report {
-            primary: at(port, epoch),
-            is_replacing: false,
-            highest_epoch,
-        };
-        Reports { reports: answers.iter().map(report).collect(), majority: 2 }
-    }
-
-    #[test]
-    fn a_primary_is_left_for_a_newer_epoch_or_an_informed_majority() {
-        for (what, answers, is_left) in [
-            ("no change", &[(1, 5, 5), (1, 5, 5), (1, 5, 5)][..], false),
-            ("no answer", &[], false),
-            ("one knows of a failover", &[(1, 5, 5), (1, 5, 5), (2, 6, 6)], true),
-            ("two lag, and the leader is away", &[(2, 4, 4), (2, 4, 4)], false),
-            ("one was set up anew", &[(2, 0, 5)], false),
-            ("two were set up anew", &[(2, 0, 5), (2, 0, 5)], true),
-            ("two were set up anew, and the third is newer", &[(2, 0, 5), (2, 0, 5), (1, 5, 5)], false),
-            ("one names another address", &[(1, 5, 5), (1, 5, 5), (2, 5, 5)], false),
-            ("two name another address", &[(2, 5, 5), (2, 5, 5), (1, 5, 5)], true),
-        ] {
-            assert_eq!(reports(answers).replace(&at(1, 5)), is_left, "{what}");
-        }
-    }
-
-    #[test]
-    fn only_a_failover_of_the_present_epoch_puts_a_write_in_doubt() {
-        let mut told = reports(&[(1, 5, 5), (2, 4, 4)]);
-        told.reports[1].is_replacing = true;
-        assert!(!told.doubt(&at(1, 5)), "it lost the election for epoch 5");
-        told.reports[0].is_replacing = true;
-        assert!(told.doubt(&at(1, 5)));
-    }
+/// The replicas that one Sentinel has selected for promotion or does not see down. None if the answer is malformed.
+async fn candidates(
+    wire: &Wire,
+    way: &Transport,
+    config: &RedisConfig,
+    primary: &str,
+) -> Result<Option<Vec<String>>, BackendError> {
+    let question = redis::cmd("SENTINEL").arg("REPLICAS").arg(primary).take();
+    let answer = wire.ask(OP, way, config, &[question]).await?.pop();
+    let replicas =
+        answer.and_then(|answer| redis::from_redis_value::<Vec<HashMap<String, String>>>(answer).ok());
+    let is_candidate = |replica: &&HashMap<String, String>| {
+        replica.get("flags").is_none_or(|flags| flags.contains("promoted") || !flags.contains("s_down"))
+    };
+    let name =
+        |replica: &HashMap<String, String>| Some(format!("{}:{}", replica.get("ip")?, replica.get("port")?));
+    Ok(replicas.and_then(|replicas| replicas.iter().filter(is_candidate).map(name).collect()))
 }

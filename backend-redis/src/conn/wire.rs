@@ -117,20 +117,24 @@ impl Wire {
         questions: &[Cmd],
     ) -> Result<Vec<Value>, BackendError> {
         let broken = |e| handshake_error(op, transport, e);
-        let mut login = login(config, Protocol::Resp2);
-        let mut answers = Vec::with_capacity(questions.len());
-        for question in questions {
-            let mut answer = self.plain(question.clone()).await.map_err(broken)?.extract_error();
-            if answer.as_ref().is_err_and(|e| matches!(e.code(), Some("NOAUTH" | "NOPERM")))
-                && let Some(login) = login.take()
-            {
-                let told = self.plain(login).await.map_err(broken)?;
-                told.extract_error().map_err(|e| login_refused(op, &e))?;
-                answer = self.plain(question.clone()).await.map_err(broken)?.extract_error();
-            }
-            answers.push(answer.map_err(|e| native(op, Does::Read, "", e))?);
+        let needs_login = |answer: &Value| matches!(answer, Value::ServerError(e) if matches!(e.code(), "NOAUTH" | "NOPERM"));
+        let mut answers = self.pipelined(questions).await.map_err(broken)?;
+        if answers.iter().any(needs_login)
+            && let Some(login) = login(config, Protocol::Resp2)
+        {
+            let mut again =
+                self.pipelined(&[&[login], questions].concat()).await.map_err(broken)?.into_iter();
+            again.next().unwrap_or(Value::Nil).extract_error().map_err(|e| login_refused(op, &e))?;
+            answers = again.collect();
         }
-        Ok(answers)
+        answers.into_iter().map(|answer| accepted(op, answer)).collect()
+    }
+
+    /// Sends commands in one round trip.
+    async fn pipelined(&self, commands: &[Cmd]) -> Result<Vec<Value>, RedisError> {
+        let mut all = redis::pipe();
+        commands.iter().for_each(|command| _ = all.add_command(command.clone()));
+        self.connection.clone().send_packed_commands(&all, 0, commands.len()).await
     }
 
     /// Connects, and asks nothing.

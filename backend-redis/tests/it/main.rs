@@ -9,5 +9,6 @@ mod deployments;
 mod errors;
 mod events;
 mod from_client;
+mod reconnecting;
 mod secrets;
 mod states;

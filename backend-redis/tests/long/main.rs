@@ -4,7 +4,9 @@
 mod support;
 
 mod native;
+mod setup_endpoints;
 mod setup_failover;
 mod setup_resharding;
+mod setup_sentinels;
 mod starvation;
 mod waiting;
