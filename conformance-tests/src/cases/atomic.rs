@@ -229,7 +229,9 @@ async fn intact(trial: &Trial<'_>, successor: &Successor) -> Result<(), Failed> 
     let (name, token, end) = (&grant.name, grant.token, end_of(grant));
     let expected =
         format!("{trial}: expected the rival to keep {name}, which it acquired with token {token} meanwhile");
-    let seen = rival.store_inspect(name).await?;
+    // A busy machine can cost the rival a connection, so every call is repeated until it has a result.
+    let (store, what) = (rival.store.behind(), format!("check {name}"));
+    let seen = trial.eventually(&what, async || store.inspect(name).await.map(Some)).await?;
     let found = match seen.holder() {
         Some(holder) if holder.fingerprint != grant.owner.fingerprint() => {
             Some("another owner holds it".to_owned())
@@ -249,17 +251,26 @@ async fn intact(trial: &Trial<'_>, successor: &Successor) -> Result<(), Failed> 
         // A drifting clock takes a little from a long TTL. A late write takes nearly all of it.
         check!(early < grant.ttl / 100, "{expected}, but after the delivery it expires {early:?} early");
     }
-    if let Some(other) = rival.is_free(name).await? {
-        return Err(Failed::second_grant(
-            name,
-            format!("{expected}, but a third owner was granted token {other}"),
-        ));
+    let third = async || store.acquire(&rival.request(name, rival.ttl())).await.map(Some);
+    if let Attempt::Granted(other) = trial.eventually(&what, third).await? {
+        let message = format!("{expected}, but a third owner was granted token {}", other.token);
+        return Err(Failed::second_grant(name, message));
     }
-    let renewed = rival.renew(&grant.claim(), rival.long_ttl()).await?;
+    let renew = async || {
+        store.renew(&[Renewal::new(grant.claim(), rival.long_ttl(), bench.now())]).await.pop().transpose()
+    };
+    let renewed = trial.eventually(&what, renew).await?;
     let is_renewed = matches!(renewed, RenewAnswer::Renewed { .. });
     check_until!(bench, end, is_renewed, "{expected}, but its renewal returned {renewed:?}");
-    let released = rival.release(&grant.claim()).await?;
-    let is_released = matches!(released, Released::Released);
+    let mut releases = 0;
+    let release = async || {
+        releases += 1;
+        store.release(&ReleaseRequest::new(grant.claim(), bench.now())).await.map(Some)
+    };
+    let released = trial.eventually(&what, release).await?;
+    // An earlier release may have been applied without a response.
+    let is_released = matches!(released, Released::Released)
+        || matches!(released, Released::AlreadyReleased) && releases > 1;
     check_until!(bench, end, is_released, "{expected}, but its release returned {released:?}");
     next_token_is_larger(trial, grant).await
 }

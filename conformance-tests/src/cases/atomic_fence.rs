@@ -63,7 +63,9 @@ async fn race(trial: &Trial<'_>, race: Race) -> Result<(), Failed> {
     trial.release(client, &grant.claim()).await?;
     let old = grant.token;
     if !race.is_first {
-        let earlier = ours.put(&name, KEY, EARLIER, Token::new(old.get() - 1).unwrap_or(old)).await?;
+        let put =
+            async || ours.put(&name, KEY, EARLIER, Token::new(old.get() - 1).unwrap_or(old)).await.map(Some);
+        let earlier = trial.eventually(&format!("write {name}"), put).await?;
         check!(
             earlier == Fenced::Accepted,
             "expected the first write of {name} to be accepted, but got {earlier:?}"

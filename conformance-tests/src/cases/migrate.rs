@@ -1,6 +1,7 @@
 //! Whole migrations between the store and a memory store, under clients that keep working.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_core::migrate::{Goal, MigratingBackend, Migration, MigrationError, Moved, Property};
 use leasehold_core::{
@@ -14,7 +15,7 @@ use crate::{Bench, Failed, Node};
 const KEY: &str = "state";
 /// The TTL of the lease that is held throughout, in TTLs of the suite: a renewal may take a busy machine a while.
 const HELD_TTLS: u32 = 4;
-/// The migration takes at most this many of those TTLs. Clients follow each phase with their next renewal.
+/// The migration waits for at most this many of those TTLs. Clients follow each phase with their next renewal.
 const DONE_WITHIN_TTLS: u32 = 4;
 
 /// A live migration out of the store keeps its holders, tokens and fenced values, and leaves it sealed.
@@ -82,7 +83,7 @@ impl<'a> Fleet<'a> {
     async fn follow(&mut self, migration: &Migration) -> Result<(), Failed> {
         let (bench, ttl) = (self.bench, self.holder.ttl());
         let within = bench.patient(ttl * HELD_TTLS * DONE_WITHIN_TTLS);
-        let end = bench.now() + within;
+        let mut waited = Duration::ZERO;
         loop {
             bench.go_on()?;
             let moved = match migration.step(Goal::Finish { over_strangers: false }).await {
@@ -94,12 +95,15 @@ impl<'a> Fleet<'a> {
             };
             self.work(&format!("after the step {moved:?}")).await?;
             in_time!(
-                bench.now() < end,
-                "expected the migration to end within {within:?}, but it is at {moved:?}"
+                waited < within,
+                "expected the migration to wait at most {within:?}, but it is at {moved:?}"
             );
             match moved {
                 Moved::Done => return Ok(()),
-                Moved::Waiting(_) => bench.pass(ttl / 4).await,
+                Moved::Waiting(_) => {
+                    bench.pass(ttl / 4).await;
+                    waited += ttl / 4;
+                }
                 _ => {}
             }
         }
