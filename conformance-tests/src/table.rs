@@ -379,7 +379,7 @@ pub const CASES: &[Case] = cases! {
         => movable::fenced_names_lists_values_and_marks;
     "movable/clients_move_out_of_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch]
         => migrate::clients_move_out_of_the_store;
-    "movable/clients_move_into_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [RaisedFloorIgnored]
+    "movable/clients_move_into_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [FenceAcceptsLower]
         => migrate::clients_move_into_the_store;
 
     "member/highest_token_covers_every_grant" needs [Need::MEMBER] proven_by [HighestTokenOfHoldersOnly]
