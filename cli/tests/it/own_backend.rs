@@ -29,12 +29,12 @@ fn doctor_conformance_and_migrate_know_the_scheme() {
     let bench = Bench::new();
     let doctor = dir_cli(&bench, &["doctor"]);
     assert!(doctor.stdout.contains("dir://") && !doctor.stdout.contains("LH002"), "{doctor:?}");
-    let suite = dir_cli(&bench, &["conformance", "mutex/second_holder_is_refused"]);
+    let suite = dir_cli(&bench, &["conformance", "--filter", "mutex/second_holder_is_refused"]);
     assert!(suite.code == 0 && suite.stdout.contains("1 passed"), "{suite:?}");
     // This backend has no admin facet, which a migration needs.
     let from = format!("dir://{}", bench.path("leases"));
     let plan = dir_cli(&bench, &["migrate", "plan", "--from", &from, "--to", &bench.url()]);
-    assert!(plan.code != 0 && plan.stderr.contains("a dir store"), "{plan:?}");
+    assert!(plan.code != 0 && plan.stderr.contains("dir: migrate: source store"), "{plan:?}");
 }
 
 #[test]
