@@ -1,10 +1,12 @@
-//! Connections and calls: one writer, one for renewals, one reader; opened on one file, watched for its
+//! Connections and calls: one writer, one for renewals, one for the queue, one reader; opened on one file, watched for its
 //! removal, and made anew on the next one.
 //!
 //! * **Writer**: acquires and releases, one after another: a release is ordered after the acquire that was
 //!   abandoned before it (I7).
 //! * **Renewer**: renewals only, so that nothing of ours stands before them; the writer gives way to them. SQLite
 //!   has one writer for the whole file, so other people's transactions still may stand there.
+//! * **Queuer**: waiters' entries. Its commits are not flushed, so that waiters hardly hold the write lock. An entry is
+//!   worthless after a power loss anyway.
 //! * **Reader**: looks. In write-ahead mode they wait for nobody.
 //!
 //! A busy file is asked again every [`BUSY_SLICE`] until the call's own limit, by this code rather than by
@@ -90,6 +92,7 @@ pub(crate) struct File {
     seen: AtomicU64,
     pub(crate) writer: SerialConnection,
     pub(crate) renewer: SerialConnection,
+    pub(crate) queuer: SerialConnection,
     pub(crate) reader: SerialConnection,
     /// Wakes the waiters of this process.
     pub(crate) wakeups: Arc<Wakeups>,
@@ -322,7 +325,7 @@ impl File {
     /// Ends the connections, after the calls that were made before. Later calls make them anew if the file is
     /// still the same.
     async fn disconnect(&self) {
-        for line in [&self.writer, &self.renewer, &self.reader] {
+        for line in [&self.writer, &self.renewer, &self.queuer, &self.reader] {
             line.disconnect().await;
         }
         self.index.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -330,7 +333,7 @@ impl File {
 
     /// As [`File::disconnect`], for good: nothing of it stays open.
     async fn close(&self) {
-        for line in [&self.writer, &self.renewer, &self.reader] {
+        for line in [&self.writer, &self.renewer, &self.queuer, &self.reader] {
             line.close().await;
         }
         self.commits.close();
@@ -411,8 +414,9 @@ async fn open(
             }
         };
         let renewals = watch::Sender::new(0);
-        let line = |connection, way| {
-            SerialConnection::new(connection, &options, (identity, place.clone()), way, context.clone())
+        let unflushed = options.clone().synchronous(SqliteSynchronous::Normal);
+        let line = |connection, options, way| {
+            SerialConnection::new(connection, options, (identity, place.clone()), way, context.clone())
         };
         let handle =
             Handle::of(&place, &identity).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;
@@ -422,9 +426,10 @@ async fn open(
             has_queue,
             handle: RwLock::new(Some(handle)),
             seen: AtomicU64::new(0),
-            writer: line(Some(writer), Way::Given(renewals.clone())),
-            renewer: line(Some(renewer), Way::Announced(renewals)),
-            reader: line(None, Way::Free),
+            writer: line(Some(writer), &options, Way::Given(renewals.clone())),
+            queuer: line(None, &unflushed, Way::Given(renewals.clone())),
+            renewer: line(Some(renewer), &options, Way::Announced(renewals)),
+            reader: line(None, &options, Way::Free),
             wakeups: wakeups_of(identity.database),
             index: std::sync::Mutex::new(Some(index)),
             commits: Commits::new(&context, &place),

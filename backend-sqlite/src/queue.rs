@@ -112,7 +112,7 @@ impl Queues {
                 let query = sqlx::query(sql).bind(Arc::clone(&name)).bind(owner.clone());
                 expires_ms.into_iter().fold(query, |query, ms| query.bind(ms))
             };
-            store.change(OP, &file.writer, store.give_up(Some(PATIENCE)), query).await?;
+            store.change(OP, &file.queuer, store.give_up(Some(PATIENCE)), query).await?;
         }
         Ok(file)
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::Scratch;
 
@@ -31,18 +31,7 @@ impl WallClock {
     /// When there is no C compiler, or it fails.
     pub fn build() -> io::Result<Self> {
         let scratch = Scratch::readable_by_all();
-        let (source, library) = (scratch.join("wallclock.c"), scratch.join("wallclock.so"));
-        std::fs::write(&source, SOURCE)?;
-        let cc = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O2", "-o"])
-            .args([&library, &source])
-            .args(["-ldl"])
-            .stdin(Stdio::null())
-            .output()
-            .map_err(|e| io::Error::new(e.kind(), format!("cc: {e} (install a C compiler: gcc)")))?;
-        if !cc.status.success() {
-            return Err(io::Error::other(String::from_utf8_lossy(&cc.stderr).into_owned()));
-        }
+        let library = crate::preload::compile(&scratch, SOURCE)?;
         let offset_path = scratch.join("offset");
         let offset = File::create(&offset_path)?;
         let clock = WallClock { library, offset, offset_path, _scratch: scratch };

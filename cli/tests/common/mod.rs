@@ -109,6 +109,15 @@ impl Bench {
         })
     }
 
+    /// Waits until `count` waiters are in the queue of `name`.
+    #[track_caller]
+    pub fn wait_for_waiters(&self, store: &str, name: &str, count: usize) {
+        eventually(SOON, "the waiters join the queue", || {
+            let seen = self.ran(&["--store", store, "inspect", name, "-o", "json"]);
+            (field(&seen.stdout, "waiting")? == count.to_string()).then_some(())
+        });
+    }
+
     /// Whether the file is there.
     pub fn exists(&self, name: &str) -> bool {
         self.scratch.join(name).exists()

@@ -11,6 +11,7 @@ mod common;
 #[path = "../sabotage/mod.rs"]
 mod sabotage;
 
+mod crowd;
 mod dashboard;
 mod doctor;
 mod failovers;

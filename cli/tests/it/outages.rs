@@ -1,1 +1,0 @@
-//! Connecting to a store that is late, and waiting through refused connections.

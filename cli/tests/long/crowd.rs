@@ -1,0 +1,37 @@
+//! Many waiters on the default store, on a slow disk.
+
+#![cfg(feature = "sqlite")]
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use leasehold_testkit::{Proc, SlowDisk};
+
+use crate::common::{Bench, finish_started};
+
+const WAITERS: usize = 200;
+
+#[test]
+fn the_holder_keeps_its_lease_and_every_waiter_runs() {
+    let (bench, disk) = (Bench::new(), SlowDisk::build(Duration::from_millis(40)).expect("a C compiler"));
+    let start = |script: &str, stderr: Stdio| {
+        let mut command = bench.program();
+        command.args(["run", "--ttl", "10s", "j", "-c", script]).stdout(Stdio::null()).stderr(stderr);
+        Proc::spawn(disk.apply(&mut command)).expect("it starts")
+    };
+    // After the signal, the job outlasts two TTLs.
+    let holder = start("echo >held; until [ -e queued ]; do sleep 0.2; done; sleep 21", Stdio::piped());
+    bench.written("held");
+    let mut waiters = Vec::new();
+    while waiters.len() < WAITERS {
+        waiters.extend((0..20).map(|_| start("echo >>ran", Stdio::null())));
+        bench.wait_for_waiters(&bench.url(), "j", waiters.len());
+    }
+    std::fs::write(bench.scratch.join("queued"), "").expect("written");
+    let held = finish_started(holder);
+    assert_eq!(held.code, 0, "{held:?}");
+    for mut waiter in waiters {
+        assert!(waiter.wait(Duration::from_secs(120), "each job takes a few flushes").success());
+    }
+    assert_eq!(bench.scratch.read("ran").len(), WAITERS);
+}
