@@ -87,6 +87,10 @@ impl Waiter for SqliteWaiter {
         self.entry.is_blocked()
     }
 
+    fn is_first(&self) -> bool {
+        self.entry.is_first()
+    }
+
     fn lag(&self) -> Option<Duration> {
         Some(self.watcher.lag)
     }

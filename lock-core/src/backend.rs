@@ -163,7 +163,14 @@ pub trait Waiter: Debug + Send {
         false
     }
 
-    /// Leaves the store's queue and waits for the confirmation, which dropping cannot do. Called when a wait times out.
+    /// Whether the store's queue reported this waiter's turn during the last `wait`. If attempts on the free name are
+    /// refused all the same, the client replaces the waiter, so that its entry cannot block the name.
+    fn is_first(&self) -> bool {
+        false
+    }
+
+    /// Leaves the store's queue and waits for the confirmation, which dropping cannot do. Called when a wait times out, and
+    /// before the waiter is replaced.
     async fn leave(&mut self) {}
 }
 

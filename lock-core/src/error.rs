@@ -6,6 +6,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 
 use crate::LeaseName;
@@ -73,6 +74,7 @@ struct Inner {
     name: Option<LeaseName>,
     message: String,
     is_connection_limit: bool,
+    is_refused_connection: bool,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
 
@@ -110,6 +112,7 @@ impl BackendError {
             name: None,
             message: message.into(),
             is_connection_limit: false,
+            is_refused_connection: false,
             source: None,
         }))
     }
@@ -128,9 +131,14 @@ impl BackendError {
         self
     }
 
-    /// Adds the underlying cause, which is available to programs and never printed.
+    /// Adds the underlying cause, which is available to programs and never printed. A TCP refusal among its sources
+    /// marks a [refused connection](BackendError::with_refused_connection).
     #[must_use]
     pub fn with_source(mut self, source: impl StdError + Send + Sync + 'static) -> Self {
+        let mut causes = std::iter::successors(Some(&source as &dyn StdError), |cause| (*cause).source());
+        self.0.is_refused_connection |= causes.any(|cause| {
+            cause.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+        });
         self.0.source = Some(Arc::new(source));
         self
     }
@@ -145,6 +153,25 @@ impl BackendError {
     /// Whether the backend knows that the server is up and has no free connection, so that waiting helps.
     pub fn is_connection_limit(&self) -> bool {
         self.0.is_connection_limit
+    }
+
+    /// Marks the error as a refusal of the connection rather than of the request: nothing listens at the address, or
+    /// the credentials, a certificate or the server's role were rejected.
+    #[must_use]
+    pub fn with_refused_connection(mut self) -> Self {
+        self.0.is_refused_connection = true;
+        self
+    }
+
+    /// Whether the [connection was refused](BackendError::with_refused_connection).
+    pub fn is_refused_connection(&self) -> bool {
+        self.0.is_refused_connection
+    }
+
+    /// Whether a client that has connected before should wait and retry. Its configuration has worked, so a refused
+    /// connection is temporary whatever its kind, as during a password rotation.
+    pub fn is_outage(&self) -> bool {
+        self.is_retryable() || (self.0.is_refused_connection && self.0.kind != ErrorKind::Closed)
     }
 
     /// The category of the error.

@@ -12,6 +12,7 @@
 //! | `leasehold::client` | WARN | `token regression` | `seen` |
 //! | `leasehold::client` | INFO | `released` | `outcome` |
 //! | `leasehold::client` | WARN | `release goes on` | `error`: retried in the background |
+//! | `leasehold::client` | WARN, or INFO if the leader resigned | `term ended` | `cause`, a word, and `detail`, a sentence; from `Election::run`, no `owner` |
 //! | `leasehold::backend` | INFO | `reconnected` | `what`: which connection was re-established; no `lease`, `token` or `owner` |
 //! | `leasehold::quorum` | WARN | `an even number of nodes tolerates no more failures than one fewer` | `nodes`; no `lease` |
 //! | `leasehold::quorum` | WARN | `node has lost its data` | `node`, counted from 1; `out_ms`: how long it does not vote; no `lease`, `token` or `owner` |
@@ -37,7 +38,7 @@ use tracing::{Level, Span, debug, event_enabled, info, span, trace, warn};
 
 use crate::cell::LeaseCell;
 use crate::metrics::Meters;
-use crate::{BackendError, Contention, LeaseName, LeaseState, OwnerId, Released, Token};
+use crate::{BackendError, Contention, LeaseName, LeaseOver, LeaseState, OwnerId, Released, Token};
 
 const CLIENT: &str = "leasehold::client";
 const BACKEND: &str = "leasehold::backend";
@@ -134,23 +135,33 @@ pub(crate) fn released(cell: &LeaseCell, result: &Result<Released, BackendError>
     }
 }
 
+/// `over` is none if the leader's work returned.
+pub(crate) fn term_ended(backend: &'static str, name: &LeaseName, token: Token, over: Option<&LeaseOver>) {
+    let (lease, token) = (name.as_str(), token.get());
+    match over.map(|over| &over.state) {
+        Some(state) => {
+            warn!(target: CLIENT, lease, token, backend, cause = state.word(), detail = %state, "term ended");
+        }
+        None => info!(target: CLIENT, lease, token, backend, cause = "resigned", "term ended"),
+    }
+}
+
 /// What became of one renewal, kept until its deadline has moved.
 pub(crate) enum RenewalOutcome {
     Done,
-    Failed(Option<BackendError>),
+    Failed(BackendError),
 }
 
 impl RenewalOutcome {
     /// None where nobody would hear of it.
-    pub(crate) fn of(answer: Option<&Result<crate::RenewAnswer, BackendError>>) -> Option<Self> {
+    pub(crate) fn of(answer: &Result<crate::RenewAnswer, BackendError>) -> Option<Self> {
         match answer {
-            Some(Ok(crate::RenewAnswer::Renewed { .. })) => {
+            Ok(crate::RenewAnswer::Renewed { .. }) => {
                 event_enabled!(target: WATCHDOG, Level::TRACE).then_some(RenewalOutcome::Done)
             }
             // Told as the loss that it is.
-            Some(Ok(_)) => None,
-            Some(Err(error)) => Some(RenewalOutcome::Failed(Some(error.clone()))),
-            None => Some(RenewalOutcome::Failed(None)),
+            Ok(_) => None,
+            Err(error) => Some(RenewalOutcome::Failed(error.clone())),
         }
     }
 
@@ -169,7 +180,7 @@ impl RenewalOutcome {
                     token,
                     owner = owner(),
                     backend,
-                    error = error.as_ref().map(display),
+                    %error,
                     remaining_ms,
                     "renewal failed"
                 );

@@ -25,6 +25,8 @@ use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Conte
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
 /// How long closing waits for entries to be removed. They expire anyway.
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
+/// The first pause after a failed refresh. It doubles up to the usual interval, so that a busy store gets no extra writes.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// The eight characters that stand for an owner in a queue and in notifications: the start of its ID in hexadecimal.
 pub fn queue_ticket(owner: &OwnerId) -> String {
@@ -97,6 +99,8 @@ impl QueueEntries {
             context: context.clone(),
             joining: None,
             refresh_at: BootTime::ZERO,
+            retry: None,
+            is_first: false,
             backoff: None,
         };
         entry.refresh().await;
@@ -125,6 +129,9 @@ pub struct QueueEntry {
     /// Outlives a cancelled wait, so that the removal cannot overtake it.
     joining: Option<BoxFuture<'static, Result<Duration, BackendError>>>,
     refresh_at: BootTime,
+    /// After a failed refresh: the time of the next one, and the pause before it.
+    retry: Option<(BootTime, Duration)>,
+    is_first: bool,
     /// Set while the queue reports this waiter's turn, or fails, and attempts are refused all the same.
     backoff: Option<PollWaiter>,
 }
@@ -137,14 +144,23 @@ impl QueueEntry {
 
     /// Joins or refreshes, and returns whether an attempt makes sense now.
     async fn refresh(&mut self) -> bool {
+        if self.retry.is_some_and(|(at, _)| self.context.now() < at) {
+            return true;
+        }
         self.entries.insert(self.claim.owner);
         let joining = self.joining.get_or_insert_with(|| {
             let (queue, claim, ttl) = (Arc::clone(&self.queue), self.claim.clone(), self.ttl);
             Box::pin(async move { queue.join(&claim, ttl).await })
         });
-        // After an error, the attempt reports what is wrong.
-        let blocked_for = joining.await.unwrap_or_default();
+        let joined = joining.await;
         self.joining = None;
+        let Ok(blocked_for) = joined else {
+            let pause = self.retry.map_or(RETRY_PAUSE_MIN, |(_, pause)| (pause * 2).min(self.ttl / 3));
+            self.retry = Some((self.context.now() + pause, pause));
+            // The waiter polls, and its attempts report what is wrong.
+            return true;
+        };
+        (self.retry, self.is_first) = (None, blocked_for.is_zero());
         if !blocked_for.is_zero() {
             self.refresh_at = self.context.now() + blocked_for.saturating_add(EXPIRY_STEP).min(self.ttl / 3);
             self.backoff = None;
@@ -157,12 +173,18 @@ impl QueueEntry {
         self.refresh_at > BootTime::ZERO
     }
 
+    /// [`Waiter::is_first`](crate::Waiter::is_first) for a store with a queue.
+    pub fn is_first(&self) -> bool {
+        self.is_first
+    }
+
     /// Keeps the entry alive until an attempt makes sense: [`Waiter::wait`](crate::Waiter::wait) for a store with a
     /// queue. Returns whether `notified` ended the wait.
     ///
     /// # Cancel safety
     /// Loses no notification if `notified` loses none.
     pub async fn wait(&mut self, seen: &Contention, notified: impl Future<Output = ()>) -> bool {
+        self.is_first = false;
         let was_notified = self.until_turn(seen, notified).await;
         // If the attempt is refused, the new holder may not know of the queue. Joining again tells it.
         self.refresh_at = BootTime::ZERO;

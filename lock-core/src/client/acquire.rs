@@ -37,6 +37,8 @@ const OUTAGE_PAUSE_DIVISOR: u32 = 8;
 const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How long a wait that timed out stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
+/// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
+const REFUSED_TURNS_MAX: u32 = 3;
 
 impl LeaseClient {
     /// Tries once to acquire the name, without waiting. Takes at most the operation timeout.
@@ -95,9 +97,9 @@ impl LeaseClient {
     /// that is polled: 10%, and 250 ms).
     ///
     /// # Outages
-    /// If the store does not respond, the client retries with the same owner until the wait times out or the
-    /// outage has lasted for [`Settings::outage_limit`]. The backoff grows to 5 s. An error that a retry
-    /// cannot fix (a missing permission, an invalid setting, a corrupt record) ends the wait at once.
+    /// If the store does not respond or [refuses connections](BackendError::is_outage), the client retries until the
+    /// wait times out or the outage has lasted for [`Settings::outage_limit`]. The backoff grows to 5 s. An error that a
+    /// retry cannot fix (a missing permission for the name, an invalid setting, a corrupt record) ends the wait at once.
     ///
     /// # Errors
     /// [`AcquireError`]. A wait that times out returns [`AcquireError::TimedOut`] if the name is held, and
@@ -120,6 +122,17 @@ impl LeaseClient {
     /// # Errors
     /// As [`LeaseClient::acquire`].
     pub async fn acquire_observed(
+        &self,
+        name: &LeaseName,
+        settings: &Settings,
+        wait: Wait,
+        observe: impl FnMut(&Contention) + Send,
+    ) -> Result<Lease, AcquireError> {
+        self.acquire_exclusive(name, settings, wait, observe).await
+    }
+
+    /// Waits for `name` without stopping readers from joining: for readers themselves, and for internal leases.
+    pub(crate) async fn acquire_ungated(
         &self,
         name: &LeaseName,
         settings: &Settings,
@@ -192,7 +205,7 @@ impl LeaseClient {
             answered = now;
         }
         let mut pause = RETRY_PAUSE_MIN;
-        let mut jitter = Jitter::seeded();
+        let (mut jitter, mut refused_turns) = (Jitter::seeded(), 0);
         let seen = loop {
             let lag = last_lag.take();
             let error = match pursuit.attempt().await {
@@ -212,6 +225,12 @@ impl LeaseClient {
                     observe(&seen);
                     if answered >= until {
                         break seen;
+                    }
+                    let was_first = waiter.as_ref().is_some_and(|(_, waiter)| waiter.is_first());
+                    refused_turns = if was_first && seen.holder.is_none() { refused_turns + 1 } else { 0 };
+                    if let Some((_, mut stuck)) = waiter.take_if(|_| refused_turns >= REFUSED_TURNS_MAX) {
+                        self.by(self.now() + LEAVE_LIMIT, stuck.leave()).await;
+                        continue;
                     }
                     // A place in a line is its owner's.
                     match waiter.as_mut().filter(|(owner, _)| *owner == pursuit.owner()) {
@@ -239,7 +258,7 @@ impl LeaseClient {
             };
             let now = self.now();
             let silence = now.since(answered);
-            let again = error.backend().is_some_and(BackendError::is_retryable)
+            let again = error.backend().is_some_and(BackendError::is_outage)
                 && now < until
                 && settings.outage_limit.is_none_or(|limit| silence < limit)
                 && !mutant!(OutageEndsTheWait);

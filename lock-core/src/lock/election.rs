@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, unfold};
 
 use super::{Error, Lock, Options, run_and_release};
-use crate::{AcquireError, HolderView, Lease, LeaseClient, LeaseName, NameError};
+use crate::{AcquireError, HolderView, Lease, LeaseClient, LeaseName, NameError, events};
 
 /// Observers poll: a subscription would take a place in the store's queue, ahead of the candidates.
 const OBSERVE_EVERY: Duration = Duration::from_millis(500);
@@ -44,7 +44,11 @@ impl Election {
     #[allow(clippy::future_not_send)] // Send whenever `work` is
     pub async fn run<T>(&self, work: impl AsyncFnOnce(&Lease) -> T + Clone) -> Result<T, Error> {
         loop {
-            match run_and_release(self.campaign().await?, work.clone()).await {
+            let lease = self.campaign().await?;
+            let (name, token) = (lease.name().clone(), lease.token());
+            let ran = run_and_release(lease, work.clone()).await;
+            events::term_ended(self.options.client.profile().name, &name, token, ran.as_ref().err());
+            match ran {
                 Ok(output) => return Ok(output),
                 Err(over) if mutant!(LeaderDoesNotReturn) => return Err(over.into()),
                 Err(_) => {}
@@ -85,7 +89,7 @@ impl Election {
 
     /// The current leader, and then each change. The store is polled twice a second, so a shorter term can be missed.
     ///
-    /// The stream continues after an error that a retry can fix, and ends after any other.
+    /// The stream continues after an [outage](crate::BackendError::is_outage), and ends after any other error.
     pub fn observe(&self) -> BoxStream<'static, Result<Option<HolderView>, Error>> {
         let changes = unfold(Some((self.clone(), None, Duration::ZERO)), |state| async move {
             let (election, last, mut pause) = state?;
@@ -101,7 +105,7 @@ impl Election {
                         }
                     }
                     Err(error) => {
-                        let is_retryable = matches!(&error, Error::Backend(error) if error.is_retryable());
+                        let is_retryable = matches!(&error, Error::Backend(error) if error.is_outage());
                         return Some((Err(error), is_retryable.then_some((election, last, pause))));
                     }
                 }

@@ -42,7 +42,7 @@ impl LeaseClient {
         let (saw_readers, mut gate) = (Notify::new(), None);
         let mut met_readers = false;
         let mut acquired = {
-            let acquiring = pin!(self.acquire_observed(name, settings, wait, |seen| {
+            let acquiring = pin!(self.acquire_ungated(name, settings, wait, |seen| {
                 if Group::of(seen.holder.as_ref()).is_some() && !mutant!(WriterStarves) {
                     met_readers = true;
                     saw_readers.notify_one();
@@ -59,8 +59,7 @@ impl LeaseClient {
                     let (name, settings) = (shared::gate(&names), shared::blocking_readers(self, settings));
                     gate = None;
                     // The gate only provides fairness. After an error, the next refusal tries again.
-                    gate =
-                        Box::pin(self.acquire_observed(&name, &settings, Wait::Forever, |_| {})).await.ok();
+                    gate = Box::pin(self.acquire_ungated(&name, &settings, Wait::Forever, |_| {})).await.ok();
                 }
             });
             match select(acquiring, blocking).await {

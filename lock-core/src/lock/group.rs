@@ -27,8 +27,8 @@ use super::shared;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Declared, Effect, ErrorKind,
     Facets, Fenced, FencedStore, Grant, HolderInfo, HolderView, Inspection, LeaseBackend, LeaseClient,
-    LeaseName, LostCause, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TtlChange,
-    Waiter,
+    LeaseName, LostCause, OwnerId, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    Token, TtlChange, Waiter,
 };
 
 /// Slot indexes are drawn from a range that doubles with each collision, up to 2^16.
@@ -78,26 +78,26 @@ struct State {
 }
 
 /// A backend for one reader's acquisition of one name.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Reader {
     store: Arc<dyn LeaseBackend>,
     context: BackendContext,
     profile: Profile,
     names: Names,
-    state: Mutex<State>,
+    state: Arc<Mutex<State>>,
 }
 
 impl Reader {
     pub(super) fn new(client: &LeaseClient, names: Names) -> Self {
         let mut profile = client.profile().clone().with_keep_for(Declared::No).with_batch_max(1);
         profile.ttl_change = TtlChange::Refused;
-        let state = Mutex::new(State {
+        let state = Arc::new(Mutex::new(State {
             owner: OwnerId::random(),
             is_owner_used: false,
             slot: None,
             group: None,
             is_unclear: false,
-        });
+        }));
         Reader {
             store: Arc::clone(client.backend()),
             context: client.0.watchdog.context(),
@@ -299,17 +299,15 @@ impl Reader {
     }
 
     async fn leave(&self) -> Result<Released, BackendError> {
+        // Before the slot is released: from then on, another reader may rightly end the group.
+        let holder = self.store.inspect(self.names.name()).await?.holders.into_iter().next();
         let released = self.release_slot().await?;
-        let known = self.state().group;
-        let group = match known {
-            Some(group) => Some(group),
-            // After an unknown outcome, this reader may have started a group.
-            None => Group::of(self.store.inspect(self.names.name()).await?.holder()),
-        };
-        if let Some(group) = group {
-            self.end_if_empty(group, &released).await?;
-        }
-        Ok(released)
+        let (known, holding) = (self.state().group, Group::of(holder.as_ref()));
+        // After an unknown outcome, this reader may have started a group.
+        let Some(group) = known.or(holding) else { return Ok(released) };
+        self.end_if_empty(group, &released).await?;
+        let has_lasted = holding.is_some_and(|holding| holding.token == group.token);
+        Ok(if has_lasted { released } else { Released::NotHeld { by: holder } })
     }
 }
 
@@ -351,7 +349,9 @@ impl LeaseBackend for Reader {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        self.store.waiter(&self.group_request(request)).await
+        let request = self.group_request(request);
+        let inner = self.store.waiter(&request).await?;
+        Ok(Box::new(ReaderWaiter { reader: self.clone(), request, inner }))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -360,4 +360,40 @@ impl LeaseBackend for Reader {
 
     /// The store belongs to the user's client.
     async fn close(&self) {}
+}
+
+/// Queues under the reader's current owner ID. An entry of an earlier ID would refuse the reader's own attempts.
+#[derive(Debug)]
+struct ReaderWaiter {
+    reader: Reader,
+    request: AcquireRequest,
+    inner: Box<dyn Waiter>,
+}
+
+#[async_trait]
+impl Waiter for ReaderWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        if self.request.owner != self.reader.state().owner {
+            self.inner = Box::new(PollWaiter::new(self.reader.context.clone()));
+            let request = self.reader.group_request(&self.request);
+            if let Ok(inner) = self.reader.store.waiter(&request).await {
+                (self.request, self.inner) = (request, inner);
+                // An attempt must follow a new subscription (I9).
+                return;
+            }
+        }
+        self.inner.wait(seen).await;
+    }
+
+    fn lag(&self) -> Option<Duration> {
+        self.inner.lag()
+    }
+
+    fn is_first(&self) -> bool {
+        self.inner.is_first()
+    }
+
+    async fn leave(&mut self) {
+        self.inner.leave().await;
+    }
 }

@@ -127,8 +127,7 @@ impl Semaphore<'_> {
         let gate = waiting.enter(&gate(&self.names), &client.internal(settings)).await;
         let gate = gate.map_err(|error| waiting.blame(error, name, &seen))?;
         let (permits, wait): (Vec<_>, _) = ((0..limit).map(permit).collect(), waiting.left());
-        let all =
-            permits.iter().map(|permit| client.acquire_observed(permit, settings, wait, |_| {}).boxed());
+        let all = permits.iter().map(|permit| client.acquire_ungated(permit, settings, wait, |_| {}).boxed());
         // Dropping the other acquisitions releases whatever they were granted.
         let acquired = select_all(all.collect::<Vec<_>>()).await.0;
         gate.release_unused().await;
@@ -173,7 +172,7 @@ impl Semaphore<'_> {
             Wait::Forever => Wait::Forever,
         };
         let settings = self.client.internal(waiting.settings);
-        let guard = self.client.acquire_observed(&self.record, &settings, wait, |_| {}).await;
+        let guard = self.client.acquire_ungated(&self.record, &settings, wait, |_| {}).await;
         let guard = guard.map_err(|error| waiting.blame(error, self.names.name(), &Contention::default()))?;
         let changed = self.change(&guard).await;
         guard.release_unused().await;

@@ -83,7 +83,7 @@ async fn attempt(waiting: &mut Waiting<'_>, names: &Names) -> Result<Lease, Erro
     // A `Reader` must not be retried after an error.
     let once = settings.clone().outage_limit(Duration::ZERO);
     let (reader, wait) = (reader(client, names), waiting.left());
-    let acquired = reader.acquire_observed(name, &once, wait, |seen| waiting.observe(seen)).await;
+    let acquired = reader.acquire_ungated(name, &once, wait, |seen| waiting.observe(seen)).await;
     gate.release_unused().await;
     acquired.map_err(|error| waiting.blame(error, name, &seen))
 }

@@ -64,14 +64,14 @@ impl<'a> Waiting<'a> {
     /// Waits for an internal lease that serializes waiters.
     pub(super) async fn enter(&mut self, gate: &LeaseName, settings: &Settings) -> Result<Lease, Error> {
         let wait = self.left();
-        Ok(self.client.acquire_observed(gate, settings, wait, |_| self.failing_since = None).await?)
+        Ok(self.client.acquire_ungated(gate, settings, wait, |_| self.failing_since = None).await?)
     }
 
     /// Pauses before another attempt, or returns `error` if no attempt should follow.
     pub(super) async fn back_off(&mut self, error: Error) -> Result<(), Error> {
         let now = self.client.now();
         let outage = now.since(*self.failing_since.get_or_insert(now));
-        let is_retryable = matches!(&error, Error::Backend(error) if error.is_retryable());
+        let is_retryable = matches!(&error, Error::Backend(error) if error.is_outage());
         if !is_retryable
             || now >= self.until
             || self.settings.outage_limit.is_some_and(|limit| outage >= limit)

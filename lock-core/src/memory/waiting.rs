@@ -125,6 +125,10 @@ impl Waiter for MemoryWaiter {
         self.entry.is_blocked()
     }
 
+    fn is_first(&self) -> bool {
+        self.entry.is_first()
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }

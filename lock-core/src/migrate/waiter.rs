@@ -142,6 +142,10 @@ impl Waiter for MigratingWaiter {
         self.woken_at = context.now();
     }
 
+    fn is_first(&self) -> bool {
+        self.subscription.as_ref().is_some_and(|(_, waiter)| waiter.is_first())
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.lag
     }

@@ -17,8 +17,8 @@ use crate::events;
 use crate::measured::Measured;
 use crate::metrics::Meters;
 use crate::{
-    Attempt, BackendError, BootTime, Claim, Effect, LeaseBackend, LeaseState, ReleaseRequest, RenewAnswer,
-    Renewal,
+    Attempt, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseBackend, LeaseState, ReleaseRequest,
+    RenewAnswer, Renewal,
 };
 
 /// Calls in flight at once, for each client: renewals, and clean-ups beside them, so that neither a
@@ -353,11 +353,13 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
     }
     let timing = Timing(Weak::clone(shared));
     let call = AssertUnwindSafe(batch.backend.renew(&renewals)).catch_unwind();
-    let answers = match timing.within(timeout, call).await {
-        Some(Ok(answers)) => answers,
-        // A panic or a passed time limit: nobody knows, which neither extends nor ends a lease.
-        Some(Err(_)) | None => Vec::new(),
+    // Without an answer the outcome is unknown, which neither extends nor ends a lease.
+    let (answers, kind, why) = match timing.within(timeout, call).await {
+        Some(Ok(answers)) => (answers, ErrorKind::Other, "the backend returned too few answers"),
+        Some(Err(_)) => (Vec::new(), ErrorKind::Other, "the backend panicked"),
+        None => (Vec::new(), ErrorKind::Timeout, "the store did not respond within the renewal's timeout"),
     };
+    let unanswered = || BackendError::new(kind, Effect::Unknown, batch.backend.profile().name, "renew", why);
     let outcome = match answers.first() {
         Some(Ok(_)) => "ok",
         Some(Err(_)) => "error",
@@ -375,32 +377,25 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
     }
     let mut told = Vec::new();
     let events = live.into_iter().map(|(key, from, cell)| {
-        let answer = answers.next();
-        told.extend(events::RenewalOutcome::of(answer.as_ref()).map(|renewal| (renewal, cell)));
-        let clear = match &answer {
-            Some(Ok(_)) => true,
-            Some(Err(e)) => e.effect() == Effect::None,
-            None => false,
-        };
-        cell.renewal_over((!clear).then_some(unclear_until));
-        if let Some(answer) = &answer {
-            cell.set_renewal_error(answer.as_ref().err());
-        }
+        let answer = answers.next().unwrap_or_else(|| Err(unanswered()));
+        told.extend(events::RenewalOutcome::of(&answer).map(|renewal| (renewal, cell)));
+        let is_unclear = answer.as_ref().is_err_and(|e| e.effect() == Effect::Unknown);
+        cell.renewal_over(is_unclear.then_some(unclear_until));
+        cell.set_renewal_error(answer.as_ref().err());
         if let Some(meters) = batch.lanes.meters {
             let outcome = match &answer {
-                Some(Ok(RenewAnswer::Renewed { .. })) => "renewed",
-                Some(Ok(_)) => "lost",
-                Some(Err(_)) | None => "failed",
+                Ok(RenewAnswer::Renewed { .. }) => "renewed",
+                Ok(_) => "lost",
+                Err(_) => "failed",
             };
             meters.renewed(outcome, from.since(answered_at));
         }
         match answer {
-            Some(Ok(RenewAnswer::Renewed { anchor, ttl, .. })) => {
+            Ok(RenewAnswer::Renewed { anchor, ttl, .. }) => {
                 Event::Renewed { key, from, anchor, granted: ttl }
             }
-            Some(Ok(RenewAnswer::Lost(cause))) => Event::Gone { key, cause },
-            // A backend that answers too few leaves the rest unknown.
-            Some(Err(_)) | None => Event::Failed { key },
+            Ok(RenewAnswer::Lost(cause)) => Event::Gone { key, cause },
+            Err(_) => Event::Failed { key },
         }
     });
     strong.answer(events.collect());

@@ -336,3 +336,30 @@ async fn the_life_of_leases_is_told_and_a_slow_subscriber_delays_no_loss() {
     assert_eq!((lost.target.as_str(), lost.level), ("leasehold::watchdog", Level::ERROR));
     assert!(["paused", "expired"].contains(&lost.fields["cause"].as_str()), "{lost:?}");
 }
+
+#[tokio::test]
+async fn the_end_of_a_term_and_each_failed_renewal_are_logged_with_their_cause() {
+    leasehold_testkit::own_process!();
+    let (collector, world) = (collector(), World::new());
+    let name: LeaseName = "leader".parse().expect("legal");
+    world.store.on_renew(|()| panic!("a fault of the backend"));
+    let election = world.client.election(&name).ttl(Duration::from_secs(10));
+    let leading = election.run(async |_| std::future::pending::<()>().await);
+    let (clock, lease) = (world.clock.clone(), name.clone());
+    let watching = tokio::task::spawn_blocking(move || {
+        collector.wait(&lease, "granted");
+        clock.advance(Duration::from_millis(3_400));
+        let failed = collector.wait(&lease, "renewal failed");
+        (failed, collector.wait_while(&lease, "term ended", || clock.advance(Duration::from_millis(50))))
+    });
+    let (failed, ended) = tokio::select! {
+        result = leading => panic!("{result:?}"),
+        told = watching => told.expect("both events"),
+    };
+    assert!(failed.fields.get("error").is_some_and(|error| error.contains("panicked")), "{failed:?}");
+    assert_eq!((ended.target.as_str(), ended.level), ("leasehold::client", Level::WARN));
+    assert_eq!(
+        (ended.fields["cause"].as_str(), &ended.fields["token"]),
+        ("at_risk", &failed.fields["token"])
+    );
+}

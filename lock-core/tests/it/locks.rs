@@ -301,7 +301,7 @@ mod counted {
             (client.lock("plain"), 2),
             (client.lock("few").limit(2), 4),
             (client.lock("many").limit(1_000), 4),
-            (client.lock("read").shared(), 8),
+            (client.lock("read").shared(), 9),
         ];
         for (lock, calls) in costs {
             // A semaphore's first use records its limit.

@@ -11,6 +11,7 @@ mod callbacks;
 mod events;
 mod handshake;
 mod holding;
+mod liveness;
 mod lock_delay;
 mod locks;
 mod periods;

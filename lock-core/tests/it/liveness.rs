@@ -1,0 +1,236 @@
+//! A free name is always granted, and only an error that waiting cannot fix ends a wait.
+
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendError, Claim, Clock, Contention, Effect, Error, ErrorKind, Facets,
+    ForceRelease, Inspection, LeaseBackend, LeaseClient, LeaseName, MemoryBackend, OwnerId, Profile,
+    QueueEntries, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Wait, WaitQueue, Waiter,
+    Watchdog, async_trait, testing::TestStore,
+};
+
+use crate::support::{granted, name};
+
+const LIMIT: Duration = Duration::from_secs(20);
+
+/// The memory backend with faults.
+struct Faults {
+    inner: MemoryBackend,
+    /// Runs between the next grant of the name `n` and its response.
+    after_grant: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// The results of the next acquires.
+    errors: Mutex<Vec<BackendError>>,
+    /// Waiters queue under another owner ID than their attempts use.
+    is_queue_misused: bool,
+}
+
+impl Faults {
+    fn new(watchdog: &Watchdog) -> Self {
+        let inner = MemoryBackend::new(watchdog.context());
+        Faults { inner, after_grant: Mutex::default(), errors: Mutex::default(), is_queue_misused: false }
+    }
+
+    /// The store, a client with the faults and one without.
+    fn clients(self, watchdog: &Watchdog) -> (Arc<Self>, LeaseClient, LeaseClient) {
+        let (rival, store) = (self.inner.shared_with(watchdog.context()), Arc::new(self));
+        let client = LeaseClient::with_backend(Arc::<Self>::clone(&store), watchdog);
+        (store, client, LeaseClient::new(rival, watchdog))
+    }
+}
+
+impl fmt::Debug for Faults {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Faults")
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for Faults {
+    fn profile(&self) -> &Profile {
+        self.inner.profile()
+    }
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        if let Some(error) = self.errors.lock().unwrap().pop() {
+            return Err(error);
+        }
+        let attempt = self.inner.acquire(request).await?;
+        let is_grant = matches!(attempt, Attempt::Granted(_)) && request.name == name("n");
+        let hook = self.after_grant.lock().unwrap().take_if(|_| is_grant);
+        if let Some(hook) = hook {
+            hook.await;
+        }
+        Ok(attempt)
+    }
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        self.inner.renew(renewals).await
+    }
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.inner.release(request).await
+    }
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.inner.inspect(name).await
+    }
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        let mut request = request.clone();
+        if self.is_queue_misused {
+            request.owner = OwnerId::random();
+        }
+        self.inner.waiter(&request).await
+    }
+    fn facets(&self) -> Facets<'_> {
+        self.inner.facets()
+    }
+    async fn close(&self) {}
+}
+
+async fn until_queued(client: &LeaseClient) {
+    let queued = async {
+        while client.inspect(&name("n")).await.unwrap().waiting != Some(1) {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(LIMIT, queued).await.expect("the waiter queues");
+}
+
+#[tokio::test]
+async fn a_reader_whose_group_was_closed_under_it_queues_with_its_new_owner() -> Result<(), Error> {
+    let watchdog = Watchdog::start()?;
+    let (store, client, rival) = Faults::new(&watchdog).clients(&watchdog);
+    // Slot 0 needs no registration. While it is taken, the reader has to use one that does.
+    let (slot, first) = (rival.lock("n#reader-0").acquire().await?, rival.lock("n").acquire().await?);
+    let (tell, second) = tokio::sync::oneshot::channel();
+    let other = rival.clone();
+    *store.after_grant.lock().unwrap() = Some(Box::pin(async move {
+        slot.complete().await.unwrap();
+        other.lock("n").shared().try_run(async |_| ()).await.unwrap();
+        tell.send(other.lock("n").try_acquire().await.unwrap()).unwrap();
+    }));
+    let reader = client.lock("n").shared().wait(LIMIT);
+    let writers = async {
+        until_queued(&rival).await;
+        first.complete().await.unwrap();
+        let second = second.await.unwrap();
+        until_queued(&rival).await;
+        second.complete().await.unwrap();
+    };
+    let mut refused_when_free = 0;
+    let reading = reader.acquire_observed(|seen| refused_when_free += usize::from(seen.holder.is_none()));
+    let (read, ()) = tokio::join!(reading, writers);
+    read?.complete().await?;
+    assert_eq!(refused_when_free, 0, "the reader's own entry refused it");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_waiter_that_its_own_entry_refuses_leaves_the_queue() -> Result<(), Error> {
+    let watchdog = Watchdog::start()?;
+    let (_, client, rival) = Faults { is_queue_misused: true, ..Faults::new(&watchdog) }.clients(&watchdog);
+    let (held, lock) = (rival.lock("n").acquire().await?, client.lock("n").wait(LIMIT));
+    let releasing = async {
+        until_queued(&rival).await;
+        held.complete().await.unwrap();
+    };
+    tokio::join!(lock.run(async |_| ()), releasing).0
+}
+
+#[tokio::test]
+async fn a_force_released_reader_reports_the_loss_before_its_next_renewal() -> Result<(), Error> {
+    for readers in [1, 2] {
+        let store = TestStore::new()?;
+        let (client, mut leases) = (store.client(), Vec::new());
+        for _ in 0..readers {
+            leases.push(client.lock("n").shared().acquire().await?);
+        }
+        let forced = ForceRelease::new(name("n"), leases[0].token(), "operator", "test", store.clock().now());
+        client.backend().facets().admin.expect("admin").force_release(&forced).await?;
+        granted(client.try_acquire(&name("n"), &Settings::new()).await?).complete().await?;
+        for lease in leases {
+            assert!(lease.complete().await.is_err(), "one of {readers} readers reported success");
+        }
+        assert_eq!(client.taken("").await?.len(), 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_refused_connection_is_an_outage_and_a_refused_request_is_not() -> Result<(), Error> {
+    let watchdog = Watchdog::start()?;
+    let (store, client, _) = Faults::new(&watchdog).clients(&watchdog);
+    let lock = client.lock("n").wait(LIMIT);
+    for kind in [ErrorKind::PermissionDenied, ErrorKind::ConfigInvalid] {
+        for lock in [lock.clone(), lock.clone().shared(), lock.clone().limit(2)] {
+            let error = BackendError::new(kind, Effect::None, "faults", "acquire", "refused");
+            *store.errors.lock().unwrap() = vec![error.clone().with_refused_connection(); 3];
+            lock.run(async |_| ()).await?;
+            assert!(store.errors.lock().unwrap().is_empty());
+
+            *store.errors.lock().unwrap() = vec![error];
+            let refused = lock.run(async |_| ()).await;
+            assert!(matches!(&refused, Err(Error::Backend(e)) if e.kind() == kind), "{refused:?}");
+        }
+    }
+    Ok(())
+}
+
+struct BrokenQueue(AtomicUsize);
+
+#[async_trait]
+impl WaitQueue for BrokenQueue {
+    async fn join(&self, _: &Claim, _: Duration) -> Result<Duration, BackendError> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, "broken", "waiter", "busy"))
+    }
+    async fn leave(&self, _: &Claim) -> Result<(), BackendError> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn failed_refreshes_back_off_while_the_waiter_polls() -> Result<(), Error> {
+    let watchdog = Watchdog::start()?;
+    let (context, queue) = (watchdog.context(), Arc::new(BrokenQueue(AtomicUsize::new(0))));
+    let request = AcquireRequest::new(name("n"), OwnerId::random(), LIMIT, context.now());
+    let entries = Arc::new(QueueEntries::default());
+    let mut entry = entries.join(Arc::<BrokenQueue>::clone(&queue), &request, &context).await;
+    let seen = Contention::new(None, Some(Duration::from_millis(1)));
+    for _ in 0..200 {
+        entry.wait(&seen, std::future::pending()).await;
+    }
+    // The bound holds for 30 s.
+    let joins = queue.0.load(Ordering::Relaxed);
+    assert!((2..30).contains(&joins), "{joins} refreshes in 200 polls");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_waiting_writer_stops_new_readers_through_every_entry_point() -> Result<(), Error> {
+    let (name, settings) = (name("n"), Settings::new());
+    for entry in ["acquire", "acquire_observed", "lock", "lock_all", "election"] {
+        let store = TestStore::on_tokio_clock();
+        let (client, reader) = (store.rival()?, store.client().lock("n").shared());
+        let first = reader.acquire().await?;
+        let writing = async {
+            match entry {
+                "acquire" => drop(client.acquire(&name, &settings, Wait::Forever).await?),
+                "acquire_observed" => {
+                    drop(client.acquire_observed(&name, &settings, Wait::Forever, |_| {}).await?)
+                }
+                "lock" => drop(client.lock("n").acquire().await?),
+                "lock_all" => drop(client.lock_all(["n"]).acquire().await?),
+                _ => drop(client.election("n").campaign().await?),
+            }
+            Ok::<_, Error>(())
+        };
+        let reading = async {
+            store.pass(Duration::from_millis(50)).await;
+            assert!(reader.try_acquire().await.is_err_and(|e| e.is_held()), "a reader overtook {entry}");
+            first.complete().await.unwrap();
+        };
+        tokio::join!(writing, reading).0?;
+    }
+    Ok(())
+}
