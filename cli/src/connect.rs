@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold::{BackendContext, ConnectError, LeaseBackend, LeaseClient, Registry, Watchdog};
+use leasehold::{BackendContext, ConnectError, LeaseBackend, LeaseClient, Registry, StoreUrl, Watchdog};
 
 use crate::config::{Store, Surroundings};
 use crate::exit::{Ending, Exit, Failure, of_kind};
@@ -77,13 +77,11 @@ pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Dur
     }
 }
 
-/// Pause between two tries of a [`Patience::Retry`].
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
 /// The longest timeout that a store takes.
 const GIVEN_MAX: Duration = Duration::from_secs(60);
 
-/// What to do when the store refuses the connection.
+/// What to do when nothing listens at the store's address, or the server is full. Timeouts and failed name look-ups are
+/// always retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Patience {
     /// Tell it at once.
@@ -100,31 +98,34 @@ pub(crate) async fn client(
     op_timeout: Duration,
     patience: Patience,
 ) -> Result<LeaseClient, Failure> {
-    let context = watchdog.context();
     let limit = op_timeout.max(given_timeout(store, &["connect_timeout", "connectTimeout", "loginTimeout"]));
     let op_timeout_of_calls = op_timeout.max(given_timeout(store, &["op_timeout"]));
-    let until = context.now() + limit;
-    let mut refused = None;
-    loop {
-        let connecting = registry().connect_url(store.url_within(op_timeout), watchdog);
-        let connected = tokio::select! {
-            connected = connecting => connected,
-            () = context.sleep_until(until) => match refused {
-                // What was told before says more than the silence since.
-                Some(refused) => Err(refused),
-                None => return Err(silent(store, limit)),
-            },
-        };
-        match connected {
-            Err(ConnectError::Backend(e))
-                if patience == Patience::Retry && e.is_retryable() && context.now() + RETRY_PAUSE < until =>
-            {
-                refused = Some(ConnectError::Backend(e));
-                context.sleep_until(context.now() + RETRY_PAUSE).await;
-            }
-            connected => return made(connected, store, watchdog, op_timeout_of_calls),
-        }
+    match backend(store.url_within(op_timeout), watchdog, limit, patience).await {
+        Some(Ok(backend)) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout_of_calls)),
+        // Credentials that have never worked are a mistake, not an outage.
+        Some(Err(ConnectError::Backend(e))) => Err(Failure {
+            is_outage: e.is_retryable(),
+            ..Failure::of_store(&e, format_args!("{}: {e}", store.url))
+        }),
+        Some(Err(e)) => Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url))),
+        None => Err(Failure { is_outage: true, ..silent(store, limit) }),
     }
+}
+
+/// Connects within `limit`. None if no attempt has ended by then.
+pub(crate) async fn backend(
+    url: StoreUrl,
+    watchdog: &Watchdog,
+    limit: Duration,
+    patience: Patience,
+) -> Option<Result<Arc<dyn LeaseBackend>, ConnectError>> {
+    let mut last = None;
+    let connecting = registry().connect_retrying(url, watchdog, limit, |e| {
+        last = Some(e.clone());
+        patience == Patience::Retry || !(e.is_refused_connection() || e.is_connection_limit())
+    });
+    // The last error says more than the silence since.
+    within(watchdog, limit, connecting).await.or_else(|| last.map(|e| Err(e.into())))
 }
 
 /// The longest of these timeouts that the URL sets: the program's own limit must not cut it short. The store refuses a
@@ -146,19 +147,9 @@ fn silent(store: &Store, op_timeout: Duration) -> Failure {
     let after = crate::duration::show(op_timeout);
     Failure::new(
         Exit::Unavailable,
-        format_args!("{} did not respond within {after}: no lease request was sent", store.url),
+        format_args!(
+            "{} did not respond within {after}: no lease request was sent. --op-timeout allows longer",
+            store.url
+        ),
     )
-}
-
-fn made(
-    connected: Result<Arc<dyn LeaseBackend>, ConnectError>,
-    store: &Store,
-    watchdog: &Watchdog,
-    op_timeout: Duration,
-) -> Result<LeaseClient, Failure> {
-    match connected {
-        Ok(backend) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout)),
-        Err(ConnectError::Backend(e)) => Err(Failure::of_store(&e, format_args!("{}: {e}", store.url))),
-        Err(e) => Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url))),
-    }
 }

@@ -182,16 +182,24 @@ pub(crate) struct Failure {
     pub(crate) message: String,
     /// The server is up and has no free connection, so waiting helps.
     pub(crate) is_connection_limit: bool,
+    /// The store may return.
+    pub(crate) is_outage: bool,
 }
 
 impl Failure {
     pub(crate) fn new(ending: impl Into<Ending>, message: impl fmt::Display) -> Self {
-        Failure { ending: ending.into(), message: message.to_string(), is_connection_limit: false }
+        Failure {
+            ending: ending.into(),
+            message: message.to_string(),
+            is_connection_limit: false,
+            is_outage: false,
+        }
     }
 
     pub(crate) fn of_store(error: &leasehold::BackendError, message: impl fmt::Display) -> Self {
         Failure {
             is_connection_limit: error.is_connection_limit(),
+            is_outage: error.is_outage(),
             ..Self::new(of_kind(error.kind()), message)
         }
     }

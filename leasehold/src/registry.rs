@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_core::migrate::guard_target;
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseClient, Watchdog};
@@ -12,6 +13,10 @@ use crate::demand::{self, Demand};
 use crate::error::{ConnectError, OpenError, RegistryError};
 use crate::{StoreUrl, UrlError, did_you_mean};
 use crate::{epoch, migrating, pasted, stores, voting};
+
+/// The pause between connection attempts grows with the time that has passed.
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The future that a backend factory returns.
 pub type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, ConnectError>> + Send>>;
@@ -94,6 +99,9 @@ impl Registry {
     /// Connects to the store at `url`, for use with `watchdog`. The target of an unfinished migration
     /// [refuses to acquire](guard_target).
     ///
+    /// Timeouts and failed name look-ups are retried for [`LeaseClient::OPERATION_TIMEOUT`]. A
+    /// [refused connection](BackendError::is_refused_connection) fails at once.
+    ///
     /// # Errors
     /// [`ConnectError`] for an invalid URL, before any I/O, or with the backend's error.
     ///
@@ -140,12 +148,41 @@ impl Registry {
         url: StoreUrl,
         watchdog: &Watchdog,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
+        self.connect_retrying(url, watchdog, LeaseClient::OPERATION_TIMEOUT, |e| !e.is_refused_connection())
+            .await
+    }
+
+    /// As [`Registry::connect_url`], with another retry policy. After a [retryable](BackendError::is_retryable) error that
+    /// `should_retry` accepts, it backs off and connects again. No attempt starts after `limit`, but none is cut short.
+    ///
+    /// # Errors
+    /// That of the last attempt.
+    pub async fn connect_retrying(
+        &self,
+        url: StoreUrl,
+        watchdog: &Watchdog,
+        limit: Duration,
+        mut should_retry: impl FnMut(&BackendError) -> bool + Send,
+    ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
         let context = watchdog.context();
-        Ok(guard_target(self.connect_in(url, context.clone()).await?, &context).await)
+        let began = context.now();
+        loop {
+            let error = match self.connect_in(url.clone(), context.clone()).await {
+                Ok(backend) => return Ok(guard_target(backend, &context).await),
+                Err(ConnectError::Backend(e)) if e.is_retryable() && should_retry(&e) => e,
+                Err(e) => return Err(e),
+            };
+            let elapsed = context.now().since(began);
+            let pause = (elapsed / 8).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+            if elapsed + pause >= limit {
+                return Err(error.into());
+            }
+            context.sleep_until(context.now() + pause).await;
+        }
     }
 
     /// As [`Registry::connect_url`], with an existing context, such as that of a wrapping backend or the
-    /// conformance suite. It does not check for an unfinished migration.
+    /// conformance suite. It makes one attempt, and does not check for an unfinished migration.
     ///
     /// # Errors
     /// As [`Registry::connect`].
@@ -192,7 +229,8 @@ impl Registry {
 fn without_details(error: ConnectError) -> ConnectError {
     let ConnectError::Backend(e) = error else { return error };
     let message = "cannot connect; details are hidden because the URL has an '@' or an option after the host. Percent-encode the password ('/' is %2F, '?' is %3F, '@' is %40), and write options as ?name=value&name=value";
-    BackendError::new(e.kind(), e.effect(), e.backend(), e.op(), message).into()
+    let hidden = BackendError::new(e.kind(), e.effect(), e.backend(), e.op(), message);
+    if e.is_refused_connection() { hidden.with_refused_connection() } else { hidden }.into()
 }
 
 impl RegistryBuilder {

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::admin::print;
 use crate::args::DoctorArgs;
 use crate::config::{Store, Surroundings};
-use crate::connect::within;
+use crate::connect::{Patience, backend, within};
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
@@ -77,8 +77,7 @@ fn examined(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Res
 }
 
 async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {
-    let connecting = crate::connect::registry().connect_url(store.url_within(op_timeout), watchdog);
-    match within(watchdog, op_timeout, connecting).await {
+    match backend(store.url_within(op_timeout), watchdog, op_timeout, Patience::None).await {
         Some(Ok(backend)) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout)),
         Some(Err(error)) => Err(refused(&error)),
         None => Err(silent("connect", op_timeout)),

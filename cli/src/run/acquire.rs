@@ -26,10 +26,8 @@ pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
     let info = HolderInfo::new(owner, crate::show::with_place(&args.meta)).map_err(Failure::usage)?;
     let mut settings =
         Settings::new().ttl(args.ttl).min_hold(args.min_hold).lock_delay(args.lock_delay).holder(info);
-    // A run reports a store that is gone (69). A candidate waits for it to return.
-    if !args.is_election {
-        settings = settings.outage_limit(op_timeout);
-    }
+    // A longer outage is reported, and `when_admitted` decides whether the wait continues.
+    settings = settings.outage_limit(op_timeout);
     if let Some(every) = super::progress::limit(args) {
         settings = settings.progress_every(every);
     }
@@ -45,7 +43,11 @@ pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
 
 impl Wrapper<'_> {
     pub(super) async fn connect(&self, store: &Store, watchdog: &Watchdog) -> Result<LeaseClient, Failure> {
-        let patience = if self.wait().is_zero() { Patience::None } else { Patience::Retry };
+        let patience = if self.wait().is_zero() || self.waits_through_outages() {
+            Patience::None
+        } else {
+            Patience::Retry
+        };
         let connecting = async {
             let client = crate::connect::client(store, watchdog, self.op_timeout, patience).await?;
             for found in client.backend().facets().examine.iter().flat_map(|store| store.found_at_connect()) {
@@ -223,6 +225,12 @@ impl Wrapper<'_> {
             failure.message.push_str(", nothing is held");
         }
         failure
+    }
+
+    /// Whether an outage may take the whole wait, rather than one operation timeout. A plain `run` waits indefinitely, so it
+    /// has to report a store that is gone.
+    pub(super) fn waits_through_outages(&self) -> bool {
+        self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.op_timeout)
     }
 
     /// How long to wait for the name.

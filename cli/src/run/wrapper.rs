@@ -25,7 +25,7 @@ use crate::exit::{Ending, Exit, Failure};
 
 /// How long the end waits for clean-ups under way.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
-/// The backoff while the server refuses this host another connection.
+/// The backoff while the server is full or away.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 
@@ -151,7 +151,7 @@ impl Wrapper<'_> {
         self.verify_steps(client, lease).await
     }
 
-    /// Repeats `step` with backoff while the server refuses this host a connection and the run may still wait. `waited` is the
+    /// Repeats `step` with backoff while the server is full, or away for a run that waits through outages. `waited` is the
     /// part of `--wait` that such tries have used.
     pub(super) async fn when_admitted<T>(
         &self,
@@ -161,9 +161,15 @@ impl Wrapper<'_> {
         let (began, before, mut backoff) = (Instant::now(), *waited, BACKOFF_MIN);
         loop {
             let result = step(*waited).await;
+            if (before + began.elapsed()).saturating_sub(*waited) > self.op_timeout.saturating_mul(4) {
+                // The store has answered since the last failure, so this is a new outage.
+                backoff = BACKOFF_MIN;
+            }
             let left = self.wait().saturating_sub(before + began.elapsed());
             let failure = match result {
-                Err(failure) if failure.is_connection_limit && !left.is_zero() => failure,
+                result if left.is_zero() => return result,
+                Err(failure) if failure.is_connection_limit => failure,
+                Err(failure) if failure.is_outage && self.waits_through_outages() => failure,
                 result => return result,
             };
             if backoff == BACKOFF_MIN {

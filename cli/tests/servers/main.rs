@@ -8,4 +8,5 @@ mod conformance;
 mod etcd;
 mod migration_mistakes;
 mod migration_page;
+mod outages;
 mod quorum;

@@ -6,5 +6,6 @@ mod support;
 mod certificates;
 mod demands;
 mod fences;
+mod queues;
 mod quorum_servers;
 mod tls;
