@@ -4,6 +4,8 @@
 
 #![cfg(all(feature = "etcd", feature = "postgres", feature = "redis", feature = "sqlite", feature = "zk"))]
 
+mod primitives;
+
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +22,8 @@ use crate::common::{Bench, Ran, SOON, finish, finish_started};
 
 /// The release without steps, history, revocation and migration.
 const FIRST: &str = "7bb0046";
+/// The first release with [`primitives`].
+const WITH_PRIMITIVES: &str = "4ac1830";
 const LABEL: &str = "wéb \"1\" 東京";
 /// A waiter that missed its notification polls after five seconds.
 const WOKEN_WITHIN: Duration = Duration::from_secs(3);
@@ -41,6 +45,7 @@ macro_rules! releases {
 releases! {
     v7bb0046 "7bb0046": sqlite redis etcd;
     v0993979 "0993979": sqlite redis etcd postgres postgres_advisory zk quorum;
+    v4ac1830 "4ac1830": sqlite redis etcd postgres postgres_advisory zk quorum;
 }
 
 fn sqlite(commit: &str) {
@@ -102,12 +107,18 @@ fn check(commit: &str, url: &str) {
         if commit != FIRST {
             revokes(first, second, &format!("revoked/{name}"));
         }
+        if commit == WITH_PRIMITIVES {
+            primitives::check(first, second, name);
+        }
     }
     contend(&old, &new);
     gets_a_turn(&old, &new);
-    // The releases cannot migrate a quorum.
+    if commit == WITH_PRIMITIVES && url.contains("quorum:") {
+        primitives::pins_a_quorum(&old, &new);
+    }
+    // 0993979 cannot migrate a quorum.
     if commit != FIRST && !url.contains("quorum:") {
-        finishes_migration(&old, &new, token);
+        finishes_migration(&old, &new, token, commit == WITH_PRIMITIVES);
     }
 }
 
@@ -366,12 +377,17 @@ fn gets_a_turn(old: &Client<'_>, new: &Client<'_>) {
 }
 
 /// The release starts a migration and holds a name in both stores; the current version finishes it.
-fn finishes_migration(old: &Client<'_>, new: &Client<'_>, value_token: u64) {
+fn finishes_migration(old: &Client<'_>, new: &Client<'_>, value_token: u64, has_id: bool) {
     let (from, to) = (old.url.as_str(), format!("sqlite://{}", old.bench.path("target.db")));
-    let stores = ["--from", from, "--to", &to, "-o", "json"];
-    let migrate = |client: &Client<'_>, words: &[&str]| client.json(&[&["migrate"], words, &stores].concat());
     let encoded = |url: &str| url.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
-    let url = format!("migrate:?from={}&to={}", encoded(from), encoded(&to));
+    let url = match has_id {
+        true => primitives::prepared_url(old, &to),
+        false => format!("migrate:?from={}&to={}", encoded(from), encoded(&to)),
+    };
+    let stores: &[&str] = if has_id { &["--store", &url] } else { &["--from", from, "--to", &to] };
+    let migrate = |client: &Client<'_>, words: &[&str]| {
+        client.json(&[&["migrate"], words, stores, &["-o", "json"]].concat())
+    };
     let [old_moving, new_moving] = [old, new].map(|client| Client { url: url.clone(), ..client.clone() });
     let target = Client { url: to.clone(), ..new.clone() };
 

@@ -1,0 +1,83 @@
+//! The records that 4ac1830 introduced: queues, reader groups, semaphore limits, periods, and migration and quorum ids.
+
+use super::{Client, Holder};
+
+/// Holders of both versions share and exclude as holders of one version do.
+pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
+    if !first.url.contains("quorum:") {
+        serves_in_order(first, second, &format!("{prefix}/queued"));
+    }
+    if !first.url.contains("quorum:") && !first.url.contains("advisory") {
+        shares_a_read_lock(first, second, &format!("{prefix}/read"));
+    }
+    shares_a_limit(first, second, &format!("{prefix}/limited"));
+    shares_a_period(first, second, &format!("{prefix}/periodic"));
+}
+
+fn end(holder: Holder<'_>) -> u64 {
+    let token = holder.token();
+    holder.stop();
+    holder.exits(0);
+    token
+}
+
+fn serves_in_order(first: &Client<'_>, second: &Client<'_>, name: &str) {
+    let mut runs = vec![second.start(&[], name)];
+    runs[0].token();
+    for client in [first, second] {
+        runs.push(client.start(&[], name));
+        first.bench.wait_for_waiters(&first.url, name, runs.len() - 1);
+    }
+    let tokens: Vec<u64> = runs.into_iter().map(end).collect();
+    assert!(tokens.is_sorted(), "{tokens:?}");
+}
+
+fn shares_a_read_lock(first: &Client<'_>, second: &Client<'_>, name: &str) {
+    let earlier = first.start(&["--shared"], name);
+    earlier.token();
+    let later = second.start(&["--shared"], name);
+    later.token();
+    end(earlier);
+    first.exits(75, &["run", "-n", name, "true"]);
+    let read = end(later);
+    assert!(first.token(&[], name) > read);
+}
+
+fn shares_a_limit(first: &Client<'_>, second: &Client<'_>, name: &str) {
+    let earlier = first.start(&["--limit", "2"], name);
+    earlier.token();
+    second.exits(78, &["run", "-n", "--limit", "3", name, "true"]);
+    let later = second.start(&["--limit", "2"], name);
+    later.token();
+    for client in [first, second] {
+        client.exits(75, &["run", "-n", "--limit", "2", name, "true"]);
+    }
+    end(earlier);
+    end(later);
+}
+
+fn shares_a_period(first: &Client<'_>, second: &Client<'_>, name: &str) {
+    // The current period of this length ends in 2069.
+    let output =
+        |client: &Client<'_>| client.ok(&["run", "--once-per", "36500d", name, "echo", "ran"]).stdout;
+    assert_eq!([output(first), output(second), output(first)], ["ran\n", "", ""]);
+}
+
+/// The current version accepts the quorum id that the release wrote, and refuses another.
+pub(super) fn pins_a_quorum(old: &Client<'_>, new: &Client<'_>) {
+    let printed = old.ok(&["init"]).stdout;
+    let url = printed.lines().find(|line| line.contains("quorum_id=")).expect("the pinned URL");
+    Client { url: url.to_owned(), ..new.clone() }.token(&[], "pinned");
+    let other = format!("{}{}", &url[..url.len() - 1], if url.ends_with('0') { '1' } else { '0' });
+    let ran =
+        super::finish(&mut Client { url: other, ..new.clone() }.command(&["run", "-n", "pinned", "true"]));
+    assert!(ran.code != 0 && ran.stderr.contains("quorum"), "{ran:?}");
+}
+
+/// The migration URL, with its id, that the release prints.
+pub(super) fn prepared_url(old: &Client<'_>, to: &str) -> String {
+    let args = ["migrate", "prepare", "--from", &old.url, "--to", to, "--allow-unused-source"];
+    let url = old.ok(&args).stdout.trim().to_owned();
+    assert!(url.starts_with("migrate:?id="), "{url}");
+    url
+}
