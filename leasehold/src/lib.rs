@@ -142,3 +142,7 @@ struct TakingALeaseBack;
 #[cfg(doctest)]
 #[doc = include_str!("../manual/primitives")]
 struct Primitives;
+
+#[cfg(doctest)]
+#[doc = include_str!("../manual/switching")]
+struct Switching;
