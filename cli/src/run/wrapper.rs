@@ -175,7 +175,9 @@ impl Wrapper<'_> {
             if backoff == BACKOFF_MIN {
                 let fields = json!({ "lease": self.args.name.as_str(), "message": failure.message });
                 let line = format_args!("waiting for a connection: {}", failure.message);
-                self.reporter.say(Weight::Progress, "warning", fields, line);
+                // A mistyped address must not look like a healthy standby in a service's log.
+                let weight = if failure.is_connection_limit { Weight::Progress } else { Weight::Warning };
+                self.reporter.say(weight, "warning", fields, line);
             }
             let jitter = backoff / 512 * u32::from(OwnerId::random().as_bytes()[0]);
             self.unless_interrupted(tokio::time::sleep((backoff / 2 + jitter).min(left))).await?;

@@ -305,9 +305,11 @@ impl Reader {
         let (known, holding) = (self.state().group, Group::of(holder.as_ref()));
         // After an unknown outcome, this reader may have started a group.
         let Some(group) = known.or(holding) else { return Ok(released) };
+        if holding.is_none_or(|holding| holding.token != group.token) {
+            return Ok(Released::NotHeld { by: holder });
+        }
         self.end_if_empty(group, &released).await?;
-        let has_lasted = holding.is_some_and(|holding| holding.token == group.token);
-        Ok(if has_lasted { released } else { Released::NotHeld { by: holder } })
+        Ok(released)
     }
 }
 
