@@ -11,6 +11,12 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::Pauses;
 
+/// The error of a connection attempt. Unless a retry is expected to help anyway, the server has rejected the connection,
+/// which a client that has connected before treats as an outage.
+pub fn of_attempt(error: BackendError) -> BackendError {
+    if error.is_retryable() { error } else { error.with_refused_connection() }
+}
+
 /// The attempts to open one kind of connection. `S` is the backend's own state, which a turn has to itself.
 #[derive(Debug, Default)]
 pub struct Reconnect<S = ()> {

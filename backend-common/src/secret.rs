@@ -111,6 +111,7 @@ fn without(error: BackendError, text: &str) -> BackendError {
         false => return error,
     };
     let clean = BackendError::new(error.kind(), error.effect(), error.backend(), error.op(), message);
+    let clean = if error.is_refused_connection() { clean.with_refused_connection() } else { clean };
     match error.name() {
         Some(name) => clean.with_name(name),
         None => clean,

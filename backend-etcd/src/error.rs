@@ -93,13 +93,16 @@ impl From<BackendError> for Failure {
 /// What an error of the client means.
 pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) -> Failure {
     use etcd_client::Error;
+    let mut is_refused_connection = false;
     let (kind, effect, message) = match &error {
         Error::GRpcStatus(status) => {
             if status.message().contains("requested lease not found") {
                 return Failure::LeaseGone;
             }
             let code = i32::from(status.code());
-            match tls_trouble(status, URLS).filter(|_| code == UNAVAILABLE) {
+            let tls = tls_trouble(status, URLS).filter(|_| code == UNAVAILABLE);
+            is_refused_connection = tls.is_some() || is_about_the_login(code, status.message());
+            match tls {
                 // why: a TLS error has this code only when the handshake fails, so nothing was sent.
                 Some((kind, message)) => (kind, Effect::None, message),
                 None => by_status(does, code, status.message()),
@@ -121,7 +124,14 @@ pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) ->
         }
         _ => (ErrorKind::Other, does.unanswered(), "the etcd client failed".to_owned()),
     };
-    Failure::Error(BackendError::new(kind, effect, SCHEME, op, message).with_source(error))
+    let error = BackendError::new(kind, effect, SCHEME, op, message).with_source(error);
+    Failure::Error(if is_refused_connection { error.with_refused_connection() } else { error })
+}
+
+/// etcd checks the login with each request, not once per connection.
+fn is_about_the_login(code: i32, words: &str) -> bool {
+    let about = ["authentication failed", "user name is empty", "authentication is not enabled"];
+    code == UNAUTHENTICATED || about.iter().any(|known| words.contains(known))
 }
 
 const CANCELLED: i32 = 1;

@@ -55,6 +55,7 @@ pub(crate) struct EtcdWaiter {
     watch: Option<Watch>,
     poll: PollWaiter,
     was_notified: bool,
+    is_first: bool,
 }
 
 /// A watch on the key before ours, and on our own place.
@@ -91,6 +92,7 @@ impl EtcdWaiter {
             watch: None,
             poll: PollWaiter::new(store.link.context.clone()),
             was_notified: false,
+            is_first: false,
         };
         if let Some(place) = store.places.of(&request.owner, &request.name, store.link.now())
             && let Position::After(before) = &place.position
@@ -114,6 +116,7 @@ impl EtcdWaiter {
                 place.position = sight.position(&owner, &place, &store.keys.lease(&name));
                 store.places.set_position(&owner, place.position.clone());
             }
+            self.is_first = place.position == Position::Front;
             let Position::After(before) = &place.position else { return Ok(false) };
             let is_current = |watch: &&mut Watch| watch.key == before.key && watch.created == place.created;
             if let Some(watch) = self.watch.as_mut().filter(is_current) {
@@ -208,7 +211,7 @@ impl Waiter for EtcdWaiter {
     async fn wait(&mut self, seen: &Contention) {
         let store = Arc::clone(&self.store);
         let link = &store.link;
-        self.was_notified = false;
+        (self.was_notified, self.is_first) = (false, false);
         let left = seen.remaining.map_or(PollWaiter::PAUSE_MAX, |left| left.saturating_add(EXPIRY_STEP));
         // A few seconds, different for each.
         let end = link.now() + left.min(LOOK_EVERY.mul_f64(0.5 + fastrand::f64() / 2.0));
@@ -245,6 +248,10 @@ impl Waiter for EtcdWaiter {
 
     fn is_blocked(&self) -> bool {
         self.watch.is_some()
+    }
+
+    fn is_first(&self) -> bool {
+        self.is_first
     }
 
     fn lag(&self) -> Option<Duration> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, ErrorKind};
 
 use crate::conn::connector::Connector;
@@ -70,7 +71,7 @@ where
                 return Ok(found);
             }
             Some((_, Err(e))) => {
-                let e = e.without_secret(conn.config.password.as_ref());
+                let e = of_attempt(e.without_secret(conn.config.password.as_ref()));
                 if trouble.is_none() || e.kind() != ErrorKind::Unavailable {
                     trouble = Some(e);
                 }

@@ -149,6 +149,10 @@ impl Waiter for PostgresWaiter {
         self.queued.as_ref().is_some_and(|(entry, _)| entry.is_blocked())
     }
 
+    fn is_first(&self) -> bool {
+        self.queued.as_ref().is_some_and(|(entry, _)| entry.is_first())
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::{Either, select};
 use leasehold_backend_common::WithoutSecret as _;
 use leasehold_backend_common::net::Transport;
+use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 
 use crate::RedisConfig;
@@ -88,7 +89,7 @@ impl Connector {
             None => Ok((self.transport.clone(), Watched::default())),
             Some(sentinels) => sentinels.way(op, &self.config, &self.context).await,
         };
-        way.without_secret(self.config.password.as_ref())
+        way.without_secret(self.config.password.as_ref()).map_err(of_attempt)
     }
 
     /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals
@@ -127,7 +128,7 @@ impl Connector {
             _ => self.open_on(io, op, purpose, look, limit).await,
         }
         .map_err(|unopened| match unopened {
-            Unopened::Failed(error) => error.without_secret(self.config.password.as_ref()),
+            Unopened::Failed(error) => of_attempt(error.without_secret(self.config.password.as_ref())),
             Unopened::Panicked => closed(op),
         })
     }

@@ -140,6 +140,10 @@ impl Waiter for RedisWaiter {
         self.entry.as_ref().is_some_and(QueueEntry::is_blocked)
     }
 
+    fn is_first(&self) -> bool {
+        self.entry.as_ref().is_some_and(QueueEntry::is_first)
+    }
+
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select};
+use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, BootTime, ErrorKind, events};
 use zookeeper_client::Client;
 
@@ -94,7 +95,10 @@ impl Class {
         let timeout = slack.session(ttl);
         let silence = slack.silence(ttl).filter(|_| keeps_names);
         let sent = link.now();
-        let client = link.connect(op, Wanted { timeout, silence, is_detached: false }, give_up).await?;
+        let client = link
+            .connect(op, Wanted { timeout, silence, is_detached: false }, give_up)
+            .await
+            .map_err(of_attempt)?;
         let given = client.session_timeout();
         if given < timeout && keeps_names {
             return Err(too_short(op, given, timeout).into_error(op));

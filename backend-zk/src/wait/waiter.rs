@@ -64,6 +64,7 @@ pub(crate) struct ZkWaiter {
     poll: PollWaiter,
     backoff: Duration,
     was_notified: bool,
+    is_first: bool,
 }
 
 impl ZkWaiter {
@@ -83,6 +84,7 @@ impl ZkWaiter {
             poll,
             backoff: BACKOFF_MIN,
             was_notified: false,
+            is_first: false,
         };
         waiter.stand().await?;
         Ok(waiter)
@@ -141,7 +143,10 @@ impl ZkWaiter {
             };
             let line =
                 self.store.blocking(OP, &self.request, (&entry.session, entry.place), line, give_up).await?;
-            let Decision::Behind { before, .. } = line.decide(entry.place) else { return Ok(()) };
+            let Decision::Behind { before, .. } = line.decide(entry.place) else {
+                self.is_first = true;
+                return Ok(());
+            };
             let client = entry.session.client()?;
             let path = format!("{}/{before}", self.store.keys.dir(name));
             let asking = async { client.check_and_watch_stat(&path).await };
@@ -175,6 +180,7 @@ impl Waiter for ZkWaiter {
     async fn wait(&mut self, seen: &Contention) {
         let store = Arc::clone(&self.store);
         let link = &store.link;
+        self.is_first = false;
         let left = seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
         let until = link.now() + left;
         let mut closing = store.closing.subscribe();
@@ -202,6 +208,10 @@ impl Waiter for ZkWaiter {
     fn is_blocked(&self) -> bool {
         let decision = self.line.as_ref().zip(self.place).map(|(line, place)| line.decide(place));
         matches!(decision, Some(Decision::Behind { .. }))
+    }
+
+    fn is_first(&self) -> bool {
+        self.is_first
     }
 
     fn lag(&self) -> Option<Duration> {
