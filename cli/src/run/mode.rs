@@ -1,6 +1,6 @@
 //! The kind of lock that a run takes: exclusive, shared, a permit, or once per period.
 
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use leasehold::{Error, Lease, LeaseClient, Lock, Period, Schedule, Settings, Zone};
 
@@ -9,6 +9,9 @@ use crate::args::RunArgs;
 use crate::exit::{Exit, Failure};
 use crate::period::option;
 use crate::text::quoted;
+
+/// The pause before a period's record is read again during an outage.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Rejects the combinations that clap cannot express.
 pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
@@ -68,7 +71,17 @@ impl Wrapper<'_> {
     pub(super) async fn skip_if_done(&self) -> Result<(), Failure> {
         let Some((job, period)) = self.period.get() else { return Ok(()) };
         let (name, option) = (&self.args.name, option(&period.schedule));
-        match self.unless_interrupted(job.is_done()).await? {
+        let give_up = Instant::now() + self.op_timeout.min(self.wait());
+        let reading = async {
+            loop {
+                match job.is_done().await {
+                    Err(Error::Backend(e)) if e.is_outage() && Instant::now() + RETRY_AFTER < give_up => {}
+                    read => return read,
+                }
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        };
+        match self.unless_interrupted(reading).await? {
             Ok(false) => Ok(()),
             Ok(true) => Err(Failure::new(
                 Exit::Ok,

@@ -97,8 +97,8 @@ impl Wrapper<'_> {
                     "not_held",
                     Weight::Error,
                     format!(
-                        "the lease {name:?} was lost while the command ran: it had another holder when the \
-                         command ended"
+                        "the lease {name:?} was lost while the command ran: {} when the command ended",
+                        if by.is_some() { "it had another holder" } else { "the store no longer had it" }
                     ),
                 )
             }

@@ -22,7 +22,6 @@ use leasehold::{BackendContext, BootTime, EndReason, Lease, LeaseState, RevokeRe
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use rustix::process::Pid;
-use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
@@ -382,7 +381,7 @@ impl<'a> Supervisor<'a> {
 
     fn signal(&mut self, heard: Heard) {
         let Heard { signal, reached, by_terminal, at } = heard;
-        self.was_stopped |= self.watch.job().is_none() && matches!(signal, SIGINT | SIGTERM);
+        self.was_stopped |= self.watch.job().is_none() && signals::asks_to_end(signal);
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
             if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, at, self.context.now()) };

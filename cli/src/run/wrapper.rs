@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use leasehold::{Lease, LeaseClient, OwnerId, Settings, Watchdog};
+use leasehold::{Lease, LeaseClient, LeaseState, OwnerId, RenewError, Settings, Watchdog};
 use serde_json::json;
 
 use super::behind::{FrontHandle, FrontSays};
@@ -115,9 +115,10 @@ impl Wrapper<'_> {
                 .map_err(|failure| self.with_server_limit(failure, &client))?;
             self.observers.subscribe(self.args, &client).await?;
             self.fix_period(&client, started)?;
-            self.skip_if_done().await?;
+            self.when_admitted(&mut waited, async |_| self.skip_if_done().await).await?;
             let lease = self.acquired(&client, watchdog, &settings, &mut waited).await?;
-            if let Err(failure) = self.check_under(&client, &lease).await {
+            let checking = async |_| self.check_under(&client, &lease).await;
+            if let Err(failure) = self.when_admitted(&mut waited, checking).await {
                 self.release_unused(lease).await;
                 return Err(failure);
             }
@@ -215,7 +216,10 @@ impl Wrapper<'_> {
                 outcome
             }
             Ok(mut outcome) => {
-                finished = self.record_finish(client, &lease, &outcome).await;
+                let unnoticed = self.unnoticed_loss(&lease, &outcome).await;
+                if unnoticed.is_none() {
+                    finished = self.record_finish(client, &lease, &outcome).await;
+                }
                 let name = lease.name().clone();
                 if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
                     self.observers.stopped(&lease, end);
@@ -226,7 +230,7 @@ impl Wrapper<'_> {
                         .await;
                 }
                 // The release is the last look: what it finds lost was lost while the command ran.
-                outcome.loss = outcome.loss.or(found);
+                outcome.loss = outcome.loss.or(found).or(unnoticed);
                 outcome
             }
             Err(failure) => {
@@ -241,6 +245,18 @@ impl Wrapper<'_> {
             }
         }
         finished.map(|()| outcome)
+    }
+
+    /// Asks the store before a job is recorded as finished. A forced release shows only at a renewal, and a job that
+    /// checks its lease may have stopped cleanly because of it.
+    async fn unnoticed_loss(&self, lease: &Lease, outcome: &Outcome) -> Option<LeaseState> {
+        if outcome.ending() != Ending::Command(0) || (self.period().is_none() && self.args.steps.is_none()) {
+            return None;
+        }
+        match lease.renew().await {
+            Err(RenewError::Over(over)) => Some(over.state),
+            _ => None,
+        }
     }
 
     /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,

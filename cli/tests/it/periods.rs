@@ -78,21 +78,35 @@ fn a_calendar_job_runs_on_each_local_day_and_is_told_which() {
 
 #[test]
 fn a_job_that_exits_cleanly_when_it_is_stopped_runs_again() {
-    let job = "trap 'exit 0' TERM; [ -e up ] || { echo up >up; while :; do sleep 0.05 & wait; done; }; echo finished";
-    for is_revoked in [true, false] {
+    let job = "trap 'exit 0' TERM HUP QUIT; [ -e up ] || { echo up >up; while :; do sleep 0.05 & wait; done; }; echo finished";
+    for signal in [None, Some(Signal::TERM), Some(Signal::HUP), Some(Signal::QUIT)] {
         let bench = Bench::new();
         let line = [&words("run --ttl 6s --on-revoke stop --once-per 36500d j -c")[..], &[job]].concat();
         let holder = bench.start(&line[1..]);
         bench.written("up");
-        if is_revoked {
-            assert_eq!(bench.ran(&["revoke", "j", "--reason", "an update"]).code, 0);
-        } else {
-            kill_process(Pid::from_raw(holder.pid()).expect("it runs"), Signal::TERM).expect("sent");
+        match signal {
+            None => assert_eq!(bench.ran(&["revoke", "j", "--reason", "an update"]).code, 0),
+            Some(signal) => {
+                kill_process(Pid::from_raw(holder.pid()).expect("it runs"), signal).expect("sent")
+            }
         }
         let stopped = finish_started(holder);
         assert_eq!(bench.ran(&line).stdout, "finished\n");
         assert!(stopped.code == 0 && stopped.stderr.contains("not recorded as done"), "{stopped:?}");
     }
+}
+
+#[test]
+fn a_job_whose_lease_was_forced_out_before_its_next_renewal_runs_again() {
+    let bench = Bench::new();
+    let job = "echo up >up; until [ -e stop ]; do sleep 0.05; done; echo finished";
+    let line = [&words("run --ttl 1h --once-for k j -c")[..], &[job]].concat();
+    let holder = bench.start(&line[1..]);
+    bench.written("up");
+    bench.force_release("j");
+    std::fs::write(bench.path("stop"), "").expect("written");
+    assert_eq!(finish_started(holder).code, 76);
+    assert_eq!(bench.ran(&line).stdout, "finished\n");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
-use leasehold_testkit::proxy::{Framing, Proxy};
+use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::redis::{Keep, RedisOptions, RedisServer};
 use leasehold_testkit::{Proc, eventually};
 
@@ -135,4 +135,22 @@ fn a_standby_on_etcd_survives_a_password_rotation() {
         server.must(["user", "add", "app", "--new-user-password", "two"]);
         server.must(["user", "grant-role", "app", "app"]);
     });
+}
+
+#[test]
+fn the_read_of_a_period_is_retried() {
+    let (bench, server) = (Bench::new(), RedisServer::plain().expect("a server"));
+    let proxy = server.proxy().expect("a proxy");
+    let cuts = proxy.times(3, When::request().containing("once-for"), Action::Lose(Ending::Close));
+    let ran = bench.ran(&[
+        "--store",
+        &server.url_at(proxy.addr(), None),
+        "run",
+        "--once-for",
+        "k",
+        "j",
+        "echo",
+        "ran",
+    ]);
+    assert_eq!((ran.stdout.as_str(), cuts.hits()), ("ran\n", 3), "{ran:?}");
 }

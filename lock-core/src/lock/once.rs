@@ -6,8 +6,8 @@ use super::period::millis;
 use super::period_record::{Run, ZoneRules};
 #[cfg(feature = "calendar")]
 use super::{CalendarUnit, Zone};
-use super::{Error, Lock, Period, run_and_release};
-use crate::Lease;
+use super::{Error, Lock, Period, Waiting, run_and_release};
+use crate::{Lease, RenewError};
 
 /// A record may be this far ahead of the local clock, or one period if that is longer.
 const SKEW_MAX: Duration = Duration::from_secs(300);
@@ -150,16 +150,30 @@ impl OncePer {
     /// # Cancel safety
     /// As [`Lock::acquire`].
     pub async fn acquire(&self) -> Result<Option<Lease>, Error> {
-        if self.is_done().await? {
+        let (options, mut observe) = (&self.lock.options, |_: &_| {});
+        let mut waiting = Waiting::new(options, &options.settings, &mut observe);
+        if self.is_done_within(&mut waiting).await? {
             return Ok(None);
         }
         let lease = self.lock.acquire().await?;
         // Another host may have completed the period during the wait.
-        match self.is_done().await.map(|is_done| is_done && !mutant!(PeriodNotRechecked)) {
+        match self.is_done_within(&mut waiting).await.map(|is_done| is_done && !mutant!(PeriodNotRechecked)) {
             Ok(false) => Ok(Some(lease)),
             skipped => {
                 lease.release_unused().await;
                 skipped.map(|_| None)
+            }
+        }
+    }
+
+    async fn is_done_within(&self, waiting: &mut Waiting<'_>) -> Result<bool, Error> {
+        loop {
+            match self.is_done().await {
+                Ok(is_done) => {
+                    waiting.answered();
+                    return Ok(is_done);
+                }
+                Err(error) => waiting.back_off(error).await?,
             }
         }
     }
@@ -173,6 +187,10 @@ impl OncePer {
     /// # Cancel safety
     /// If the future is dropped, the period may be recorded.
     pub async fn finish(&self, lease: &Lease) -> Result<(), Error> {
+        // A forced release shows only at a renewal.
+        if let Err(RenewError::Over(over)) = lease.renew().await {
+            return Err(over.into());
+        }
         lease.check()?;
         if lease.cell.is_cut_off() { Ok(()) } else { self.mark_done(lease).await }
     }

@@ -203,7 +203,7 @@ impl Stored<'_> {
         loop {
             let answer = call();
             match self.client.bounded(OP, Effect::Unknown, answer).await {
-                Err(error) if error.is_retryable() && self.client.now() < give_up => {
+                Err(error) if error.is_outage() && self.client.now() < give_up => {
                     self.client.0.watchdog.sleep_until(self.client.now() + RETRY_AFTER).await;
                 }
                 answer => return answer,

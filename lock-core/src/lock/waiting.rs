@@ -43,8 +43,13 @@ impl<'a> Waiting<'a> {
         }
     }
 
-    pub(super) fn observe(&mut self, seen: &Contention) {
+    /// Ends the current outage.
+    pub(super) fn answered(&mut self) {
         self.failing_since = None;
+    }
+
+    pub(super) fn observe(&mut self, seen: &Contention) {
+        self.answered();
         (self.observe)(seen);
     }
 

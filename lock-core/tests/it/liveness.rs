@@ -234,3 +234,17 @@ async fn a_waiting_writer_stops_new_readers_through_every_entry_point() -> Resul
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_period_is_not_recorded_after_a_forced_release() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let (client, job) = (store.client(), store.client().lock("n").once_for("key"));
+    let forced_out = job.run(async |lease| {
+        let forced = ForceRelease::new(name("n"), lease.token(), "operator", "test", store.clock().now());
+        client.backend().facets().admin.expect("admin").force_release(&forced).await?;
+        Ok::<_, Error>(())
+    });
+    assert!(matches!(forced_out.await, Err(Error::Lost(_))));
+    assert!(!job.is_done().await?);
+    Ok(())
+}
