@@ -46,6 +46,8 @@ const FILE_PARAMS: &[&str] = &[
 /// Default and maximum of the URL parameters `connect_timeout` and `op_timeout`.
 const TRY_DEFAULT: Duration = Duration::from_secs(2);
 const TRY_MAX: Duration = Duration::from_secs(60);
+/// PostgreSQL's default `connect_timeout`.
+const LOGIN_DEFAULT: Duration = Duration::from_secs(4);
 /// The system's file. The user's and the project's come after it.
 const SYSTEM_FILE: &str = "/etc/leasehold/config.toml";
 const PROJECT_FILE: &str = "leasehold.toml";
@@ -409,8 +411,9 @@ impl Store {
     pub(crate) fn url_within(&self, op_timeout: Duration) -> StoreUrl {
         let mut url = self.url.clone();
         let one_try = (op_timeout / 5 * 2).min(TRY_MAX);
-        if one_try > TRY_DEFAULT {
-            for key in ["connect_timeout", "op_timeout"] {
+        let connect_default = if url.scheme().starts_with("postgres") { LOGIN_DEFAULT } else { TRY_DEFAULT };
+        for (key, default) in [("connect_timeout", connect_default), ("op_timeout", TRY_DEFAULT)] {
+            if one_try > default {
                 url = with_default(url, key, &format!("{}ms", one_try.as_millis()));
             }
         }

@@ -67,13 +67,16 @@ pub(crate) fn connected<T>(
     result
 }
 
-/// Lets clean-ups end and closes the store, in `limit` at most: one that hangs holds nobody. Whether every clean-up has
+/// Time for closing after cleanups have used up theirs. PostgreSQL then ends server processes that still wait for a standby.
+const CLOSE_LIMIT: Duration = Duration::from_millis(700);
+
+/// Lets clean-ups end for `limit` at most, and closes the store: one that hangs holds nobody. Whether every clean-up has
 /// ended: else the store may hold what nobody here knows of, until its ttl is over.
 pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Duration) -> bool {
     let context = watchdog.context();
     tokio::select! {
         left = client.shutdown(limit) => left == 0,
-        () = context.sleep_until(context.now() + limit) => false,
+        () = context.sleep_until(context.now() + limit + CLOSE_LIMIT) => false,
     }
 }
 

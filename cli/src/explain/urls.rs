@@ -70,7 +70,7 @@ const PARAMS: &[Param] = &[
         "Redis",
         "protocol",
         "`resp2`, `resp3`",
-        "`resp2`",
+        "automatic",
         "protocol version; by default, renewals and waiters share one RESP3 connection",
     ),
     param(
@@ -129,7 +129,7 @@ const PARAMS: &[Param] = &[
         "PostgreSQL",
         "connect_timeout",
         "`5s`, `250ms`, or seconds",
-        "`2s`",
+        "`4s`",
         "timeout of one connection attempt",
     ),
     param(
