@@ -23,6 +23,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::net::Transport;
+use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 
@@ -297,7 +298,7 @@ impl Cluster {
             ways.iter().map(|(node, way)| ask(op, node, way, &self.config)).collect();
         let is_first = known.owners.is_empty();
         let limit = if is_first { self.config.connect_timeout } else { self.config.op_timeout };
-        newest(op, &self.context, limit, ways.len(), asked).await
+        newest(op, &self.context, limit, ways.len(), asked).await.map_err(of_attempt)
     }
 
     /// Lets go what belongs to nodes that have gone, and to migrations, which may be over.

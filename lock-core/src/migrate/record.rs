@@ -273,9 +273,13 @@ fn without_advice(error: BackendError) -> BackendError {
 /// target of one, so that a fleet which has not begun to move does not depend on it.
 ///
 /// # Errors
-/// `source` is the target of a running migration, and `target` does not tell whether it is the source of that.
+/// `source` does not respond. Or it is the target of a running migration, and `target` does not tell whether it is the source of that.
 pub(super) async fn is_exchanged(source: Place<'_>, target: Place<'_>) -> Result<bool, BackendError> {
-    let here = Place { part: Part::In, ..source }.read().await.ok().flatten();
+    let here = match (Place { part: Part::In, ..source }).read().await {
+        // A damaged record of an earlier migration must not stop this one.
+        Err(error) if error.kind() == ErrorKind::Corrupt => None,
+        read => read?,
+    };
     let Some(here) = here.filter(MigrationRecord::is_unfinished) else { return Ok(false) };
     let there = Place { part: Part::Out, ..target }.read().await?;
     Ok(there.is_some_and(|there| there.is_unfinished() && there.is_pair_of(&here)))
@@ -294,6 +298,16 @@ impl fmt::Debug for Place<'_> {
 mod tests {
     use super::*;
     use crate::{MemoryBackend, Watchdog};
+
+    #[tokio::test]
+    async fn a_source_that_does_not_answer_is_not_taken_for_the_right_one() {
+        let watchdog = Watchdog::start().expect("threads");
+        let backend = MemoryBackend::new(watchdog.context());
+        let place = Place { store: &backend, backend: "memory", part: Part::Out };
+        assert!(!is_exchanged(place, place).await.expect("no record"));
+        crate::LeaseBackend::close(&backend).await;
+        assert!(is_exchanged(place, place).await.is_err());
+    }
 
     #[test]
     fn records_are_read_as_they_were_written() {
