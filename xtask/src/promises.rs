@@ -40,7 +40,7 @@ mod tests {
     fn promises_are_read_from_reports() {
         let report = "test a ... ok\nredis-x declares:\n  expiry: a time (tested by a/b_c)\n  \
                       tokens survive: nothing (but clocks) (declared, not tested)\n\
-                      8 of 104 cases skipped; as the list has them:\na/b  # c\n";
+                      8 of 104 cases skipped:\n    8  a reason\n";
         let said = [report, "no report", "b declares:\n0 of 104 cases skipped\n"].map(str::to_owned);
         let table = table(said).expect("two reports");
         let rows: Vec<Vec<&str>> =

@@ -1,5 +1,8 @@
 //! `cargo xtask test`: chooses the parts, runs them in order, and prints the summary.
 
+use std::hash::{BuildHasher as _, RandomState};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use leasehold_testkit::Tier;
@@ -9,6 +12,10 @@ use crate::leftovers::Marked;
 use crate::parts::{Done, PARTS, Part, Turn};
 use crate::targets::Targets;
 use crate::{Outcome, needs, table};
+
+const SEED: &str = "PROPTEST_RNG_SEED";
+/// The value that `.cargo/config.toml` gives [`SEED`] unless the user has set it.
+const DEFAULT_SEED: &str = "1";
 
 /// The arguments of one test run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,6 +77,18 @@ pub(crate) fn run(options: Options) -> Outcome {
         PARTS.iter().for_each(|part| println!("{:<11} {:<11} {}", part.name, part.tier.name(), part.what));
         return Ok(());
     }
+    let seed = std::env::var(SEED).ok();
+    if let Some(fresh) = fresh_seed(options.tier, seed.as_deref()) {
+        // Every test process inherits the variable, and changing it in place is unsafe.
+        let program = std::env::current_exe().map_err(|e| e.to_string())?;
+        let error = Command::new(program).args(std::env::args_os().skip(1)).env(SEED, fresh).exec();
+        return Err(format!("cannot restart with a fresh {SEED}: {error}"));
+    }
+    let seed_line = seed
+        .filter(|seed| seed != DEFAULT_SEED)
+        .map(|seed| format!("{SEED}={seed} repeats this run's property tests\n"));
+    let seed_line = seed_line.unwrap_or_default();
+    print!("{seed_line}");
     let started = Instant::now();
     let parts = options.chosen();
     let targets = Targets::of(&options.packages)?;
@@ -95,9 +114,17 @@ pub(crate) fn run(options: Options) -> Outcome {
     }
     if rows.len() > 1 {
         println!("\n{}", table::format(&rows));
-        print!("{}", summary(&total, failures.is_empty(), started.elapsed()));
+        print!("{seed_line}{}", summary(&total, failures.is_empty(), started.elapsed()));
     }
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
+}
+
+/// A new seed for property tests, if the tier wants one and the user has not chosen one.
+fn fresh_seed(tier: Tier, current: Option<&str>) -> Option<String> {
+    let is_chosen = current.is_some_and(|seed| seed != DEFAULT_SEED);
+    // Short enough to type, and never the default.
+    let random = || (RandomState::new().hash_one(()) >> 32) + 2;
+    (tier >= Tier::Full && !is_chosen).then(|| random().to_string())
 }
 
 /// Skipped and flaky tests by name, then the sum of all summary lines in libtest's format.
@@ -163,6 +190,16 @@ mod tests {
         assert_eq!(names(&["-p", "cli", "--full"]), ["build", "tests", "doctests", "long"]);
         assert_eq!(names(&["setups"]), ["setups"]);
         assert!(Options::parse(&["nonsense"]).is_err() && Options::parse(&["-p"]).is_err());
+    }
+
+    #[test]
+    fn the_full_tier_draws_a_seed_unless_the_user_chose_one() {
+        let config = include_str!("../../.cargo/config.toml");
+        assert!(config.contains(&format!("{SEED} = {DEFAULT_SEED:?}")), "the default seed has changed");
+        let drawn = fresh_seed(Tier::Full, Some(DEFAULT_SEED)).expect("a fresh seed");
+        assert_ne!(fresh_seed(Tier::AllSetups, None).expect("a fresh seed"), drawn);
+        assert_eq!(fresh_seed(Tier::Full, Some(&drawn)), None);
+        assert_eq!(fresh_seed(Tier::Default, Some(DEFAULT_SEED)), None);
     }
 
     #[test]
