@@ -1,6 +1,6 @@
 //! Random sequences of calls, beside a small reference model.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leasehold_core::Expiry;
 
@@ -18,6 +18,9 @@ const TIMED_TAKEOVERS: u32 = 6;
 const TIMED_FEWER: u32 = 3;
 /// Goes at the whole, each with other numbers, until everything was met.
 const GOES_MAX: u64 = 5;
+/// No further go starts after this time. The case then ends with a timing failure, which a stall excuses, instead of
+/// being stopped by force.
+const GOES_TIME: Duration = Duration::from_secs(40);
 
 /// I1, I2, I4, I8: for random sequences of calls on several connections, the store gives the same responses as a
 /// reference model.
@@ -27,7 +30,7 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
         // Nothing runs out here, and calls may travel.
         None => Limits { sequences: 40, calls: 40, time: Duration::from_secs(3) },
     };
-    let seed = seed()?;
+    let (seed, last_go) = (seed()?, Instant::now() + GOES_TIME);
     let nodes = connect(&bench).await?;
     let is_fenced = nodes[0].fenced().is_ok();
     let mut agreed = Agreed::default();
@@ -35,7 +38,7 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
     for go in 0..GOES_MAX {
         agreed.add(agree(&bench, &nodes, seed.wrapping_add(go), limits).await?);
         let met = agreed.grants.min(agreed.refusals).min(agreed.late) > 0;
-        if met && agreed.calls >= 40 && (agreed.stale > 0 || !is_fenced) {
+        if (met && agreed.calls >= 40 && (agreed.stale > 0 || !is_fenced)) || Instant::now() > last_go {
             break;
         }
     }
@@ -49,13 +52,13 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
     in_time!(agreed.stale > 0 || !is_fenced, "expected a stale write in the time available, got {agreed:?}");
     // A grant that lasts as long as its connection has no expiry to compare.
     if bench.manual().is_none() && nodes[0].profile().expiry != Expiry::Connection {
-        ends_agree(&bench, &nodes, seed).await?;
+        ends_agree(&bench, &nodes, seed, last_go).await?;
     }
     Ok(())
 }
 
 /// I11: in real time too, grants run out and kept names become free when the model says so, and not before.
-async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64) -> Result<(), Failed> {
+async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64, last_go: Instant) -> Result<(), Failed> {
     let harness = bench.harness();
     let (mut at_once, mut agreed) = (TIMED, Agreed::default());
     for go in 0..GOES_MAX {
@@ -63,7 +66,7 @@ async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64) -> Result<(), Fail
         let choices = (0..any).map(|_| Choice::Any).chain((0..takeovers).map(|_| Choice::ShortTakeovers));
         let more = agree_in_time(bench, nodes, seed.wrapping_add(go), choices.collect(), TIMED_CALLS).await?;
         agreed.add(more);
-        if agreed.ended > 0 {
+        if agreed.ended > 0 || Instant::now() > last_go {
             break;
         }
         eprintln!("{harness}: {} of {} sequences fell behind real time", more.dropped, any + takeovers);

@@ -4,7 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireError, BackendError, Contention, Lease, LeaseBackend, LeaseName, Released, Settings, Wait,
+    AcquireError, BackendError, Contention, Lease, LeaseBackend, LeaseName, PollWaiter, Released, Settings,
+    Wait, WaitMode,
 };
 use tokio::task::JoinHandle;
 
@@ -241,7 +242,7 @@ pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<()
     let settings = a.settings().ttl(a.long_ttl());
     let first = a.lease(&name, &settings).await?;
     let served = Arc::new(Mutex::new(Vec::new()));
-    let mut tasks = Vec::new();
+    let (mut tasks, began) = (Vec::new(), bench.now());
     for i in 0..WAITERS {
         let (client, name, settings, served) =
             (a.client.clone(), name.clone(), settings.clone(), Arc::clone(&served));
@@ -268,7 +269,15 @@ pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<()
         in_line.await?;
     }
     let asked = a.store.count(Op::Acquire);
-    in_time!(asked <= 4, "expected one waiter in the store for all tasks, but they made {asked} attempts");
+    // A waiter that polls keeps asking for as long as the others take to queue up.
+    let polls = match a.profile().wait {
+        WaitMode::Poll => bench.now().since(began).div_duration_f64(PollWaiter::PAUSE_MIN) as usize,
+        _ => 0,
+    };
+    in_time!(
+        asked <= 4 + polls,
+        "expected one waiter in the store for all tasks, but they made {asked} attempts"
+    );
     first.release().await?;
     bench
         .until_true("all waiters are granted", a.long_ttl(), || tasks.iter().all(JoinHandle::is_finished))

@@ -22,6 +22,8 @@ const CUTS_TIME: Duration = Duration::from_secs(10);
 
 /// Sequences from which [`Choice::ShortTakeovers`] picks each one. About a third of them have a takeover.
 const CANDIDATES: usize = 30;
+/// The search ends early at a takeover within this many calls. Generating candidates is slow on a busy machine.
+const SHORT_ENOUGH: usize = 8;
 
 /// Which sequences run in real time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,10 +134,15 @@ impl Run {
     ) -> Result<(impl ValueTree<Value = Sequence> + use<>, Sequence), Failed> {
         let mut tree = self.sequence(calls)?;
         if choice == Choice::ShortTakeovers {
+            let mut shortest = calls_to_takeover(tree.current());
             for _ in 1..CANDIDATES {
+                if shortest <= SHORT_ENOUGH {
+                    break;
+                }
                 let other = self.sequence(calls)?;
-                if calls_to_takeover(other.current()) < calls_to_takeover(tree.current()) {
-                    tree = other;
+                let length = calls_to_takeover(other.current());
+                if length < shortest {
+                    (tree, shortest) = (other, length);
                 }
             }
         }
