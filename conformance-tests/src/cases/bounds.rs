@@ -60,10 +60,9 @@ pub(crate) async fn watchdog_keeps_to_the_batch_size(bench: Bench) -> Result<(),
 pub(crate) async fn holder_info_round_trips(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let meta = [("job", "nightly \"{}\" 'x'; --"), ("\u{e9}", "\u{1F402}"), ("%s", "$(x) \\ </a>")];
-    let mut full = String::from("x");
-    while HolderInfo::new(format!("{full}y"), [("k", "v")]).is_ok() {
-        full.push('y');
-    }
+    // The longest label that fits, by bisection: trying every length takes seconds.
+    let lengths: Vec<usize> = (1..5_000).collect();
+    let full = "y".repeat(lengths.partition_point(|&n| HolderInfo::new("y".repeat(n), [("k", "v")]).is_ok()));
     for info in [HolderInfo::new("web-1", meta)?, HolderInfo::new(full, [("k", "v")])?] {
         let name = bench.name();
         let mut request = a.request(&name, a.long_ttl());
