@@ -3,7 +3,7 @@
 use leasehold_core::{Declared, LeaseBackend, Order, TtlChange};
 
 use crate::presence::Presence;
-use crate::{CASES, Case, Need, Outcome, Row};
+use crate::{CASES, Case, Fault, Need, Outcome, Row};
 
 /// What a run has shown about one capability.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,9 @@ impl Cases {
         match self {
             Cases::Named(prefixes) => prefixes.iter().any(|prefix| case.name.starts_with(prefix)),
             Cases::Needing(need) => case.needs.contains(&need),
-            Cases::NeedingFaults => case.needs.iter().any(|need| matches!(need, Need::Fault(_))),
+            Cases::NeedingFaults => [Fault::LoseRecord, Fault::CorruptRecord, Fault::LoseNextReply]
+                .iter()
+                .any(|fault| case.needs.contains(&Need::Fault(*fault))),
             Cases::None(_) => false,
         }
     }
@@ -76,7 +78,9 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
         ("expiry and renewal", true, Named(&["expiry/", "renew/"])),
         ("fencing tokens", true, Named(&["fence/token_", "fence/grant_", "fence/repeated_", "fence/renewal_"])),
         ("waiting", true, Named(&["wait/"])),
-        ("clock steps", true, Named(&["clock/"])),
+        ("atomicity", true, Named(&["atomic/"])),
+        ("client clocks", true, Named(&["clock/skewed_", "clock/shifted_"])),
+        ("clock steps", true, Needing(Need::ContextClock)),
         ("network faults", true, Named(&["link/"])),
         ("store faults", true, NeedingFaults),
         ("durability", true, Cases::None("no case can crash the store")),
@@ -87,7 +91,10 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
         ("semaphores", fenced, Named(&["semaphore/"])),
         ("fenced values", fenced, Needing(Need::Fenced)),
         ("administration", facets.admin.is_some(), Needing(Need::Admin)),
-        ("doctor checks", facets.examine.is_some(), Cases::None("no case uses the `examine` facet")),
+        ("sealing and migration", facets.movable.is_some(), Needing(Need::MOVABLE)),
+        ("quorum membership", facets.member.is_some(), Needing(Need::MEMBER)),
+        ("audit log", facets.audit.is_some(), Needing(Need::AUDIT)),
+        ("doctor checks", facets.examine.is_some(), Needing(Need::EXAMINE)),
     ]
 }
 

@@ -46,11 +46,13 @@ const LOSE: Need = Need::Fault(Fault::LoseRecord);
 const CORRUPT: Need = Need::Fault(Fault::CorruptRecord);
 const NO_REPLY: Need = Need::Fault(Fault::LoseNextReply);
 const LINK: Need = Need::Link;
+const STALL: Need = Need::STALL;
 const CLOCK: Need = Need::ContextClock;
 /// What every deployment meets.
-const COMMON: &[Need] = &[Need::Admin, Need::Fenced, Need::KeepFor, Need::OwnStore, LOSE, CORRUPT];
+const COMMON: &[Need] =
+    &[Need::Admin, Need::Fenced, Need::KeepFor, Need::OwnStore, Need::ISOLATED, LOSE, CORRUPT];
 /// [`super::LEAST`] has no row for quorums and migrations, whose profiles depend on their stores.
-const COMPOSED: &[Need] = &[CLOCK, NO_REPLY, Need::ValueTokens, Need::TtlChange];
+const COMPOSED: &[Need] = &[CLOCK, STALL, NO_REPLY, Need::ValueTokens, Need::TtlChange];
 
 const fn deployment(
     name: &'static str,
@@ -62,10 +64,10 @@ const fn deployment(
 
 #[rustfmt::skip]
 const DEPLOYMENTS: &[Deployment] = &[
-    deployment("memory", &[Movable, Member, Fifo, SharedLocks], &[CLOCK, NO_REPLY]),
+    deployment("memory", &[Movable, Member, Fifo, SharedLocks], &[CLOCK, STALL, NO_REPLY]),
     deployment("quorum", &[Examine, Movable], COMPOSED),
     deployment("migrating-", &[Examine], COMPOSED),
-    deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks], &[CLOCK]),
+    deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks], &[CLOCK, STALL]),
     deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK, NO_REPLY]),
     deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK]),
     deployment("redis-sentinel", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK]),
