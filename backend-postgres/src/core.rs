@@ -252,6 +252,8 @@ impl Store {
                 self.give_up_idle();
             }
         })?;
+        // The check must not halve the latency that a call tolerates.
+        let give_up = give_up + taken.checked_for;
         let mut asking = Asking { pool: &pool, is_answered: purpose != Purpose::Renewals };
         let answer = {
             let acting = std::pin::pin!(async {

@@ -72,6 +72,8 @@ struct Idle {
 /// A connection that somebody uses. Dropped, it is closed.
 #[derive(Debug)]
 pub(crate) struct Taken {
+    /// How long the check of the idle connection took.
+    pub(crate) checked_for: Duration,
     pool: Arc<Pool>,
     session: Session,
     generation: u64,
@@ -161,7 +163,13 @@ impl Pool {
             let room = Arc::clone(&self.room).acquire_owned().await.map_err(|_| ERRORS.closed(op))?;
             let (session, generation) = self.take_idle();
             match session {
-                Some(session) => Ok(Taken { pool: Arc::clone(self), session, generation, _room: room }),
+                Some(session) => Ok(Taken {
+                    pool: Arc::clone(self),
+                    session,
+                    generation,
+                    checked_for: Duration::ZERO,
+                    _room: room,
+                }),
                 None => self.make(op, conn, room).await,
             }
         };
@@ -178,8 +186,16 @@ impl Pool {
         let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return Ok(None) };
         // The ordinary way arms no timer.
         if let (Some((mut session, since)), generation) = self.pop_idle() {
-            if since.elapsed() < CHECK_AFTER || self.check(op, conn, give_up, &mut session).await? {
-                return Ok(Some(Taken { pool: Arc::clone(self), session, generation, _room: room }));
+            let began = (since.elapsed() >= CHECK_AFTER).then(Instant::now);
+            if began.is_none() || self.check(op, conn, give_up, &mut session).await? {
+                let checked_for = began.map_or(Duration::ZERO, |began| began.elapsed());
+                return Ok(Some(Taken {
+                    pool: Arc::clone(self),
+                    session,
+                    generation,
+                    checked_for,
+                    _room: room,
+                }));
             }
             // The others have been idle for longer.
             self.close_idle();
@@ -265,7 +281,13 @@ impl Pool {
         // Another caller may have put one back meanwhile.
         let (session, generation) = self.take_idle();
         if let Some(session) = session {
-            return Ok(Taken { pool: Arc::clone(self), session, generation, _room: room });
+            return Ok(Taken {
+                pool: Arc::clone(self),
+                session,
+                generation,
+                checked_for: Duration::ZERO,
+                _room: room,
+            });
         }
         turn.begin(&conn.context, || ERRORS.closed(op)).await?;
         let opened = if self.purpose == Purpose::Lock && !turn.is_failing() {
@@ -279,7 +301,7 @@ impl Pool {
         turn.finish(&opened, conn.now());
         let (session, generation) = opened?;
         conn.refuse_closed(op)?;
-        Ok(Taken { pool: Arc::clone(self), session, generation, _room: room })
+        Ok(Taken { pool: Arc::clone(self), session, generation, checked_for: Duration::ZERO, _room: room })
     }
 
     /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals and

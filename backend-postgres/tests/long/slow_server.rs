@@ -8,7 +8,7 @@ use leasehold_core::{
 };
 use leasehold_postgres::{Mode, PostgresBackend};
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
-use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
+use leasehold_testkit::proxy::{Action, Direction, Framing, Proxy, When};
 
 use crate::support::*;
 
@@ -120,4 +120,20 @@ async fn connections_that_were_closed_while_idle_fail_no_call() {
         }
         grant(backend, "m", TTL).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_of_an_idle_connection_takes_no_time_from_a_renewal() {
+    let timeout = Duration::from_secs(3);
+    let fixture = Fixture::with(PostgresOptions::new(), |config| config.op_timeout = timeout).await;
+    let held = grant(&fixture.backend, "slowly", TTL * 4).await;
+    let renew = async || fixture.backend.renew(&[Renewal::new(held.claim(), TTL * 4, now())]).await.remove(0);
+    renew().await.expect("the statement is prepared");
+    // Only time makes a connection idle.
+    tokio::time::sleep(Duration::from_millis(2_100)).await;
+    fixture.proxy.latency(Direction::ToClient, timeout * 3 / 5, Duration::ZERO);
+    let began = now();
+    let answer = renew().await;
+    assert!(matches!(answer, Ok(RenewAnswer::Renewed { .. })), "{answer:?}");
+    assert!(now().since(began) > timeout, "the connection was not checked");
 }
