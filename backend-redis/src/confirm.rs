@@ -44,7 +44,7 @@ impl Obstacle {
                 "most Sentinels do not respond and a replica lacks this write, so it may have been promoted. Restore the Sentinels or the replica"
             }
             Obstacle::Missing => {
-                "one of the Sentinels does not respond and a replica lacks this write, so it may have been promoted. Try again in a few seconds"
+                "one of the Sentinels does not respond and a replica lacks this write, so it may have been promoted. Try again in a few seconds. If this lasts, the replica lags or INFO is disabled: restore the Sentinel"
             }
         }
     }
@@ -105,7 +105,7 @@ impl Store {
 
     /// Waits out [`ANNOUNCED_WITHIN`] if the first write would have to: that is longer than a call may take.
     pub(crate) async fn rehearse_confirmation(&self, op: &'static str, wire: &Wire) {
-        if let Some(sentinels) = &self.conn.sentinels {
+        if let Some(sentinels) = self.conn.sentinels.as_ref().filter(|_| !wire.server.hides_info) {
             let give_up = self.now() + ANNOUNCED_WITHIN + PATIENCE * 2;
             // Reads need no confirmation, and a write reports what is wrong.
             let _ = self.check(op, sentinels, wire, Subject::Rehearsal, give_up).await;
@@ -143,7 +143,11 @@ impl Store {
             };
             let seen = seen.ok_or(Obstacle::Replaced)?;
             let offset = (subject == Subject::Write).then(|| *written.get_or_insert(seen.offset));
-            let missing_since = sentinels.missing_since(&wire.watched, &seen, offset, self.now());
+            let missing_since = match wire.server.hides_info {
+                // Any replica may have followed until just now.
+                true => self.now(),
+                false => sentinels.missing_since(&wire.watched, &seen, offset, self.now()),
+            };
             let reports = sentinels.since(&round);
             let known = latest.replicas().max(wire.watched.replicas).max(seen.connected());
             obstacle = match judge(

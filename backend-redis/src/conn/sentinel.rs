@@ -363,7 +363,7 @@ async fn ask(
     Ok(Report { primary, is_replacing, ..Report::default() })
 }
 
-/// The replicas that one Sentinel has selected for promotion or does not see down. None if the answer is malformed.
+/// The replicas that one Sentinel has selected for promotion or could select. None if the answer is malformed.
 async fn candidates(
     wire: &Wire,
     way: &Transport,
@@ -375,7 +375,10 @@ async fn candidates(
     let replicas =
         answer.and_then(|answer| redis::from_redis_value::<Vec<HashMap<String, String>>>(answer).ok());
     let is_candidate = |replica: &&HashMap<String, String>| {
-        replica.get("flags").is_none_or(|flags| flags.contains("promoted") || !flags.contains("s_down"))
+        let may_be_chosen = replica.get("slave-priority").is_none_or(|priority| priority != "0");
+        replica
+            .get("flags")
+            .is_none_or(|flags| flags.contains("promoted") || (may_be_chosen && !flags.contains("s_down")))
     };
     let name =
         |replica: &HashMap<String, String>| Some(format!("{}:{}", replica.get("ip")?, replica.get("port")?));
