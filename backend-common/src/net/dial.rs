@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use leasehold_core::BackendContext;
 use tokio::net::{TcpStream, lookup_host};
 
@@ -22,10 +22,14 @@ pub(super) struct Fallbacks {
     pub(super) context: BackendContext,
 }
 
-/// Connects to `host`, or to the first fallback that accepts. The error is that of `host`.
-pub(super) async fn first(host: &str, fallbacks: Option<&Fallbacks>, port: u16) -> io::Result<TcpStream> {
-    let Some(Fallbacks { hosts, context }) = fallbacks else { return one(host, port).await };
-    let dial = |host, is_preferred| async move { (one(host, port).await, is_preferred) };
+/// Connects to `host`, or to the first fallback for which `connect` succeeds. The error is that of `host`.
+pub(super) async fn first<'a, T, F: Future<Output = io::Result<T>>>(
+    host: &'a str,
+    fallbacks: Option<&'a Fallbacks>,
+    connect: impl Fn(&'a str) -> F,
+) -> io::Result<T> {
+    let Some(Fallbacks { hosts, context }) = fallbacks else { return connect(host).await };
+    let dial = |host, is_preferred: bool| connect(host).map(move |result| (result, is_preferred));
     let (mut rest, mut error) = (hosts.iter(), None);
     let mut dialling = FuturesUnordered::from_iter([dial(host, true)]);
     loop {
@@ -48,7 +52,7 @@ pub(super) async fn first(host: &str, fallbacks: Option<&Fallbacks>, port: u16) 
     }
 }
 
-async fn one(host: &str, port: u16) -> io::Result<TcpStream> {
+pub(super) async fn tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     let found = lookup_host((host, port)).await;
     let addresses: Vec<SocketAddr> = found.map_err(|e| io::Error::new(UNKNOWN_HOST, e))?.collect();
     let stream = TcpStream::connect(&addresses[..]).await?;

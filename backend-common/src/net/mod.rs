@@ -14,6 +14,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use leasehold_core::{BackendContext, BackendError};
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -90,10 +91,10 @@ impl Transport {
     /// # Errors
     /// As [`Transport::tls`].
     pub fn with_fallbacks(mut self, hosts: &[String], context: &BackendContext) -> Result<Self, ConfigError> {
-        if let (Target::Tcp { fallbacks, .. }, [_, ..]) = (&mut self.target, hosts) {
+        if let (Target::Tcp { host, fallbacks, .. }, [_, ..]) = (&mut self.target, hosts) {
             *fallbacks = Some(dial::Fallbacks { hosts: hosts.to_vec(), context: context.clone() });
             if let Some((tls, _)) = &mut self.tls {
-                *tls = Arc::new(tls.also_named(hosts)?);
+                *tls = Arc::new(tls.also_named(&[std::slice::from_ref(host), hosts].concat())?);
             }
         }
         Ok(self)
@@ -117,17 +118,22 @@ impl Transport {
     }
 
     async fn open(&self) -> io::Result<Stream> {
-        let stream = match &self.target {
-            Target::Unix(path) => return sys::connect_unix(path).await,
-            Target::Tcp { host, port, fallbacks } => dial::first(host, fallbacks.as_ref(), *port).await?,
-        };
-        match &self.tls {
-            None => Ok(Stream::Tcp(stream)),
-            Some((tls, name)) => {
-                let stream = tls.connector().connect(name.clone(), stream).await?;
-                Ok(Stream::Tls(Box::new(stream)))
+        match &self.target {
+            Target::Unix(path) => sys::connect_unix(path).await,
+            Target::Tcp { host, port, fallbacks } => {
+                // The handshake is part of the race: a proxy at one address may accept, and then close.
+                dial::first(host, fallbacks.as_ref(), |at| self.open_at(at, *port, at == host).boxed()).await
             }
         }
+    }
+
+    async fn open_at(&self, host: &str, port: u16, is_preferred: bool) -> io::Result<Stream> {
+        let stream = dial::tcp(host, port).await?;
+        let Some((tls, name)) = &self.tls else { return Ok(Stream::Tcp(stream)) };
+        // An ingress may route by the name that the client sends.
+        let own = (!is_preferred).then(|| tls.alias(host)).flatten();
+        let stream = tls.connector().connect(own.unwrap_or(name).clone(), stream).await?;
+        Ok(Stream::Tls(Box::new(stream)))
     }
 }
 

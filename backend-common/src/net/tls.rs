@@ -47,6 +47,12 @@ impl Reloading {
         Reloading::new(&self.params, &self.files, aliases.collect())
     }
 
+    /// The name under which a fallback host is addressed. None if `tls_server_name` is set.
+    pub(super) fn alias(&self, host: &str) -> Option<&ServerName<'static>> {
+        let wanted = ServerName::try_from(host).ok()?;
+        self.aliases.iter().find(|alias| **alias == wanted)
+    }
+
     /// In the middle of a rotation a file may be missing, or the key may not match the certificate. The last usable
     /// configuration stays in use then.
     pub(super) fn connector(&self) -> TlsConnector {

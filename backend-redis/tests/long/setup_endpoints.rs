@@ -83,3 +83,30 @@ async fn an_address_that_leads_out_of_the_cluster_is_refused() {
     let error = RedisBackend::connect(config, watchdog.context()).await.expect_err("another cluster");
     assert!(error.message().contains("outside that cluster"), "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn an_address_that_accepts_and_then_closes_falls_back() {
+    let (pki, watchdog) = (Pki::new().expect("certificates"), Watchdog::start().expect("a watchdog"));
+    let options = RedisOptions::new()
+        .config("cluster-enabled", "yes")
+        .config("cluster-announce-hostname", "localhost")
+        .config("cluster-announce-ip", "127.0.0.2");
+    let node = options.tls(&pki, &pki.server(), ClientAuth::None).start().expect("a server");
+    node.must(["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
+    let serves = async || node.must(["CLUSTER", "INFO"]).text()?.contains("state:ok").then_some(());
+    until("the node serves", TTL, serves).await;
+    let listener = TcpListener::bind(("127.0.0.2", node.port())).await.expect("a port");
+    let (count, closed) = tokio::sync::watch::channel(0);
+    tokio::spawn(async move {
+        while listener.accept().await.is_ok() {
+            count.send_modify(|count| *count += 1);
+        }
+    });
+    let nodes = vec![("127.0.0.1".to_owned(), node.port())];
+    let mut config = RedisConfig::new(Address::Cluster { nodes, encrypted: true });
+    config.tls.ca = Some(pki.ca());
+    let backend = RedisBackend::connect(config, watchdog.context()).await.expect("connect");
+    grant(&backend, "n", TTL).await;
+    assert!(*closed.borrow() > 0, "the preferred address was not tried");
+}

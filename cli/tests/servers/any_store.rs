@@ -2,6 +2,7 @@
 
 #![cfg(all(feature = "sqlite", feature = "postgres", feature = "redis", feature = "zk"))]
 
+#[allow(clippy::module_inception)]
 #[allow(dead_code, unreachable_pub, reason = "its `main` reads the URL from the command line")]
 #[path = "../../../leasehold/examples/any_store.rs"]
 mod any_store;
