@@ -337,7 +337,9 @@ fn io_trouble(error: &std::io::Error, encrypted: bool) -> (ErrorKind, String) {
 /// No connection came about in time.
 pub(crate) fn unconnected(op: &'static str) -> BackendError {
     let message = "connecting to the server timed out: is it reachable? On a slow link raise connect_timeout and op_timeout in the URL";
-    ERRORS.refused(op, ErrorKind::Unavailable, message)
+    ERRORS
+        .refused(op, ErrorKind::Unavailable, message)
+        .with_source(std::io::Error::from(std::io::ErrorKind::TimedOut))
 }
 
 /// An answer that no statement of ours gives.

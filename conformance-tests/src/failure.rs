@@ -44,7 +44,6 @@ impl FailureKind {
 
     /// Timing for a timeout, and for a lease whose time ran out by its holder's own clock.
     pub(crate) fn of_error<E: Error>(error: &E) -> Self {
-        let timeout = |error: &BackendError| error.kind() == ErrorKind::Timeout;
         let is_timing = if let Some(error) = AcquireError::cast(error) {
             match error {
                 AcquireError::Backend(error) => timeout(error),
@@ -107,6 +106,15 @@ impl Cast for RenewError {}
 impl Cast for RevokeError {}
 impl Cast for RunError<()> {}
 impl Cast for StepError {}
+
+/// Whether a call timed out. Backends report a connection attempt that timed out as unavailable.
+fn timeout(error: &BackendError) -> bool {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    error.kind() == ErrorKind::Timeout
+        || causes.any(|cause| {
+            cause.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::TimedOut)
+        })
+}
 
 /// Whether a deadline caused this state. A lease that the store took away before its deadline is a wrong result.
 fn ran_out(state: &LeaseState) -> bool {

@@ -57,11 +57,11 @@ impl Recorded {
         let (kind, name) = (ErrorKind::Unsupported, self.inner.profile().name);
         BackendError::new(kind, Effect::None, name, "facet", "this store has no such facet")
     }
+}
 
-    /// When something that is kept for so long from now on is over, at the earliest.
-    fn kept_until(&self, keep_for: std::time::Duration) -> Option<u64> {
-        (!keep_for.is_zero()).then(|| (self.context.now() + keep_for).as_nanos())
-    }
+/// The earliest time at which a kept name is free. A store may count from when the request was sent.
+fn kept_until(sent_at: leasehold_core::BootTime, keep_for: std::time::Duration) -> Option<u64> {
+    (!keep_for.is_zero()).then(|| (sent_at + keep_for).as_nanos())
 }
 
 /// The end of an operation that brought an error.
@@ -150,7 +150,7 @@ impl LeaseBackend for Recorded {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let claim = &request.claim;
-        let kept = self.kept_until(request.keep_for);
+        let kept = kept_until(request.sent_at, request.keep_for);
         let open = self.begin(Action::Release, &claim.name, &claim.owner.fingerprint(), None);
         let answer = self.inner.release(request).await;
         if answer.is_ok() {
@@ -241,7 +241,7 @@ impl LeaseAdmin for Recorded {
     }
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
-        let (token, kept) = (Some(request.token), self.kept_until(request.keep_for));
+        let (token, kept) = (Some(request.token), kept_until(request.sent_at, request.keep_for));
         let open = self.begin(Action::Revoke, &request.name, "", token);
         let answer = self.admin()?.force_release(request).await;
         released(open, &answer, kept, token);

@@ -19,11 +19,13 @@ pub(crate) enum Step {
     TimeOut,
 }
 
+type Hook = Arc<dyn Fn(&str, &str) -> Step + Send + Sync>;
+
 /// How the backend behaves.
 #[derive(Clone)]
 pub(crate) struct Setup {
     /// Gets the operation and its lease name.
-    pub(crate) before: Arc<dyn Fn(&str, &str) -> Step + Send + Sync>,
+    pub(crate) before: Hook,
     /// Appears in the backend's `Debug` output.
     pub(crate) namespace: &'static str,
     /// Maps a name to its key in the store. A correct backend keeps the name.
