@@ -5,9 +5,9 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, config, expiry, facet, fault, fence,
-    history, link, lock, migrate, model, movable, mutex, name, order, release, renew, revoke, semaphore,
-    shared, skew, wait,
+    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, expiry, facet,
+    fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name, order, prefix,
+    release, renew, revoke, semaphore, shared, skew, wait,
 };
 use crate::{Case, Fault, Need};
 
@@ -53,11 +53,15 @@ pub const CASES: &[Case] = cases! {
         => fence::write_from_before_a_standstill_is_refused;
     "fence/purge_keeps_the_mark" needs [Fenced] proven_by [PurgeForgetsMark]
         => fence::purge_keeps_the_mark;
+    "fence/large_tokens_are_compared_exactly" needs [Fenced, OwnStore] proven_by [FenceRoundsTokens]
+        => large::large_tokens_are_compared_exactly;
     "fence/next_holder_continues_a_job" needs [Fenced] proven_by [StepWithoutToken, StepForgotten, FenceAcceptsLower]
         => fence::next_holder_continues_a_job;
 
     "expiry/grant_runs_out_on_time" needs [] proven_by [ExpiryNeverFires, ExpiryTooEarly, ExpiryInWholeSeconds]
         => expiry::grant_runs_out_on_time;
+    "expiry/longest_ttl_is_kept_in_full" needs [] proven_by [TtlWrapsAt32Bits]
+        => large::longest_ttl_is_kept_in_full;
     "expiry/expired_grant_is_not_shown" needs [] proven_by [ExpiryNeverFires]
         => expiry::expired_grant_is_not_shown;
     "expiry/own_expired_grant_is_a_new_one" needs [] proven_by [OwnExpiredKeepsToken]
@@ -186,6 +190,8 @@ pub const CASES: &[Case] = cases! {
         => cancel::unknown_outcome_is_cleaned_up;
     "cancel/late_grant_is_taken_back" needs [] proven_by [LateGrantNotReleased, AbandonedNotCleaned]
         => cancel::late_grant_is_taken_back;
+    "cancel/abandoned_acquire_leaves_no_grant" needs [Need::STALL] proven_by [ReleaseOvertakesAcquire]
+        => in_flight::abandoned_acquire_leaves_no_grant;
     "cancel/dropped_guard_frees_the_name" needs [] proven_by [DropReleasesNothing]
         => cancel::dropped_guard_frees_the_name;
     "cancel/dropped_release_goes_on" needs [] proven_by [DroppedReleaseForgotten]
@@ -242,6 +248,8 @@ pub const CASES: &[Case] = cases! {
         => link::call_ends_although_the_store_hangs;
     "link/applied_call_is_not_called_harmless" needs [Link] proven_by [StrangerCallsErrorsHarmless]
         => link::applied_call_is_not_called_harmless;
+    "link/lost_response_hides_no_effect" needs [Link] proven_by [StrangerCallsErrorsHarmless]
+        => in_flight::lost_response_hides_no_effect;
     "link/short_cuts_lose_nothing" needs [Link] proven_by [StrangerNeverReconnects]
         => link::short_cuts_lose_nothing;
     "link/long_cut_ends_the_work_before_a_rival_begins" needs [Link] proven_by [StrangerAwaitsNoAnswer]
@@ -299,6 +307,8 @@ pub const CASES: &[Case] = cases! {
         => name::names_round_trip_through_a_list;
     "name/list_keeps_to_prefix_and_page" needs [Admin] proven_by [ListIgnoresPrefix]
         => name::list_keeps_to_prefix_and_page;
+    "name/list_prefix_is_not_a_pattern" needs [Admin] proven_by [ListPrefixIsPattern]
+        => prefix::list_prefix_is_not_a_pattern;
     "name/illegal_names_are_refused" needs [] proven_by [IllegalNamesTaken]
         => name::illegal_names_are_refused;
 
@@ -366,6 +376,10 @@ pub const CASES: &[Case] = cases! {
         => revoke::misjudged_holder_harms_nothing;
     "admin/prepare_and_probe_change_nothing" needs [Admin] proven_by [PrepareEmpties]
         => admin::prepare_and_probe_change_nothing;
+    "admin/collection_keeps_a_renewed_lease" needs [Admin, OwnStore] proven_by [CollectionIgnoresRenewals]
+        => collection::collection_keeps_a_renewed_lease;
+    "admin/collection_keeps_tokens_increasing" needs [Admin, OwnStore, ValueTokens] proven_by [CollectionForgetsTokens]
+        => collection::collection_keeps_tokens_increasing;
 
     "movable/sealed_store_grants_nothing" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch, RaisedFloorIgnored]
         => movable::sealed_store_grants_nothing;
@@ -377,6 +391,8 @@ pub const CASES: &[Case] = cases! {
         => movable::epoch_covers_every_token_and_floor;
     "movable/fenced_names_lists_values_and_marks" needs [Need::MOVABLE, Fenced, OwnStore] proven_by [FencedNamesOmitMarks]
         => movable::fenced_names_lists_values_and_marks;
+    "movable/fenced_names_go_beyond_one_page" needs [Need::MOVABLE, Fenced, Need::ISOLATED] proven_by [FencedNamesStopAtOnePage]
+        => large::fenced_names_go_beyond_one_page;
     "movable/clients_move_out_of_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch]
         => migrate::clients_move_out_of_the_store;
     "movable/clients_move_into_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [FenceAcceptsLower]

@@ -475,6 +475,20 @@ mutants! {
     EpochIsCached,
     /// A name with a high-water mark and no value is not listed.
     FencedNamesOmitMarks,
+    /// `fenced_names` stops after one page.
+    FencedNamesStopAtOnePage,
+    /// A fenced write passes its token through a double.
+    FenceRoundsTokens,
+    /// A TTL is cut to 32 bits of milliseconds.
+    TtlWrapsAt32Bits,
+    /// A listing takes `%` in its prefix for a wildcard.
+    ListPrefixIsPattern,
+    /// Garbage collection counts a TTL from the grant, not from the last renewal.
+    CollectionIgnoresRenewals,
+    /// Garbage collection does not keep the tokens of the records that it removes.
+    CollectionForgetsTokens,
+    /// An abandoned acquire is applied after its owner's release.
+    ReleaseOvertakesAcquire,
     /// The highest token leaves out released grants.
     HighestTokenOfHoldersOnly,
     /// A member raises its floor although the grant is not held.

@@ -39,6 +39,8 @@ pub struct Defective {
     connection: tokio::sync::Mutex<()>,
     /// The epoch that this client read first.
     first_epoch: OnceLock<u64>,
+    /// An acquire that was sent and has not arrived.
+    in_flight: tokio::sync::Mutex<Option<AcquireRequest>>,
 }
 
 /// What a call found.
@@ -69,6 +71,7 @@ impl Defective {
             profile,
             connection: tokio::sync::Mutex::default(),
             first_epoch: OnceLock::new(),
+            in_flight: tokio::sync::Mutex::default(),
         }
     }
 
@@ -126,6 +129,9 @@ impl Defective {
             }
             Some(Mutant::SweptTokenForgotten) => self.forget_expired_tokens(now),
             Some(Mutant::ReturnsAtOnce) => self.store.contents().queues = Default::default(),
+            Some(Mutant::TtlWrapsAt32Bits) => {
+                request.store_ttl = Duration::from_millis(u64::from(request.store_ttl.as_millis() as u32));
+            }
             Some(Mutant::TokenFloorIgnored) => request.token_floor = None,
             Some(Mutant::RepeatedFloorIgnored) if before.live => request.token_floor = None,
             Some(Mutant::ReacquireNewToken) if before.live && before.own => request.token_floor = last,
@@ -181,6 +187,7 @@ impl Defective {
         record.token = grant.token;
         match planted() {
             Some(Mutant::ExpiryBySystemClock) => record.acquired_unix_ms = SystemClock.unix_micros() / 1_000,
+            Some(Mutant::TtlWrapsAt32Bits) => grant.ttl = request.store_ttl,
             Some(Mutant::GrantAnchorLate) => grant.anchor = grant.anchor + LATE,
             Some(Mutant::ReacquireKeepsExpiry) if !new => {
                 record.expires = before.record.as_ref().map_or(record.expires, |before| before.expires);
@@ -486,7 +493,11 @@ impl Waiter for DefectiveWaiter {
 #[async_trait]
 impl LeaseAdmin for Defective {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
-        let prefix = if planted() == Some(Mutant::ListIgnoresPrefix) { "" } else { prefix };
+        let prefix = match planted() {
+            Some(Mutant::ListIgnoresPrefix) => "",
+            Some(Mutant::ListPrefixIsPattern) => prefix.split('%').next().unwrap_or(prefix),
+            _ => prefix,
+        };
         let mut listed = LeaseAdmin::list(&self.store, prefix, page).await?;
         if planted() == Some(Mutant::ListHidesNames) {
             listed.retain(|inspection| inspection.name.as_str().is_ascii());
@@ -545,6 +556,15 @@ impl LeaseAdmin for Defective {
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         self.racy_removal(Mutant::CollectionInTwoSteps, None).await;
+        let (now, now_ms) = (self.now(), self.context.clock().unix_micros() / 1_000);
+        match planted() {
+            Some(Mutant::CollectionForgetsTokens) => self.forget_expired_tokens(now),
+            Some(Mutant::CollectionIgnoresRenewals) => self.store.contents().records.retain(|_, record| {
+                Duration::from_millis(now_ms.saturating_sub(record.acquired_unix_ms))
+                    < record.expires.since(now)
+            }),
+            _ => {}
+        }
         self.store.collect_garbage().await
     }
 
@@ -599,6 +619,10 @@ impl FencedStore for Defective {
         if let Some(fenced) = self.racy_fence(Mutant::PutInTwoSteps, name, token, Some((key, value))).await {
             return Ok(fenced);
         }
+        let token = match planted() {
+            Some(Mutant::FenceRoundsTokens) => Token::new(token.get() as f64 as u64).unwrap_or(token),
+            _ => token,
+        };
         if planted() == Some(Mutant::FencedBoundsIgnored) && refuse_fenced("memory", key, value).is_err() {
             return Ok(Fenced::Accepted);
         }

@@ -7,7 +7,7 @@ use super::Defective;
 use crate::migrate::{Movable, NameStream};
 use crate::mutant::{Mutant, is_planted};
 use crate::quorum::Member;
-use crate::{AuditLog, BackendError, Examine, Finding, LeaseAdmin, LeaseName, Token};
+use crate::{AuditLog, BackendError, Examine, Finding, LeaseAdmin, LeaseName, Page, Token};
 
 #[async_trait]
 impl Movable for Defective {
@@ -17,6 +17,9 @@ impl Movable for Defective {
     }
 
     fn fenced_names(&self) -> NameStream<'_> {
+        if is_planted(Mutant::FencedNamesStopAtOnePage) {
+            return self.store.fenced_names().take(Page::LIMIT_MAX).boxed();
+        }
         if !is_planted(Mutant::FencedNamesOmitMarks) {
             return self.store.fenced_names();
         }

@@ -41,6 +41,12 @@ impl Defective {
         let locked = || LOCKED.lock().unwrap_or_else(PoisonError::into_inner);
         let name = &request.name;
         match planted()? {
+            Mutant::ReleaseOvertakesAcquire => {
+                *self.in_flight.lock().await = Some(request.clone());
+                self.next_request().await;
+                *self.in_flight.lock().await = None;
+                None
+            }
             Mutant::StalledLockBlocksTheName => {
                 if !locked().insert(name.clone()) {
                     // why: nothing was read or written.
@@ -81,6 +87,11 @@ impl Defective {
     }
 
     pub(super) async fn racy_release(&self, request: &ReleaseRequest) -> Option<Released> {
+        if let Some(overtaken) = self.in_flight.lock().await.take() {
+            let released = self.front.release(request).await.ok();
+            drop(self.front.acquire(&overtaken).await);
+            return released;
+        }
         is_planted(Mutant::ReleaseInTwoSteps).then_some(())?;
         let (released, write) = Record::release(self.read(&request.claim.name), request, self.now());
         self.next_request().await;
