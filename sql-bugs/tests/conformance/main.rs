@@ -1,5 +1,6 @@
 //! The backend passes the suite without bugs, and fails it with each of them.
 
+mod caught;
 mod store;
 
 use std::process::ExitCode;
@@ -11,7 +12,10 @@ use leasehold_testkit::{Deployments, Tier};
 const BUGS: &str = "LEASEHOLD_TEST_BUGS";
 
 fn main() -> ExitCode {
-    Deployments::default().with("plain-sql", Tier::Full, suite).run()
+    Deployments::default()
+        .with("plain-sql", Tier::Full, suite)
+        .with("plain-sql-bugs", Tier::Full, caught::main)
+        .run()
 }
 
 fn suite() -> ExitCode {

@@ -18,14 +18,18 @@ static SERVER: LazyLock<PostgresServer> = LazyLock::new(|| {
 
 /// A new, empty store whose clients have `bugs`.
 pub(crate) fn with(bugs: &[Bug]) -> Box<dyn Harness> {
-    let (server, namespace, bugs) = (SERVER.addr(), OwnerId::random().fingerprint(), bugs.to_vec());
+    let (store, bugs) = (in_namespace(&OwnerId::random().fingerprint(), bugs), bugs.to_vec());
+    Box::new(store.isolating(move |namespace| in_namespace(namespace, &bugs)))
+}
+
+fn in_namespace(namespace: &str, bugs: &[Bug]) -> Store {
+    let (server, namespace, bugs) = (SERVER.addr(), namespace.to_owned(), bugs.to_vec());
     let connect_at = move |context: BackendContext, address: SocketAddr| {
         let connecting = SqlBackend::connect(address, namespace.clone(), bugs.clone(), context);
         async { Ok(Arc::new(connecting.await?) as Arc<dyn LeaseBackend>) }
     };
     let connect = connect_at.clone();
-    let store = Store::of_any("plain-sql", move |context| connect(context, server))
+    Store::of_any("plain-sql", move |context| connect(context, server))
         .over_tcp(server, connect_at)
-        .in_several_requests();
-    Box::new(store)
+        .in_several_requests()
 }
