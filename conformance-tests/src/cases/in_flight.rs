@@ -146,10 +146,10 @@ pub(crate) async fn lost_response_hides_no_effect(bench: Bench) -> Result<(), Fa
                 };
                 check!(
                     !is_applied,
-                    "expected an unknown effect: {call:?} of {} was applied and its response {} was lost, but its \
-                     error says that nothing was done: {error}",
-                    request.name,
-                    passing + 1
+                    "expected `Effect::Unknown` after response {} was lost: {call:?} of {} was applied, but its error \
+                     has `Effect::None`: {error}",
+                    passing + 1,
+                    request.name
                 );
             }
             release(&bench, &a, &request).await?;
