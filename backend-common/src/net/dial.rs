@@ -23,10 +23,10 @@ pub(super) struct Fallbacks {
 }
 
 /// Connects to `host`, or to the first fallback for which `connect` succeeds. The error is that of `host`.
-pub(super) async fn first<'a, T, F: Future<Output = io::Result<T>>>(
+pub(super) async fn first<'a, T: Send, F: Future<Output = io::Result<T>> + Send>(
     host: &'a str,
     fallbacks: Option<&'a Fallbacks>,
-    connect: impl Fn(&'a str) -> F,
+    connect: impl Fn(&'a str) -> F + Send + Sync,
 ) -> io::Result<T> {
     let Some(Fallbacks { hosts, context }) = fallbacks else { return connect(host).await };
     let dial = |host, is_preferred: bool| connect(host).map(move |result| (result, is_preferred));
