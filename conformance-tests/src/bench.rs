@@ -147,12 +147,25 @@ impl Bench {
     pub(crate) async fn isolate(&self) -> Result<(), Failed> {
         let isolated = self.0.harness.isolated(&scratch_namespace()).map_err(Failed::new)?;
         let outside = self.node().await?;
-        let inside = self.node_over(async |context| Ok(isolated.connect(context).await?)).await?;
+        // Every route to the store, since any of them may carry the seal.
+        let mut inside = vec![self.node_over(async |context| Ok(isolated.connect(context).await?)).await?];
+        if let Ok(tcp) = isolated.over_tcp() {
+            inside.push(
+                self.node_over(async |context| Ok(tcp.connect_at(context, tcp.server()).await?)).await?,
+            );
+        }
+        if let Ok(gated) = isolated.gated() {
+            let connect = async |context| Ok(gated.connect_gated(context, crate::Gate::new()).await?);
+            inside.push(self.node_over(connect).await?);
+        }
         let grant = outside.grant(&self.name(), outside.long_ttl()).await?;
-        let is_shared = inside.store_inspect(&grant.name).await?.holder().is_some();
+        let mut is_shared = false;
+        for node in &inside {
+            is_shared |= node.store_inspect(&grant.name).await?.holder().is_some();
+            self.retire(node).await;
+        }
         outside.release(&grant.claim()).await?;
         self.retire(&outside).await;
-        self.retire(&inside).await;
         if is_shared {
             return Err(Failed::new(format!(
                 "expected `Harness::isolated` to give a separate namespace, but it shows {}, which was acquired outside; \

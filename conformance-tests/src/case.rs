@@ -102,6 +102,9 @@ impl Need {
                 system_clock::available().map_err(|why| format!("the system clock cannot be shifted: {why}"))
             }
             Need::ISOLATED => match harness.isolated(&scratch_namespace()) {
+                Ok(inner) if Need::STALL.met(harness, backend).is_ok() => {
+                    Need::STALL.met(&*inner, backend).map_err(|why| format!("in the isolated harness, {why}"))
+                }
                 Ok(_) => Ok(()),
                 Err(_) if harness.is_shared() => {
                     Err("the store is shared, and this case would seal or alter its namespace".to_owned())

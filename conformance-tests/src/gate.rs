@@ -39,6 +39,9 @@ impl Gate {
     /// Call this before each separate step on the store, such as a statement or a file operation. It returns
     /// at once, unless the suite stalls the client here.
     ///
+    /// The client must not time out here: a cancelled step is never delivered, and proves nothing. Give it a timeout of
+    /// an hour, or use [`Gate::request_blocking`] on a thread.
+    ///
     /// # Cancel safety
     /// Dropping the future has no side effects.
     pub async fn request(&self) {

@@ -8,8 +8,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use leasehold_core::BackendError;
-
 use crate::FailureKind;
 use crate::limited::Stop;
 
@@ -60,7 +58,7 @@ pub(crate) struct CallRetries(Arc<Mutex<Vec<String>>>);
 
 impl CallRetries {
     /// Records that the call which failed with `error` is about to be repeated.
-    pub(crate) fn note(&self, error: &BackendError) {
+    pub(crate) fn note(&self, error: &dyn std::fmt::Display) {
         self.0
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -167,11 +167,15 @@ impl Trial<'_> {
         }
         let played = Played { requests: armed.requests(), was_held: armed.is_holding() };
         let played = (self.bench.now() < prepared_until).then_some(played);
+        if played.is_none() {
+            self.bench.retries().note(&"its grant expired before the call had reached the store");
+        }
         if !armed.is_holding() {
             match call.take_output() {
                 Some(Err(error)) if !error.is_retryable() => return Err(error.into()),
                 Some(Ok(_)) => self.played.set(played),
-                _ => {}
+                Some(Err(error)) => self.bench.retries().note(&error),
+                None => {}
             }
             return Ok(None);
         }

@@ -203,8 +203,15 @@ async fn leave_expired(trial: &Trial<'_>, name: &LeaseName) -> Result<BootTime, 
     let request = rival.request(name, ttl);
     let grant = match rival.store.behind().acquire(&request).await {
         Ok(Attempt::Granted(grant)) => grant,
+        Ok(Attempt::Held(_)) => {
+            return Err(Failed::new(format!("expected a grant of the free name {name}, but it was refused")));
+        }
+        Err(error) if !error.is_retryable() => return Err(error.into()),
         // An acquire may give up after its TTL, which a busy machine can exceed.
-        _ => trial.granted(rival, &rival.request(name, rival.ttl())).await?,
+        Err(error) => {
+            bench.retries().note(&error);
+            trial.granted(rival, &rival.request(name, rival.ttl())).await?
+        }
     };
     bench.jump(grant.ttl + bench.store_slack() + rival.profile().ttl_granularity).await;
     bench.settle().await;
