@@ -42,10 +42,10 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// The first tier that runs tests of it; none for examples, mutants and the Wine suite.
+    /// The first tier that runs tests of it; none for examples, build scripts, mutants and the Wine suite.
     pub(crate) fn tier(&self) -> Option<Tier> {
         match (&*self.kind, self.role()) {
-            ("example", _) | ("test", "mutants" | "defects" | "suite") => None,
+            ("example" | "custom-build", _) | ("test", "mutants" | "defects" | "suite") => None,
             ("lib" | "bin", _) if !self.by_default => None,
             ("test", "setup_conformance") => Some(Tier::AllSetups),
             ("test", "long") => Some(Tier::Full),
