@@ -74,10 +74,10 @@ const CLOSE_LIMIT: Duration = Duration::from_millis(700);
 /// ended: else the store may hold what nobody here knows of, until its ttl is over.
 pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Duration) -> bool {
     let context = watchdog.context();
-    tokio::select! {
-        left = client.shutdown(limit) => left == 0,
-        () = context.sleep_until(context.now() + limit + CLOSE_LIMIT) => false,
-    }
+    let until = context.now() + limit;
+    let left = within(watchdog, limit + CLOSE_LIMIT, client.shutdown(limit)).await;
+    // Closing cuts off the cleanups that are left, so a later end proves nothing.
+    left == Some(0) && context.now() < until
 }
 
 /// The longest timeout that a store takes.
