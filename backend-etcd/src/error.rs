@@ -101,7 +101,8 @@ pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) ->
             }
             let code = i32::from(status.code());
             let tls = tls_trouble(status, URLS).filter(|_| code == UNAVAILABLE);
-            is_refused_connection = tls.is_some() || is_about_the_login(code, status.message());
+            is_refused_connection =
+                tls.is_some() || is_closed_port(status) || is_about_the_login(code, status.message());
             match tls {
                 // why: a TLS error has this code only when the handshake fails, so nothing was sent.
                 Some((kind, message)) => (kind, Effect::None, message),
@@ -126,6 +127,13 @@ pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) ->
     };
     let error = BackendError::new(kind, effect, SCHEME, op, message).with_source(error);
     Failure::Error(if is_refused_connection { error.with_refused_connection() } else { error })
+}
+
+/// The client's own error type hides the sources of a status.
+fn is_closed_port(status: &(dyn std::error::Error + 'static)) -> bool {
+    std::iter::successors(Some(status), |cause| (*cause).source())
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
 /// etcd checks the login with each request, not once per connection.
