@@ -55,6 +55,7 @@ struct Watcher {
     poll: PollWaiter,
     /// When to look again after a commit.
     follow_up: Option<Duration>,
+    last_look: BootTime,
     /// No look before this.
     next_look: BootTime,
     spacing: Duration,
@@ -108,6 +109,7 @@ impl Watcher {
             commits: file.commits.subscribe(),
             poll: PollWaiter::new(store.context.clone()),
             follow_up: None,
+            last_look: store.now(),
             next_look: store.now(),
             spacing: LOOK_EVERY_MIN,
             lag: Duration::ZERO,
@@ -145,12 +147,19 @@ impl Watcher {
         let Ok(look) = self.store.look(&self.file, "wait", &self.claim.name).await else { return true };
         let ahead = look.queue.ahead_of(&self.claim.owner);
         let places = u32::try_from(ahead + 1).unwrap_or(u32::MAX);
-        self.spacing = if ahead != self.ahead || now.since(self.next_look) > LOOK_EVERY_MAX {
+        let advanced = u32::try_from(self.ahead.saturating_sub(ahead)).unwrap_or(u32::MAX);
+        self.spacing = if advanced > 0 {
+            // A quarter of the time until its turn, at the pace of the queue.
+            let per_place = (now.since(self.last_look) / advanced / 4).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
+            LOOK_EVERY_MIN + per_place * (places - 1)
+        } else if ahead != self.ahead || now.since(self.next_look) > LOOK_EVERY_MAX * places {
             LOOK_EVERY_MIN * places
         } else {
             (self.spacing * 2).min(LOOK_EVERY_MAX * places)
         };
-        (self.ahead, self.next_look) = (ahead, now + self.spacing.min(PollWaiter::PAUSE_MAX));
+        // Each look reads the whole queue, so a long one must be read less often.
+        let longest = PollWaiter::PAUSE_MAX.max(LOOK_EVERY_MAX / 2 * places);
+        (self.ahead, self.last_look, self.next_look) = (ahead, now, now + self.spacing.min(longest));
         ahead == 0
             && look.row.as_ref().is_none_or(|row| {
                 let holder = row.owner.map(|_| row.token);
@@ -177,10 +186,10 @@ impl Watcher {
             // A release wakes through the spacing too; the commits that follow are in the same look.
             while self.store.now() < self.next_look.min(end) {
                 let until = self.next_look.min(end);
-                match self.nap(until).await {
-                    Woken::Release => return,
-                    Woken::Commit => self.follow_up = Some(FOLLOW_UP_MIN),
-                    Woken::Time => {}
+                if let Either::Left(_) =
+                    select(pin!(self.wakeup.woken()), self.store.context.sleep_until(until)).await
+                {
+                    return;
                 }
             }
             // A removed file has no commits any more: the attempt opens its successor.

@@ -97,12 +97,14 @@ impl Turn<'_> {
 
     /// Runs most jobs concurrently. The suite needs both cores to keep leases of one second on ZooKeeper and on
     /// PostgreSQL, which forks for each reconnect, and when it runs with as many threads as its connection budget allows.
+    /// Hundreds of waiters would starve the tests beside them.
     fn run_mixed(&self, jobs: Vec<Job>) -> Result<Done, String> {
         // One more than there are cores: most tests sleep for most of their time.
         let at_once = std::thread::available_parallelism().map_or(2, usize::from) + 1;
         let suites = ["backend-zk/conformance", "backend-postgres/conformance"];
         let is_heavy = |job: &Job| {
-            suites.iter().any(|suite| job.name.starts_with(suite)) || job.module() == "stock_servers"
+            suites.iter().any(|suite| job.name.starts_with(suite))
+                || matches!(job.module(), "stock_servers" | "crowd")
         };
         let (heavy, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
         both(self.run(jobs::interleaved(others), at_once), self.run(heavy, 1))
