@@ -201,7 +201,8 @@ fn a_server_is_judged_in_every_mode() {
         format!("postgres://postgres@{}/postgres?pooler=transaction", pooler.addr()),
     ] {
         let ran = finish(bench.program().args(["conformance", "--store", &url, "--filter", "link/"]));
-        assert!(ran.code == 0 && ran.stdout.contains("7 passed; 0 failed; 0 ignored"), "{url}: {ran:?}");
+        let all = format!("ok. {} passed; 0 failed; 0 ignored", crate::common::link_cases());
+        assert!(ran.code == 0 && ran.stdout.contains(&all), "{url}: {ran:?}");
     }
 }
 
