@@ -387,7 +387,7 @@ pub const CASES: &[Case] = cases! {
         => movable::later_epoch_reopens_a_sealed_store;
     "movable/floor_at_the_limit_overflows_no_token" needs [ValueTokens, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch]
         => movable::floor_at_the_limit_overflows_no_token;
-    "movable/epoch_covers_every_token_and_floor" needs [Need::MOVABLE, Admin] proven_by [EpochIsCached]
+    "movable/epoch_covers_every_token_and_floor" needs [Need::MOVABLE, Admin, OwnStore] proven_by [EpochIsCached]
         => movable::epoch_covers_every_token_and_floor;
     "movable/fenced_names_lists_values_and_marks" needs [Need::MOVABLE, Fenced, OwnStore] proven_by [FencedNamesOmitMarks]
         => movable::fenced_names_lists_values_and_marks;
@@ -398,7 +398,7 @@ pub const CASES: &[Case] = cases! {
     "movable/clients_move_into_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [FenceAcceptsLower]
         => migrate::clients_move_into_the_store;
 
-    "member/highest_token_covers_every_grant" needs [Need::MEMBER] proven_by [HighestTokenOfHoldersOnly]
+    "member/highest_token_covers_every_grant" needs [Need::MEMBER, OwnStore] proven_by [HighestTokenOfHoldersOnly]
         => facet::highest_token_covers_every_grant;
     "member/floor_rises_only_while_the_grant_is_held" needs [Need::MEMBER, Need::ISOLATED] proven_by [MemberRaisesBlindly]
         => facet::floor_rises_only_while_the_grant_is_held;

@@ -175,9 +175,6 @@ pub(crate) async fn epoch_covers_every_token_and_floor(bench: Bench) -> Result<(
     };
     let name = bench.name();
     reports(token_of(&b, &name).await?.epoch(), &format!("a grant of {name}")).await?;
-    if !is_isolated && bench.is_shared() {
-        return Ok(());
-    }
     let raised = b.admin()?.raise_epoch().await?;
     reports(raised, "another client raised the epoch").await?;
     if is_isolated {
