@@ -168,7 +168,11 @@ async fn a_row_that_cannot_be_marked_is_looked_at_again() {
     let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
     assert!(woken_within(&mut waiter, &seen, SOON).await, "it trusts a mark that it could not leave");
     run(&mut user, "COMMIT").await;
-    assert!(!woken_within(&mut waiter, &seen, Duration::from_millis(100)).await, "the mark is left now");
+    // A waiter polls until the backoff after its failed refresh is over.
+    let began = Instant::now();
+    while woken_within(&mut waiter, &seen, Duration::from_millis(300)).await {
+        assert!(began.elapsed() < SOON, "the mark is never left");
+    }
     release(&rival, &held).await;
     assert!(woken_within(&mut waiter, &seen, SOON).await);
 }

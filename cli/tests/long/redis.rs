@@ -173,12 +173,12 @@ fn a_server_that_stays_away_is_unavailable_in_time() {
     let server = RedisServer::plain().expect("a server");
     let url = server.url();
     server.kill();
-    for args in [&["j", "--", "true"][..], &["-w", "1h", "j", "--", "true"]] {
+    for (args, least_s) in [(&["j", "--", "true"][..], 0), (&["-w", "3s", "j", "--", "true"], 3)] {
         let began = boot_now();
         let refused = finish(bench.program().args(["--op-timeout", "1s", "run", "--store", &url]).args(args));
         let took = boot_now() - began;
         assert_eq!(refused.code, 69, "{refused:?}");
-        assert!(took < Duration::from_secs(8), "{took:?}");
+        assert!((least_s..8).contains(&took.as_secs()), "{took:?}");
     }
 }
 
