@@ -22,6 +22,10 @@ pub(super) struct Fallbacks {
     pub(super) context: BackendContext,
 }
 
+// `Transport` promises these. The context is only used to sleep, which leaves no state behind.
+impl std::panic::UnwindSafe for Fallbacks {}
+impl std::panic::RefUnwindSafe for Fallbacks {}
+
 /// Connects to `host`, or to the first fallback for which `connect` succeeds. The error is that of `host`.
 pub(super) async fn first<'a, T: Send, F: Future<Output = io::Result<T>> + Send>(
     host: &'a str,
