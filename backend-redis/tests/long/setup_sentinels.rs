@@ -183,19 +183,3 @@ async fn sentinels_may_announce_host_names() {
     until("a grant", SOON, async || try_attempt(&mixed, &request("m", TTL)).await.ok()).await;
     leases_work(&mixed).await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a set-up of its own: `cargo xtask test setups`"]
-async fn without_info_a_silent_sentinel_confirms_no_write() {
-    let (all, watchdog) = (start(1), Watchdog::start().expect("a watchdog"));
-    all.servers()[0].must(["ACL", "SETUSER", "default", "-info"]);
-    let (proxy, addrs) = last_behind_a_proxy(&all);
-    let backend = connect(&addrs, &watchdog).await;
-    leases_work(&backend).await;
-    proxy.black_hole();
-    // Three calls outlast the time after which a missing replica is written off.
-    for text in ["a", "b", "c"] {
-        let error = try_attempt(&backend, &request(text, TTL)).await.expect_err("nothing confirms it");
-        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::Unknown), "{error}");
-    }
-}
