@@ -54,7 +54,7 @@ mod prove {
     /// find them.
     const ELSEWHERE: &[&str] = &["Sqlite", "Redis", "Etcd", "Postgres", "Zk"];
 
-    /// Defects that show where messages overtake each other: `sim/tests/defects.rs` shows that a search finds them.
+    /// Defects that show where messages overtake each other: `dev/sim/tests/defects.rs` shows that a search finds them.
     const SIMULATED: &[Mutant] = &[Mutant::CleanUpEndsNewerGrant];
 
     /// Defects of a stranger's backend, which `tests/defects.rs` plants.

@@ -44,7 +44,7 @@ static TLS: LazyLock<Result<Place, String>> = LazyLock::new(|| {
 
 /// Enables authentication, with the shipped role for the user.
 fn restrict(server: &EtcdServer) {
-    let script = include_str!("../../../setups/etcd/role.sh");
+    let script = include_str!("../../../dev/setups/etcd/role.sh");
     assert!(include_str!("../../docs.md").contains(script), "docs.md shows other rights");
     server.must(["user", "add", USER, "--new-user-password", PASSWORD]);
     for line in script.replace("PREFIX", PREFIX).replace("USER", USER).lines() {

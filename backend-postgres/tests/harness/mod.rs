@@ -60,7 +60,7 @@ static POOLED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
 fn prepared() -> Result<PostgresServer, String> {
     let server = PostgresOptions::new().start().map_err(|e| e.to_string())?;
     let namespace = Namespace::default();
-    let grants = include_str!("../../../setups/postgres/grants.sql");
+    let grants = include_str!("../../../dev/setups/postgres/grants.sql");
     let rights = rights_sql(&namespace, ROLE).replace('"', "");
     assert!(rights.lines().filter(|line| line.starts_with("GRANT")).eq(grants.lines()), "{rights}");
     let printed = format!("{}{grants}", schema_sql(&namespace));

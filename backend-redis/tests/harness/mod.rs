@@ -24,7 +24,7 @@ const PASSWORD: &str = "p@ss:w/rd%";
 
 /// The least rights, as they are shipped.
 pub fn least_rights() -> String {
-    let line = include_str!("../../../setups/redis/users.acl");
+    let line = include_str!("../../../dev/setups/redis/users.acl");
     assert!(include_str!("../../docs.md").contains(line), "docs.md shows other rights");
     rights_in(line)
 }
@@ -217,7 +217,7 @@ fn replicated(more_rights: &str) -> RedisOptions {
 }
 
 static WATCHED: LazyLock<Result<RedisSentinels, String>> = LazyLock::new(|| {
-    let sentinel = secured(rights_in(include_str!("../../../setups/redis/sentinel.acl")));
+    let sentinel = secured(rights_in(include_str!("../../../dev/setups/redis/sentinel.acl")));
     RedisSentinels::start_with(&replicated(""), &sentinel, 1, NEVER_DOWN).map_err(|e| e.to_string())
 });
 

@@ -89,7 +89,7 @@ impl Server {
 
     /// Creates a root with the shipped ACL, as an operator would.
     async fn create_root(&self, root: &str) {
-        let command = include_str!("../../../setups/zookeeper/root.sh");
+        let command = include_str!("../../../dev/setups/zookeeper/root.sh");
         assert!(include_str!("../../docs.md").contains(command), "docs.md shows other rights");
         let letters = command.trim_end().rsplit(':').next().expect("an ACL");
         let rights = letters.chars().fold(Permission::NONE, |rights, letter| {

@@ -101,7 +101,7 @@ fn what_is_wrong_with_a_login_has_its_id() {
 fn each_right_of_the_shipped_redis_user_is_named() {
     let bench = Bench::new();
     let server = sound().start().expect("a server");
-    let shipped = include_str!("../../../setups/redis/users.acl").replace("NAMESPACE", "default");
+    let shipped = include_str!("../../../dev/setups/redis/users.acl").replace("NAMESPACE", "default");
     // `user leasehold on >PASSWORD …`
     let rules: Vec<&str> = shipped.split_whitespace().skip(2).collect();
     let url = format!("{}/1", server.url_as("leasehold", "PASSWORD").trim_end_matches("/0"));

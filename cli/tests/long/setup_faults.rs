@@ -1,4 +1,4 @@
-//! Each fault once on each clustered set-up, done to one holder behind whom one rival waits. `setups/README.md` has the table.
+//! Each fault once on each clustered set-up, done to one holder behind whom one rival waits. `dev/setups/README.md` has the table.
 
 use std::sync::Arc;
 use std::time::Duration;

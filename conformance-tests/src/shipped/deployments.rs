@@ -93,9 +93,10 @@ impl Deployment {
         // A third party's harness may have the same name, but its package is not in this workspace.
         let workspace = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent()?;
         let package = std::path::PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
-        let is_ours = package.parent() == Some(workspace)
-            && harness.ignored().is_empty()
-            && (harness.is_required() || harness.fault().is_some());
+        let is_ours =
+            package.parent().is_some_and(|folder| folder == workspace || folder == workspace.join("dev"))
+                && harness.ignored().is_empty()
+                && (harness.is_required() || harness.fault().is_some());
         let name = harness.name();
         let matches =
             |it: &&Deployment| it.name == name || (it.name.ends_with('-') && name.starts_with(it.name));

@@ -1,0 +1,151 @@
+// Redisson, Curator and Spring's JDBC lock. dev/bench/src/peers/driver.rs describes the protocol.
+import com.zaxxer.hikari.HikariDataSource;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Scanner;
+import java.util.concurrent.Callable;
+import java.util.concurrent.CyclicBarrier;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicIntegerArray;
+import java.util.concurrent.atomic.AtomicLong;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Function;
+import org.apache.curator.framework.CuratorFramework;
+import org.apache.curator.framework.CuratorFrameworkFactory;
+import org.apache.curator.framework.recipes.locks.InterProcessMutex;
+import org.apache.curator.retry.RetryOneTime;
+import org.redisson.Redisson;
+import org.redisson.api.RedissonClient;
+import org.redisson.config.Config;
+import org.springframework.core.io.ClassPathResource;
+import org.springframework.integration.jdbc.lock.DefaultLockRepository;
+import org.springframework.integration.jdbc.lock.JdbcLockRegistry;
+import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
+
+public class Peers {
+    /** One client of a library: runs work under the lock of a name. */
+    interface Locker {
+        void withLock(String name, Runnable work) throws Exception;
+    }
+
+    private final Map<String, Locker> lockers = new HashMap<>();
+    private final ExecutorService threads = Executors.newCachedThreadPool();
+
+    private static Locker of(Function<String, Lock> locks) {
+        return (name, work) -> {
+            Lock lock = locks.apply(name);
+            lock.lock();
+            work.run();
+            lock.unlock();
+        };
+    }
+
+    private static RedissonClient redisson(String address) {
+        Config config = new Config();
+        config.useSingleServer().setAddress("redis://" + address);
+        return Redisson.create(config);
+    }
+
+    private static Locker curator(String address) {
+        CuratorFramework client = CuratorFrameworkFactory.newClient(address, new RetryOneTime(1000));
+        client.start();
+        return (name, work) -> {
+            InterProcessMutex mutex = new InterProcessMutex(client, "/" + name);
+            mutex.acquire();
+            work.run();
+            mutex.release();
+        };
+    }
+
+    private static Locker spring(String address, boolean isFirst) {
+        HikariDataSource source = new HikariDataSource();
+        source.setJdbcUrl("jdbc:postgresql://" + address + "/postgres?user=postgres");
+        source.setMinimumIdle(1);
+        if (isFirst) {
+            String schema = "org/springframework/integration/jdbc/schema-postgresql.sql";
+            new ResourceDatabasePopulator(new ClassPathResource(schema)).execute(source);
+        }
+        DefaultLockRepository repository = new DefaultLockRepository(source);
+        repository.setTransactionManager(new DataSourceTransactionManager(source));
+        // Otherwise every refused attempt is a failed transaction.
+        repository.setInsertQuery(repository.getInsertQuery() + " ON CONFLICT DO NOTHING");
+        repository.afterPropertiesSet();
+        repository.afterSingletonsInstantiated();
+        return of(new JdbcLockRegistry(repository)::obtain);
+    }
+
+    private Locker locker(String library, String address, int client) {
+        return lockers.computeIfAbsent(library + client, key -> switch (library) {
+            case "redisson" -> of(redisson(address)::getLock);
+            case "redisson-fair" -> of(redisson(address)::getFairLock);
+            case "curator" -> curator(address);
+            case "spring" -> spring(address, client == 0);
+            default -> throw new IllegalArgumentException(library);
+        });
+    }
+
+    private static void hold(long nanos) {
+        long until = System.nanoTime() + nanos;
+        while (System.nanoTime() < until) {
+            LockSupport.parkNanos(until - System.nanoTime());
+        }
+    }
+
+    private void round(Scanner input) throws Exception {
+        String library = input.next();
+        String address = input.next();
+        int clients = input.nextInt();
+        int tasks = input.nextInt();
+        int names = input.nextInt();
+        long holdNanos = input.nextLong() * 1_000;
+        long lengthNanos = input.nextLong() * 1_000_000;
+        AtomicIntegerArray holders = new AtomicIntegerArray(names);
+        AtomicLong end = new AtomicLong();
+        CyclicBarrier start = new CyclicBarrier(tasks, () -> end.set(System.nanoTime() + lengthNanos));
+        List<Callable<Integer>> workers = new ArrayList<>();
+        for (int task = 0; task < tasks; task++) {
+            Locker locker = locker(library, address, task % clients);
+            int name = task % names;
+            workers.add(() -> {
+                int[] grants = {0};
+                start.await();
+                while (System.nanoTime() < end.get()) {
+                    locker.withLock(library + "-" + name, () -> {
+                        if (holders.incrementAndGet(name) != 1) {
+                            System.err.println("two holders");
+                            System.exit(1);
+                        }
+                        grants[0] += System.nanoTime() < end.get() ? 1 : 0;
+                        hold(holdNanos);
+                        holders.decrementAndGet(name);
+                    });
+                }
+                return grants[0];
+            });
+        }
+        for (Future<Integer> grants : threads.invokeAll(workers)) {
+            System.out.print(grants.get() + " ");
+        }
+        System.out.println();
+    }
+
+    public static void main(String[] args) {
+        Peers peers = new Peers();
+        // The libraries' threads would keep the process alive.
+        try (Scanner input = new Scanner(System.in)) {
+            while (input.hasNext()) {
+                peers.round(input);
+            }
+            System.exit(0);
+        } catch (Exception failure) {
+            failure.printStackTrace();
+            System.exit(1);
+        }
+    }
+}

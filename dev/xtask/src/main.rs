@@ -1,0 +1,119 @@
+//! Development commands: `cargo xtask COMMAND`.
+//!
+//! | command | what it does |
+//! |---|---|
+//! | `test` | the tests, in three tiers |
+//! | `campaigns` | the program, killed and frozen, for as long as wanted |
+//! | `sim` | simulated runs of client and watchdog, as many as wanted |
+//! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
+//! | `api` | lists the public API of a release |
+//! | `bench` | the measurements, beside the raw client |
+//! | `overhead` | what metrics and tracing cost |
+//!
+//! `test` installs the few system packages it needs or stops and prints the command that
+//! does, runs every part under a time limit, and looks after each part for processes that
+//! the part left behind.
+
+mod api;
+mod campaigns;
+mod cargo;
+mod docs;
+mod features;
+mod jobs;
+mod leftovers;
+mod load;
+mod needs;
+mod overhead;
+mod pages;
+mod parts;
+mod portable;
+mod promises;
+mod readme;
+mod releases;
+mod side_by_side;
+mod table;
+mod targets;
+mod test;
+mod versions;
+
+use std::process::ExitCode;
+
+const USAGE: &str = "\
+Usage: cargo xtask COMMAND
+
+  test [--full | --all-setups] [-p CRATE]... [PART...] [-- FILTER]
+                      run the default tier, or the named parts
+      --full          also run fault tests, chaos tests, mutants, simulation and compatibility checks
+      --all-setups    also run clusters, secured servers and other server versions (dev/setups/README.md)
+      -p CRATE        only the tests of this package or directory
+      -- FILTER       only the tests whose names contain FILTER
+      --list          list the parts and their tiers
+  campaigns [--rounds N] [--times K] [--at-once J] [--seed S] [STORE...]
+                      on every store, or those named, K campaigns of N grants (1 of 500), J at a time (3):
+                      the program is killed and frozen while it contends; each run has another seed
+  sim [--seeds N] [--from SEED] | [--seed SEED]
+                      simulated runs of client and watchdog: a search (2000 seeds), or one run
+  docs [--check]      write the generated parts of the pages anew, or compare them
+  api COMMIT          write the listing of a release's public API (docs/compat.md)
+  bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
+  bench --peers       compare with other lock libraries (needs Go, a JDK and Maven)
+  bench --baseline    write the request counts that the full tier compares with
+  bench --migration   measure what a migration from Redis to etcd costs
+  bench --quorum      measure an acquire on a quorum of five Redis servers
+  overhead            count what metrics and tracing add to a lease in memory (needs valgrind)
+";
+
+/// What a command gives: the message of the failure, if it failed.
+type Outcome = Result<(), String>;
+
+fn main() -> ExitCode {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let rest: Vec<&str> = args.iter().skip(1).map(String::as_str).collect();
+    let outcome = match args.first().map(String::as_str) {
+        Some("test") => test::Options::parse(&rest).and_then(test::run),
+        Some("campaigns") => campaigns::command(&rest),
+        Some("api") => api::command(&rest),
+        Some("docs") => docs::command(&rest),
+        Some("bench") if rest == ["--baseline"] => baseline(),
+        Some("bench") if rest == ["--migration"] => measure("moving_speed::"),
+        Some("bench") if rest == ["--quorum"] => measure("quorum_speed::"),
+        Some("bench") => optimised("leasehold-bench", &rest),
+        Some("overhead") => overhead::command(),
+        Some("sim") => optimised("leasehold-sim", &rest),
+        Some("help" | "--help" | "-h") => {
+            print!("{USAGE}");
+            Ok(())
+        }
+        _ => Err(USAGE.to_owned()),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(message) => {
+            eprintln!("{}", message.trim_end());
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Writes `dev/bench/baseline.json`.
+fn baseline() -> Outcome {
+    let counts = targets::Targets::of(&[])?.only(|target| target.name == "counts");
+    run(counts.cargo("test").args(["counts_are_those_of_the_baseline"]).env("LEASEHOLD_WRITE_BASELINE", "1"))
+}
+
+/// Runs a measurement that shares its fixtures with the facade's tests.
+fn measure(module: &str) -> Outcome {
+    let cargo = cargo::Cargo::new("test").args(["--profile=bench", "-p", "leasehold", "--all-features"]);
+    run(cargo.args(["--test", "long", module, "--", "--ignored", "--nocapture"]))
+}
+
+fn run(cargo: cargo::Cargo) -> Outcome {
+    let status = cargo.command().status().map_err(|e| format!("cargo: {e}"))?;
+    if status.success() { Ok(()) } else { Err(format!("cargo failed ({status})")) }
+}
+
+/// Builds a program of the workspace for speed, and runs it.
+fn optimised(package: &str, args: &[&str]) -> Outcome {
+    let cargo = cargo::Cargo::new("run").args(["--profile=bench", "--quiet", "-p", package, "--"]);
+    run(cargo.args(args.iter().copied()))
+}

@@ -1,0 +1,300 @@
+//! The parts of the test run. No part runs a failed test again.
+
+use std::time::Instant;
+
+use leasehold_testkit::Tier;
+
+use crate::cargo::{Cargo, Counts, root, target_dir};
+use crate::jobs::{self, Selection};
+use crate::leftovers::Marked;
+use crate::side_by_side::{self, Job, Shown};
+use crate::targets::{MODEL, SHARED_FEATURES, Target, Targets};
+use crate::{api, campaigns, docs, features, portable, promises, readme, releases, versions};
+
+/// One part of the test run.
+pub(crate) struct Part {
+    pub(crate) name: &'static str,
+    pub(crate) what: &'static str,
+    /// The first tier that includes it. A part that is named always runs.
+    pub(crate) tier: Tier,
+    /// Whether `-p` and a filter apply to it. With either, the other parts run only when named.
+    pub(crate) is_per_package: bool,
+    /// It is killed after this time, which allows for a cold build on two slow cores.
+    pub(crate) limit_mins: u64,
+    pub(crate) run: fn(&Turn<'_>) -> Result<Done, String>,
+}
+
+/// What a part gets.
+pub(crate) struct Turn<'a> {
+    pub(crate) tier: Tier,
+    /// The targets of the selected packages.
+    pub(crate) targets: &'a Targets,
+    pub(crate) filter: Option<&'a str>,
+    pub(crate) mark: &'a Marked,
+    pub(crate) until: Instant,
+}
+
+/// What a part did.
+pub(crate) enum Done {
+    Tests(Counts),
+    Note(String),
+}
+
+type Run = fn(&Turn<'_>) -> Result<Done, String>;
+
+const fn part(name: &'static str, tier: Tier, limit_mins: u64, run: Run, what: &'static str) -> Part {
+    Part { name, what, tier, is_per_package: false, limit_mins, run }
+}
+
+const fn per_package(part: Part) -> Part {
+    Part { is_per_package: true, ..part }
+}
+
+#[rustfmt::skip]
+pub(crate) const PARTS: &[Part] = &[
+    per_package(part("build", Tier::Default, 30, build, "test binaries and examples")),
+    per_package(part("tests", Tier::Default, 25, tests, "unit and integration tests, and the conformance suite on every store")),
+    per_package(part("doctests", Tier::Default, 15, doctests, "the Rust examples of the API and the manual")),
+    part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
+    per_package(part("long", Tier::Full, 40, long, "fault tests of each store, the suite over TLS, models, request counts")),
+    part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
+    part("campaigns", Tier::Full, 25, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen"),
+    part("mutants", Tier::Full, 20, mutants, "each mutant fails the case that is meant to catch it"),
+    part("sim", Tier::Full, 12, sim, "deterministic simulation of client and watchdog"),
+    part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
+    part("features", Tier::Full, 20, features, "each feature compiles alone, and none brings OpenSSL"),
+    part("portable", Tier::Full, 40, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
+    part("rustdoc", Tier::Full, 15, rustdoc, "the API documentation builds without warnings"),
+    part("api", Tier::Full, 30, api, "the public API and Cargo features of each release are still there"),
+    part("released", Tier::Full, 30, released, "each release's binary beside the current one, on every store; needs the git history"),
+    part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
+    part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
+    part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
+    part("partitions", Tier::AllSetups, 40, partitions, "chaos tests on each cluster while the network fails; needs root"),
+    part("tls", Tier::AllSetups, 30, tls, "the examples and a lease over TLS with each store's feature alone"),
+    part("packages", Tier::AllSetups, 45, packages, "each crate builds from its own package"),
+    part("models", Tier::AllSetups, 60, models, "the large scopes of the model checker"),
+];
+
+impl Turn<'_> {
+    fn run(&self, jobs: Vec<Job>, at_once: usize) -> Result<Counts, String> {
+        side_by_side::run(Shown::Whole, jobs, at_once, self.mark, self.until)
+    }
+
+    /// The jobs for the tests that are not ignored, and for the deployments of `tier`.
+    fn jobs(&self, targets: &Targets, tier: Tier) -> Result<Vec<Job>, String> {
+        let selection = Selection { filter: self.filter, ignored: false };
+        jobs::of(&targets.build(self.mark, self.until)?, selection, |own| own == tier)
+    }
+
+    /// The jobs for the ignored tests in those modules of the `long` targets whose names `wanted` accepts.
+    fn ignored(&self, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, String> {
+        let programs = self.targets.only(|target| target.role() == "long").build(self.mark, self.until)?;
+        let mut jobs = jobs::of(&programs, Selection { filter: self.filter, ignored: true }, |_| false)?;
+        jobs.retain(|job| wanted(job.module()));
+        Ok(jobs)
+    }
+
+    /// Runs most jobs concurrently. The suite needs both cores to keep leases of one second on ZooKeeper and on
+    /// PostgreSQL, which forks for each reconnect, and when it runs with as many threads as its connection budget allows.
+    /// Hundreds of waiters would starve the tests beside them.
+    fn run_mixed(&self, jobs: Vec<Job>) -> Result<Done, String> {
+        // One more than there are cores: most tests sleep for most of their time.
+        let at_once = std::thread::available_parallelism().map_or(2, usize::from) + 1;
+        let suites = ["backend-zk/conformance", "backend-postgres/conformance"];
+        let is_heavy = |job: &Job| {
+            suites.iter().any(|suite| job.name.starts_with(suite))
+                || matches!(job.module(), "stock_servers" | "crowd")
+        };
+        let (heavy, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
+        both(self.run(jobs::interleaved(others), at_once), self.run(heavy, 1))
+    }
+}
+
+/// The sum, or all failures.
+fn both(first: Result<Counts, String>, second: Result<Counts, String>) -> Result<Done, String> {
+    match (first, second) {
+        (Ok(mut counts), Ok(more)) => {
+            counts.add(more);
+            Ok(Done::Tests(counts))
+        }
+        (first, second) => {
+            Err([first.err(), second.err()].into_iter().flatten().collect::<Vec<_>>().join("\n  "))
+        }
+    }
+}
+
+fn is_suite(target: &Target) -> bool {
+    target.kind == "test" && target.name.ends_with("conformance")
+}
+
+fn build(turn: &Turn<'_>) -> Result<Done, String> {
+    let count = turn.targets.up_to(turn.tier).build(turn.mark, turn.until)?.len();
+    build_examples(turn)?;
+    Ok(Done::Note(format!("{count} test binaries")))
+}
+
+/// Some tests run the examples as processes.
+fn build_examples(turn: &Turn<'_>) -> Result<(), String> {
+    let examples = turn.targets.only(|target| target.kind == "example");
+    if !examples.is_empty() {
+        examples.cargo("build").run(turn.mark, turn.until)?;
+    }
+    Ok(())
+}
+
+fn tests(turn: &Turn<'_>) -> Result<Done, String> {
+    build_examples(turn)?;
+    turn.run_mixed(turn.jobs(&turn.targets.up_to(Tier::Default), Tier::Default)?)
+}
+
+fn doctests(turn: &Turn<'_>) -> Result<Done, String> {
+    let libraries = turn.targets.up_to(turn.tier).only(|target| target.kind == "lib");
+    let mut counts = Counts::default();
+    for group in libraries.by_configuration() {
+        let cargo = group.on_packages("test").args(["--doc", "--no-fail-fast"]).args(turn.filter);
+        counts.add(cargo.run(turn.mark, turn.until)?);
+    }
+    Ok(Done::Tests(counts))
+}
+
+fn pages(turn: &Turn<'_>) -> Result<Done, String> {
+    let commands = readme::run(turn.mark, turn.until)?;
+    let parts = docs::run(true, turn.mark, turn.until)?;
+    Ok(Done::Note(format!("{commands} commands, {parts} generated parts")))
+}
+
+fn long(turn: &Turn<'_>) -> Result<Done, String> {
+    let mut jobs = turn.jobs(&turn.targets.up_to(Tier::Default).only(is_suite), Tier::Full)?;
+    jobs.extend(turn.jobs(&turn.targets.only(|target| target.tier() == Some(Tier::Full)), Tier::Full)?);
+    // Slow unit tests are marked as ignored.
+    let libraries = turn.targets.up_to(Tier::Default).only(|target| target.kind == "lib");
+    let selection = Selection { filter: turn.filter, ignored: true };
+    jobs.extend(jobs::of(&libraries.build(turn.mark, turn.until)?, selection, |_| false)?);
+    turn.run_mixed(jobs)
+}
+
+/// Runs alone: load hides starvation.
+fn speed(turn: &Turn<'_>) -> Result<Done, String> {
+    turn.run(turn.ignored(|module| module == "starvation")?, 1).map(Done::Tests)
+}
+
+fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
+    let mut jobs = turn.ignored(|module| module.starts_with("rounds_") || module == "moving")?;
+    jobs.iter_mut().for_each(|job| _ = job.command.env(campaigns::ROUNDS, campaigns::ROUNDS_SHORT));
+    // One takes over half of two cores. Beside another, a reconnect can outlast a lease that only faults may end.
+    turn.run(jobs, 1).map(Done::Tests)
+}
+
+/// One build for all stores, on top of the shared dependencies.
+fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
+    let wrapper = root().join("dev/xtask/rustc-with-mutants").display().to_string();
+    let targets =
+        turn.targets.only(|target| target.kind == "test" && matches!(target.role(), "mutants" | "defects"));
+    let with_mutants = |cargo: Cargo| cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
+    let programs = targets.build_with(with_mutants, turn.mark, turn.until)?;
+    let jobs = programs.iter().map(|program| Job::new(program.name(), program.command()));
+    turn.run(jobs.collect(), 2).map(Done::Tests)
+}
+
+/// Two thousand seeds, with debug assertions.
+fn sim(turn: &Turn<'_>) -> Result<Done, String> {
+    let cargo = Cargo::new("run").args(["--profile", "sim", "--quiet", "-p", "leasehold-sim"]);
+    cargo.run(turn.mark, turn.until).map(|_| Done::Note("2000 seeds".to_owned()))
+}
+
+fn shuttle(turn: &Turn<'_>) -> Result<Done, String> {
+    let cargo = Cargo::new("test").args(["-p", "leasehold-core", "--lib"]).with_cfg("shuttle", "shuttle");
+    cargo.run(turn.mark, turn.until).map(Done::Tests)
+}
+
+fn features(turn: &Turn<'_>) -> Result<Done, String> {
+    features::run(turn.mark, turn.until).map(Done::Tests)
+}
+
+fn portable(turn: &Turn<'_>) -> Result<Done, String> {
+    portable::run(turn.mark, turn.until).map(Done::Tests)
+}
+
+fn rustdoc(turn: &Turn<'_>) -> Result<Done, String> {
+    let cargo =
+        Cargo::new("doc").args(["--workspace", "--no-deps"]).args(SHARED_FEATURES[2..].iter().copied());
+    cargo
+        .env("RUSTDOCFLAGS", "-D warnings")
+        .run(turn.mark, turn.until)
+        .map(|_| Done::Note("built".to_owned()))
+}
+
+fn packages(turn: &Turn<'_>) -> Result<Done, String> {
+    // Cargo assumes that a packaged version never changes, and would reuse the previous run's builds.
+    let folder = target_dir().join("packages");
+    if folder.exists() {
+        std::fs::remove_dir_all(&folder).map_err(releases::failed_at(&folder))?;
+    }
+    let cargo = Cargo::new("package")
+        .args(["--workspace", "--allow-dirty"])
+        .env("CARGO_TARGET_DIR", folder.to_string_lossy());
+    cargo.run(turn.mark, turn.until).map(|_| Done::Note("built".to_owned()))
+}
+
+fn api(turn: &Turn<'_>) -> Result<Done, String> {
+    api::check(turn.mark, turn.until).map(Done::Note)
+}
+
+fn released(turn: &Turn<'_>) -> Result<Done, String> {
+    let programs = releases::build(turn.mark, turn.until)?;
+    let cli = Turn { targets: &turn.targets.only(|target| target.folder == "cli"), ..*turn };
+    let mut jobs = cli.ignored(|module| module == "released")?;
+    // Each test waits for most of its time.
+    jobs.iter_mut()
+        .for_each(|job| _ = job.command.env(releases::PROGRAMS, &programs).arg("--test-threads=4"));
+    turn.run(jobs, 1).map(Done::Tests)
+}
+
+/// Two at a time, since a cluster is three servers or more. Then one table of what each deployment guarantees.
+fn setups(turn: &Turn<'_>) -> Result<Done, String> {
+    let mut jobs = turn.jobs(&turn.targets.only(is_suite), Tier::AllSetups)?;
+    let suites: Vec<String> = jobs.iter().map(|job| job.name.clone()).collect();
+    jobs.extend(turn.ignored(|module| module.starts_with("setup_"))?);
+    // ZooKeeper's TLS handshakes need both cores.
+    let (heavy, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(|job| job.module() == "zk-tls");
+    let done = both(turn.run(others, 2), turn.run(heavy, 1));
+    if let Some(table) = promises::table(suites.iter().map(|name| side_by_side::said_by(name))) {
+        println!("\n{table}");
+    }
+    done
+}
+
+fn versions(turn: &Turn<'_>) -> Result<Done, String> {
+    let suites = turn.targets.up_to(Tier::Default).only(is_suite).build(turn.mark, turn.until)?;
+    versions::run(&suites, turn.mark, turn.until).map(Done::Tests)
+}
+
+/// Whole campaigns, two clusters at a time.
+fn failovers(turn: &Turn<'_>) -> Result<Done, String> {
+    let modules = ["failovers", "rounds_etcd_cluster", "rounds_postgres", "rounds_zk"];
+    let mut jobs = turn.ignored(|module| modules.contains(&module))?;
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=1"));
+    turn.run(jobs, 2).map(Done::Tests)
+}
+
+/// Whole campaigns, each in a network namespace of its own, two at a time.
+fn partitions(turn: &Turn<'_>) -> Result<Done, String> {
+    let mut jobs = turn.ignored(|module| module == "partitions")?;
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=2"));
+    turn.run(jobs, 1).map(Done::Tests)
+}
+
+fn tls(turn: &Turn<'_>) -> Result<Done, String> {
+    features::examples(turn.mark, turn.until)?;
+    features::over_tls(turn.mark, turn.until).map(Done::Tests)
+}
+
+fn models(turn: &Turn<'_>) -> Result<Done, String> {
+    let targets = turn.targets.only(|target| target.package == MODEL && target.kind == "test");
+    let selection = Selection { filter: turn.filter, ignored: true };
+    let mut jobs = jobs::of(&targets.build(turn.mark, turn.until)?, selection, |_| false)?;
+    // One scope at a time: each uses every core and gigabytes of memory.
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=1"));
+    turn.run(jobs, 1).map(Done::Tests)
+}
