@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::timers::{Sleep, TimerHandle};
 use crate::{BootTime, Clock, OwnerId};
@@ -32,6 +33,22 @@ impl BackendContext {
     /// counts time spent in suspend.
     pub fn sleep_until(&self, at: BootTime) -> Sleep {
         self.timers.sleep_until(at)
+    }
+
+    /// The output of `future`, or `None` if the boot clock reaches `at` first. An output that is ready wins, and
+    /// needs no timer. The future is dropped on a timeout, so pass `&mut future` to keep it.
+    pub fn timeout_at<F: Future>(&self, at: BootTime, future: F) -> impl Future<Output = Option<F::Output>> {
+        self.timers.timeout_at(at, future)
+    }
+
+    /// As [`BackendContext::timeout_at`], for a time that is `limit` after this call.
+    pub fn timeout<F: Future>(&self, limit: Duration, future: F) -> impl Future<Output = Option<F::Output>> {
+        self.timers.timeout_at(self.now() + limit, future)
+    }
+
+    /// Completes `pause` after this call, by the boot clock.
+    pub fn sleep(&self, pause: Duration) -> Sleep {
+        self.sleep_until(self.now() + pause)
     }
 
     /// The I/O thread's runtime. Open and drive the connections for renewals here, so that they keep working

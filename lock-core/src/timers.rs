@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Weak;
 use std::task::{Context, Poll, Waker};
 
@@ -64,6 +64,19 @@ pub(crate) struct TimerHandle(pub(crate) Weak<WatchdogShared>);
 impl TimerHandle {
     pub(crate) fn sleep_until(&self, at: BootTime) -> Sleep {
         Sleep { shared: Weak::clone(&self.0), at, id: None }
+    }
+
+    #[allow(clippy::future_not_send)] // Send whenever `future` is
+    pub(crate) async fn timeout_at<F: Future>(&self, at: BootTime, future: F) -> Option<F::Output> {
+        let (mut future, mut sleep) = (pin!(future), None);
+        poll_fn(|cx| match future.as_mut().poll(cx) {
+            Poll::Ready(output) => Poll::Ready(Some(output)),
+            Poll::Pending if at == BootTime::MAX => Poll::Pending,
+            Poll::Pending => {
+                Pin::new(sleep.get_or_insert_with(|| self.sleep_until(at))).poll(cx).map(|()| None)
+            }
+        })
+        .await
     }
 }
 
