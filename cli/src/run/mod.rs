@@ -1,22 +1,23 @@
 //! `leasehold run`: a command under a lease.
 //!
 //! 1. Signals are caught before the first word with the store; while it waits, one of them ends the
-//!    wait and leaves nothing behind ([`signals`], [`caller`]).
-//! 2. The lease is acquired, with a watchdog that renews it on threads of its own ([`acquire`]).
-//! 3. A [`guardian`] is started, and the command below it, unless a signal came meanwhile ([`job`]).
-//! 4. The command runs until it ends or the lease does, under the eyes of the wrapper ([`supervise`], whose decisions are
-//!    in [`stage`]) and of the guardian. It may have to show its [`progress`].
+//!    wait and leaves nothing behind ([`process::signals`], [`process::caller`]).
+//! 2. The lease is acquired, with a watchdog that renews it on threads of its own ([`wrapper::acquire`]).
+//! 3. A [`guardian`] is started, and the command below it, unless a signal came meanwhile ([`wrapper::job`]).
+//! 4. The command runs until it ends or the lease does, under the eyes of the wrapper (`wrapper::supervise`, whose decisions are
+//!    in [`wrapper::stage`]) and of the guardian. It may have to show its [`wrapper::progress`].
 //!    On a terminal a third process stands in front, so that the shell can stop its job while the lease is renewed
-//!    ([`front`], [`behind`]).
+//!    ([`front`], [`wrapper::behind`]).
 //! 5. Command reaped, its leftovers ended, lease released, store closed: in this order, so that
-//!    nobody is granted the name while anything of the tree runs ([`release`]).
+//!    nobody is granted the name while anything of the tree runs (`wrapper::release`).
 //!
-//! This file sets the process up and reports how it ends. [`wrapper`] takes steps 2 to 5 in order.
+//! This file sets the process up and reports how it ends. [`wrapper`] takes steps 2 to 5 in order. Each of the three
+//! processes has a folder; [`process`] is what they share, and [`observe`] exports a run's metrics, traces and history.
 //!
 //! What can go wrong, and where it is handled:
 //! * Watchdog or guardian cannot start: the lease is released, the command never started (70).
 //! * The store does not answer: 69 within the operation timeout, however long the wait may be.
-//! * The lease is lost: the tree is dead before the deadline ([`supervise`]); 76 whatever the
+//! * The lease is lost: the tree is dead before the deadline (`wrapper::supervise`); 76 whatever the
 //!   command's own code is.
 //! * The guardian hangs: the wrapper stops the command in time (76). Somebody kills it: so too, and that is a failure (70).
 //! * The release fails or nobody knows: a warning; the code stays the command's.
@@ -24,38 +25,12 @@
 //!   it; it ends by its ttl. A command that succeeded ends with 70 then.
 //! * `/proc` does not show this process: refused before the store is asked for anything (70).
 
-mod acquire;
-pub(crate) mod behind;
-mod caller;
-pub(crate) mod deadline;
-mod elect;
-mod figures;
-mod foreground;
-pub(crate) mod front;
+mod front;
 pub(crate) mod guardian;
-mod handle;
-mod job;
-mod kin;
-mod leftovers;
-mod mode;
-mod observers;
-#[cfg(feature = "otel")]
-mod otel;
-mod outcome;
-mod pairs;
-mod parent;
-mod plan;
-mod proc;
-mod progress;
+mod observe;
+mod process;
 mod protocol;
-mod release;
 pub(crate) mod report;
-mod signals;
-mod spawn;
-mod stage;
-mod steps;
-mod supervise;
-mod tree;
 mod words;
 mod wrapper;
 
@@ -66,15 +41,16 @@ use serde_json::json;
 
 use crate::args::RunArgs;
 use crate::exit::{Ending, Exit, Failure};
-use behind::Behind;
-use caller::Caller;
-use observers::Observers;
-use parent::Parent;
-use plan::StopPlan;
-use progress::Progress;
+use observe::Observers;
+use process::caller::Caller;
+use process::signals::Signals;
 use report::{Reporter, Weight};
-use signals::Signals;
-use wrapper::{Senses, Wrapper};
+use wrapper::behind::Behind;
+use wrapper::parent::Parent;
+use wrapper::plan::StopPlan;
+use wrapper::progress::Progress;
+use wrapper::{Senses, Wrapper, acquire, elect, job};
+pub(crate) use wrapper::{behind, deadline};
 
 /// Runs the command and tells how the program is to end.
 pub(crate) fn run(
@@ -143,7 +119,7 @@ fn run_or_fail(
     }
     let signals = Signals::catch().map_err(|e| internal("cannot catch signals", e))?;
     // Who could not find the command's processes could not end them.
-    proc::Proc::open().map_err(|e| Failure::new(Exit::Internal, e))?;
+    process::proc::Proc::open().map_err(|e| Failure::new(Exit::Internal, e))?;
     let plan = StopPlan::new(args.ttl, args.max_hold, args.kill_after, args.signal, args.on_lost)?;
     elect::check(&args)?;
     let settings = acquire::settings(&args, op_timeout)?;

@@ -21,7 +21,7 @@ use rustix::net::{
 };
 use rustix::process::Pid;
 
-use super::caller::Caller;
+use super::process::caller::Caller;
 
 /// Longest message.
 const BYTES_MAX: usize = 512;

@@ -6,11 +6,11 @@ use leasehold::{Clock, Lease, LeaseState, RevokeRequested, SystemClock};
 use rustix::process::Pid;
 use serde_json::json;
 
-use super::leftovers::Listing;
-use super::plan::StopPlan;
+use super::process::leftovers::Listing;
 use super::protocol::LeftoverAction;
 use super::report::{Reporter, Weight, in_words};
-use super::stage::Meaning;
+use super::wrapper::plan::StopPlan;
+use super::wrapper::stage::Meaning;
 use crate::args::{OnLost, signal_name};
 use crate::duration::show;
 

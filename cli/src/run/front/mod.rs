@@ -19,8 +19,10 @@
 //! * The wrapper is killed: its guardian ends the command, and the front ends by the same signal.
 //! * Nobody could continue a stopped front (no shell above it): it does not stop, and the command is continued.
 //! * The shell goes away while the job is stopped: the wrapper sends HUP and CONT, as the kernel does to an orphaned group.
-//! * The command makes a process group of its own: see [`super::foreground`].
+//! * The command makes a process group of its own: see [`foreground`].
 //! * A stop is told that is over by now (`fg` came meanwhile): the front looks at the command first.
+
+pub(super) mod foreground;
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -39,11 +41,11 @@ use rustix::net::{
 use rustix::process::{Pid, WaitOptions, getpid, getppid, wait};
 use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
-use super::caller::Caller;
-use super::foreground::{Foreground, foreground_terminal, has_shell, is_in_the_background};
-use super::proc::Proc;
+use super::process::caller::Caller;
+use super::process::proc::Proc;
 use super::protocol::pack;
 use crate::exit::{Ending, Exit, Failure};
+use foreground::{Foreground, foreground_terminal, has_shell, is_in_the_background};
 
 /// The hidden word that makes the program a wrapper behind a front: the parent's process id and the caller's settings
 /// follow it, and then the command's words, for the process list.

@@ -9,10 +9,10 @@ use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
 
 use super::Wrapper;
 use super::outcome::Outcome;
-use super::report::Weight;
 use crate::args::{OnLost, RunArgs};
 use crate::config::Store;
 use crate::exit::{Exit, Failure};
+use crate::run::report::Weight;
 
 static IS_SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
 
@@ -25,7 +25,7 @@ pub(super) fn note(signal: i32) {
 }
 
 /// Rejects the options of `run` that would allow two leaders, or none.
-pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
+pub(crate) fn check(args: &RunArgs) -> Result<(), Failure> {
     let options = [
         ("--shared", args.mode.shared),
         ("--limit", args.mode.limit.is_some()),

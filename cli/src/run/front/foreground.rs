@@ -19,7 +19,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, getpgid, getpgrp, getpid, kill_process_group, test_kill_process_group};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
-use super::proc::Proc;
+use crate::run::process::proc::Proc;
 
 /// Between two looks. Most commands that move do so as they start.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -107,7 +107,7 @@ pub(super) fn foreground_terminal() -> Option<File> {
 }
 
 /// Whether a process above the group of `pid` is in its session: a shell that would continue it.
-pub(super) fn has_shell(proc: &Proc, pid: Pid) -> bool {
+pub(crate) fn has_shell(proc: &Proc, pid: Pid) -> bool {
     let Some(own) = proc.stat(pid.as_raw_pid()) else { return false };
     let above = std::iter::successors(proc.stat(own.parent), |stat| proc.stat(stat.parent));
     above.take_while(|stat| stat.session == own.session).any(|stat| stat.group != own.group)

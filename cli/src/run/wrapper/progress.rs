@@ -26,9 +26,9 @@ use tokio::net::unix::pipe;
 use tokio::sync::Notify;
 
 use super::Wrapper;
-use super::report::Weight;
 use crate::args::{OnLost, RunArgs};
 use crate::config::Store;
+use crate::run::report::Weight;
 
 /// How often the file is looked at, at least and at most.
 const LOOK_MIN: Duration = Duration::from_millis(10);
@@ -65,7 +65,7 @@ enum Signs {
 
 /// The progress that is asked of a command.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     signs: Option<(Signs, Duration)>,
     has_started: AtomicBool,
     unpublished: Notify,
@@ -86,7 +86,7 @@ impl Progress {
     ///
     /// # Errors
     /// No descriptors are left.
-    pub(super) fn new(args: &RunArgs) -> std::io::Result<Self> {
+    pub(crate) fn new(args: &RunArgs) -> std::io::Result<Self> {
         let signs = match (&args.progress_file, args.progress_fd) {
             (Some(path), _) => Some(Signs::File(path.clone())),
             (None, Some(number)) => {

@@ -25,18 +25,18 @@ use rustix::process::Pid;
 
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
-use super::caller::Caller;
 use super::handle::{GuardianHandle, TakenOver};
 use super::outcome::{JobEnd, Outcome};
 use super::pairs::{Heard, Pairs, Side};
 use super::plan::StopPlan;
-use super::protocol::{
+use super::stage::{Meaning, Overdue, Watch};
+use crate::args::{OnLost, OnRevoke};
+use crate::run::process::caller::Caller;
+use crate::run::process::signals;
+use crate::run::protocol::{
     Instruction, LeftoverAction, Received, Report, pack, receive_report, send_instruction,
 };
-use super::signals;
-use super::stage::{Meaning, Overdue, Watch};
-use super::words::JobReporter;
-use crate::args::{OnLost, OnRevoke};
+use crate::run::words::JobReporter;
 
 /// How often the deadline is compared with what the guardian was told, at least and at most.
 const LOOK_MIN: Duration = Duration::from_millis(5);

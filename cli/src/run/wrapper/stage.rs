@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use leasehold::{BootTime, LeaseState};
 
-use super::guardian::{LEFTOVER_GRACE, READ_LIMIT, SETTLE};
 use super::outcome::JobEnd;
 use super::plan::StopPlan;
-use super::protocol::{Instruction, LeftoverAction};
-use super::signals;
 use crate::args::OnLost;
+use crate::run::guardian::{LEFTOVER_GRACE, READ_LIMIT, SETTLE};
+use crate::run::process::signals;
+use crate::run::protocol::{Instruction, LeftoverAction};
 
 /// How long the guardian has to carry out an instruction to kill, beside the grace that is in it.
 pub(crate) const TIDY_LIMIT: Duration = Duration::from_millis(500);

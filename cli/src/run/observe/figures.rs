@@ -34,7 +34,7 @@ const CONNECTIONS_MAX: usize = 32;
 
 /// The figures of this process. Without a flag that asks for them there are none, and nothing is measured.
 #[derive(Debug)]
-pub(super) struct Figures {
+pub(crate) struct Figures {
     page: Arc<Page>,
     textfile: Option<PathBuf>,
 }
@@ -62,7 +62,7 @@ impl std::fmt::Debug for Page {
 
 impl Figures {
     /// Begins to measure, for clients that are made after it.
-    pub(super) async fn start(args: &RunArgs, watchdog: &Watchdog) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn start(args: &RunArgs, watchdog: &Watchdog) -> Result<Option<Self>, Failure> {
         if args.metrics_listen.is_none() && args.metrics_textfile.is_none() {
             return Ok(None);
         }
@@ -96,7 +96,7 @@ impl Figures {
     }
 
     /// The last version of the file, with how the lease ended.
-    pub(super) fn write(&self) -> io::Result<()> {
+    pub(crate) fn write(&self) -> io::Result<()> {
         self.textfile.as_deref().map_or(Ok(()), |path| write(path, &self.page.text()))
     }
 }

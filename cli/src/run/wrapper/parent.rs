@@ -6,7 +6,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::net::UnixStream;
 
-use super::proc::Proc;
+use crate::run::process::proc::Proc;
 
 /// The parent process, if its end matters.
 #[derive(Debug)]

@@ -3,25 +3,41 @@
 //! The lease is released, and the store closed, only when nothing of the command runs any more: closing a store ends its
 //! sessions, and their leases with them.
 
+pub(super) mod acquire;
+pub(crate) mod behind;
+pub(crate) mod deadline;
+pub(super) mod elect;
+mod handle;
+pub(super) mod job;
+mod mode;
+mod outcome;
+mod pairs;
+pub(super) mod parent;
+pub(super) mod plan;
+pub(super) mod progress;
+mod release;
+pub(super) mod stage;
+mod steps;
+mod supervise;
+
 use std::time::{Duration, Instant, SystemTime};
 
 use leasehold::{Lease, LeaseClient, LeaseState, OwnerId, RenewError, Settings, Watchdog};
 use serde_json::json;
 
-use super::behind::{FrontHandle, FrontSays};
-use super::caller::Caller;
-use super::figures::Figures;
-use super::job;
-use super::observers::Observers;
-use super::outcome::{JobEnd, Outcome};
-use super::parent::Parent;
-use super::plan::StopPlan;
-use super::progress::Progress;
+use super::observe::Observers;
+use super::observe::figures::Figures;
+use super::process::caller::Caller;
+use super::process::signals::{self, Bell, Signals};
 use super::report::{Reporter, Weight};
-use super::signals::{self, Bell, Signals};
 use crate::args::RunArgs;
 use crate::config::Store;
 use crate::exit::{Ending, Exit, Failure};
+use behind::{FrontHandle, FrontSays};
+use outcome::{JobEnd, Outcome};
+use parent::Parent;
+use plan::StopPlan;
+use progress::Progress;
 
 /// How long the end waits for clean-ups under way.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
@@ -65,7 +81,7 @@ pub(super) struct Wrapper<'a> {
 
 impl Wrapper<'_> {
     pub(super) async fn run(&self, store: &Store, settings: Settings) -> Result<Ending, Failure> {
-        super::mode::check(self.args)?;
+        mode::check(self.args)?;
         let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
         #[cfg(feature = "otel")]
         if let Some(otel) = &self.observers.otel {

@@ -81,7 +81,7 @@ impl Left {
 /// The descendants of this process.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    pub(super) proc: Proc,
+    pub(crate) proc: Proc,
     pub(super) root: i32,
     pub(super) claim: Claim,
     /// Children that got a SIGKILL and have not been reaped: one is enough.
@@ -402,7 +402,7 @@ pub(super) fn is_living_child(pid: i32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::kin::Kin;
+    use crate::run::process::kin::Kin;
     use std::process::{Command, Stdio};
 
     #[test]

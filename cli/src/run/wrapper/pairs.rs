@@ -8,7 +8,7 @@
 //! A signal to every process of the program (`killall /usr/bin/leasehold`) reaches both as well, and not the command. Two
 //! things tell it from the group's: the guardian, which is in no group with the others, has got it too; or the command
 //! lives on a moment later although nothing in it would have kept it alive. A pattern (`pkill -f`) fits both only where it
-//! fits the command: see [`super::front`].
+//! fits the command: see [`crate::run::front`].
 
 use std::time::Duration;
 

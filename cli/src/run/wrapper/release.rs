@@ -6,8 +6,8 @@ use leasehold::{Effect, Expiry, Lease, LeaseClient, LeaseName, LeaseState, LostC
 use serde_json::json;
 
 use super::Wrapper;
-use super::report::Weight;
 use crate::duration::show;
+use crate::run::report::Weight;
 
 /// Between two checks whether a name is kept.
 const KEPT_POLL: Duration = Duration::from_millis(250);

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use super::Wrapper;
 use super::behind::FrontSays;
-use super::report::{Weight, held_by};
-use super::{signals, tree};
 use crate::args::RunArgs;
 use crate::config::Store;
 use crate::connect::Patience;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
+use crate::run::process::{signals, tree};
+use crate::run::report::{Weight, held_by};
 
 /// How often a run that waits lets go of a grant whose answer came so late that too little of it is left. A store that
 /// is always that slow is told.
 const LATE_GRANTS_MAX: u32 = 3;
 
 /// The lease's settings, as the command line has them.
-pub(super) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings, Failure> {
+pub(crate) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings, Failure> {
     let owner = args.owner.clone().unwrap_or_else(crate::show::who);
     let info = HolderInfo::new(owner, crate::show::with_place(&args.meta)).map_err(Failure::usage)?;
     let mut settings =

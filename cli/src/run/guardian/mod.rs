@@ -25,6 +25,8 @@
 //! The wrapper prints what the guardian reports. The guardian prints one line itself: why it killed the tree of a
 //! wrapper that died.
 
+mod spawn;
+
 use std::collections::HashSet;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
@@ -43,19 +45,19 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-use super::behind::Behind;
-use super::caller::{Caller, is_ignored};
-use super::kin::Claim;
-use super::leftovers::Listing;
-use super::proc::{NoProc, PipeEnd, piped};
+use super::process::caller::{Caller, is_ignored};
+use super::process::kin::Claim;
+use super::process::leftovers::Listing;
+use super::process::proc::{NoProc, PipeEnd, piped};
+use super::process::signals;
+use super::process::tree::{Children, FUTILE_MAX, Id, Tree};
 use super::protocol::{
     Instruction, LeftoverAction, Received, Report, Times, receive_instruction, send_report, unpack,
 };
 use super::report::Reporter;
-use super::signals;
-use super::spawn::{self, Files, Group};
-use super::tree::{Children, FUTILE_MAX, Id, Tree};
 use super::words;
+use super::wrapper::behind::Behind;
+use spawn::{Files, Group};
 
 /// The hidden word that makes the program a guardian.
 pub(crate) const WORD: &str = "__guardian";
@@ -573,5 +575,4 @@ fn errno_of(error: &std::io::Error) -> Errno {
 }
 
 #[cfg(test)]
-#[path = "guardian_tests.rs"]
 mod tests;

@@ -7,17 +7,17 @@ use leasehold::{BackendContext, Lease, Watchdog};
 use rustix::io::Errno;
 
 use super::Wrapper;
-use super::guardian::NEVER;
 use super::handle::GuardianHandle;
 use super::outcome::{JobEnd, Outcome};
-use super::protocol::{Instruction, Report};
-use super::report::in_words;
 use super::supervise::Supervisor;
-use super::words::JobReporter;
 use crate::args::RunArgs;
 use crate::config::Store;
 use crate::duration::show;
 use crate::exit::{Exit, Failure};
+use crate::run::guardian::NEVER;
+use crate::run::protocol::{Instruction, Report};
+use crate::run::report::in_words;
+use crate::run::words::JobReporter;
 
 /// A guardian is started in milliseconds; a machine that takes longer than this runs nothing in time.
 const WAKE_LIMIT: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ const WAKE_LIMIT: Duration = Duration::from_secs(30);
 const RENEWAL_POLL: Duration = Duration::from_millis(10);
 
 /// The words of the command.
-pub(super) fn argv(args: &RunArgs) -> Vec<OsString> {
+pub(crate) fn argv(args: &RunArgs) -> Vec<OsString> {
     match &args.shell_command {
         // A second "--" ends the options too, where a script guards a name that begins with a dash.
         None => match args.argv.split_first() {

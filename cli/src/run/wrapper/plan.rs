@@ -5,10 +5,10 @@ use std::time::Duration;
 use leasehold::BootTime;
 use rustix::process::Signal;
 
-use super::protocol::Times;
 use crate::args::OnLost;
 use crate::duration::show;
 use crate::exit::Failure;
+use crate::run::protocol::Times;
 
 /// The shortest ttl and hold that leave time for stop and renewals without a `--kill-after`.
 const SHORTEST: Duration = Duration::from_millis(60);

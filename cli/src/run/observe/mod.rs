@@ -1,5 +1,9 @@
 //! Who listens to the events of a run: its history, and the exporter of traces.
 
+pub(super) mod figures;
+#[cfg(feature = "otel")]
+mod otel;
+
 use std::sync::OnceLock;
 
 use leasehold::history::{History, Recorder};
@@ -16,7 +20,7 @@ use crate::trail::{FLUSH_LIMIT, Place};
 pub(super) struct Observers {
     history: OnceLock<History>,
     #[cfg(feature = "otel")]
-    pub(super) otel: Option<super::otel::Exporter>,
+    pub(super) otel: Option<otel::Exporter>,
 }
 
 impl Observers {
@@ -28,7 +32,7 @@ impl Observers {
         Ok(Observers {
             history: OnceLock::new(),
             #[cfg(feature = "otel")]
-            otel: args.otel.then(|| super::otel::Exporter::start(args)).transpose()?,
+            otel: args.otel.then(|| otel::Exporter::start(args)).transpose()?,
         })
     }
 
@@ -45,7 +49,7 @@ impl Observers {
         };
         let subscriber = tracing_subscriber::registry().with(recorder);
         #[cfg(feature = "otel")]
-        let subscriber = subscriber.with(self.otel.as_ref().map(super::otel::Exporter::spans));
+        let subscriber = subscriber.with(self.otel.as_ref().map(otel::Exporter::spans));
         let subscriber = subscriber.with(Targets::new().with_target("leasehold::", Level::DEBUG));
         tracing::subscriber::set_global_default(subscriber).map_err(|e| Failure::new(Exit::Internal, e))
     }

@@ -11,7 +11,7 @@ use rustix::fd::{AsRawFd, OwnedFd};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-use super::caller::Caller;
+use crate::run::process::caller::Caller;
 
 /// Which process group the command joins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! On a terminal: the wrapper's hold on the [`front`](super::front) that the shell knows.
+//! On a terminal: the wrapper's hold on the [`front`](crate::run::front) that the shell knows.
 
 use std::ffi::OsString;
 use std::mem::MaybeUninit;
@@ -13,11 +13,11 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use rustix::process::{Pid, getpgrp, getppid, kill_process};
 use tokio::net::UnixStream;
 
-use super::caller::Caller;
-use super::foreground::has_shell;
-use super::front::{WORD, stop_message};
-use super::proc::Proc;
-use super::protocol::unpack;
+use crate::run::front::foreground::has_shell;
+use crate::run::front::{WORD, stop_message};
+use crate::run::process::caller::Caller;
+use crate::run::process::proc::Proc;
+use crate::run::protocol::unpack;
 
 /// How often a front is looked at that may be stopped.
 const LOOK: Duration = Duration::from_millis(500);

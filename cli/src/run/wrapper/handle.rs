@@ -14,12 +14,12 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 
 use super::deadline::{self, DeadlineFile};
-use super::guardian::{IN_JSON, ON_TERMINAL, WORD};
-use super::kin::{Claim, Kin};
-use super::leftovers::Listing;
-use super::protocol::{Instruction, Received, Report, receive_report, send_instruction};
-use super::tree::{Children, Tree};
 use crate::args::signal_name;
+use crate::run::guardian::{IN_JSON, ON_TERMINAL, WORD};
+use crate::run::process::kin::{Claim, Kin};
+use crate::run::process::leftovers::Listing;
+use crate::run::process::tree::{Children, Tree};
+use crate::run::protocol::{Instruction, Received, Report, receive_report, send_instruction};
 
 /// How long the wrapper goes on killing before it says that it cannot.
 const KILL_LIMIT: Duration = Duration::from_secs(5);

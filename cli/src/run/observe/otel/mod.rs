@@ -33,7 +33,7 @@ const EXPORT_LIMIT: Duration = Duration::from_secs(5);
 /// Between two updates of the gauges: the SDK exports once a minute by default.
 const GAUGES_EVERY: Duration = Duration::from_secs(1);
 
-pub(super) struct Exporter {
+pub(crate) struct Exporter {
     traces: SdkTracerProvider,
     metrics: SdkMeterProvider,
 }
@@ -65,7 +65,7 @@ impl Exporter {
     }
 
     /// Keeps the gauges current, until the runtime ends.
-    pub(super) fn watch(&self, watchdog: Watchdog) {
+    pub(crate) fn watch(&self, watchdog: Watchdog) {
         drop(tokio::spawn(async move {
             loop {
                 tokio::time::sleep(GAUGES_EVERY).await;
@@ -75,7 +75,7 @@ impl Exporter {
     }
 
     /// Exports what is left.
-    pub(super) async fn finish(&self, watchdog: &Watchdog) -> Result<(), Box<dyn Error + Send + Sync>> {
+    pub(crate) async fn finish(&self, watchdog: &Watchdog) -> Result<(), Box<dyn Error + Send + Sync>> {
         watchdog.publish_metrics();
         let (traces, metrics) = (self.traces.clone(), self.metrics.clone());
         // Only a flush tells whether spans have arrived.
