@@ -57,8 +57,11 @@ mod answer;
 #[doc(hidden)]
 pub mod combine;
 mod contended;
+#[doc(hidden)]
+pub mod dialect;
 mod error;
 pub mod examine;
+mod file;
 mod flag;
 #[cfg(feature = "net")]
 pub mod net;
@@ -80,6 +83,8 @@ pub use answer::{Does, Errors, one_line};
 pub use contended::Contended;
 pub use error::ConfigError;
 pub use flag::{Flag, Raised};
+#[doc(hidden)]
+pub use params::boolean;
 pub use params::{Param, Params};
 pub use pauses::Pauses;
 pub use secret::{Secret, WithoutSecret};

@@ -1,14 +1,14 @@
 //! Parameters of store URLs: which exist, and what their values mean.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
 use leasehold_core::LeaseName;
 
+use crate::file::{PASSWORD_BYTES_MAX, PEM_BYTES_MAX, read_limited};
 use crate::{ConfigError, Secret, did_you_mean, timeout};
 
 /// The parameters that one store knows. A constant of the backend's crate.
@@ -29,11 +29,6 @@ pub struct Param<V> {
 /// How a time is written.
 const TIME: &str = "a time such as 5s, 250ms, or milliseconds";
 const AMBIGUOUS_TIME: &str = "a time such as 5m for minutes; the unit M is ambiguous (minutes or months)";
-
-/// Size limit of a password file.
-pub(crate) const PASSWORD_BYTES_MAX: u64 = 64 * 1024;
-/// Size limit of a PEM file. A system's whole CA bundle has about 250 KiB.
-const PEM_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 impl Params {
     /// The parameters `known` of the store whose profile name is `store`.
@@ -62,13 +57,17 @@ impl Params {
         params.into_iter().map(move |(name, value)| {
             let name = name.as_ref();
             match self.known.iter().find(|known| **known == name) {
-                Some(name) => Ok(Param { params: self, name, value }),
+                Some(name) => Ok(self.param(name, value)),
                 None => Err(self.unknown(name)),
             }
         })
     }
 
-    fn unknown(self, name: &str) -> ConfigError {
+    pub(crate) fn param<V>(self, name: &'static str, value: V) -> Param<V> {
+        Param { params: self, name, value }
+    }
+
+    pub(crate) fn unknown(self, name: &str) -> ConfigError {
         ConfigError::UnknownParam {
             store: self.store,
             suggestion: did_you_mean(name, self.known.iter().copied()),
@@ -102,6 +101,26 @@ impl Params {
         Err(self.bad_value(name, "a time from 10ms to 60s"))
     }
 
+    /// As [`Params::check_timeout`], for `connect_timeout` and `op_timeout`.
+    #[doc(hidden)]
+    pub fn check_timeouts(&self, connect: Duration, op: Duration) -> Result<(), ConfigError> {
+        self.check_timeout("connect_timeout", connect).and(self.check_timeout("op_timeout", op))
+    }
+
+    /// Rejects a list of hosts that is empty, is longer than `max` or has an empty name. `why` says what to write.
+    #[doc(hidden)]
+    pub fn check_hosts<'a>(
+        &self,
+        mut hosts: impl ExactSizeIterator<Item = &'a str>,
+        max: usize,
+        why: &'static str,
+    ) -> Result<(), ConfigError> {
+        if !(1..=max).contains(&hosts.len()) || hosts.any(str::is_empty) {
+            return Err(self.place(why));
+        }
+        Ok(())
+    }
+
     /// Reads the file that `name` names, up to 4 MiB, without a byte order mark.
     ///
     /// # Errors
@@ -116,18 +135,6 @@ impl Params {
             kind => ConfigError::BadFile { store: self.store, name, kind },
         })
     }
-}
-
-/// Reads a file or a pipe, and drops a UTF-8 byte order mark.
-pub(crate) fn read_limited(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let mut contents = Vec::new();
-    if File::open(path)?.take(bytes_max + 1).read_to_end(&mut contents)? as u64 > bytes_max {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    if contents.starts_with("\u{feff}".as_bytes()) {
-        contents.drain(..3);
-    }
-    Ok(contents)
 }
 
 impl<V: AsRef<str>> Param<V> {
@@ -164,19 +171,15 @@ impl<V: AsRef<str>> Param<V> {
         if self.value().ends_with('M') {
             return Err(self.bad(AMBIGUOUS_TIME));
         }
-        time(&self.value().to_ascii_lowercase()).ok_or_else(|| self.bad(TIME))
+        time(self.value()).ok_or_else(|| self.bad(TIME))
     }
 
-    /// `0` or `1`, also `false` or `true`.
+    /// `1`, `true` or `yes`, or `0`, `false` or `no`, in any case.
     ///
     /// # Errors
     /// [`ConfigError::BadValue`].
     pub fn flag(&self) -> Result<bool, ConfigError> {
-        match self.value() {
-            "0" | "false" => Ok(false),
-            "1" | "true" => Ok(true),
-            _ => Err(self.bad("0 or 1")),
-        }
+        boolean(self.value()).ok_or_else(|| self.bad("true or false, 0 or 1, yes or no"))
     }
 
     /// A number, or another value that is read by its `FromStr`; `expected` completes "expected …".
@@ -223,23 +226,34 @@ impl<V> fmt::Debug for Param<V> {
     }
 }
 
+/// The value of a boolean parameter: see [`Param::flag`].
+pub fn boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "1" | "true" | "yes" => Some(true),
+        "0" | "false" | "no" => Some(false),
+        _ => None,
+    }
+}
+
+/// The milliseconds in a unit of time, in any case. `M` is none: it may mean months.
+pub(crate) fn unit_millis(unit: &str) -> Option<u32> {
+    match unit.to_ascii_lowercase().as_str() {
+        "" | "ms" => Some(1),
+        "s" => Some(1_000),
+        "m" if unit != "M" => Some(60_000),
+        "h" => Some(3_600_000),
+        _ => None,
+    }
+}
+
 fn time(text: &str) -> Option<Duration> {
-    let (digits, unit_ms) = if let Some(digits) = text.strip_suffix("ms") {
-        (digits, 1)
-    } else if let Some(digits) = text.strip_suffix('s') {
-        (digits, 1_000)
-    } else if let Some(digits) = text.strip_suffix('m') {
-        (digits, 60_000)
-    } else if let Some(digits) = text.strip_suffix('h') {
-        (digits, 3_600_000)
-    } else {
-        (text, 1)
-    };
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let unit_ms = unit_millis(&text[digits.len()..])?;
     // `parse` would take a sign.
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    digits.parse::<u64>().ok()?.checked_mul(unit_ms).map(Duration::from_millis)
+    digits.parse::<u64>().ok()?.checked_mul(unit_ms.into()).map(Duration::from_millis)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use leasehold_core::BackendError;
 use secrecy::{ExposeSecret, SecretString};
 
-use crate::params::{PASSWORD_BYTES_MAX, read_limited};
+use crate::file::{PASSWORD_BYTES_MAX, read_limited};
 
 /// A password or another secret: neither printed nor compared (I12).
 ///

@@ -1,13 +1,13 @@
 //! What a connection needs to know: where, as whom, and how careful to be.
 
 mod env;
-mod foreign;
+mod url;
 
 use std::fmt;
 use std::time::Duration;
 
 use leasehold_backend_common::net::Schemes;
-use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
+use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
 
 use crate::SCHEME;
 
@@ -98,75 +98,12 @@ impl EtcdConfig {
         }
     }
 
-    /// Builds the configuration from a URL's scheme, hosts, path, user information and parameters:
-    /// `etcd://user:password@h1:2379,h2:2379/prefix?op_timeout=1s`, or `etcds:` with TLS. Reads
-    /// `password_file`.
-    ///
-    /// | parameter | values | default |
-    /// |---|---|---|
-    /// | `connect_timeout`, `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
-    /// | `password_file` | a file whose first line is the password | |
-    /// | `tls_ca`, `tls_cert`, `tls_key` | PEM files | |
-    /// | `tls_server_name` | the name in the servers' certificates | the host |
-    ///
-    /// The spellings of other etcd clients are accepted too: see [Parameters](crate#parameters).
-    ///
-    /// What the URL does not say is taken from the environment, as `etcdctl` does: `ETCDCTL_ENDPOINTS`, `ETCDCTL_USER`,
-    /// `ETCDCTL_PASSWORD`, and with TLS `ETCDCTL_CACERT`, `ETCDCTL_CERT`, `ETCDCTL_KEY`.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
-    pub fn from_params<K: AsRef<str>, V: AsRef<str>>(
-        scheme: &str,
-        hosts: impl IntoIterator<Item = (String, Option<u16>)>,
-        path: &str,
-        login: Option<(String, Option<String>)>,
-        params: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<Self, ConfigError> {
-        let endpoints =
-            hosts.into_iter().map(|(host, port)| Endpoint { host, port: port.unwrap_or(Self::PORT) });
-        let mut config = EtcdConfig::new(endpoints);
-        config.encrypted = match scheme {
-            "etcd" => false,
-            "etcds" => true,
-            _ => return Err(PARAMS.place("the scheme of an etcd store is etcd or etcds")),
-        };
-        match path.trim_matches('/') {
-            "" => {}
-            prefix => config.prefix = prefix.to_owned(),
-        }
-        if let Some((user, password)) = login {
-            config.user = Some(user).filter(|user| !user.is_empty());
-            config.password = password.map(Secret::new);
-        }
-        foreign::apply(&mut config, params)?;
-        env::fill(&mut config, |name| std::env::var(name).ok())?;
-        config.validate()?;
-        Ok(config)
-    }
-
-    /// Whether [`EtcdConfig::from_params`] recognises this parameter: one of [`EtcdConfig::PARAMS`], or another client's.
-    pub fn knows_param(name: &str) -> bool {
-        foreign::is_known(name)
-    }
-
-    pub(crate) fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
-        match param.name() {
-            "connect_timeout" => self.connect_timeout = param.time()?,
-            "op_timeout" => self.op_timeout = param.time()?,
-            "password_file" => self.password = Some(param.password_file()?),
-            _ => self.tls.set(param)?,
-        }
-        Ok(())
-    }
-
     /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn validate(&self) -> Result<(), ConfigError> {
-        PARAMS.check_timeout("connect_timeout", self.connect_timeout)?;
-        PARAMS.check_timeout("op_timeout", self.op_timeout)?;
+        PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)?;
         let prefix = &self.prefix;
         let is_legal = !prefix.is_empty()
             && prefix.len() <= Self::PREFIX_BYTES_MAX
@@ -176,13 +113,8 @@ impl EtcdConfig {
             let expected = "1 to 256 bytes without control characters and without a slash at the end";
             return Err(PARAMS.bad_value("prefix", expected));
         }
-        if self.endpoints.is_empty() || self.endpoints.len() > Self::ENDPOINTS_MAX {
-            let why = "an etcd store has 1 to 32 endpoints: write etcd://host:2379/prefix, or set ETCDCTL_ENDPOINTS";
-            return Err(PARAMS.place(why));
-        }
-        if self.endpoints.iter().any(|endpoint| endpoint.host.is_empty()) {
-            return Err(PARAMS.place("an endpoint without a host: write etcd://host:2379/prefix"));
-        }
+        let why = "an etcd store has 1 to 32 endpoints, each with a host: write etcd://host:2379/prefix, or set ETCDCTL_ENDPOINTS";
+        PARAMS.check_hosts(self.endpoints.iter().map(|at| at.host.as_str()), Self::ENDPOINTS_MAX, why)?;
         if self.user.is_some() != self.password.is_some() {
             let why = "user and password go together: write etcd://USER:PASSWORD@HOST, give password_file, or set ETCDCTL_PASSWORD";
             return Err(PARAMS.contradiction(why));

@@ -1,14 +1,13 @@
 //! What a connection needs to know: where, as whom, in which way, and how careful to be.
 
-mod dialects;
+mod url;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, did_you_mean, timeout};
+use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
 
-use self::dialects::Dialect;
 use crate::SCHEME;
 
 /// Connection settings. Create them with [`PostgresConfig::new`] or [`PostgresConfig::from_params`]. `Debug`
@@ -139,7 +138,6 @@ pub struct Namespace(String);
 
 /// The parameters of every Postgres store.
 pub(crate) const PARAMS: Params = Params::new(SCHEME, PostgresConfig::PARAMS);
-const OTHER_PARAMS: Params = Params::new(SCHEME, PostgresConfig::OTHER_PARAMS);
 /// The server refuses a startup message above 10,000 bytes, and our own settings need some.
 const STARTUP_BYTES_MAX: usize = 8_192;
 const NAMESPACE: &str =
@@ -210,9 +208,6 @@ impl PostgresConfig {
         "sslcert",
         "sslkey",
     ];
-    /// The parameters of libpq, sqlx, JDBC, Prisma and others that [`PostgresConfig::from_params`] knows as well. The
-    /// [crate's documentation](crate#parameters-of-other-clients) says what each does.
-    pub const OTHER_PARAMS: &'static [&'static str] = dialects::NAMES;
 
     /// The defaults for the server at `host`.
     pub fn new(host: Host, database: impl Into<String>, user: impl Into<String>) -> Self {
@@ -236,111 +231,21 @@ impl PostgresConfig {
         }
     }
 
-    /// Builds the configuration from a URL's hosts, database, user information and parameters. Reads
-    /// `password_file`.
-    ///
-    /// | parameter | values | default |
-    /// |---|---|---|
-    /// | `namespace` | 1 to 48 lower-case letters, digits, underscores | `leasehold` |
-    /// | `mode` | `rows`, `advisory` | `rows` |
-    /// | `pooler` | `none`, `session`, `transaction` | `none` |
-    /// | `schema` | `auto`, `refuse` | `auto` |
-    /// | `connections` | 1 to 1000 | `8`, with `mode=advisory` `64` |
-    /// | `connect_timeout` | `5s`, `250ms`, or seconds, as in libpq | `4s` |
-    /// | `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
-    /// | `password_file` | a file whose first line is the password | |
-    /// | `target_session_attrs` | `read-write`, `primary` | `read-write` |
-    /// | `sslmode` | `disable`, `prefer`, `require`, `verify-ca`, `verify-full` | `verify-full`; `prefer` on this machine |
-    /// | `tls_ca`, `tls_cert`, `tls_key`, also as `sslrootcert`, `sslcert`, `sslkey` | PEM files | |
-    ///
-    /// # Errors
-    /// [`ConfigError`].
-    pub fn from_params<K: AsRef<str>, V: AsRef<str>>(
-        hosts: Vec<Host>,
-        database: Option<String>,
-        login: Option<(String, Option<String>)>,
-        params: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<Self, ConfigError> {
-        let (user, password) = login.unwrap_or_default();
-        let unknown = Host::Tcp { host: String::new(), port: 0 };
-        let mut config = PostgresConfig::new(unknown, database.unwrap_or_default(), user);
-        config.hosts = hosts;
-        config.password = password.map(Secret::new);
-        let mut dialect = Dialect::default();
-        for (name, value) in params {
-            let is_other = Self::OTHER_PARAMS.contains(&name.as_ref());
-            for param in if is_other { OTHER_PARAMS } else { PARAMS }.read([(name, value)]) {
-                if is_other { dialect.set(&mut config, &param?)? } else { config.set(&param?)? }
-            }
-        }
-        dialect.finish(&mut config)?;
-        if config.database.is_empty() {
-            config.database.clone_from(&config.user);
-        }
-        config.validate()?;
-        Ok(config)
-    }
-
-    fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
-        match param.name() {
-            "namespace" => self.namespace = Namespace::new(param.value())?,
-            "mode" => {
-                let words = [("rows", Mode::Rows), ("advisory", Mode::Advisory)];
-                self.mode = param.choice(&words, "rows or advisory")?;
-            }
-            "pooler" => {
-                let words = [
-                    ("none", Pooler::None),
-                    ("session", Pooler::Session),
-                    ("transaction", Pooler::Transaction),
-                ];
-                self.pooler = param.choice(&words, "none, session or transaction")?;
-            }
-            // Prisma names the application's schema so. Leases stay in their own, where all clients meet.
-            "schema" if did_you_mean(param.value(), ["auto", "refuse"]).is_none() => {}
-            "schema" => {
-                let words = [("auto", SchemaMode::Auto), ("refuse", SchemaMode::Refuse)];
-                self.schema = param.choice(&words, "auto or refuse")?;
-            }
-            "connections" => self.connections = Some(param.number("a number from 1 to 1000")?),
-            "connect_timeout" => self.connect_timeout = dialects::seconds(param)?,
-            "op_timeout" => self.op_timeout = param.time()?,
-            "password_file" => self.password = Some(param.password_file()?),
-            // Leases are kept on the primary only: the other values of libpq would be a mistake.
-            "target_session_attrs" => {
-                param.choice(&[("read-write", ()), ("primary", ()), ("any", ())], "read-write or primary")?;
-            }
-            "sslmode" => self.ssl_mode = Some(dialects::ssl_mode(param)?),
-            "sslrootcert" | "tls_ca" => self.set_authority(param.value()),
-            "sslcert" => self.tls.cert = Some(param.value().into()),
-            "sslkey" => self.tls.key = Some(param.value().into()),
-            _ => self.tls.set(param)?,
-        }
-        Ok(())
-    }
-
-    pub(crate) fn set_authority(&mut self, file: &str) {
-        self.system_roots = file == "system";
-        self.tls.ca = (!self.system_roots).then(|| file.into());
-    }
-
     /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn validate(&self) -> Result<(), ConfigError> {
-        PARAMS.check_timeout("connect_timeout", self.connect_timeout)?;
-        PARAMS.check_timeout("op_timeout", self.op_timeout)?;
+        PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)?;
         if self.connections.is_some_and(|n| !(1..=Self::CONNECTIONS_MAX).contains(&n)) {
             return Err(PARAMS.bad_value("connections", "a number from 1 to 1000"));
         }
-        let is_unnamed = |host: &Host| matches!(host, Host::Tcp { host, .. } if host.is_empty());
-        if self.hosts.is_empty() || self.hosts.iter().any(is_unnamed) || self.hosts.len() > Self::HOSTS_MAX {
-            return Err(
-                PARAMS.place("a Postgres store has 1 to 16 hosts: postgres://USER@HOST:5432/DATABASE")
-            );
-        }
-        crate::sys::refuse_unsupported(self)?;
+        let names = self.hosts.iter().map(|host| match host {
+            Host::Tcp { host, .. } => host.as_str(),
+            Host::Unix { .. } => "socket",
+        });
+        let why = "a Postgres store has 1 to 16 hosts: postgres://USER@HOST:5432/DATABASE";
+        PARAMS.check_hosts(names, Self::HOSTS_MAX, why)?;
         if self.user.is_empty() {
             return Err(PARAMS.place(
                 "the store URL names no role: write postgres://USER@HOST/DATABASE, with the password after \

@@ -25,6 +25,7 @@ impl Store {
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
         config.validate()?;
+        crate::sys::refuse_unsupported(&config)?;
         if config.password.is_none() {
             // The client would take it from there by itself, and errors are searched for the one that is known here.
             config.password = std::env::var("PGPASSWORD").ok().map(Secret::new);

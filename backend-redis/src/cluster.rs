@@ -28,7 +28,7 @@ use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 
 use self::node::Endpoint;
-pub(crate) use self::node::Node;
+use crate::config::Node;
 use crate::conn::guides::{Told, newest};
 use crate::conn::wire::Wire;
 use crate::core::{Store, code};

@@ -1,18 +1,16 @@
 //! What a connection needs to know: where, as whom, and how careful to be.
 
-mod aliases;
+mod url;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_backend_common::net::{Schemes, Transport};
-use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
+use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
 use leasehold_core::{BackendContext, LeaseName};
 
-use self::aliases::Aliases;
 use crate::SCHEME;
-use crate::cluster::Node;
 
 /// Connection settings. Create them with [`RedisConfig::new`] or [`RedisConfig::from_params`]. `Debug` shows
 /// no secret.
@@ -95,6 +93,17 @@ pub enum Address {
     },
 }
 
+/// Where a cluster node listens.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Node {
+    /// The one that the cluster prefers.
+    pub(crate) host: String,
+    pub(crate) fallbacks: Vec<String>,
+    pub(crate) port: u16,
+    /// Only with fallbacks: an address that is private to the cluster may lead to an unrelated server from here.
+    pub(crate) id: Option<String>,
+}
+
 /// The version of the Redis protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -168,99 +177,12 @@ impl RedisConfig {
         }
     }
 
-    /// Whether `name` is a URL parameter of another Redis client that [`RedisConfig::from_params`] knows: it honours it,
-    /// ignores it as that client's tuning, or refuses it with what to write instead.
-    pub fn is_alias(name: &str) -> bool {
-        aliases::is_known(name)
-    }
-
-    /// Builds the configuration from a URL's address, user information and parameters. Reads `password_file`.
-    ///
-    /// | parameter | values | default |
-    /// |---|---|---|
-    /// | `namespace` | 1 to 64 bytes without control characters | `default` |
-    /// | `connect_timeout`, `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
-    /// | `protocol` | `resp2`, `resp3` | `resp2` |
-    /// | `allow_eviction` | `0`, `1` | `0` |
-    /// | `wait_replicas` | a number | `0` |
-    /// | `db` | a number, where the path does not hold it | `0` |
-    /// | `password_file` | a file whose first line is the password | |
-    /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | the login of the Sentinels | the server's |
-    /// | `tls_ca`, `tls_cert`, `tls_key` | PEM files | |
-    /// | `tls_server_name` | the name in the server's certificate | the host |
-    /// | `tls_insecure` | `0`, `1` | `0` |
-    ///
-    /// # Errors
-    /// [`ConfigError`].
-    pub fn from_params<K: AsRef<str>, V: AsRef<str>>(
-        address: Address,
-        login: Option<(String, Option<String>)>,
-        params: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<Self, ConfigError> {
-        let mut config = RedisConfig::new(address);
-        if let Some((user, password)) = login {
-            config.user = Some(user).filter(|user| !user.is_empty());
-            config.password = password.map(Secret::new);
-        }
-        let params: Vec<(K, V)> = params.into_iter().collect();
-        let (mut aliases, mut own) = (Aliases::default(), Vec::new());
-        for (name, value) in &params {
-            if let Some(name) = aliases.take(&mut config, name.as_ref(), value.as_ref())? {
-                if name != "db" && own.iter().any(|(known, other)| *known == name && *other != value.as_ref())
-                {
-                    return Err(PARAMS.contradiction("the URL gives one setting under two names: keep one"));
-                }
-                own.push((name, value.as_ref()));
-            }
-        }
-        for param in PARAMS.read(own) {
-            config.set(&param?)?;
-        }
-        aliases.settle(&mut config)?;
-        config.validate()?;
-        Ok(config)
-    }
-
-    fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
-        match param.name() {
-            "namespace" => self.namespace = param.namespace(Self::NAMESPACE_BYTES_MAX, NAMESPACE)?,
-            "connect_timeout" => self.connect_timeout = param.time()?,
-            "op_timeout" => self.op_timeout = param.time()?,
-            "protocol" => {
-                let words = [
-                    ("resp2", Protocol::Resp2),
-                    ("2", Protocol::Resp2),
-                    ("resp3", Protocol::Resp3),
-                    ("3", Protocol::Resp3),
-                ];
-                self.protocol = param.choice(&words, "resp2 or resp3")?;
-                self.forbids_resp3 = self.protocol == Protocol::Resp2;
-            }
-            "allow_eviction" => self.allow_eviction = param.flag()?,
-            "wait_replicas" => self.wait_replicas = param.number("a number from 0")?,
-            "db" => {
-                let db = param.number("a number from 0")?;
-                if self.db != 0 && self.db != db {
-                    return Err(PARAMS.contradiction("the URL names two databases: keep one"));
-                }
-                self.db = db;
-            }
-            "password_file" => self.password = Some(param.password_file()?),
-            "sentinel_user" => self.sentinel_user = Some(param.value().to_owned()),
-            "sentinel_password" => self.sentinel_password = Some(Secret::new(param.value())),
-            "sentinel_password_file" => self.sentinel_password = Some(param.password_file()?),
-            _ => self.tls.set(param)?,
-        }
-        Ok(())
-    }
-
     /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn validate(&self) -> Result<(), ConfigError> {
-        PARAMS.check_timeout("connect_timeout", self.connect_timeout)?;
-        PARAMS.check_timeout("op_timeout", self.op_timeout)?;
+        PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)?;
         if self.namespace.as_str().len() > Self::NAMESPACE_BYTES_MAX {
             return Err(PARAMS.bad_value("namespace", NAMESPACE));
         }

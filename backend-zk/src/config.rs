@@ -1,13 +1,12 @@
 //! What a connection needs to know: where, as whom, and how careful to be.
 
-mod foreign;
+mod url;
 
 use std::fmt;
 use std::time::Duration;
 
-use leasehold_backend_common::{ConfigError, Param, Params, Secret, TlsConfig, timeout};
+use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
 
-use self::foreign::Foreign;
 use crate::SCHEME;
 
 /// Connection settings. Create them with [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no
@@ -112,88 +111,12 @@ impl ZkConfig {
         }
     }
 
-    /// Builds the configuration from a URL's scheme, hosts, path, user information and parameters:
-    /// `zk://user:password@h1:2181,h2:2181/root?op_timeout=1s` (or `zookeeper:`), and `zks:` with TLS. Reads
-    /// `password_file`.
-    ///
-    /// | parameter | values | default |
-    /// |---|---|---|
-    /// | `connect_timeout`, `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
-    /// | `max_client_cnxns` | the servers' `maxClientCnxns`; `0` for no limit | `60` |
-    /// | `password_file` | a file whose first line is the password | |
-    /// | `tick` | the servers' `tickTime`, as the times above | `2s` |
-    /// | `tls_ca`, `tls_cert`, `tls_key` | PEM files | |
-    /// | `tls_server_name` | the name in the servers' certificates | the host |
-    /// | `tls_insecure` | `1` trusts any certificate | `0` |
-    ///
-    /// The [crate's documentation](crate) lists the parameters of other clients that are understood too.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
-    pub fn from_params<K: AsRef<str>, V: AsRef<str>>(
-        scheme: &str,
-        hosts: impl IntoIterator<Item = (String, Option<u16>)>,
-        path: &str,
-        login: Option<(String, Option<String>)>,
-        params: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<Self, ConfigError> {
-        let endpoints =
-            hosts.into_iter().map(|(host, port)| Endpoint { host, port: port.unwrap_or(Self::PORT) });
-        let mut config = ZkConfig::new(endpoints);
-        config.encrypted = match scheme {
-            "zk" | "zookeeper" => false,
-            "zks" => true,
-            _ => return Err(PARAMS.place("the scheme of a ZooKeeper store is zk, zookeeper or zks")),
-        };
-        match path.trim_matches('/') {
-            "" => {}
-            root => config.root = format!("/{root}"),
-        }
-        if let Some((user, password)) = login {
-            config.user = Some(user).filter(|user| !user.is_empty());
-            config.password = password.map(Secret::new);
-        }
-        let (foreign, own): (Vec<_>, Vec<_>) =
-            params.into_iter().partition(|(name, _)| Self::is_foreign_param(name.as_ref()));
-        config.set_all(own)?;
-        for (name, value) in foreign {
-            Foreign::of(name.as_ref()).map_or(Ok(()), |param| param.apply(&mut config, value.as_ref()))?;
-        }
-        config.validate()?;
-        Ok(config)
-    }
-
-    /// Whether this is a parameter of another ZooKeeper client that [`ZkConfig::from_params`] honours, or refuses with a remedy.
-    pub fn is_foreign_param(name: &str) -> bool {
-        Foreign::of(name).is_some()
-    }
-
-    pub(crate) fn set_all<K: AsRef<str>, V: AsRef<str>>(
-        &mut self,
-        params: impl IntoIterator<Item = (K, V)>,
-    ) -> Result<(), ConfigError> {
-        PARAMS.read(params).try_for_each(|param| self.set(&param?))
-    }
-
-    fn set<V: AsRef<str>>(&mut self, param: &Param<V>) -> Result<(), ConfigError> {
-        match param.name() {
-            "connect_timeout" => self.connect_timeout = param.time()?,
-            "op_timeout" => self.op_timeout = param.time()?,
-            "max_client_cnxns" => self.max_client_cnxns = param.number("a number, or 0 for no limit")?,
-            "tick" => self.tick = param.time()?,
-            "password_file" => self.password = Some(param.password_file()?),
-            _ => self.tls.set(param)?,
-        }
-        Ok(())
-    }
-
     /// Validates the configuration without any I/O.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn validate(&self) -> Result<(), ConfigError> {
-        PARAMS.check_timeout("connect_timeout", self.connect_timeout)?;
-        PARAMS.check_timeout("op_timeout", self.op_timeout)?;
+        PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)?;
         if self.tick > Self::TIMEOUT_MAX {
             return Err(PARAMS.bad_value("tick", "a time of at most 60s"));
         }
@@ -206,13 +129,8 @@ impl ZkConfig {
             let expected = "a path of 1 to 256 bytes without control characters, `.`, `..` or empty parts, not below /zookeeper";
             return Err(PARAMS.bad_value("root", expected));
         }
-        if self.endpoints.is_empty() || self.endpoints.len() > Self::ENDPOINTS_MAX {
-            let why = "a ZooKeeper store has 1 to 32 endpoints: write zk://host:2181/root";
-            return Err(PARAMS.place(why));
-        }
-        if self.endpoints.iter().any(|endpoint| endpoint.host.is_empty()) {
-            return Err(PARAMS.place("an endpoint without a host: write zk://host:2181/root"));
-        }
+        let why = "a ZooKeeper store has 1 to 32 endpoints, each with a host: write zk://host:2181/root";
+        PARAMS.check_hosts(self.endpoints.iter().map(|at| at.host.as_str()), Self::ENDPOINTS_MAX, why)?;
         if self.user.is_some() != self.password.is_some() {
             let why = "user and password go together: write zk://USER:PASSWORD@HOST, or give password_file";
             return Err(PARAMS.contradiction(why));

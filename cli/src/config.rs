@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use leasehold::{MigrationUrl, StoreUrl, UrlError, did_you_mean};
+use leasehold::{MigrationUrl, StoreFacts, StoreUrl, UrlError, did_you_mean};
 
 use crate::exit::Failure;
 use crate::run::report::write_line;
@@ -43,11 +43,8 @@ const FILE_PARAMS: &[&str] = &[
     "tls_cert",
     "tls_key",
 ];
-/// Default and maximum of the URL parameters `connect_timeout` and `op_timeout`.
-const TRY_DEFAULT: Duration = Duration::from_secs(2);
+/// Maximum of the URL parameters `connect_timeout` and `op_timeout`.
 const TRY_MAX: Duration = Duration::from_secs(60);
-/// PostgreSQL's default `connect_timeout`.
-const LOGIN_DEFAULT: Duration = Duration::from_secs(4);
 /// The system's file. The user's and the project's come after it.
 const SYSTEM_FILE: &str = "/etc/leasehold/config.toml";
 const PROJECT_FILE: &str = "leasehold.toml";
@@ -411,8 +408,8 @@ impl Store {
     pub(crate) fn url_within(&self, op_timeout: Duration) -> StoreUrl {
         let mut url = self.url.clone();
         let one_try = (op_timeout / 5 * 2).min(TRY_MAX);
-        let connect_default = if url.scheme().starts_with("postgres") { LOGIN_DEFAULT } else { TRY_DEFAULT };
-        for (key, default) in [("connect_timeout", connect_default), ("op_timeout", TRY_DEFAULT)] {
+        let Some((connect, op)) = facts_of(&url).and_then(|facts| facts.timeouts) else { return url };
+        for (key, default) in [("connect_timeout", connect), ("op_timeout", op)] {
             if one_try > default {
                 url = with_default(url, key, &format!("{}ms", one_try.as_millis()));
             }
@@ -426,10 +423,13 @@ impl Store {
     }
 }
 
+fn facts_of(url: &StoreUrl) -> Option<StoreFacts> {
+    leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()))
+}
+
 /// Sets a parameter, if the store knows it and the URL does not have it.
 fn with_default(url: StoreUrl, key: &str, value: &str) -> StoreUrl {
-    let facts = leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()));
-    let is_known = facts.is_some_and(|facts| facts.params.contains(&key));
+    let is_known = facts_of(&url).is_some_and(|facts| facts.params.contains(&key));
     if is_known && url.params().iter().all(|(name, _)| name != key) {
         url.with_param(key, value)
     } else {
@@ -596,6 +596,23 @@ mod tests {
         let missing = here.store(Some("migrate:?from=old&to=neww")).expect_err("no such name");
         assert!(missing.message.starts_with("`to` in the migration URL"), "{}", missing.message);
         assert!(MigrationUrl::of(&here.store(Some("own")).expect("resolved once").url).is_err());
+    }
+
+    #[cfg(all(feature = "postgres", feature = "redis"))]
+    #[test]
+    fn one_try_is_never_shorter_than_the_default_of_its_store() {
+        let within = |text: &str, seconds| {
+            let store = surroundings(Path::new("/absent"), none).store(Some(text)).expect(text);
+            store.url_within(Duration::from_secs(seconds)).to_string()
+        };
+        assert_eq!(within("redis://h", 5), "redis://h");
+        assert_eq!(within("redis://h", 10), "redis://h?connect_timeout=4000ms&op_timeout=4000ms");
+        assert_eq!(within("postgres://h", 10), "postgres://h?op_timeout=4000ms");
+        assert_eq!(
+            within("postgres://h?op_timeout=1s", 20),
+            "postgres://h?op_timeout=1s&connect_timeout=8000ms"
+        );
+        assert_eq!(within("memory://x", 20), "memory://x");
     }
 
     #[test]

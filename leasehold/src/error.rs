@@ -1,5 +1,6 @@
 //! Why a store could not be connected to.
 
+use leasehold_backend_common::ConfigError;
 use leasehold_core::{BackendError, Effect, ErrorKind, WatchdogError};
 
 use crate::{Demand, UrlError};
@@ -76,6 +77,12 @@ impl ConnectError {
             ConnectError::Backend(e) => e.kind(),
             _ => ErrorKind::ConfigInvalid,
         }
+    }
+}
+
+impl From<ConfigError> for ConnectError {
+    fn from(error: ConfigError) -> Self {
+        ConnectError::Backend(error.into())
     }
 }
 

@@ -1,6 +1,8 @@
 //! What is known of the stores of this build without connecting to one: for pages, and for programs that let a user
 //! choose.
 
+use std::time::Duration;
+
 use leasehold_core::{Diagnosis, MemoryBackend, Profile};
 
 /// A description of one kind of store.
@@ -11,8 +13,10 @@ pub struct StoreFacts {
     pub title: &'static str,
     /// The schemes of its URLs, the usual one first.
     pub schemes: &'static [&'static str],
-    /// Its URL parameters, other than `demand`.
+    /// Its URL parameters, other than `demand` and `min_epoch`.
     pub params: &'static [&'static str],
+    /// The defaults of its parameters `connect_timeout` and `op_timeout`, if it has them.
+    pub timeouts: Option<(Duration, Duration)>,
     /// Its guarantees and limits. A server may narrow the TTL range.
     pub profile: Profile,
     /// The `leasehold doctor` diagnoses that are specific to this store.
@@ -26,6 +30,7 @@ pub fn stores() -> Vec<StoreFacts> {
             title: "memory",
             schemes: &["memory"],
             params: &[],
+            timeouts: None,
             profile: MemoryBackend::PROFILE,
             diagnoses: &[],
         },
@@ -34,6 +39,7 @@ pub fn stores() -> Vec<StoreFacts> {
             title: "SQLite",
             schemes: &[leasehold_sqlite::SCHEME],
             params: leasehold_sqlite::SqliteConfig::PARAMS,
+            timeouts: None,
             profile: leasehold_sqlite::SqliteBackend::PROFILE,
             diagnoses: leasehold_sqlite::examine::DIAGNOSES,
         },
@@ -42,6 +48,10 @@ pub fn stores() -> Vec<StoreFacts> {
             title: "Redis",
             schemes: leasehold_redis::SCHEMES,
             params: leasehold_redis::RedisConfig::PARAMS,
+            timeouts: Some((
+                leasehold_redis::RedisConfig::CONNECT_TIMEOUT,
+                leasehold_redis::RedisConfig::OP_TIMEOUT,
+            )),
             profile: leasehold_redis::RedisBackend::PROFILE,
             diagnoses: leasehold_redis::examine::DIAGNOSES,
         },
@@ -50,6 +60,10 @@ pub fn stores() -> Vec<StoreFacts> {
             title: "PostgreSQL",
             schemes: leasehold_postgres::SCHEMES,
             params: leasehold_postgres::PostgresConfig::PARAMS,
+            timeouts: Some((
+                leasehold_postgres::PostgresConfig::CONNECT_TIMEOUT,
+                leasehold_postgres::PostgresConfig::OP_TIMEOUT,
+            )),
             profile: leasehold_postgres::PostgresBackend::PROFILE,
             diagnoses: leasehold_postgres::examine::DIAGNOSES,
         },
@@ -58,6 +72,10 @@ pub fn stores() -> Vec<StoreFacts> {
             title: "etcd",
             schemes: leasehold_etcd::SCHEMES,
             params: leasehold_etcd::EtcdConfig::PARAMS,
+            timeouts: Some((
+                leasehold_etcd::EtcdConfig::CONNECT_TIMEOUT,
+                leasehold_etcd::EtcdConfig::OP_TIMEOUT,
+            )),
             profile: leasehold_etcd::EtcdBackend::PROFILE,
             diagnoses: leasehold_etcd::examine::DIAGNOSES,
         },
@@ -66,6 +84,7 @@ pub fn stores() -> Vec<StoreFacts> {
             title: "ZooKeeper",
             schemes: leasehold_zk::SCHEMES,
             params: leasehold_zk::ZkConfig::PARAMS,
+            timeouts: Some((leasehold_zk::ZkConfig::CONNECT_TIMEOUT, leasehold_zk::ZkConfig::OP_TIMEOUT)),
             profile: leasehold_zk::ZkBackend::PROFILE,
             diagnoses: leasehold_zk::examine::DIAGNOSES,
         },

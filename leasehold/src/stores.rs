@@ -9,30 +9,17 @@ use crate::error::ConnectError;
 use crate::registry::RegistryBuilder;
 use crate::{StoreUrl, UrlError, did_you_mean};
 
-/// Schemes that a Cargo feature brings, with that feature's name.
-const FEATURES: &[(&str, &str)] = &[
-    ("sqlite", "sqlite"),
-    ("postgres", "postgres"),
-    ("postgresql", "postgres"),
-    ("redis", "redis"),
-    ("rediss", "redis"),
-    ("redis+unix", "redis"),
-    ("redis+sentinel", "redis"),
-    ("rediss+sentinel", "redis"),
-    ("redis+cluster", "redis"),
-    ("rediss+cluster", "redis"),
-    ("valkey", "redis"),
-    ("valkeys", "redis"),
-    ("etcd", "etcd"),
-    ("etcds", "etcd"),
-    ("zk", "zk"),
-    ("zookeeper", "zk"),
-    ("zks", "zk"),
-];
-
-/// The feature that brings `scheme`.
+/// The Cargo feature that brings `scheme`, whether or not it is enabled.
 pub(crate) fn feature_of(scheme: &str) -> Option<&'static str> {
-    FEATURES.iter().find(|(known, _)| *known == scheme).map(|(_, feature)| *feature)
+    Some(match scheme {
+        "sqlite" => "sqlite",
+        "postgres" | "postgresql" => "postgres",
+        "redis" | "rediss" | "redis+unix" | "valkey" | "valkeys" => "redis",
+        "redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster" => "redis",
+        "etcd" | "etcds" => "etcd",
+        "zk" | "zookeeper" | "zks" => "zk",
+        _ => return None,
+    })
 }
 
 /// The port of a URL of `scheme` that names none, where its store is reached over TCP.
@@ -101,9 +88,7 @@ fn memory(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBacken
 async fn sqlite(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_sqlite::{SqliteBackend, SqliteConfig};
     refuse_unknown(url, SqliteConfig::PARAMS)?;
-    let params = url.params().iter().map(|(name, value)| (name, value));
-    let config =
-        SqliteConfig::from_params(url.file_path()?, params).map_err(leasehold_core::BackendError::from)?;
+    let config = SqliteConfig::from_params(url.file_path()?, url.params().to_vec())?;
     Ok(Arc::new(SqliteBackend::connect(config, context).await?))
 }
 
@@ -120,9 +105,7 @@ async fn postgres(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn Lea
     }
     let path = url.path();
     let database = decode(path.strip_prefix('/').unwrap_or(path), "path")?;
-    let params = url.params().iter().map(|(name, value)| (name, value));
-    let config = PostgresConfig::from_params(hosts, Some(database), url.user_info()?, params)
-        .map_err(leasehold_core::BackendError::from)?;
+    let config = PostgresConfig::from_params(hosts, Some(database), url.user_info()?, url.params().to_vec())?;
     Ok(Arc::new(PostgresBackend::connect(config, context).await?))
 }
 
@@ -131,10 +114,7 @@ async fn postgres(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn Lea
 #[cfg(feature = "redis")]
 async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_redis::{Address, RedisBackend, RedisConfig};
-    let aliases =
-        url.params().iter().map(|(name, _)| name.as_str()).filter(|name| RedisConfig::is_alias(name));
-    let known: Vec<&str> = RedisConfig::PARAMS.iter().copied().chain(aliases).collect();
-    refuse_unknown(url, &known)?;
+    refuse_unknown_but(url, RedisConfig::PARAMS, RedisConfig::is_alias)?;
     let path = url.path().trim_start_matches('/').trim_end_matches('/');
     let hosts = url.hosts()?;
     let (address, db) = match url.scheme() {
@@ -174,9 +154,8 @@ async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseB
             .into());
         }
     };
-    let params = db.iter().chain(url.params()).map(|(name, value)| (name, value));
-    let config = RedisConfig::from_params(address, url.user_info()?, params)
-        .map_err(leasehold_core::BackendError::from)?;
+    let params = db.iter().chain(url.params()).cloned();
+    let config = RedisConfig::from_params(address, url.user_info()?, params)?;
     Ok(Arc::new(RedisBackend::connect(config, context).await?))
 }
 
@@ -184,13 +163,14 @@ async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseB
 #[cfg(feature = "etcd")]
 async fn etcd(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_etcd::{EtcdBackend, EtcdConfig};
-    let given = url.params().iter().map(|(name, _)| name.as_str());
-    let mut known = EtcdConfig::PARAMS.to_vec();
-    known.extend(given.filter(|name| EtcdConfig::knows_param(name) && !EtcdConfig::PARAMS.contains(name)));
-    refuse_unknown(url, &known)?;
-    let params = url.params().iter().map(|(name, value)| (name, value));
-    let config = EtcdConfig::from_params(url.scheme(), url.hosts()?, url.path(), url.user_info()?, params)
-        .map_err(leasehold_core::BackendError::from)?;
+    refuse_unknown_but(url, EtcdConfig::PARAMS, EtcdConfig::knows_param)?;
+    let config = EtcdConfig::from_params(
+        url.scheme(),
+        url.hosts()?,
+        url.path(),
+        url.user_info()?,
+        url.params().to_vec(),
+    )?;
     Ok(Arc::new(EtcdBackend::connect(config, context).await?))
 }
 
@@ -199,9 +179,13 @@ async fn etcd(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBa
 async fn zk(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use leasehold_zk::{ZkBackend, ZkConfig};
     refuse_unknown_but(url, ZkConfig::PARAMS, ZkConfig::is_foreign_param)?;
-    let params = url.params().iter().map(|(name, value)| (name, value));
-    let config = ZkConfig::from_params(url.scheme(), url.hosts()?, url.path(), url.user_info()?, params)
-        .map_err(leasehold_core::BackendError::from)?;
+    let config = ZkConfig::from_params(
+        url.scheme(),
+        url.hosts()?,
+        url.path(),
+        url.user_info()?,
+        url.params().to_vec(),
+    )?;
     Ok(Arc::new(ZkBackend::connect(config, context).await?))
 }
 

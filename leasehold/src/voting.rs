@@ -54,7 +54,7 @@ impl Registry {
         url: &StoreUrl,
         context: BackendContext,
     ) -> Result<Option<String>, ConnectError> {
-        if !is_quorum(url.scheme()) || pin(url).is_some() {
+        if !is_quorum(url.scheme()) || url.param(ID).is_some() {
             return Ok(None);
         }
         let (url, _) = crate::demand::taken(url.clone())?;
@@ -63,10 +63,6 @@ impl Registry {
         quorum.close().await;
         Ok(Some(id?))
     }
-}
-
-fn pin(url: &StoreUrl) -> Option<&str> {
-    url.params().iter().find(|(name, _)| name == ID).map(|(_, id)| id.as_str())
 }
 
 pub(crate) async fn connect(
@@ -120,7 +116,7 @@ async fn quorum(
         None => Arc::new(Awaited { profile: profile.clone(), place }) as _,
     });
     let stores = stores.collect();
-    let joined = match pin(url) {
+    let joined = match url.param(ID) {
         Some(id) => QuorumBackend::connect_pinned(stores, id, max_ttl, context).await,
         None => QuorumBackend::connect(stores, max_ttl, context).await,
     };
@@ -157,10 +153,8 @@ fn hopeless(places: &[Arc<Place>]) -> Option<ConnectError> {
 
 /// The longest ttl that anybody may ask for.
 fn max_ttl(url: &StoreUrl) -> Result<Duration, ConnectError> {
-    let own = url.params().iter().filter(|(name, _)| name == "max_ttl");
-    let own = own.map(|(name, value)| (name, value));
-    match PARAMS.read(own).next() {
-        Some(param) => Ok(param.and_then(|param| param.time()).map_err(BackendError::from)?),
+    match PARAMS.read(url.param("max_ttl").map(|value| ("max_ttl", value))).next() {
+        Some(param) => Ok(param?.time()?),
         None => Ok(QuorumBackend::MAX_TTL),
     }
 }

@@ -4,7 +4,7 @@ use leasehold_backend_common::net::Transport;
 use leasehold_core::{BackendError, ErrorKind};
 use redis::Value;
 
-use crate::RedisConfig;
+use crate::config::{Node, RedisConfig};
 use crate::conn::wire::Wire;
 use crate::error::{Does, refused, strange};
 
@@ -31,17 +31,6 @@ impl Endpoint {
             _ => None,
         }
     }
-}
-
-/// Where a node listens.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Node {
-    /// The one that the cluster prefers.
-    pub(crate) host: String,
-    pub(crate) fallbacks: Vec<String>,
-    pub(crate) port: u16,
-    /// Only with fallbacks: an address that is private to the cluster may lead to an unrelated server from here.
-    id: Option<String>,
 }
 
 impl Node {

@@ -7,6 +7,7 @@
 mod postgres;
 mod redis;
 
+use leasehold_backend_common::dialect::endpoint;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::UrlError;
@@ -164,19 +165,6 @@ fn etcd_endpoints(text: &str) -> Result<Option<String>, UrlError> {
         ));
     }
     Ok(Some(format!("{}://{}", if encrypted.contains(&true) { "etcds" } else { "etcd" }, hosts.join(","))))
-}
-
-/// Splits `host`, `host:port` or `[v6]:port`. None for any other text.
-fn endpoint(text: &str) -> Option<(&str, Option<u16>)> {
-    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
-        Some((host, port)) => (host, Some(port.parse().ok()?)),
-        None => (text, None),
-    };
-    let is_host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b)),
-    };
-    is_host.then_some((host, port))
 }
 
 fn encoded(text: &str) -> String {

@@ -1,6 +1,8 @@
 //! libpq keyword strings, Npgsql and PDO strings, and JDBC URLs. Options get libpq's names; the backend
 //! decides what they mean.
 
+use leasehold_backend_common::boolean;
+
 use super::{Options, encoded, endpoint};
 use crate::UrlError;
 
@@ -96,22 +98,19 @@ fn named(pairs: Vec<(&str, String)>) -> Result<Options, UrlError> {
             ("", _) => {}
             ("sslmode", "verifyca") => options.set(name, "verify-ca"),
             ("sslmode", "verifyfull") => options.set(name, "verify-full"),
-            ("sslmode" | "channel_binding" | "target_session_attrs" | "ssl" | "trust", lower) => {
+            ("sslmode" | "channel_binding" | "target_session_attrs", lower) => {
                 options.set(name, lower);
             }
             _ => options.set(name, &value),
         }
     }
-    let (ssl, trust) = (options.take("ssl"), options.take("trust"));
-    if [&ssl, &trust].into_iter().flatten().any(|flag| flag != "true" && flag != "false") {
-        return Err(UrlError::Shape("\"ssl\" and \"Trust Server Certificate\" must be true or false"));
-    }
+    let invalid = || UrlError::Shape("\"ssl\" and \"Trust Server Certificate\" must be true or false");
+    let mut flag = |name| options.take(name).map(|text| boolean(&text).ok_or_else(invalid)).transpose();
+    let (ssl, trust) = (flag("ssl")?, flag("trust")?);
     // An explicit request to verify the server is kept, although libpq's `require` does not verify.
-    match (options.get("sslmode"), ssl.as_deref(), trust.as_deref()) {
-        (None, Some("true"), _) | (Some("require"), _, Some("false")) => {
-            options.set("sslmode", "verify-full")
-        }
-        (None, Some("false"), _) => options.set("sslmode", "prefer"),
+    match (options.get("sslmode"), ssl, trust) {
+        (None, Some(true), _) | (Some("require"), _, Some(false)) => options.set("sslmode", "verify-full"),
+        (None, Some(false), _) => options.set("sslmode", "prefer"),
         _ => {}
     }
     Ok(options)

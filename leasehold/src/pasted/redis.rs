@@ -1,5 +1,7 @@
 //! StackExchange.Redis configuration strings, which Azure hands out, and Lettuce's Sentinel URLs.
 
+use leasehold_backend_common::boolean;
+
 use super::{Options, encoded, endpoint};
 use crate::UrlError;
 
@@ -62,9 +64,9 @@ pub(super) fn stack_exchange(text: &str) -> Result<Option<String>, UrlError> {
             (name, value) => options.set(name, value.trim()),
         }
     }
-    let encrypted = match (options.take("ssl").map(|ssl| ssl.to_ascii_lowercase()).as_deref(), scheme) {
-        (Some("true"), _) | (None, Some("rediss")) => true,
-        (Some("false") | None, None | Some("redis")) => false,
+    let encrypted = match (options.take("ssl").map(|ssl| boolean(&ssl)), scheme) {
+        (Some(Some(true)), _) | (None, Some("rediss")) => true,
+        (Some(Some(false)) | None, None | Some("redis")) => false,
         _ => return Err(UrlError::Shape("ssl must be true or false, and true after rediss://")),
     };
     let primary = options.take("primary");

@@ -31,6 +31,8 @@ fn foreign_strings_equal_their_url() {
             "Host=h:1; Username=u; SSL Mode=Require; Trust Server Certificate=false",
             "postgres://u@h:1/?sslmode=verify-full",
         ),
+        ("Host=h;Username=u;SSL=Yes", "postgres://u@h/?sslmode=verify-full"),
+        ("h:1,ssl=yes", "rediss://h:1"),
         ("pgsql:host=h;dbname=d;user=u", "postgres://u@h/d"),
         ("h:6380,password=a/b+c=,ssl=True,abortConnect=False", "rediss://:a%2Fb%2Bc%3D@h:6380"),
         ("rediss://h:6380,password=a@b,ssl=True", "rediss://:a%40b@h:6380"),
