@@ -297,9 +297,15 @@ fn excludes_and_wakes(first: &Client<'_>, second: &Client<'_>, name: &str) {
             [&read["label"], &read["meta"]["job"], &read["token"]],
             [LABEL, "a=b ü", &token.to_string()]
         );
-        for field in ["meta", "fingerprint", "acquired_at"] {
+        for field in ["meta", "fingerprint"] {
             assert_eq!(read[field], own[field], "{field}");
         }
+        // Each node of a quorum has its own time of the grant, and any of them may be the one that is reported.
+        let spread = Duration::from_secs(u64::from(first.url.contains("quorum")));
+        let [read, own] = [read, &own]
+            .map(|it| it["acquired_at"].as_str().map(|text| humantime::parse_rfc3339(text).expect("a time")));
+        let apart = read.zip(own).map(|(read, own)| read.max(own).duration_since(read.min(own)).unwrap());
+        assert!(read == own || apart.is_some_and(|apart| apart <= spread), "acquired at {read:?}, {own:?}");
     }
     second.ok(&["check", name, "--token", &token.to_string()]);
 
