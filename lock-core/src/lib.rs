@@ -6,25 +6,27 @@
 //! store client, and starts only the watchdog's two threads.
 //!
 //! ```
-//! use leasehold_core::{LeaseClient, MemoryBackend, Settings, TryAcquire, Watchdog};
+//! use leasehold_core::{LeaseClient, MemoryBackend, Watchdog};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let watchdog = Watchdog::start()?;
 //! let client = LeaseClient::new(MemoryBackend::new(watchdog.context()), &watchdog);
-//! let name = "reports/nightly".parse()?;
-//! match client.try_acquire(&name, &Settings::new()).await? {
-//!     TryAcquire::Granted(lease) => {
-//!         let token = lease.token(); // hand it to the resource with every write
-//!         lease.check()?; // stop when this fails
-//!         lease.release().await?;
-//! #       let _ = token;
-//!     }
-//!     TryAcquire::Held(contention) => println!("busy for {:?}", contention.remaining),
-//! }
+//! client.lock("reports/nightly").run(async |lease| println!("token {}", lease.token())).await?;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! An application needs few types:
+//!
+//! | Type | Use |
+//! |---|---|
+//! | [`LeaseClient`] | one store; it creates locks |
+//! | [`Lock`], [`LockAll`], [`Election`], [`OncePer`] | wait, run work and release |
+//! | [`Lease`], [`Token`] | a held lock and its fencing token |
+//! | [`Error`] | what these return |
+//!
+//! Everything for backend authors is in [`backend`].
 //!
 //! | Term | Meaning |
 //! |---|---|
@@ -67,109 +69,53 @@ pub const fn no_mutant() -> bool {
     false
 }
 
-mod audit;
-mod backend;
-mod blocking;
-mod cell;
-mod client;
-mod clock;
-mod context;
-pub mod deadline;
-mod deprecated;
-mod error;
-pub mod events;
-mod examine;
-mod fence;
-mod handover;
-mod holder;
-pub mod invariants;
-mod lease;
-mod lock;
-mod measured;
-mod memory;
-pub mod metrics;
-pub mod migrate;
+pub mod backend;
+mod contract;
+mod engine;
+mod kit;
 #[cfg(leasehold_mutants)]
 #[doc(hidden)]
 pub mod mutant;
-mod name;
-mod outcome;
-mod owner;
-mod profile;
-mod pursuit;
-mod queue;
-pub mod quorum;
-mod record;
-mod request;
-mod revoke;
-mod rng;
-mod serialized;
-mod settings;
-mod state;
-mod steps;
-mod supervise;
-mod sync;
-mod sys;
+mod recipes;
+mod stores;
 pub mod testing;
-mod time;
-mod timers;
-mod token;
-mod token_marks;
-mod wait_queue;
-mod waiter;
-mod wakeups;
-mod watchdog;
-mod work;
+mod types;
 
-pub use async_trait::async_trait;
-pub use tokio_util::sync::CancellationToken;
-
-pub use audit::{AUDIT_RECORDS_MAX, AuditLog};
-pub use backend::{
-    FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
-    LeaseAdmin, LeaseBackend, Page, Stale, Waiter, refuse_fenced,
-};
-pub use blocking::Blocking;
-pub use client::LeaseClient;
-pub use clock::{Alarm, Clock, ManualClock, SystemClock};
-pub use context::BackendContext;
-#[allow(deprecated)]
-pub use deprecated::SuspendDetector;
-pub use error::{BackendError, Effect, ErrorKind};
-pub use examine::{Diagnosis, Examine, Finding, Severity};
-pub use fence::FencePost;
-pub use holder::{HolderInfo, HolderInfoError};
-pub use lease::{Lease, RenewError};
+#[doc(no_inline)]
+pub use backend::*;
+pub use contract::backend::Stale;
+pub use contract::request::{Contention, HolderView, Inspection, LostCause, OtherHolder, Released};
+pub use engine::acquire::outcome::{AcquireError, TryAcquire, Wait};
+pub use engine::client::LeaseClient;
+pub use engine::lease::{Lease, RenewError};
+pub use engine::metrics;
+pub use engine::settings::{Plan, Settings, SettingsError};
+pub use engine::state::{EndReason, LeaseOver, LeaseState};
+#[doc(hidden)]
+pub use engine::watchdog::Driven;
+pub use engine::watchdog::{Watchdog, WatchdogError, WatchdogStats};
+pub use engine::work::{Permit, RunError};
+pub use kit::events;
+pub use kit::fence::FencePost;
 #[cfg(feature = "calendar")]
-pub use lock::Zone;
-pub use lock::{
+pub use recipes::lock::Zone;
+pub use recipes::lock::{
     CalendarUnit, Election, Error, FinishedPeriod, InvalidLock, Leases, Lock, LockAll, OncePer, Period,
     Schedule,
 };
-pub use memory::MemoryBackend;
-pub use migrate::MigratingBackend;
-pub use name::{LeaseName, NameError};
-pub use outcome::{AcquireError, TryAcquire, Wait};
-pub use owner::OwnerId;
-pub use profile::{Declared, Durability, Expiry, Order, Profile, TokenSource, TtlChange, WaitMode};
-pub use quorum::QuorumBackend;
-pub use record::{NoRecord, Record, Write};
-pub use request::{
-    AcquireRequest, Admission, Attempt, Claim, Contention, Grant, HolderView, Inspection, LostCause, Mode,
-    OtherHolder, ReleaseRequest, Released, RenewAnswer, Renewal, Revoke,
+pub use recipes::revoke::{
+    PendingRevoke, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes,
 };
-pub use revoke::{PendingRevoke, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes};
-pub use settings::{Plan, Settings, SettingsError};
-pub use state::{EndReason, LeaseOver, LeaseState};
-pub use steps::{StepError, StepLog, Steps};
-pub use supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Supervisor};
-pub use time::BootTime;
-pub use timers::Sleep;
-pub use token::{Token, TokenError};
-pub use wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
-pub use waiter::PollWaiter;
-pub use wakeups::{Wakeup, Wakeups};
-#[doc(hidden)]
-pub use watchdog::Driven;
-pub use watchdog::{Watchdog, WatchdogError, WatchdogStats};
-pub use work::{Permit, RunError};
+pub use recipes::steps::{StepError, StepLog, Steps};
+pub use recipes::supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Supervisor};
+pub use stores::memory::MemoryBackend;
+pub use stores::migrate::{self, MigratingBackend};
+pub use stores::quorum::{self, QuorumBackend};
+pub use tokio_util::sync::CancellationToken;
+#[allow(deprecated)]
+pub use types::deprecated::SuspendDetector;
+pub use types::error::{BackendError, Effect, ErrorKind};
+pub use types::holder::{HolderInfo, HolderInfoError};
+pub use types::name::{LeaseName, NameError};
+pub use types::token::{Token, TokenError};
+pub use types::{deadline, invariants};

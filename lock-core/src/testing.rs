@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
-use crate::watchdog::TokioClock;
+use crate::engine::watchdog::TokioClock;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Clock, Effect, ErrorKind, Facets, Inspection,
     LeaseBackend, LeaseClient, LeaseName, ManualClock, MemoryBackend, Profile, ReleaseRequest, Released,

@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use tokio::runtime::Handle;
 
 use super::{Mutant, planted};
+use crate::engine::acquire::readers;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, Declared, Effect, ErrorKind, Expiry, Facets,
     Inspection, LeaseBackend, LeaseName, LostCause, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer,
@@ -44,7 +45,8 @@ pub(crate) fn misled(store: Arc<dyn LeaseBackend>, timeout: Duration) -> (Arc<dy
         _ => {}
     }
     let ten_years = Settings::HOLD_MAX;
-    let timeout = if planted() == Some(Mutant::OperationsUnbounded) { ten_years } else { timeout };
+    let is_unbounded = matches!(planted(), Some(Mutant::OperationsUnbounded | Mutant::WaitNeverTimesOut));
+    let timeout = if is_unbounded { ten_years } else { timeout };
     let home = Handle::try_current().ok();
     (Arc::new(Misled { store, profile, home, known: Mutex::default() }), timeout)
 }
@@ -95,6 +97,7 @@ impl Misled {
 fn mistaken(error: BackendError) -> BackendError {
     let (kind, effect) = match planted() {
         Some(Mutant::UnknownTakenForFailure) => (error.kind(), Effect::None),
+        Some(Mutant::OutageEndsTheWait) if error.op() == "acquire" => (ErrorKind::Corrupt, error.effect()),
         Some(Mutant::ReleaseNotRetried) => (ErrorKind::PermissionDenied, error.effect()),
         _ => return error,
     };
@@ -108,6 +111,9 @@ impl LeaseBackend for Misled {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        if planted() == Some(Mutant::WriterStarves) && readers::is_blocking(&request.holder_info) {
+            return Ok(Attempt::Held(Contention::default()));
+        }
         let mut attempt = self.store.acquire(request).await.map_err(mistaken)?;
         if let Attempt::Granted(grant) = &mut attempt {
             match planted() {
@@ -187,6 +193,9 @@ impl LeaseBackend for Misled {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        if planted() == Some(Mutant::WaitNeverTimesOut) {
+            return std::future::pending().await;
+        }
         Ok(Box::new(Woken(self.store.waiter(request).await?)))
     }
 

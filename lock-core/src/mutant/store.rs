@@ -14,7 +14,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use super::{Mutant, planted};
-use crate::memory::Contents;
+use crate::stores::memory::Contents;
 use crate::{
     AcquireRequest, Admission, Attempt, BackendContext, BackendError, BootTime, Claim, Clock, Contention,
     Declared, Effect, ErrorKind, Facets, FencePost, Fenced, FencedStore, FencedValue, ForceRelease,

@@ -9,8 +9,8 @@ use futures_util::future::BoxFuture;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Claim, Clock, Contention, Effect, Error, ErrorKind, Facets,
     ForceRelease, Inspection, LeaseBackend, LeaseClient, LeaseName, MemoryBackend, OwnerId, Profile,
-    QueueEntries, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Wait, WaitQueue, Waiter,
-    Watchdog, async_trait, testing::TestStore,
+    QueueEntries, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, WaitQueue, Waiter, Watchdog,
+    async_trait, testing::TestStore,
 };
 
 use crate::support::{granted, name};
@@ -203,35 +203,6 @@ async fn failed_refreshes_back_off_while_the_waiter_polls() -> Result<(), Error>
     // The bound holds for 30 s.
     let joins = queue.0.load(Ordering::Relaxed);
     assert!((2..30).contains(&joins), "{joins} refreshes in 200 polls");
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_waiting_writer_stops_new_readers_through_every_entry_point() -> Result<(), Error> {
-    let (name, settings) = (name("n"), Settings::new());
-    for entry in ["acquire", "acquire_observed", "lock", "lock_all", "election"] {
-        let store = TestStore::on_tokio_clock();
-        let (client, reader) = (store.rival()?, store.client().lock("n").shared());
-        let first = reader.acquire().await?;
-        let writing = async {
-            match entry {
-                "acquire" => drop(client.acquire(&name, &settings, Wait::Forever).await?),
-                "acquire_observed" => {
-                    drop(client.acquire_observed(&name, &settings, Wait::Forever, |_| {}).await?)
-                }
-                "lock" => drop(client.lock("n").acquire().await?),
-                "lock_all" => drop(client.lock_all(["n"]).acquire().await?),
-                _ => drop(client.election("n").campaign().await?),
-            }
-            Ok::<_, Error>(())
-        };
-        let reading = async {
-            store.pass(Duration::from_millis(50)).await;
-            assert!(reader.try_acquire().await.is_err_and(|e| e.is_held()), "a reader overtook {entry}");
-            first.complete().await.unwrap();
-        };
-        tokio::join!(writing, reading).0?;
-    }
     Ok(())
 }
 

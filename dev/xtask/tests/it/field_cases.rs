@@ -43,7 +43,7 @@ fn is_here(what: &str) -> Option<bool> {
     let facade = read("leasehold/Cargo.toml");
     let feature = |name: &str| facade.lines().any(|line| line.starts_with(&format!("{name} = [")));
     let module = |name: &str| {
-        let core = root().join("lock-core/src");
+        let core = root().join("lock-core/src/stores");
         core.join(name).exists() || core.join(format!("{name}.rs")).exists()
     };
     match what {

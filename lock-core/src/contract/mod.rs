@@ -1,0 +1,9 @@
+//! The traits that a store implements, with their requests and responses.
+
+pub(crate) mod audit;
+pub(crate) mod backend;
+pub(crate) mod examine;
+pub(crate) mod member;
+pub(crate) mod movable;
+pub(crate) mod profile;
+pub(crate) mod request;

@@ -1,0 +1,275 @@
+//! The pursuit of one acquisition: attempts of one owner, until a guard holds the grant or nothing is left of it.
+//!
+//! 1. **Ask.** An attempt is a future of its own: it owns the backend and the request. While the caller polls it, it
+//!    runs where the caller runs.
+//! 2. **Compare.** The token of a grant must be larger than every one seen before. A grant that is not is taken back,
+//!    and the store is asked once more, with the larger token as a floor.
+//! 3. **Hold.** The deadline is counted from before the request (I3). From here on the watchdog and the guard
+//!    have the grant.
+//!
+//! # What can go wrong, and where it is handled
+//! * The caller goes away, or the time limit passes, while an attempt is under way: the I/O thread drives it to its
+//!   end and takes back by claim what it may have been granted (I7, [`Attempting`]).
+//! * Nobody knows what became of an attempt: the same owner asks again, or the pursuit is dropped and releases. An
+//!   attempt may still arrive after that, so that the release is repeated later (`late_until`).
+//! * The answer took longer than the grant is worth: it is given back.
+//! * The client is shut down meanwhile: the attempt is counted, and its grant given back.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+
+use crate::engine::cell::LeaseCell;
+use crate::engine::events;
+use crate::engine::watchdog::{Abandoned, CLEANUPS_MAX, IoTask, ReleaseTask};
+use crate::{
+    AcquireError, AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, EndReason, ErrorKind,
+    Grant, Lease, LeaseClient, LeaseName, OwnerId, ReleaseRequest, Settings, Token, TryAcquire, Waiter,
+    deadline,
+};
+
+/// The owner of one acquisition, and whether the store may hold something for it.
+pub(crate) struct Pursuit<'a> {
+    client: &'a LeaseClient,
+    name: &'a LeaseName,
+    settings: &'a Settings,
+    owner: OwnerId,
+    /// The store may hold a grant that nobody has taken over.
+    unclear: bool,
+    /// Until when an attempt without a clear answer may still reach the store: longer than whatever a
+    /// later attempt was told (I7).
+    late_until: Option<BootTime>,
+}
+
+impl<'a> Pursuit<'a> {
+    pub(crate) fn new(client: &'a LeaseClient, name: &'a LeaseName, settings: &'a Settings) -> Self {
+        Pursuit { client, name, settings, owner: OwnerId::random(), unclear: false, late_until: None }
+    }
+
+    /// Who asks now: another one after each release.
+    pub(crate) fn owner(&self) -> OwnerId {
+        self.owner
+    }
+
+    /// One attempt, and one more with a floor when its token was not larger than one seen before.
+    pub(crate) async fn attempt(&mut self) -> Result<TryAcquire, AcquireError> {
+        let client = self.client;
+        self.refuse_beside_clean_ups()?;
+        // A shutdown waits until it is known what came of the attempt.
+        let _counted = client.0.pending.count();
+        let mut floor = None;
+        loop {
+            let (sent_at, answered_at, answer) = self.ask(floor).await?;
+            let grant = match answer {
+                Attempt::Held(seen) => {
+                    events::held(client.profile().name, self.name, &seen);
+                    return Ok(TryAcquire::Held(seen));
+                }
+                Attempt::Granted(grant) => grant,
+            };
+            match client.0.token_marks.accept(self.name, grant.token) {
+                Ok(()) => return self.hold(grant, sent_at, answered_at).map(TryAcquire::Granted),
+                Err(seen) => {
+                    events::regression(client.profile().name, self.name, grant.token, seen);
+                    self.take_back().await;
+                    if floor.replace(seen).is_some() {
+                        let (name, granted) = (self.name.clone(), grant.token);
+                        return Err(AcquireError::TokenRegression { name, granted, seen });
+                    }
+                }
+            }
+        }
+    }
+
+    /// A waiter for the owner who asks now.
+    pub(crate) async fn waiter(&self) -> Result<Box<dyn Waiter>, BackendError> {
+        let request = self.request(self.client.now(), None);
+        self.client.bounded("waiter", Effect::None, self.client.0.backend.waiter(&request)).await
+    }
+
+    fn request(&self, sent_at: BootTime, floor: Option<Token>) -> AcquireRequest {
+        let mut request =
+            AcquireRequest::new(self.name.clone(), self.owner, self.settings.store_ttl(), sent_at);
+        request.lock_delay = self.settings.lock_delay;
+        request.holder_info = self.settings.holder.clone();
+        request.token_floor = floor;
+        request
+    }
+
+    fn claim(&self) -> Claim {
+        Claim::new(self.name.clone(), self.owner, None)
+    }
+
+    /// Refuses while too many clean-ups are under way.
+    fn refuse_beside_clean_ups(&self) -> Result<(), BackendError> {
+        if self.client.0.pending.cleanups() < CLEANUPS_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "{CLEANUPS_MAX} releases of dropped leases and abandoned attempts are still pending; nothing \
+             was granted. Retry when the store responds"
+        );
+        let backend = self.client.profile().name;
+        // why: refused before anything was sent.
+        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, backend, "acquire", message))
+    }
+
+    /// Asks the store once; with the answer come the readings of the clock from before and after.
+    async fn ask(&mut self, floor: Option<Token>) -> Result<(BootTime, BootTime, Attempt), AcquireError> {
+        let client = self.client;
+        let sent_at = client.now();
+        let request = self.request(sent_at, floor);
+        let backend = Arc::clone(&client.0.backend);
+        let limit = client.0.operation_timeout.min(self.settings.ttl);
+        let mut attempting = Attempting {
+            attempt: Some(Box::pin(async move { backend.acquire(&request).await })),
+            give_up: sent_at + limit,
+            pursuit: self,
+        };
+        let answer = attempting.answer().await;
+        let answered_at = client.now();
+        if let Some(meters) = client.0.lanes.meters {
+            let outcome = match &answer {
+                Some(Ok(_)) => "ok",
+                Some(Err(_)) => "error",
+                None => "timeout",
+            };
+            meters.requested("acquire", outcome, answered_at.since(sent_at));
+        }
+        match answer {
+            Some(Ok(answer)) => {
+                client.0.lanes.trips.add_acquire(answered_at.since(sent_at));
+                // A grant is unclear until somebody holds it; a refusal tells that nothing is held.
+                attempting.pursuit.unclear = matches!(answer, Attempt::Granted(_));
+                Ok((sent_at, answered_at, answer))
+            }
+            Some(Err(e)) => {
+                if e.effect() == Effect::Unknown {
+                    attempting.pursuit.unclear = true;
+                    attempting.pursuit.late_until = Some(client.now() + client.0.operation_timeout);
+                }
+                Err(e.into())
+            }
+            None => {
+                // Dropping it hands it over; its owner is not used again.
+                drop(attempting);
+                Err(client.timeout("acquire", Effect::Unknown, limit).into())
+            }
+        }
+    }
+
+    /// Makes the guard, unless the grant's time is over already.
+    fn hold(&mut self, grant: Grant, sent_at: BootTime, now: BootTime) -> Result<Lease, AcquireError> {
+        #[cfg(leasehold_mutants)]
+        let settings = &crate::mutant::misread(self.settings);
+        #[cfg(not(leasehold_mutants))]
+        let settings = self.settings;
+        let client = self.client;
+        if client.is_closed() {
+            self.give_up();
+            return Err(AcquireError::Closed);
+        }
+        let (backend, margin) = (client.profile().name, client.profile().margin);
+        // A backend that anchors a grant in the future is not believed (I3).
+        let anchor = grant.anchor.min(now);
+        let valid_until = deadline::valid_until(anchor, settings.ttl, grant.ttl, margin);
+        if now >= valid_until {
+            self.give_up();
+            let (name, took, ttl) = (grant.name, now.since(anchor), grant.ttl);
+            return Err(AcquireError::GrantedTooLate { name, took, ttl });
+        }
+        let mut cell = LeaseCell::new(
+            grant.claim(),
+            grant.token,
+            settings.plan(),
+            (backend, margin),
+            settings.ttl,
+            sent_at,
+            hard_end(settings, sent_at, now),
+            valid_until,
+        );
+        cell.on_overrun = settings.on_overrun.clone();
+        let cell = crate::types::sync::Arc::new(cell);
+        let key =
+            client.0.watchdog.shared().add(client.0.group, crate::types::sync::Arc::clone(&cell), anchor);
+        self.unclear = false;
+        let late_until = self.late_until.take();
+        events::granted(&cell, valid_until.since(now));
+        Ok(Lease::new(cell, key, client.clone(), settings, late_until))
+    }
+
+    /// Takes back a grant that is not accepted, before the next attempt meets it.
+    async fn take_back(&mut self) {
+        let client = self.client;
+        let request = ReleaseRequest::new(self.claim(), client.now());
+        if client.bounded("release", Effect::Unknown, client.0.backend.release(&request)).await.is_ok() {
+            self.owner = OwnerId::random();
+            self.unclear = false;
+        } else {
+            self.give_up();
+        }
+    }
+
+    /// Takes back in the background what the store may hold.
+    fn give_up(&mut self) {
+        let task = self.let_go();
+        self.client.submit(IoTask::Release(task));
+    }
+
+    /// The task that takes back what the store may hold. An owner is not used again after a release.
+    fn let_go(&mut self) -> ReleaseTask {
+        let (claim, now) = (self.claim(), self.client.now());
+        let mut task = self.client.release_task(claim, self.settings.store_ttl(), BootTime::ZERO, now);
+        task.again_at = self.late_until.take();
+        self.owner = OwnerId::random();
+        self.unclear = false;
+        task
+    }
+}
+
+impl Drop for Pursuit<'_> {
+    fn drop(&mut self) {
+        if self.unclear || self.late_until.is_some() {
+            self.give_up();
+        }
+    }
+}
+
+/// When the lease ends whatever anybody does, and which limit that is.
+fn hard_end(settings: &Settings, sent_at: BootTime, now: BootTime) -> (BootTime, EndReason) {
+    let by_hold = settings.max_hold.map_or(BootTime::MAX, |max_hold| sent_at + max_hold);
+    // The wall clock is read once, here: a later step of it moves nothing.
+    let left = |at: SystemTime| at.duration_since(SystemTime::now()).unwrap_or(Duration::ZERO);
+    let by_deadline = settings.deadline.map_or(BootTime::MAX, |at| now + left(at));
+    match by_deadline < by_hold {
+        true => (by_deadline, EndReason::Deadline),
+        false => (by_hold, EndReason::MaxHold),
+    }
+}
+
+/// An attempt under way; dropped before its answer, it is handed to the I/O thread.
+struct Attempting<'a, 'b> {
+    attempt: Option<BoxFuture<'static, Result<Attempt, BackendError>>>,
+    give_up: BootTime,
+    pursuit: &'a mut Pursuit<'b>,
+}
+
+impl Attempting<'_, '_> {
+    /// The answer, or none when the time limit came first.
+    async fn answer(&mut self) -> Option<Result<Attempt, BackendError>> {
+        let answer = self.pursuit.client.by(self.give_up, self.attempt.as_mut()?).await;
+        if answer.is_some() {
+            self.attempt = None;
+        }
+        answer
+    }
+}
+
+impl Drop for Attempting<'_, '_> {
+    fn drop(&mut self) {
+        let Some(attempt) = self.attempt.take() else { return };
+        let release = self.pursuit.let_go();
+        self.pursuit.client.submit(IoTask::Abandoned(Abandoned { attempt, give_up: self.give_up, release }));
+    }
+}

@@ -1,0 +1,189 @@
+//! The queue of one client for one name: only the task at its head contends in the store.
+//!
+//! The head keeps its place until its lease ends. The next task then joins the store's queue behind other processes, so
+//! a client with many tasks gets the same share as a client with one.
+//!
+//! A queue exists as long as it has members. They are counted under the lock of the table,
+//! so that the last one takes it out, whoever leaves at the same time (checked under shuttle).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::engine::cell::LeaseCell;
+use crate::types::sync::{Mutex, lock};
+use crate::{BootTime, Contention, HolderInfo, HolderView, LeaseName};
+
+#[derive(Default)]
+pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
+
+struct LocalQueue {
+    head: Arc<Semaphore>,
+    members: usize,
+    /// The lease of the head, once it has one.
+    holder: Option<(crate::types::sync::Arc<LeaseCell>, HolderInfo)>,
+}
+
+/// A place in a queue, and its head once it is granted; dropped, the next one comes forward.
+pub(crate) struct Place {
+    queues: Arc<LocalQueues>,
+    name: LeaseName,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl LocalQueues {
+    /// Waits for the head of the queue of `name`. Cancel-safe: dropping it leaves the queue.
+    pub(crate) async fn enter(self: &Arc<Self>, name: &LeaseName) -> Place {
+        let (mut place, head) = self.join(name);
+        if crate::mutant!(LineIsSkipped) {
+            return place;
+        }
+        // Never closed.
+        place.permit = match Arc::clone(&head).try_acquire_owned() {
+            Ok(permit) => Some(permit),
+            Err(_) => head.acquire_owned().await.ok(),
+        };
+        place
+    }
+
+    /// A place at the end of the queue, made before the wait, so that a cancelled wait leaves it too.
+    fn join(self: &Arc<Self>, name: &LeaseName) -> (Place, Arc<Semaphore>) {
+        let mut queues = lock(&self.0);
+        let queue = queues.entry(name.clone()).or_insert_with(|| LocalQueue {
+            head: Arc::new(Semaphore::new(1)),
+            members: 0,
+            holder: None,
+        });
+        queue.members += 1;
+        (Place { queues: Arc::clone(self), name: name.clone(), permit: None }, Arc::clone(&queue.head))
+    }
+
+    /// What the store would answer, if a task of this client holds the name.
+    pub(crate) fn contention(&self, name: &LeaseName, now: BootTime) -> Option<Contention> {
+        let (cell, info) = lock(&self.0).get(name)?.holder.clone()?;
+        let remaining = Some(cell.deadline()?.since(now));
+        let view = HolderView { info, remaining, ..HolderView::new(&cell.owner, cell.token) };
+        Some(Contention::new(Some(view), remaining))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        lock(&self.0).len()
+    }
+}
+
+impl Place {
+    /// Hands the place to the lease that its task was granted.
+    pub(crate) fn hold(self, cell: &crate::types::sync::Arc<LeaseCell>, info: &HolderInfo) {
+        if crate::mutant!(LocalPlaceEndsAtGrant) {
+            return;
+        }
+        let holder = (crate::types::sync::Arc::clone(cell), info.clone());
+        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| queue.holder.replace(holder));
+        drop(earlier);
+        cell.keep_place(self);
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.queues.0);
+        let Some(queue) = queues.get_mut(&self.name) else { return };
+        let holder = queue.holder.take_if(|_| self.permit.is_some());
+        queue.members -= 1;
+        let empty = if queue.members == 0 { queues.remove(&self.name) } else { None };
+        // A lease may own callbacks of the user. The permit follows, and wakes the next task.
+        drop(queues);
+        drop((holder, empty));
+    }
+}
+
+#[cfg(all(test, shuttle))]
+mod model {
+    use std::sync::Arc as StdArc;
+
+    use super::*;
+
+    /// However its two last members leave, no queue is left.
+    #[test]
+    fn the_two_last_members_leave_at_once_and_no_queue_is_left() {
+        crate::types::sync::explore(|| {
+            let queues = StdArc::new(LocalQueues::default());
+            let leaving: Vec<_> = (0..2)
+                .map(|_| {
+                    let queues = StdArc::clone(&queues);
+                    shuttle::thread::spawn(move || {
+                        let name: LeaseName = "n".parse().expect("legal");
+                        let place = futures_util::FutureExt::now_or_never(queues.enter(&name));
+                        drop(place);
+                    })
+                })
+                .collect();
+            for thread in leaving {
+                thread.join().expect("left");
+            }
+            assert_eq!(queues.len(), 0);
+        });
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use futures_util::FutureExt;
+    use futures_util::future::poll_immediate;
+
+    use super::*;
+
+    /// Two members of one queue leave at the same instant, on real threads: of so many queues, the defect that
+    /// this is about (each takes the other for the last one) leaves some on two cores.
+    #[test]
+    fn queues_whose_two_last_members_leave_at_once_are_taken_out() {
+        const QUEUES: usize = 40_000;
+        let queues = Arc::new(LocalQueues::default());
+        let (joined, left) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        // A rendezvous: both threads go on when both have come.
+        let meet = |count: &AtomicUsize, round: usize| {
+            count.fetch_add(1, Ordering::AcqRel);
+            let mut looks = 0;
+            while count.load(Ordering::Acquire) < 2 * (round + 1) {
+                looks += 1;
+                // Close together, and yet no stand-still where there is one core.
+                if looks % 1_000 == 0 { std::thread::yield_now() } else { std::hint::spin_loop() }
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| {
+                    for round in 0..QUEUES {
+                        // A name of its own: the next round would take out what this one left.
+                        let name: LeaseName = format!("n{round}").parse().expect("legal");
+                        let mut place = Box::pin(queues.enter(&name));
+                        let head = place.as_mut().now_or_never();
+                        meet(&joined, round);
+                        drop((head, place));
+                        meet(&left, round);
+                    }
+                });
+            }
+        });
+        assert_eq!(queues.len(), 0, "queues are left of {QUEUES}");
+    }
+
+    #[tokio::test]
+    async fn one_at_a_time_and_nothing_is_left() {
+        let queues = Arc::new(LocalQueues::default());
+        let name: LeaseName = "n".parse().expect("legal");
+        let first = queues.enter(&name).await;
+        let mut second = Box::pin(queues.enter(&name));
+        assert!(poll_immediate(second.as_mut()).await.is_none());
+        let mut third = Box::pin(queues.enter(&name));
+        assert!(poll_immediate(third.as_mut()).await.is_none());
+        drop(third);
+        drop(first);
+        drop(second.await);
+        assert_eq!(queues.len(), 0);
+    }
+}

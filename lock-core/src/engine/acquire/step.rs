@@ -1,0 +1,411 @@
+//! The rules of waiting, as a state machine without I/O.
+//!
+//! [`WaitState::step`] takes the [`Event`] that ended the last [`Action`], and returns the next action.
+//!
+//! ```text
+//! Start ─► Enter ─► Yield? ─► Subscribe? ─► Wait? ─► Attempt
+//!
+//! Attempt ─┬─ granted ─► Grant
+//!          ├─ refused ─► BlockReaders? ─► Subscribe | Wait | Leave ─► Attempt      at the deadline: TimeOut
+//!          └─ failed ──► BackOff ─► Attempt                                        otherwise: Fail
+//! ```
+//!
+//! 1. **Local queue.** Only the first of a client's tasks contends in the store. It [yields](super::handover) first if
+//!    it has just released the name. A try skips the queue, and makes one attempt.
+//! 2. **Subscribe, then attempt, then wait**, so that no release is missed (I9). After a
+//!    [recent wait](super::waited) for the name, the client subscribes before its first attempt.
+//! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
+//! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
+//! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit.
+//!
+//! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
+
+use std::time::Duration;
+
+use crate::types::rng::Jitter;
+use crate::{BootTime, Wait};
+
+/// The backoff doubles from the minimum to the maximum. In a long outage it grows further, so that many waiters do not
+/// overload a store that comes back.
+const BACKOFF_MIN: Duration = Duration::from_millis(25);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
+const OUTAGE_BACKOFF_DIVISOR: u32 = 8;
+/// How long a client that subscribed first waits for its turn before it asks who holds the name.
+pub(super) const FIRST_WAIT: Duration = Duration::from_millis(500);
+/// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
+const REFUSED_TURNS_MAX: u32 = 3;
+
+/// What an acquire is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// The lock that the user asked for. If a group of readers refuses it, it stops more of them from joining.
+    #[default]
+    Lock,
+    /// One reader, whose backend must not be used again after an error. The caller retries with a new one.
+    Reader,
+    /// A gate, a guard or a permit. The observer does not see its refusals.
+    Internal,
+}
+
+/// What refused an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Blocker {
+    Holder,
+    Readers,
+    /// The name has no holder.
+    Queue,
+}
+
+/// The attempt's owner in the store's queue, or among its subscribers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Subscription {
+    #[default]
+    None,
+    Waiting,
+    /// The store reported its turn.
+    First,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Event {
+    /// An acquire begins.
+    Start(Role),
+    /// This task is the first in the local queue, and owes others a `pause`.
+    AtHead {
+        pause: Option<Duration>,
+        has_just_waited: bool,
+    },
+    /// `is_blocked`: the name is held, or another waiter is first.
+    Subscribed {
+        is_blocked: bool,
+    },
+    /// `lag` is [`Waiter::lag`](crate::Waiter::lag).
+    Woken {
+        lag: Option<Duration>,
+    },
+    Granted,
+    Refused {
+        by: Blocker,
+        subscription: Subscription,
+    },
+    /// A request failed, also one between two acquires.
+    Failed {
+        is_outage: bool,
+    },
+    /// The action's time has passed, or it has no result.
+    Done,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    /// Wait for the head of the local queue, at most until this time.
+    Enter(BootTime),
+    /// Sleep before the first attempt.
+    Yield(BootTime),
+    /// Create a waiter, at most until this time.
+    Subscribe(BootTime),
+    /// Wait for a notification, at most until this time.
+    Wait(BootTime),
+    Attempt,
+    /// Take the readers' gate in the background, unless it is taken.
+    BlockReaders,
+    /// Leave the store's queue.
+    Leave,
+    /// Sleep before a retry.
+    BackOff(BootTime),
+    /// Return the lease. `lag` is how late the last wait may have ended. If `waited_until` is set, the next acquire of
+    /// the name should subscribe first.
+    Grant {
+        lag: Option<Duration>,
+        waited_until: Option<BootTime>,
+    },
+    /// Leave the store's queue, and return the last refusal.
+    TimeOut,
+    /// Return the last error.
+    Fail,
+}
+
+#[derive(Debug)]
+pub(super) struct WaitState {
+    started: BootTime,
+    /// `None` for a try.
+    until: Option<BootTime>,
+    outage_limit: Option<Duration>,
+    /// The store's last response, or the end of the last wait. An outage is counted from here.
+    answered: BootTime,
+    backoff: Duration,
+    /// The last action that was returned.
+    action: Action,
+    acquire: Progress,
+}
+
+/// The state of the current acquire.
+#[derive(Debug, Default)]
+struct Progress {
+    role: Role,
+    has_just_waited: bool,
+    was_refused: bool,
+    has_met_readers: bool,
+    subscription: Subscription,
+    refused_turns: u32,
+    /// Of the wait before the current attempt.
+    lag: Option<Duration>,
+}
+
+impl WaitState {
+    /// `wait` is `None` for a try.
+    pub(super) fn new(now: BootTime, wait: Option<Wait>, outage_limit: Option<Duration>) -> Self {
+        let until = wait.map(|wait| match wait {
+            Wait::Forever => BootTime::MAX,
+            Wait::AtMost(limit) => now + limit,
+        });
+        let (action, acquire) = (Action::Fail, Progress::default());
+        WaitState { started: now, until, outage_limit, answered: now, backoff: BACKOFF_MIN, action, acquire }
+    }
+
+    pub(super) fn is_try(&self) -> bool {
+        self.until.is_none()
+    }
+
+    fn deadline(&self) -> BootTime {
+        self.until.unwrap_or(self.started)
+    }
+
+    pub(super) fn waited(&self, now: BootTime) -> Duration {
+        if self.is_try() { Duration::ZERO } else { now.since(self.started) }
+    }
+
+    pub(super) fn left(&self, now: BootTime) -> Wait {
+        match self.deadline() {
+            BootTime::MAX => Wait::Forever,
+            until => Wait::AtMost(until.since(now)),
+        }
+    }
+
+    /// Ends the current outage.
+    pub(super) fn answered(&mut self, now: BootTime) {
+        (self.answered, self.backoff) = (now, BACKOFF_MIN);
+    }
+
+    pub(super) fn step(&mut self, event: Event, now: BootTime) -> Action {
+        let is_first_round = !self.acquire.was_refused;
+        self.action = match (self.action, event) {
+            (_, Event::Start(role)) => {
+                self.acquire = Progress { role, ..Progress::default() };
+                self.until.map_or(Action::Attempt, Action::Enter)
+            }
+            (_, Event::AtHead { pause, has_just_waited }) => {
+                self.acquire.has_just_waited = has_just_waited;
+                match pause {
+                    Some(pause) => Action::Yield((now + pause).min(self.deadline())),
+                    None => self.first_request(now),
+                }
+            }
+            (Action::Yield(_), Event::Done) => self.first_request(now),
+            (_, Event::Subscribed { is_blocked: true })
+                if is_first_round && now + FIRST_WAIT < self.deadline() =>
+            {
+                Action::Wait(now + FIRST_WAIT)
+            }
+            // The attempt reports what is wrong.
+            (Action::Subscribe(_), Event::Failed { .. }) if is_first_round => Action::Attempt,
+            (_, Event::Woken { lag }) => self.after_wait(lag, now),
+            (Action::Wait(_), Event::Done) if is_first_round => self.after_wait(None, now),
+            (Action::Enter(_) | Action::Wait(_), Event::Done) => Action::TimeOut,
+            (_, Event::Refused { by, subscription }) => self.refused(by, subscription, now),
+            (Action::BlockReaders, Event::Done) => self.after_refusal(),
+            (_, Event::Granted) => self.granted(now),
+            (Action::Attempt | Action::Subscribe(_), Event::Failed { .. })
+                if self.acquire.role == Role::Reader =>
+            {
+                Action::Fail
+            }
+            (_, Event::Failed { is_outage }) => self.failed(is_outage, now),
+            (_, Event::Subscribed { .. } | Event::Done) => Action::Attempt,
+        };
+        self.action
+    }
+
+    fn first_request(&mut self, now: BootTime) -> Action {
+        self.answered(now);
+        match self.acquire.has_just_waited && now < self.deadline() {
+            true => Action::Subscribe(self.deadline()),
+            false => Action::Attempt,
+        }
+    }
+
+    fn after_wait(&mut self, lag: Option<Duration>, now: BootTime) -> Action {
+        self.acquire.lag = Some(lag.unwrap_or(now.since(self.answered)));
+        self.answered(now);
+        Action::Attempt
+    }
+
+    fn refused(&mut self, by: Blocker, subscription: Subscription, now: BootTime) -> Action {
+        self.answered(now);
+        let acquire = &mut self.acquire;
+        (acquire.was_refused, acquire.subscription, acquire.lag) = (true, subscription, None);
+        let is_stuck = by == Blocker::Queue && subscription == Subscription::First;
+        acquire.refused_turns = if is_stuck { acquire.refused_turns + 1 } else { 0 };
+        let blocks_readers = by == Blocker::Readers && acquire.role == Role::Lock;
+        acquire.has_met_readers |= blocks_readers;
+        match (now >= self.deadline(), blocks_readers) {
+            (true, _) => Action::TimeOut,
+            (false, true) => Action::BlockReaders,
+            (false, false) => self.after_refusal(),
+        }
+    }
+
+    fn after_refusal(&self) -> Action {
+        match self.acquire.subscription {
+            // Only the operation timeout applies.
+            Subscription::None => Action::Subscribe(BootTime::MAX),
+            _ if self.acquire.refused_turns >= REFUSED_TURNS_MAX => Action::Leave,
+            _ => Action::Wait(self.deadline()),
+        }
+    }
+
+    fn granted(&mut self, now: BootTime) -> Action {
+        let Progress { was_refused, has_met_readers, lag, .. } = self.acquire;
+        // Only a refusal closes the gate, so after readers the next acquire must begin with an attempt.
+        let waited_until = ((was_refused || lag.is_some()) && !has_met_readers).then_some(self.answered);
+        self.answered(now);
+        Action::Grant { lag, waited_until }
+    }
+
+    fn failed(&mut self, is_outage: bool, now: BootTime) -> Action {
+        self.acquire.lag = None;
+        let outage = now.since(self.answered);
+        if !is_outage || now >= self.deadline() || self.outage_limit.is_some_and(|limit| outage >= limit) {
+            return Action::Fail;
+        }
+        let pause = Jitter::seeded().shorten(self.backoff, 50);
+        let longest = (outage / OUTAGE_BACKOFF_DIVISOR).clamp(BACKOFF_MAX, OUTAGE_BACKOFF_MAX);
+        self.backoff = (self.backoff * 2).min(longest);
+        Action::BackOff((now + pause).min(self.deadline()))
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::Action::{
+        Attempt, BackOff, BlockReaders, Enter, Fail, Grant, Leave, Subscribe, TimeOut, Yield,
+    };
+    use super::Event::{AtHead, Done, Failed, Granted, Start, Subscribed, Woken};
+    use super::*;
+
+    const HEAD: Event = AtHead { pause: None, has_just_waited: false };
+    const OUTAGE: Event = Failed { is_outage: true };
+
+    fn at(ms: u64) -> BootTime {
+        BootTime::ZERO + Duration::from_millis(ms)
+    }
+
+    fn refused(by: Blocker, subscription: Subscription) -> Event {
+        Event::Refused { by, subscription }
+    }
+
+    /// A wait of 10 s whose first attempt is under way.
+    fn attempting(role: Role, outage_limit: Option<Duration>) -> WaitState {
+        let mut state = WaitState::new(at(0), Some(Wait::AtMost(Duration::from_secs(10))), outage_limit);
+        expect(&mut state, &[(0, Start(role), Enter(at(10_000))), (0, HEAD, Attempt)]);
+        state
+    }
+
+    #[track_caller]
+    fn expect(state: &mut WaitState, steps: &[(u64, Event, Action)]) {
+        for (ms, event, action) in steps {
+            assert_eq!(state.step(*event, at(*ms)), *action, "after {event:?} at {ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_try_makes_one_attempt() {
+        for (event, end) in [(refused(Blocker::Readers, Subscription::None), TimeOut), (OUTAGE, Fail)] {
+            let mut state = WaitState::new(at(5), None, None);
+            expect(&mut state, &[(5, Start(Role::Lock), Attempt), (5, event, end)]);
+        }
+    }
+
+    #[test]
+    fn an_attempt_follows_every_subscription_and_every_wake_up() {
+        let steps = [
+            (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX)),
+            (2, Subscribed { is_blocked: true }, Attempt),
+            (3, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(at(10_000))),
+            (50, Woken { lag: None }, Attempt),
+            (51, Granted, Grant { lag: Some(Duration::from_millis(47)), waited_until: Some(at(50)) }),
+        ];
+        expect(&mut attempting(Role::Lock, None), &steps);
+    }
+
+    #[test]
+    fn the_deadline_ends_every_wait() {
+        let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(at(10_000)));
+        expect(&mut attempting(Role::Lock, None), &[waiting, (10_000, Done, TimeOut)]);
+        expect(&mut attempting(Role::Lock, None), &[(10_000, waiting.1, TimeOut)]);
+        expect(&mut attempting(Role::Lock, None), &[(10_000, OUTAGE, Fail)]);
+        let in_local_queue = [(1, Start(Role::Lock), Enter(at(10_000))), (10_000, Done, TimeOut)];
+        expect(&mut attempting(Role::Lock, None), &in_local_queue);
+    }
+
+    #[test]
+    fn after_a_recent_wait_the_subscription_comes_first() {
+        let head = AtHead { pause: Some(Duration::from_millis(5)), has_just_waited: true };
+        let start = [
+            (0, Start(Role::Lock), Enter(at(10_000))),
+            (0, head, Yield(at(5))),
+            (5, Done, Subscribe(at(10_000))),
+        ];
+        let blocked = [(6, Subscribed { is_blocked: true }, Action::Wait(at(506))), (506, Done, Attempt)];
+        for rest in [&blocked[..], &[(6, Subscribed { is_blocked: false }, Attempt)], &[(6, OUTAGE, Attempt)]]
+        {
+            expect(&mut attempting(Role::Lock, None), &[&start, rest].concat());
+        }
+    }
+
+    #[test]
+    fn only_a_writer_blocks_readers() {
+        let by_readers = refused(Blocker::Readers, Subscription::None);
+        let steps = [
+            (1, by_readers, BlockReaders),
+            (1, Done, Subscribe(BootTime::MAX)),
+            (2, Subscribed { is_blocked: true }, Attempt),
+            (3, Granted, Grant { lag: None, waited_until: None }),
+        ];
+        expect(&mut attempting(Role::Lock, None), &steps);
+        expect(&mut attempting(Role::Reader, None), &[(1, by_readers, Subscribe(BootTime::MAX))]);
+    }
+
+    #[test]
+    fn the_first_waiter_rejoins_if_a_free_name_keeps_refusing_it() {
+        let (stuck, wait) = (refused(Blocker::Queue, Subscription::First), Action::Wait(at(10_000)));
+        let round = [(1, stuck, wait), (1, Woken { lag: None }, Attempt)];
+        let held = [(1, refused(Blocker::Holder, Subscription::First), wait), round[1]];
+        let steps = [round, round, held, round, round, [(1, stuck, Leave), (1, Done, Attempt)]];
+        expect(&mut attempting(Role::Lock, None), steps.as_flattened());
+    }
+
+    #[test]
+    fn an_outage_is_retried_until_its_limit_however_long_the_wait_before_it() {
+        let mut state = attempting(Role::Lock, Some(Duration::from_secs(2)));
+        let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(at(10_000)));
+        expect(&mut state, &[waiting, (5_000, Woken { lag: None }, Attempt)]);
+        let (mut now, mut pauses) = (at(5_000), Vec::new());
+        while let BackOff(until) = state.step(OUTAGE, now) {
+            pauses.push(until.since(now));
+            now = until;
+            assert_eq!(state.step(Done, now), Attempt);
+        }
+        assert!((at(7_000)..=at(7_500)).contains(&now), "{now:?}");
+        assert!(pauses[0] <= BACKOFF_MIN && pauses[pauses.len() - 1] >= BACKOFF_MAX / 2, "{pauses:?}");
+    }
+
+    #[test]
+    fn other_errors_and_those_of_a_reader_go_to_the_caller() {
+        expect(&mut attempting(Role::Lock, None), &[(1, Failed { is_outage: false }, Fail)]);
+        let mut reader = attempting(Role::Reader, None);
+        expect(&mut reader, &[(1, OUTAGE, Fail)]);
+        assert!(matches!(reader.step(OUTAGE, at(1)), BackOff(_)), "the caller may retry");
+    }
+}

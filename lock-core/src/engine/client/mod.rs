@@ -1,0 +1,210 @@
+//! The client: one store, and the watchdog that keeps its leases.
+//!
+//! 1. A new client registers with the watchdog, which renews its leases in batches.
+//! 2. Settings that the store cannot keep are refused before any I/O ([`validate`]).
+//! 3. An acquire tries, waits and retries ([`acquire`]). Every call to the store has a time limit ([`timeout`]).
+//! 4. Dropped guards and abandoned attempts leave clean-ups to the watchdog's I/O thread. A shutdown waits for them, and
+//!    then closes the backend.
+
+mod acquire;
+mod timeout;
+mod validate;
+
+use std::any::Any;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::engine::acquire::handover::Handover;
+use crate::engine::acquire::local_queue::LocalQueues;
+use crate::engine::acquire::token_marks::TokenMarks;
+use crate::engine::acquire::waited::Waited;
+use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
+use crate::{
+    BackendError, BootTime, Claim, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Page, Profile,
+    Watchdog,
+};
+
+/// Acquires leases from one store. Clones share all state.
+///
+/// See [`LeaseClient::acquire`] for an example.
+#[derive(Clone)]
+pub struct LeaseClient(pub(crate) Arc<ClientInner>);
+
+pub(crate) struct ClientInner {
+    pub(crate) backend: Arc<dyn LeaseBackend>,
+    pub(crate) watchdog: Watchdog,
+    pub(crate) group: u32,
+    pub(crate) lanes: Arc<Lanes>,
+    pub(crate) operation_timeout: Duration,
+    pub(crate) pending: Arc<Pending>,
+    /// None where the store's queue serves every waiter.
+    pub(crate) handover: Option<Handover>,
+    pub(crate) queues: Arc<LocalQueues>,
+    pub(crate) waited: Waited,
+    pub(crate) token_marks: TokenMarks,
+    /// The state that all revocation listeners of this client share. The first one creates it.
+    pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// What the handshake measured; zero before.
+    round_trip_nanos: AtomicU64,
+    closed: AtomicBool,
+}
+
+impl LeaseClient {
+    /// The default timeout of one store operation.
+    pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Creates a client for `backend`. `watchdog` renews its leases.
+    pub fn new(backend: impl LeaseBackend, watchdog: &Watchdog) -> Self {
+        Self::with_backend(Arc::new(backend), watchdog)
+    }
+
+    /// As [`LeaseClient::new`], for a shared backend.
+    pub fn with_backend(backend: Arc<dyn LeaseBackend>, watchdog: &Watchdog) -> Self {
+        Self::with_operation_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
+    }
+
+    /// As [`LeaseClient::with_backend`], with a custom timeout for each store operation.
+    pub fn with_operation_timeout(
+        backend: Arc<dyn LeaseBackend>,
+        watchdog: &Watchdog,
+        timeout: Duration,
+    ) -> Self {
+        #[cfg(leasehold_mutants)]
+        let (backend, timeout) = crate::mutant::misled(backend, timeout);
+        let lanes = Arc::new(Lanes::new(timeout).metered(backend.profile().name));
+        let group = watchdog.shared().add_group(Arc::clone(&backend), Arc::clone(&lanes));
+        let handover = backend.profile().has_unqueued_waiters.then(|| Handover::new(backend.profile().wait));
+        LeaseClient(Arc::new(ClientInner {
+            backend,
+            watchdog: watchdog.clone(),
+            group,
+            lanes,
+            operation_timeout: timeout,
+            pending: Arc::default(),
+            handover,
+            queues: Arc::default(),
+            waited: Waited::default(),
+            token_marks: TokenMarks::default(),
+            revocations: OnceLock::new(),
+            round_trip_nanos: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
+        }))
+    }
+
+    /// A client of a wrapper around this client's backend. This client's shutdown waits for its clean-ups too.
+    pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>) -> Self {
+        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, self.0.operation_timeout);
+        if let Some(inner) = Arc::get_mut(&mut client.0) {
+            inner.pending = Arc::clone(&self.0.pending);
+        }
+        client
+    }
+
+    /// The store's guarantees and limits.
+    pub fn profile(&self) -> &Profile {
+        self.0.backend.profile()
+    }
+
+    /// The backend, which gives access to its facets.
+    pub fn backend(&self) -> &Arc<dyn LeaseBackend> {
+        &self.0.backend
+    }
+
+    /// Reads the current state of a name.
+    ///
+    /// # Errors
+    /// The backend's error, or a timeout.
+    pub async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.bounded("inspect", Effect::None, self.0.backend.inspect(name)).await
+    }
+
+    /// Lists all taken names that start with `prefix`, sorted. Sends one request per page.
+    ///
+    /// # Errors
+    /// The backend's error; [`ErrorKind::Unsupported`] if it has no admin operations.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
+        let Some(admin) = self.0.backend.facets().admin else {
+            let message = "this store has no admin operations, so it cannot list leases";
+            // why: nothing was asked of it.
+            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
+            return Err(BackendError::new(kind, effect, self.profile().name, "list", message));
+        };
+        let (mut taken, mut page) = (Vec::new(), Page::first());
+        loop {
+            let piece = admin.list(prefix, &page).await?;
+            let last = piece.last().filter(|_| piece.len() >= page.limit).map(|last| last.name.clone());
+            taken.extend(piece);
+            match last {
+                Some(last) => page = Page::after(last),
+                None => return Ok(taken),
+            }
+        }
+    }
+
+    /// Rejects new acquires, waits at most `limit` for pending cleanups (dropped guards, abandoned attempts),
+    /// and closes the backend. Returns the number of unfinished cleanups.
+    ///
+    /// Release your leases first: any that are still held are no longer renewed, and expire.
+    ///
+    /// # Cancel safety
+    /// It is safe to drop the future and call this again.
+    pub async fn shutdown(&self, limit: Duration) -> usize {
+        self.0.closed.store(true, Ordering::Release);
+        if !mutant!(ShutdownDoesNotWait) {
+            let _ = self.by(self.now() + limit, self.0.pending.idle()).await;
+        }
+        let _ = self.by(self.now() + self.0.operation_timeout, self.0.backend.close()).await;
+        self.0.pending.pending()
+    }
+
+    pub(crate) fn now(&self) -> BootTime {
+        self.0.watchdog.shared().now()
+    }
+
+    /// Whether it was shut down.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.closed.load(Ordering::Acquire)
+    }
+
+    /// The task that takes back whatever `claim` may hold, for `store_ttl` at most.
+    pub(crate) fn release_task(
+        &self,
+        claim: Claim,
+        store_ttl: Duration,
+        keep_until: BootTime,
+        now: BootTime,
+    ) -> ReleaseTask {
+        ReleaseTask {
+            backend: Arc::clone(&self.0.backend),
+            lanes: Arc::clone(&self.0.lanes),
+            claim,
+            keep_until,
+            timeout: self.0.operation_timeout,
+            until: now + store_ttl,
+            again_at: None,
+            place: None,
+            counted: self.0.pending.cleanup(),
+        }
+    }
+
+    pub(crate) fn submit(&self, task: IoTask) {
+        self.0.watchdog.shared().submit(task);
+    }
+}
+
+impl Drop for ClientInner {
+    fn drop(&mut self) {
+        self.watchdog.shared().remove_group(self.group);
+    }
+}
+
+impl fmt::Debug for LeaseClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LeaseClient").field("backend", &self.0.backend).finish_non_exhaustive()
+    }
+}

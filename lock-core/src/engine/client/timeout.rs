@@ -1,0 +1,42 @@
+//! Time limits of calls, on the watchdog's clock: a runtime's timers stop during suspend.
+
+use std::time::Duration;
+
+use crate::kit::timers::timeout_at;
+use crate::{BackendError, BootTime, Effect, ErrorKind, LeaseClient};
+
+impl LeaseClient {
+    /// The future's output, or none when `until` came first.
+    pub(crate) async fn by<F: Future>(&self, until: BootTime, future: F) -> Option<F::Output> {
+        timeout_at(|| self.0.watchdog.timers(), until, future).await
+    }
+
+    pub(crate) async fn bounded<T>(
+        &self,
+        op: &'static str,
+        effect: Effect,
+        call: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        self.bounded_from(self.now(), op, effect, call).await
+    }
+
+    /// As [`LeaseClient::bounded`], for a caller who has just read the clock.
+    pub(crate) async fn bounded_from<T>(
+        &self,
+        now: BootTime,
+        op: &'static str,
+        effect: Effect,
+        call: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        let timeout = self.0.operation_timeout;
+        match self.by(now + timeout, call).await {
+            Some(result) => result,
+            None => Err(self.timeout(op, effect, timeout)),
+        }
+    }
+
+    pub(crate) fn timeout(&self, op: &'static str, effect: Effect, after: Duration) -> BackendError {
+        let message = format!("the store did not respond within {after:?}");
+        BackendError::new(ErrorKind::Timeout, effect, self.profile().name, op, message)
+    }
+}

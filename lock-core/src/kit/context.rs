@@ -1,0 +1,77 @@
+//! What a backend gets from the watchdog it works for.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::kit::timers::{Sleep, TimerHandle, timeout_at};
+use crate::{BootTime, Clock, OwnerId};
+
+/// The clock, the timers and the I/O runtime of a watchdog, for backends, waiters and combinators.
+///
+/// This is a weak handle that keeps no thread alive. After the watchdog stops, sleeps complete at once and
+/// tasks no longer run.
+#[derive(Clone)]
+pub struct BackendContext {
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) timers: TimerHandle,
+    pub(crate) io: tokio::runtime::Handle,
+}
+
+impl BackendContext {
+    /// The clock that deadlines use.
+    pub fn clock(&self) -> &Arc<dyn Clock> {
+        &self.clock
+    }
+
+    /// The current time on the boot clock.
+    pub fn now(&self) -> BootTime {
+        self.clock.now()
+    }
+
+    /// Completes when the boot clock reaches `at`. Unlike the runtime's timers, it follows a manual clock and
+    /// counts time spent in suspend.
+    pub fn sleep_until(&self, at: BootTime) -> Sleep {
+        self.timers.sleep_until(at)
+    }
+
+    /// The output of `future`, or `None` if the boot clock reaches `at` first. An output that is ready wins, and
+    /// needs no timer. The future is dropped on a timeout, so pass `&mut future` to keep it.
+    pub fn timeout_at<F: Future>(&self, at: BootTime, future: F) -> impl Future<Output = Option<F::Output>> {
+        timeout_at(|| self.timers.clone(), at, future)
+    }
+
+    /// As [`BackendContext::timeout_at`], for a time that is `limit` after this call.
+    pub fn timeout<F: Future>(&self, limit: Duration, future: F) -> impl Future<Output = Option<F::Output>> {
+        self.timeout_at(self.now() + limit, future)
+    }
+
+    /// Completes `pause` after this call, by the boot clock.
+    pub fn sleep(&self, pause: Duration) -> Sleep {
+        self.sleep_until(self.now() + pause)
+    }
+
+    /// The I/O thread's runtime. Open and drive the connections for renewals here, so that they keep working
+    /// when every worker of the application's runtime is blocked.
+    pub fn io(&self) -> &tokio::runtime::Handle {
+        &self.io
+    }
+
+    /// Requests an immediate renewal of the lease of `owner`. A backend calls this when it suspects that a
+    /// grant is gone, because its session ended or its record was deleted. Only the renewal's result changes
+    /// the lease's state, so a false alarm costs one call.
+    ///
+    /// Does nothing if a renewal is in flight, the watchdog does not renew this lease, or the watchdog has
+    /// stopped.
+    pub fn renew_soon(&self, owner: OwnerId) {
+        if let Some(watchdog) = self.timers.0.upgrade() {
+            watchdog.renew_soon(owner);
+        }
+    }
+}
+
+impl fmt::Debug for BackendContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackendContext").field("clock", &self.clock).finish_non_exhaustive()
+    }
+}

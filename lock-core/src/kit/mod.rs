@@ -1,0 +1,11 @@
+//! Building blocks for backends: records, waiters, queues, timers and blocking calls.
+
+pub(crate) mod blocking;
+pub(crate) mod context;
+pub mod events;
+pub(crate) mod fence;
+pub(crate) mod record;
+pub(crate) mod timers;
+pub(crate) mod wait_queue;
+pub(crate) mod waiter;
+pub(crate) mod wakeups;

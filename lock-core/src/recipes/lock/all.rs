@@ -1,0 +1,147 @@
+//! Several names at once. Every client takes them in sorted order, so no two can deadlock.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{Either, join_all, select, select_all};
+
+use super::{Error, InvalidLock, Options};
+use crate::engine::acquire::Role;
+use crate::{Lease, LeaseClient, LeaseName, LeaseOver, NameError, Token, Wait};
+
+/// Exclusive locks on several names that are not acquired yet. See [`LeaseClient::lock_all`].
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked until `run` or `acquire` is awaited"]
+pub struct LockAll {
+    names: Result<Vec<LeaseName>, NameError>,
+    options: Options,
+}
+
+/// The leases of a [`LockAll`], sorted by name. Each token orders the holders of its own name.
+#[derive(Debug)]
+#[must_use = "the leases are released when they are dropped"]
+pub struct Leases(Vec<Lease>);
+
+impl LeaseClient {
+    /// Exclusive locks on all of `names`, or on none. The names that sort first are held while the call waits for the
+    /// others.
+    pub fn lock_all(&self, names: impl IntoIterator<Item: AsRef<str>>) -> LockAll {
+        LockAll { names: names.into_iter().map(LeaseName::new).collect(), options: Options::new(self) }
+    }
+}
+
+impl LockAll {
+    option_methods!();
+
+    /// Waits for all names, runs `work`, and releases them. `work` is dropped if any lease is lost.
+    ///
+    /// # Errors
+    /// As [`LockAll::acquire`], and [`Error::Lost`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the names are released in the background.
+    #[allow(clippy::future_not_send)] // Send whenever `work` is
+    pub async fn run<T>(&self, work: impl AsyncFnOnce(&Leases) -> T) -> Result<T, Error> {
+        let leases = self.acquire().await?;
+        let output = match select(pin!(leases.ending()), pin!(work(&leases))).await {
+            Either::Left((over, _)) => Err(over),
+            Either::Right((output, _)) => Ok(output),
+        };
+        if output.is_err() {
+            leases.iter().for_each(Lease::mark_cut_off);
+        }
+        let completed = leases.complete().await;
+        Ok(output.and_then(|output| completed.map(|()| output))?)
+    }
+
+    /// Waits for all names.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`](super::Lock::acquire); [`Error::Invalid`] for an empty set or a duplicate. No name is held
+    /// after an error.
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves no grant.
+    pub async fn acquire(&self) -> Result<Leases, Error> {
+        let (names, settings, mut waiting) =
+            (self.sorted()?, self.options.checked()?, self.options.waiting());
+        let mut leases = Leases(Vec::new());
+        while let Some(name) = names.get(leases.0.len()) {
+            match waiting.lease(name, &settings, Role::Lock).await {
+                Ok(lease) => leases.0.push(lease),
+                Err(error) => {
+                    leases.give_back().await;
+                    return Err(error.into());
+                }
+            }
+            // An earlier name may have ended during the wait. Taking it again out of order could deadlock.
+            if let Err(over) = leases.check() {
+                leases.give_back().await;
+                if waiting.left() == Wait::AtMost(Duration::ZERO) {
+                    return Err(over.into());
+                }
+            }
+        }
+        Ok(leases)
+    }
+
+    /// As [`LockAll::acquire`], without waiting.
+    ///
+    /// # Errors
+    /// As [`LockAll::acquire`]; [`Error::Held`] if any name is taken.
+    pub async fn try_acquire(&self) -> Result<Leases, Error> {
+        self.clone().wait(Duration::ZERO).acquire().await
+    }
+
+    fn sorted(&self) -> Result<Vec<LeaseName>, Error> {
+        let given = self.names.clone()?;
+        let mut names = given.clone();
+        names.sort_unstable();
+        match names.windows(2).find(|pair| pair[0] == pair[1]) {
+            Some(pair) => Err(InvalidLock::DuplicateName { name: pair[0].clone() }.into()),
+            None if names.is_empty() => Err(InvalidLock::NoNames.into()),
+            None => Ok(if mutant!(NamesUnsorted) { given } else { names }),
+        }
+    }
+}
+
+impl Leases {
+    /// The leases, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = &Lease> {
+        self.0.iter()
+    }
+
+    /// The fencing token of `name`; none if it is not in the set.
+    pub fn token(&self, name: impl AsRef<str>) -> Option<Token> {
+        self.iter().find(|lease| lease.name().as_str() == name.as_ref()).map(Lease::token)
+    }
+
+    /// Whether all leases are valid now.
+    ///
+    /// # Errors
+    /// [`LeaseOver`] for the first that is not.
+    pub fn check(&self) -> Result<(), LeaseOver> {
+        self.iter().try_for_each(Lease::check)
+    }
+
+    /// Releases all leases, as [`Lease::complete`] does.
+    ///
+    /// # Errors
+    /// [`LeaseOver`] for the first lease that had ended.
+    pub async fn complete(self) -> Result<(), LeaseOver> {
+        join_all(self.0.into_iter().map(Lease::complete)).await.into_iter().collect()
+    }
+
+    async fn ending(&self) -> LeaseOver {
+        let endings: Vec<_> = self.0.iter().map(|lease| lease.ending().boxed()).collect();
+        select_all(endings).await.0
+    }
+
+    async fn give_back(&mut self) {
+        if mutant!(PartialSetKept) {
+            std::mem::forget(std::mem::take(&mut self.0));
+        }
+        join_all(std::mem::take(&mut self.0).into_iter().map(Lease::release_unused)).await;
+    }
+}

@@ -1,0 +1,223 @@
+//! Locks built on exclusive leases: one-call locking, semaphores, shared locks, several names at once, leader election
+//! and periodic jobs. They use only [`LeaseBackend`](crate::LeaseBackend) and its facets.
+
+#[macro_use]
+mod options;
+
+mod all;
+#[cfg(feature = "calendar")]
+mod calendar;
+mod election;
+mod error;
+mod group;
+mod names;
+mod native;
+mod once;
+mod period;
+mod period_record;
+mod permits;
+mod shared;
+mod values;
+
+use std::time::Duration;
+
+pub use all::{Leases, LockAll};
+#[cfg(feature = "calendar")]
+pub use calendar::Zone;
+pub use election::Election;
+pub use error::{Error, InvalidLock};
+pub use once::OncePer;
+pub use period::{CalendarUnit, Period, Schedule};
+pub use period_record::FinishedPeriod;
+
+use crate::engine::acquire::{Role, Waiting};
+use crate::{
+    Contention, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError, Released,
+    Settings,
+};
+pub(crate) use names::is_slot;
+use options::Options;
+
+/// A lock that is not acquired yet. [`LeaseClient::lock`] creates it, and options chain on it.
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked until `run` or `acquire` is awaited"]
+pub struct Lock {
+    name: Result<LeaseName, NameError>,
+    options: Options,
+    is_shared: bool,
+    limit: Option<u32>,
+}
+
+impl LeaseClient {
+    /// An exclusive lock on `name`. An invalid name is reported when the lock is acquired.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), leasehold_core::Error> {
+    /// # let client = leasehold_core::testing::TestStore::new()?.client();
+    /// client.lock("reports/nightly").run(async |lease| println!("token {}", lease.token())).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn lock(&self, name: impl AsRef<str>) -> Lock {
+        Lock { name: LeaseName::new(name), options: Options::new(self), is_shared: false, limit: None }
+    }
+}
+
+impl Lock {
+    /// The largest [limit](Lock::limit). A client that finds a semaphore full has tried every permit.
+    pub const LIMIT_MAX: u32 = 1_000;
+
+    option_methods!();
+
+    /// Takes the name as a reader: concurrently with other readers, but never with an exclusive holder. A
+    /// waiting exclusive acquire stops new readers from joining.
+    ///
+    /// A reader's token is larger than the previous exclusive holder's and smaller than the next one's. It does not order
+    /// readers that overlap. `min_hold` and [`Lease::set_ttl`] are not supported.
+    ///
+    /// The store needs [`Profile::shared`](crate::Profile::shared), or
+    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, a reader cannot join
+    /// readers with a shorter TTL, and waits until they have left.
+    pub fn shared(mut self) -> Self {
+        self.is_shared = true;
+        self
+    }
+
+    /// Takes one of `limit` permits of a semaphore. Each permit is an exclusive lease named `NAME#permit-K`, and its
+    /// token orders the holders of that permit only. Permits do not exclude a lock on `NAME` itself.
+    ///
+    /// The limit can change only while no permit is taken: see [`Error::LimitMismatch`]. The store needs fenced values.
+    pub fn limit(mut self, limit: u32) -> Self {
+        self.limit = Some(limit);
+        self
+    }
+
+    /// Waits for the lock, runs `work`, and releases the lock, whatever `work` returns.
+    ///
+    /// If the lease is lost, `work` is dropped at its current await. [`Lease::cancelled`] fires when `work` has ended.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`], and [`Error::Lost`] if the lease ended before the work did.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lock is released in the background.
+    #[allow(clippy::future_not_send)] // Send whenever `work` is
+    pub async fn run<T>(&self, work: impl AsyncFnOnce(&Lease) -> T) -> Result<T, Error> {
+        Ok(run_and_release(self.acquire().await?, work).await?)
+    }
+
+    /// As [`Lock::run`], without waiting.
+    ///
+    /// # Errors
+    /// As [`Lock::run`]; [`Error::Held`] if the lock is taken.
+    #[allow(clippy::future_not_send)] // Send whenever `work` is
+    pub async fn try_run<T>(&self, work: impl AsyncFnOnce(&Lease) -> T) -> Result<T, Error> {
+        Ok(run_and_release(self.try_acquire().await?, work).await?)
+    }
+
+    /// Waits for the lock, also through outages of the store, and returns its guard.
+    ///
+    /// # Errors
+    /// [`Error::Held`] if the [wait](Lock::wait) ends first. Invalid input is rejected before any write.
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves no grant.
+    pub async fn acquire(&self) -> Result<Lease, Error> {
+        self.acquire_observed(|_| {}).await
+    }
+
+    /// As [`Lock::acquire`], without waiting.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`]; [`Error::Held`] if the lock is taken.
+    pub async fn try_acquire(&self) -> Result<Lease, Error> {
+        self.clone().wait(Duration::ZERO).acquire().await
+    }
+
+    /// As [`Lock::acquire`], and calls `observe` with the holder that it waits for.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`].
+    pub async fn acquire_observed(
+        &self,
+        mut observe: impl FnMut(&Contention) + Send,
+    ) -> Result<Lease, Error> {
+        let (name, settings) = (self.name.clone()?, self.options.checked()?);
+        self.acquire_within(&mut self.options.waiting().observed_by(&mut observe), &name, &settings).await
+    }
+
+    async fn acquire_within(
+        &self,
+        waiting: &mut Waiting<'_>,
+        name: &LeaseName,
+        settings: &Settings,
+    ) -> Result<Lease, Error> {
+        let mode = self.mode()?;
+        loop {
+            let acquired = match mode {
+                Mode::Exclusive => return Ok(waiting.lease(name, settings, Role::Lock).await?),
+                // Boxed, so that they do not enlarge the future of an exclusive lock.
+                Mode::Shared => Box::pin(shared::acquire(waiting, name, settings)).await,
+                Mode::Permit { of } => Box::pin(permits::acquire(waiting, name, settings, of)).await,
+            };
+            // These take several steps, and start again after an outage.
+            match acquired {
+                Err(Error::Backend(ref error)) if waiting.retries(name, error).await => {}
+                acquired => return acquired,
+            }
+        }
+    }
+
+    fn mode(&self) -> Result<Mode, InvalidLock> {
+        match (self.is_shared, self.limit) {
+            (false, None) => Ok(Mode::Exclusive),
+            (true, None) => Ok(Mode::Shared),
+            (false, Some(of @ 1..=Self::LIMIT_MAX)) => Ok(Mode::Permit { of }),
+            (false, Some(limit)) => Err(InvalidLock::Limit { limit }),
+            (true, Some(_)) => Err(InvalidLock::SharedWithLimit),
+        }
+    }
+}
+
+#[allow(clippy::future_not_send)] // Send whenever `work` is
+async fn run_and_release<T>(lease: Lease, work: impl AsyncFnOnce(&Lease) -> T) -> Result<T, LeaseOver> {
+    let output = lease.run(work(&lease)).await.map_err(|error| error.over().clone());
+    if mutant!(RunKeepsTheLock) {
+        std::mem::forget(lease);
+        return output;
+    }
+    let completed = lease.complete().await;
+    output.and_then(|output| completed.map(|()| output))
+}
+
+impl Lease {
+    /// Releases a lease under which no work was started, without keeping the name for its
+    /// [`min_hold`](crate::Settings::min_hold). If the store does not respond, the release continues in the background.
+    ///
+    /// # Cancel safety
+    /// As [`Lease::release`].
+    pub async fn decline(self) {
+        self.release_unused().await;
+    }
+
+    /// Ends the work under this lease: fires [`Lease::cancelled`], releases, and reports whether the lease
+    /// lasted. It is not an error if the store does not respond: the release then continues in the
+    /// background.
+    ///
+    /// # Errors
+    /// [`LeaseOver`] if the lease had ended, here or in the store.
+    ///
+    /// # Cancel safety
+    /// As [`Lease::release`].
+    pub async fn complete(self) -> Result<(), LeaseOver> {
+        let (checked, name, token) = (self.check(), self.name().clone(), self.token());
+        self.cell.cancel();
+        let cause = match self.release().await {
+            Ok(Released::Released) | Err(_) => return checked,
+            Ok(Released::NotHeld { by: Some(holder) }) => LostCause::taken(&holder),
+            Ok(Released::NotHeld { by: None } | Released::AlreadyReleased) => LostCause::ExpiredInStore,
+        };
+        checked.and(Err(LeaseOver { name, token, state: LeaseState::Lost(cause) }))
+    }
+}

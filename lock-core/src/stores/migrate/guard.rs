@@ -1,0 +1,172 @@
+//! Keeps clients away from the target of an unfinished migration, where they would not exclude the source's clients.
+//!
+//! The check reads the target's record. A login with permissions for leases only cannot, so the coordinator also holds a
+//! marker lease in the target, on stores whose leases can last long enough.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::{Either, select};
+use futures_util::stream;
+
+use super::movable::is_unfinished_target;
+use super::presence::unsupported;
+use super::record::{Place, RESERVED};
+use super::{Movable, NameStream};
+use crate::{
+    AcquireRequest, Attempt, BackendContext, BackendError, Effect, ErrorKind, Expiry, Facets, HolderInfo,
+    Inspection, LeaseBackend, LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    TokenSource, Waiter,
+};
+
+/// How long a connect waits for the check. After that the first acquire repeats it.
+const CHECK_WITHIN: Duration = Duration::from_secs(1);
+const MARKER_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The same for all coordinators, so that any of them can release the marker.
+const MARKER_OWNER: OwnerId = OwnerId::from_bytes(*b"migration-target");
+
+/// Returns `store`, or a backend that refuses to acquire there while it is the target of an unfinished migration. Other
+/// operations work, and [`Migration`](super::Migration) and [`MigratingBackend`](super::MigratingBackend) are exempt.
+/// `leasehold::connect` calls this.
+///
+/// Costs one read. A store that was not such a target is not checked again.
+///
+/// # Cancel safety
+/// Dropping the future has no side effects.
+pub async fn guard_target(store: Arc<dyn LeaseBackend>, context: &BackendContext) -> Arc<dyn LeaseBackend> {
+    let is_clear = {
+        let (check, timeout) =
+            (pin!(is_reserved(&*store)), pin!(context.sleep_until(context.now() + CHECK_WITHIN)));
+        matches!(select(check, timeout).await, Either::Left((Ok(false), _)))
+    };
+    if is_clear { store } else { Arc::new(Guarded { store, is_clear: AtomicBool::new(false) }) }
+}
+
+/// Fails only if a retry may succeed.
+async fn is_reserved(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
+    let found = match is_unfinished_target(store).await {
+        Err(e) if e.kind() == ErrorKind::PermissionDenied => {
+            store.inspect(&marker_name()).await.map(|marker| marker.free_in.is_some())
+        }
+        found => found,
+    };
+    // No command repairs a damaged record, so it must not stop clients that arrived long ago.
+    found.or_else(|e| if e.is_retryable() { Err(e) } else { Ok(false) })
+}
+
+fn marker_name() -> LeaseName {
+    LeaseName::new(format!("{RESERVED}:target")).unwrap_or_else(|_| Place::name())
+}
+
+/// Acquires or releases the marker, as the target's record requires.
+pub(super) async fn update_marker(
+    target: &dyn LeaseBackend,
+    context: &BackendContext,
+) -> Result<(), BackendError> {
+    let profile = target.profile();
+    if profile.expiry != Expiry::Ttl || profile.token != TokenSource::Value || profile.ttl_max < MARKER_TTL {
+        return Ok(());
+    }
+    let mut written = None;
+    // Until the record is unchanged after the write: another coordinator may have overtaken this one.
+    loop {
+        let wanted = is_unfinished_target(target).await?;
+        if written.replace(wanted) == Some(wanted) {
+            return Ok(());
+        }
+        let mut request = AcquireRequest::new(marker_name(), MARKER_OWNER, MARKER_TTL, context.now());
+        request.holder_info = HolderInfo::new("unfinished migration", [("", ""); 0]).unwrap_or_default();
+        if !wanted {
+            target.release(&ReleaseRequest::new(request.claim(), context.now())).await?;
+        } else if let Err(e) = target.acquire(&request).await
+            // A sealed store refuses all clients anyway.
+            && e.kind() != ErrorKind::TokenRegression
+        {
+            return Err(e);
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Guarded {
+    store: Arc<dyn LeaseBackend>,
+    is_clear: AtomicBool,
+}
+
+impl Guarded {
+    async fn check(&self, name: &LeaseName) -> Result<(), BackendError> {
+        if self.is_clear.load(Ordering::Relaxed) || !is_reserved(&*self.store).await? {
+            self.is_clear.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
+        let message = "this store is the target of an unfinished migration, and does not exclude the source's clients yet; nothing was granted. Use the migration's URL until `leasehold migrate finish` has succeeded. If the migration was aborted, repeat the abort";
+        // why: the record was only read.
+        let error = BackendError::new(
+            ErrorKind::ConfigInvalid,
+            Effect::None,
+            self.profile().name,
+            "acquire",
+            message,
+        );
+        Err(error.with_name(name))
+    }
+
+    fn movable(&self) -> Result<&dyn Movable, BackendError> {
+        self.store.facets().movable.ok_or_else(|| unsupported(self.profile().name, "way to be sealed"))
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for Guarded {
+    fn profile(&self) -> &Profile {
+        self.store.profile()
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        self.check(&request.name).await?;
+        self.store.acquire(request).await
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        self.store.renew(renewals).await
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.store.release(request).await
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.store.inspect(name).await
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        self.check(&request.name).await?;
+        self.store.waiter(request).await
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        Facets { movable: Some(self), ..self.store.facets() }
+    }
+
+    async fn close(&self) {
+        self.store.close().await;
+    }
+}
+
+#[async_trait]
+impl Movable for Guarded {
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        self.movable()?.epoch().await
+    }
+
+    fn fenced_names(&self) -> NameStream<'_> {
+        self.movable().map_or_else(|e| Box::pin(stream::iter([Err(e)])) as _, Movable::fenced_names)
+    }
+
+    fn unguarded(&self) -> Option<Arc<dyn LeaseBackend>> {
+        Some(Arc::clone(&self.store))
+    }
+}

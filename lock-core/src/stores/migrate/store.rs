@@ -1,0 +1,278 @@
+//! One store of a migration: connected on demand, and named in every error.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use async_trait::async_trait;
+use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
+
+use super::decide::Side;
+use super::presence::unsupported;
+use super::{Movable, NameStream};
+use crate::{
+    AcquireRequest, Attempt, BackendContext, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore,
+    FencedValue, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
+};
+
+/// Connects to one store of a migration. It is called again after a failure, when the store is needed.
+pub type Connector = Box<
+    dyn Fn() -> Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send>>
+        + Send
+        + Sync,
+>;
+
+/// The profile of a store that is not connected yet.
+static UNKNOWN: Profile = Profile::new("migrate");
+
+pub(super) const fn word(side: Side) -> &'static str {
+    match side {
+        Side::Source => "source",
+        Side::Target => "target",
+    }
+}
+
+/// The source or the target. It has every facet that a migration needs.
+#[derive(Clone)]
+pub(super) struct SideStore(Arc<Inner>);
+
+type Connecting = Shared<BoxFuture<'static, Result<(), BackendError>>>;
+
+struct Inner {
+    side: Side,
+    store: OnceLock<Arc<dyn LeaseBackend>>,
+    connector: Option<(Connector, BackendContext)>,
+    /// The attempt in flight, which all callers share.
+    connecting: Mutex<Option<Connecting>>,
+    is_closed: AtomicBool,
+}
+
+impl SideStore {
+    /// # Errors
+    /// [`ErrorKind::Unsupported`] if the store cannot take part in a migration.
+    pub(super) fn connected(side: Side, store: Arc<dyn LeaseBackend>) -> Result<Self, BackendError> {
+        let this = Self::of(side, None);
+        this.adopt(store).map_err(|e| this.named(e))?;
+        Ok(this)
+    }
+
+    /// Starts to connect in the background.
+    pub(super) fn connecting(side: Side, connector: Connector, context: BackendContext) -> Self {
+        let this = Self::of(side, Some((connector, context)));
+        drop(this.attempt());
+        this
+    }
+
+    fn of(side: Side, connector: Option<(Connector, BackendContext)>) -> Self {
+        let (store, connecting, is_closed) = Default::default();
+        SideStore(Arc::new(Inner { side, store, connector, connecting, is_closed }))
+    }
+
+    fn adopt(&self, store: Arc<dyn LeaseBackend>) -> Result<(), BackendError> {
+        let store = store.facets().movable.and_then(Movable::unguarded).unwrap_or(store);
+        admin(&*store)?;
+        values(&*store)?;
+        movable(&*store)?;
+        self.0.store.get_or_init(|| store);
+        Ok(())
+    }
+
+    /// The store, if it is connected.
+    pub(super) fn connected_store(&self) -> Option<&dyn LeaseBackend> {
+        self.0.store.get().map(|store| &**store)
+    }
+
+    /// The store, once it is connected.
+    pub(super) async fn connect(&self) -> Result<&dyn LeaseBackend, BackendError> {
+        if let Some(attempt) = self.attempt() {
+            attempt.await.map_err(|e| self.named(e))?;
+        }
+        self.connected_store().ok_or_else(|| self.named(closed()))
+    }
+
+    /// Joins or starts an attempt to connect; none if it is connected or closed.
+    fn attempt(&self) -> Option<Connecting> {
+        let (_, context) = self.0.connector.as_ref().filter(|_| self.connected_store().is_none())?;
+        let mut connecting = self.0.connecting.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.connected_store().is_some() || self.0.is_closed.load(Ordering::SeqCst) {
+            return None;
+        }
+        let start = || {
+            // On the I/O thread, so that a caller's timeout does not cancel it.
+            let task = context.io().spawn(self.clone().connect_once());
+            task.unwrap_or_else(|_| Err(closed())).boxed().shared()
+        };
+        Some(connecting.get_or_insert_with(start).clone())
+    }
+
+    async fn connect_once(self) -> Result<(), BackendError> {
+        let Some((connector, _)) = &self.0.connector else { return Ok(()) };
+        let connected = connector().await.and_then(|store| self.adopt(store));
+        let attempt = self.0.connecting.lock().unwrap_or_else(PoisonError::into_inner).take();
+        drop(attempt);
+        if self.0.is_closed.load(Ordering::SeqCst) {
+            self.close().await;
+        }
+        connected
+    }
+
+    pub(super) fn named(&self, error: BackendError) -> BackendError {
+        error.with_context(format_args!("{} store", word(self.0.side)))
+    }
+}
+
+fn closed() -> BackendError {
+    // why: nothing was sent.
+    BackendError::new(ErrorKind::Closed, Effect::None, "migrate", "connect", "the client is closed")
+}
+
+fn admin(store: &dyn LeaseBackend) -> Result<&dyn LeaseAdmin, BackendError> {
+    store.facets().admin.ok_or_else(|| unsupported(store.profile().name, "list of its names"))
+}
+
+fn values(store: &dyn LeaseBackend) -> Result<&dyn FencedStore, BackendError> {
+    store.facets().fenced.ok_or_else(|| unsupported(store.profile().name, "fenced values"))
+}
+
+fn movable(store: &dyn LeaseBackend) -> Result<&dyn Movable, BackendError> {
+    store.facets().movable.ok_or_else(|| unsupported(store.profile().name, "way to be sealed"))
+}
+
+/// Connects, calls the store or one of its facets, and names the store in an error.
+macro_rules! call {
+    ($self:ident $(.$facet:ident)? => $($call:tt)+) => {{
+        let store = $self.connect().await?;
+        $(let store = $facet(store)?;)?
+        store.$($call)+.await.map_err(|e| $self.named(e))
+    }};
+}
+
+#[async_trait]
+impl LeaseBackend for SideStore {
+    fn profile(&self) -> &Profile {
+        self.connected_store().map_or(&UNKNOWN, |store| store.profile())
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        call!(self => acquire(request))
+    }
+
+    /// Takes a batch of any size: the client's profile may predate this store's.
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        let store = match self.connect().await {
+            Ok(store) => store,
+            Err(e) => return renewals.iter().map(|_| Err(e.clone())).collect(),
+        };
+        let batches = renewals.chunks(store.profile().batch_max.max(1)).map(|batch| store.renew(batch));
+        let answers = futures_util::future::join_all(batches).await.into_iter().flatten();
+        answers.map(|answer| answer.map_err(|e| self.named(e))).collect()
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        call!(self => release(request))
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        call!(self => inspect(name))
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        call!(self => waiter(request))
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        let others = self.connected_store().map(|store| store.facets()).unwrap_or_default();
+        Facets { admin: Some(self), fenced: Some(self), movable: Some(self), ..others }
+    }
+
+    async fn close(&self) {
+        self.0.is_closed.store(true, Ordering::SeqCst);
+        if let Some(store) = self.connected_store() {
+            store.close().await;
+        }
+    }
+}
+
+#[async_trait]
+impl LeaseAdmin for SideStore {
+    async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
+        call!(self.admin => list(prefix, page))
+    }
+
+    async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
+        call!(self.admin => force_release(request))
+    }
+
+    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
+        call!(self.admin => raise_floor(name, token))
+    }
+
+    async fn raise_epoch(&self) -> Result<u64, BackendError> {
+        call!(self.admin => raise_epoch())
+    }
+
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        call!(self.admin => collect_garbage())
+    }
+
+    async fn prepare(&self) -> Result<(), BackendError> {
+        call!(self.admin => prepare())
+    }
+
+    async fn probe(&self) -> Result<(), BackendError> {
+        call!(self.admin => probe())
+    }
+}
+
+#[async_trait]
+impl FencedStore for SideStore {
+    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        call!(self.values => advance(name, token))
+    }
+
+    async fn put(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        call!(self.values => put(name, key, value, token))
+    }
+
+    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        call!(self.values => get(name, key))
+    }
+
+    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+        call!(self.values => list(name, prefix))
+    }
+
+    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        call!(self.values => purge(name, token))
+    }
+}
+
+#[async_trait]
+impl Movable for SideStore {
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        call!(self.movable => epoch())
+    }
+
+    fn fenced_names(&self) -> NameStream<'_> {
+        let names = async { Ok(movable(self.connect().await?)?.fenced_names().map_err(|e| self.named(e))) };
+        names.try_flatten_stream().boxed()
+    }
+}
+
+impl fmt::Debug for SideStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.store.get() {
+            Some(store) => store.fmt(f),
+            None => f.write_str("(not connected)"),
+        }
+    }
+}

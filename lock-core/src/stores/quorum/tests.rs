@@ -1,0 +1,135 @@
+//! Nodes whose ids could not be read at connect time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use super::QuorumBackend;
+use crate::stores::memory::MemoryBackend;
+use crate::{
+    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
+    Inspection, LeaseBackend, LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    Token, Waiter, Watchdog,
+};
+
+const MAX_TTL: Duration = Duration::from_secs(60);
+
+/// A node whose list of fenced keys, and so of its ids, can time out.
+#[derive(Debug)]
+struct Node {
+    store: MemoryBackend,
+    is_slow: AtomicBool,
+}
+
+#[async_trait]
+impl LeaseBackend for Node {
+    fn profile(&self) -> &Profile {
+        self.store.profile()
+    }
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        self.store.acquire(request).await
+    }
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        self.store.renew(renewals).await
+    }
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.store.release(request).await
+    }
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.store.inspect(name).await
+    }
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        self.store.waiter(request).await
+    }
+    fn facets(&self) -> Facets<'_> {
+        Facets { fenced: Some(self), ..self.store.facets() }
+    }
+    async fn close(&self) {}
+}
+
+#[async_trait]
+impl FencedStore for Node {
+    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.store.advance(name, token).await
+    }
+    async fn put(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        self.store.put(name, key, value, token).await
+    }
+    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        self.store.get(name, key).await
+    }
+    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+        if self.is_slow.load(Ordering::SeqCst) {
+            return Err(BackendError::new(ErrorKind::Timeout, Effect::None, "test", "list", "too slow"));
+        }
+        self.store.list(name, prefix).await
+    }
+    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.store.purge(name, token).await
+    }
+}
+
+async fn connect(nodes: &[Arc<Node>], max_ttl: Duration, watchdog: &Watchdog) -> QuorumBackend {
+    let stores = nodes.iter().map(|node| Arc::clone(node) as Arc<dyn LeaseBackend>).collect();
+    QuorumBackend::connect(stores, max_ttl, watchdog.context()).await.expect("connected")
+}
+
+async fn founded(watchdog: &Watchdog) -> [Arc<Node>; 3] {
+    let node = |()| Arc::new(Node { store: MemoryBackend::new(watchdog.context()), is_slow: false.into() });
+    let nodes = [(); 3].map(node);
+    connect(&nodes, MAX_TTL, watchdog).await;
+    nodes
+}
+
+/// Connects while the `slow` nodes do not show their ids.
+async fn connect_without(
+    slow: &[Arc<Node>],
+    nodes: &[Arc<Node>],
+    max_ttl: Duration,
+    watchdog: &Watchdog,
+) -> QuorumBackend {
+    slow.iter().for_each(|node| node.is_slow.store(true, Ordering::SeqCst));
+    let quorum = connect(nodes, max_ttl, watchdog).await;
+    slow.iter().for_each(|node| node.is_slow.store(false, Ordering::SeqCst));
+    quorum
+}
+
+async fn acquire(store: &dyn LeaseBackend, watchdog: &Watchdog) -> Result<Attempt, BackendError> {
+    let name = LeaseName::new("job").expect("legal");
+    store.acquire(&AcquireRequest::new(name, OwnerId::random(), MAX_TTL / 2, watchdog.context().now())).await
+}
+
+#[tokio::test]
+async fn other_terms_are_refused_though_the_ids_were_late() {
+    let watchdog = Watchdog::start().expect("threads");
+    let nodes = founded(&watchdog).await;
+    let other = connect_without(&nodes, &nodes, MAX_TTL * 2, &watchdog).await;
+    let error = acquire(&other, &watchdog).await.expect_err("another max_ttl");
+    assert!(error.kind() == ErrorKind::ConfigInvalid && error.message().contains("founded with"), "{error}");
+
+    let nodes = founded(&watchdog).await;
+    let same = connect_without(&nodes, &nodes, MAX_TTL, &watchdog).await;
+    assert!(matches!(acquire(&same, &watchdog).await, Ok(Attempt::Granted(_))));
+}
+
+#[tokio::test]
+async fn a_member_of_another_quorum_has_no_vote_though_its_ids_were_late() {
+    let watchdog = Watchdog::start().expect("threads");
+    let ([a, b, c], [stranger, ..]) = (founded(&watchdog).await, founded(&watchdog).await);
+    // A holder with the votes of these two.
+    for node in [&a, &b] {
+        assert!(matches!(acquire(&**node, &watchdog).await, Ok(Attempt::Granted(_))));
+    }
+    let nodes = [stranger, b, c];
+    let mixed = connect_without(&nodes[..1], &nodes, MAX_TTL, &watchdog).await;
+    let attempt = acquire(&mixed, &watchdog).await;
+    assert!(!matches!(attempt, Ok(Attempt::Granted(_))), "a second holder");
+}

@@ -1,0 +1,15 @@
+//! Plain values, errors and the clock. This layer imports no other.
+
+pub(crate) mod clock;
+pub mod deadline;
+pub(crate) mod deprecated;
+pub(crate) mod error;
+pub(crate) mod holder;
+pub mod invariants;
+pub(crate) mod name;
+pub(crate) mod owner;
+pub(crate) mod rng;
+pub(crate) mod sync;
+pub(crate) mod sys;
+pub(crate) mod time;
+pub(crate) mod token;
