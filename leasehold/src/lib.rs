@@ -12,8 +12,15 @@
 //! }
 //! ```
 //!
-//! [`Lock::run`] waits for the lock, stops the work if the lease is lost, and releases. See also [`Lock::shared`],
-//! [`Lock::limit`], [`Lock::once_per`], [`Lock::once_for`], [`LockAll`] and [`Election`].
+//! An application needs few types:
+//!
+//! | Type | Use |
+//! |---|---|
+//! | [`LeaseClient`] | one store, from [`client`]; [`blocking`] has the same without a runtime |
+//! | [`Lock`] | waits, runs work, stops it if the lease is lost, and releases; also [shared](Lock::shared), as a [semaphore](Lock::limit), or [once per period](Lock::once_per) |
+//! | [`LockAll`], [`Election`] | several names at once; leader election |
+//! | [`Lease`], [`Token`] | a held lock and its fencing token |
+//! | [`Error`] | what these return |
 //!
 //! | URL | store | feature |
 //! |---|---|---|
@@ -35,7 +42,8 @@
 //! `?min_epoch=N` keeps tokens increasing when a store loses its data after its epoch was raised
 //! ([`raise_epoch`]).
 //!
-//! This crate re-exports all of [`leasehold_core`]. Register third-party backends with [`Registry::builder`].
+//! This crate re-exports all of [`leasehold_core`]. Backend authors start at [`backend`], and register their store with
+//! [`Registry::builder`].
 //!
 //! # Failure modes
 //! * A typo in the scheme or a parameter gives a typed error with a suggestion, before any I/O.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Error, Settings};
+use leasehold_core::{Contention, Error};
 
 use super::{Lease, LeaseClient};
 
@@ -21,25 +21,8 @@ impl LeaseClient {
     }
 }
 
-macro_rules! options {
-    ($($name:ident($($argument:ident: $type:ty)?);)+) => {$(
-        #[doc = concat!("See [`leasehold::Lock::", stringify!($name), "`](crate::Lock::", stringify!($name), ").")]
-        pub fn $name(self $(, $argument: $type)?) -> Self {
-            Lock { lock: self.lock.$name($($argument)?), ..self }
-        }
-    )+};
-}
-
 impl Lock {
-    options! {
-        ttl(ttl: Duration);
-        max_hold(max_hold: Duration);
-        wait(wait: Duration);
-        label(label: impl Into<String>);
-        settings(settings: Settings);
-        shared();
-        limit(limit: u32);
-    }
+    options!(Lock.lock: shared(), limit(limit: u32));
 
     /// Waits for the lock, runs `work`, and releases the lock.
     ///
@@ -50,7 +33,7 @@ impl Lock {
     pub fn run<T>(&self, work: impl FnOnce(&Lease) -> T) -> Result<T, Error> {
         let lease = self.acquire()?;
         let output = work(&lease);
-        lease.io.block_on(lease.lease.complete())?;
+        lease.complete()?;
         Ok(output)
     }
 
@@ -68,6 +51,14 @@ impl Lock {
     /// As [`leasehold::Lock::acquire`](crate::Lock::acquire).
     pub fn acquire(&self) -> Result<Lease, Error> {
         self.client.io.block_on(self.lock.acquire()).map(|lease| self.client.guard(lease))
+    }
+
+    /// As [`Lock::acquire`], and calls `observe` with the holder that it waits for. `observe` must not call this module.
+    ///
+    /// # Errors
+    /// As [`Lock::acquire`].
+    pub fn acquire_observed(&self, observe: impl FnMut(&Contention) + Send) -> Result<Lease, Error> {
+        self.client.io.block_on(self.lock.acquire_observed(observe)).map(|lease| self.client.guard(lease))
     }
 
     /// As [`Lock::acquire`], without waiting.

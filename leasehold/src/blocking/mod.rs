@@ -32,9 +32,33 @@ use tokio::runtime::Handle;
 
 use crate::OpenError;
 
+/// The builder methods that every lock has, and further ones, forwarded to the async type in `$field`.
+macro_rules! options {
+    ($lock:ident.$field:ident $(: $($name:ident($($argument:ident: $type:ty)?)),+)?) => {
+        options!(@each $lock.$field:
+            ttl(ttl: std::time::Duration),
+            max_hold(max_hold: std::time::Duration),
+            wait(wait: std::time::Duration),
+            label(label: impl Into<String>),
+            settings(settings: crate::Settings)
+            $($(, $name($($argument: $type)?))+)?
+        );
+    };
+    (@each $lock:ident.$field:ident: $($name:ident($($argument:ident: $type:ty)?)),+) => {$(
+        #[doc = concat!("See [the async method](crate::", stringify!($lock), "::", stringify!($name), ").")]
+        pub fn $name(self $(, $argument: $type)?) -> Self {
+            $lock { $field: self.$field.$name($($argument)?), ..self }
+        }
+    )+};
+}
+
+mod all;
+mod election;
 mod lock;
 mod once;
 
+pub use all::{Leases, LockAll};
+pub use election::Election;
 pub use lock::Lock;
 pub use once::OncePer;
 
@@ -149,6 +173,14 @@ impl Lease {
     /// As [`leasehold::Lease::release`](crate::Lease::release).
     pub fn release(self) -> Result<Released, BackendError> {
         self.io.block_on(self.lease.release())
+    }
+
+    /// Releases the lease, and reports whether it lasted until now.
+    ///
+    /// # Errors
+    /// As [`leasehold::Lease::complete`](crate::Lease::complete).
+    pub fn complete(self) -> Result<(), LeaseOver> {
+        self.io.block_on(self.lease.complete())
     }
 
     /// Renews the lease now, independently of the watchdog.

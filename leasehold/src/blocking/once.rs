@@ -81,7 +81,7 @@ impl OncePer {
             io.block_on(job.finish(&lease))?;
             Ok(Some(output))
         });
-        io.block_on(lease.lease.complete()).map_err(Error::from)?;
+        lease.complete().map_err(Error::from)?;
         output
     }
 }

@@ -1,5 +1,7 @@
 //! The facade's part of one-call locks: the blocking form, the common error type and URLs in configuration files.
 
+use std::time::Duration;
+
 use leasehold::{Error, OpenError, StoreUrl, blocking};
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
@@ -11,6 +13,36 @@ fn a_blocking_run_excludes_and_releases() -> Result<(), Error> {
     assert!(inside.is_err_and(|error| error.is_held()));
     let readers = lock.shared();
     readers.try_run(|_| readers.try_run(|_| ()))?
+}
+
+#[test]
+fn a_blocking_lock_all_holds_every_name_or_none() -> Result<(), Error> {
+    let client = blocking::client("memory://blocking-all")?;
+    let (all, is_free) = (client.lock_all(["b", "a"]), |name| client.lock(name).try_run(|_| ()).is_ok());
+    assert!(all.run(|leases| leases.token("a").is_some() && !is_free("a") && !is_free("b"))?);
+    let held = client.lock("b").acquire()?;
+    assert!(all.try_acquire().is_err_and(|error| error.is_held()) && is_free("a"));
+    Ok(held.complete()?)
+}
+
+#[test]
+fn a_blocking_leader_campaigns_again_after_its_term_ends() -> Result<(), Error> {
+    let election = blocking::client("memory://blocking-election")?.election("n").label("me");
+    let (mut changes, mut terms) = (election.observe(), Vec::new());
+    assert!(changes.next().expect("endless")?.is_none());
+    let limited = election.clone().max_hold(Duration::from_secs(1));
+    let last = limited.run(|lease| {
+        terms.push(lease.token());
+        if terms.len() == 1 {
+            assert_eq!(election.leader().unwrap().expect("a leader").info.label(), "me");
+            lease.wait_lost(Duration::from_secs(20)).expect("the term ends");
+        }
+        lease.token()
+    })?;
+    assert!(terms.len() == 2 && terms[0] < last, "{terms:?}");
+    let term = election.campaign()?;
+    assert_eq!(changes.next().expect("endless")?.map(|leader| leader.token), Some(term.token()));
+    Ok(term.complete()?)
 }
 
 #[tokio::test]
