@@ -170,6 +170,7 @@ struct Deferred {
     fallback_name: Option<String>,
     /// What flags such as `ssl=true` ask for.
     ssl: Option<SslMode>,
+    requires_tls: bool,
     /// What `sslaccept` or `sslfactory` makes of that.
     validation: Option<SslMode>,
     connect_timeout: Option<Duration>,
@@ -192,8 +193,8 @@ impl Deferred {
             "fallback_application_name" => self.fallback_name = given(),
             "options" => config.options = given(),
             "pgbouncer" if param.flag()? => config.pooler = Pooler::Transaction,
-            "requiressl" if param.flag()? => self.ssl = self.ssl.or(Some(SslMode::Require)),
-            "pgbouncer" | "requiressl" => {}
+            "pgbouncer" => {}
+            "requiressl" => self.requires_tls |= param.flag()?,
             "connection_limit" => {
                 let limit: u32 = param.number("a number of connections")?;
                 config.connections.get_or_insert(limit.clamp(1, PostgresConfig::CONNECTIONS));
@@ -236,7 +237,12 @@ impl Deferred {
         config.application_name = config.application_name.take().or(self.fallback_name);
         config.connect_timeout = self.connect_timeout.unwrap_or(config.connect_timeout);
         config.op_timeout = config.op_timeout.min(self.socket_timeout.unwrap_or(timeout::MAX));
-        let flagged = self.validation.or(self.ssl);
+        if self.requires_tls && matches!(self.ssl, Some(SslMode::Disable | SslMode::Prefer)) {
+            return Err(
+                PARAMS.contradiction("ssl allows plain text, and requiressl forbids it: remove one of them")
+            );
+        }
+        let flagged = self.validation.or(self.ssl).or(self.requires_tls.then_some(SslMode::Require));
         config.ssl_mode = match (config.ssl_mode, flagged) {
             (None, flagged) => flagged,
             (Some(SslMode::Disable | SslMode::Prefer), Some(SslMode::VerifyFull)) => {
@@ -381,6 +387,8 @@ mod tests {
             ("sslmode=require&sslrootcert=system", "verify-full"),
             ("sslmode=disable&ssl=true", "verify-full"),
             ("sslmode=disable&requiressl=1", "remove"),
+            ("ssl=false&requiressl=1", "remove"),
+            ("requiressl=1&ssl=false", "remove"),
             ("sslmode=disable&ssl=require", "remove"),
             ("gssencmode=require", "verify-full"),
             ("require_auth=scram-sha-256", "verify-full"),
