@@ -104,3 +104,11 @@ async fn a_waiting_writer_stops_new_readers() -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_with_a_short_max_hold_gets_to_work() -> Result<(), Error> {
+    let election = TestStore::on_tokio_clock().client().election("n").max_hold(Duration::from_secs(1));
+    let term = election.campaign().await?;
+    assert!(term.run(tokio::time::sleep(Duration::from_millis(800))).await.is_ok());
+    Ok(())
+}

@@ -25,10 +25,9 @@ impl Election {
 
     /// Runs `work` while this client is the leader. When `work` returns, resigns and returns its output.
     ///
-    /// A thread cannot be stopped from outside, so `work` must call [`check`](crate::Lease::check) or
-    /// [`permit`](crate::Lease::permit) between its steps, and return if that fails. If the term has ended by then, or is
-    /// within its [`stop_margin`](crate::Settings::stop_margin), the output is dropped. The client then campaigns again, and
-    /// calls `work` in its next term.
+    /// A thread cannot be stopped from outside, so `work` must call [`check`](crate::Lease::check) between its steps, and
+    /// return if that fails. If the term has ended when `work` returns, its output is dropped. The client then campaigns
+    /// again, and calls `work` in its next term.
     ///
     /// # Errors
     /// As [`Election::campaign`].
@@ -36,7 +35,7 @@ impl Election {
         loop {
             let lease = self.campaign()?;
             let output = work(&lease);
-            if self.client.io.block_on(self.election.serve(lease.lease, async |_| ())).is_ok() {
+            if self.client.io.block_on(self.election.end_term(lease.lease)).is_ok() {
                 return Ok(output);
             }
         }
@@ -61,7 +60,7 @@ impl Election {
 
     /// The current leader, and then each change, as [`leasehold::Election::observe`](crate::Election::observe) reports them.
     pub fn observe(&self) -> impl Iterator<Item = Result<Option<HolderView>, Error>> + Send + use<> {
-        let (mut changes, io) = (self.election.observe(), self.client.io.clone());
+        let (mut changes, io) = (self.election.observe().fuse(), self.client.io.clone());
         std::iter::from_fn(move || io.block_on(changes.next()))
     }
 }

@@ -7,11 +7,11 @@ use futures_util::stream::{BoxStream, unfold};
 
 use super::{Error, Lock, Options, run_and_release};
 use crate::engine::events;
-use crate::{AcquireError, HolderView, Lease, LeaseClient, LeaseName, LeaseOver, NameError};
+use crate::{AcquireError, HolderView, Lease, LeaseClient, LeaseName, LeaseOver, NameError, Settings};
 
 /// Observers poll: a subscription would take a place in the store's queue, ahead of the candidates.
 const OBSERVE_EVERY: Duration = Duration::from_millis(500);
-/// By default, a leader's work stops this fraction of the TTL before its lease ends.
+/// By default, a leader's work stops this fraction of the TTL, or of a shorter `max_hold`, before its lease ends.
 const STOP_MARGIN_DIVISOR: u32 = 10;
 
 /// An election, as a candidate or an observer sees it. Each term's token is larger than those of all earlier terms.
@@ -45,7 +45,11 @@ impl Election {
     #[allow(clippy::future_not_send)] // Send whenever `work` is
     pub async fn run<T>(&self, work: impl AsyncFnOnce(&Lease) -> T + Clone) -> Result<T, Error> {
         loop {
-            match self.serve(self.campaign().await?, work.clone()).await {
+            let lease = self.campaign().await?;
+            let (name, token) = (lease.name().clone(), lease.token());
+            let ran = run_and_release(lease, work.clone()).await;
+            events::term_ended(self.options.client.profile().name, &name, token, ran.as_ref().err());
+            match ran {
                 Ok(output) => return Ok(output),
                 Err(over) if mutant!(LeaderDoesNotReturn) => return Err(over.into()),
                 Err(_) => {}
@@ -53,14 +57,13 @@ impl Election {
         }
     }
 
-    /// Runs one term, resigns, and logs how the term ended. Public for `leasehold::blocking`.
+    /// Resigns, and logs how the term ended. Public for `leasehold::blocking`.
     #[doc(hidden)]
-    #[allow(clippy::future_not_send)] // Send whenever `work` is
-    pub async fn serve<T>(&self, lease: Lease, work: impl AsyncFnOnce(&Lease) -> T) -> Result<T, LeaseOver> {
+    pub async fn end_term(&self, lease: Lease) -> Result<(), LeaseOver> {
         let (name, token) = (lease.name().clone(), lease.token());
-        let ran = run_and_release(lease, work).await;
-        events::term_ended(self.options.client.profile().name, &name, token, ran.as_ref().err());
-        ran
+        let ended = lease.complete().await;
+        events::term_ended(self.options.client.profile().name, &name, token, ended.as_ref().err());
+        ended
     }
 
     /// Waits until this client is the leader, also through outages of the store. The term lasts until
@@ -74,7 +77,8 @@ impl Election {
     pub async fn campaign(&self) -> Result<Lease, Error> {
         let mut options = self.options.clone();
         if options.settings.stop_margin.is_zero() && !mutant!(LeaderHasNoMargin) {
-            options.settings.stop_margin = options.settings.ttl / STOP_MARGIN_DIVISOR;
+            let Settings { ttl, max_hold, .. } = options.settings;
+            options.settings.stop_margin = ttl.min(max_hold.unwrap_or(ttl)) / STOP_MARGIN_DIVISOR;
         }
         let lock = Lock { name: self.name.clone(), options, is_shared: false, limit: None };
         loop {

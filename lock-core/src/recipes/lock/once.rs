@@ -151,12 +151,11 @@ impl OncePer {
     /// # Cancel safety
     /// As [`Lock::acquire`].
     pub async fn acquire(&self) -> Result<Option<Lease>, Error> {
-        let (name, settings) = (self.lock.name.clone()?, self.lock.options.checked()?);
-        let mut waiting = self.lock.options.waiting();
+        let (name, mut waiting) = (self.lock.name.clone()?, self.lock.options.waiting());
         if self.is_done_within(&mut waiting, &name).await? {
             return Ok(None);
         }
-        let lease = self.lock.acquire_within(&mut waiting, &name, &settings).await?;
+        let lease = self.lock.acquire_within(&mut waiting, &name, &self.lock.options.checked()?).await?;
         // Another host may have completed the period during the wait.
         let is_done = self.is_done_within(&mut waiting, &name).await;
         match is_done.map(|is_done| is_done && !mutant!(PeriodNotRechecked)) {

@@ -117,7 +117,9 @@ impl Semaphore<'_> {
         let permit = |offset| self.names.slot("permit", (first + offset) % limit);
         let mut seen = Contention::default();
         for offset in 0..limit {
-            match client.try_acquire(&permit(offset), settings).await? {
+            let answer = client.try_acquire(&permit(offset), settings).await?;
+            waiting.answered();
+            match answer {
                 TryAcquire::Granted(lease) => return Ok(lease),
                 TryAcquire::Held(held) => seen = held,
             }
@@ -136,7 +138,9 @@ impl Semaphore<'_> {
         // Dropping the other acquisitions releases whatever they were granted.
         let acquired = select_all(all.collect::<Vec<_>>()).await.0;
         gate.release_unused().await;
-        self.granted(waiting, acquired?, seen)
+        let acquired = acquired?;
+        waiting.answered();
+        self.granted(waiting, acquired, seen)
     }
 
     /// Acquires a permit or the guard, with a deadline and a backoff of its own.
@@ -146,13 +150,7 @@ impl Semaphore<'_> {
     }
 
     /// Reports a timeout under the user's name.
-    fn granted(
-        &self,
-        waiting: &mut Waiting<'_>,
-        answer: TryAcquire,
-        seen: Contention,
-    ) -> Result<Lease, Error> {
-        waiting.answered();
+    fn granted(&self, waiting: &Waiting<'_>, answer: TryAcquire, seen: Contention) -> Result<Lease, Error> {
         match answer {
             TryAcquire::Granted(lease) => Ok(lease),
             TryAcquire::Held(_) => Err(waiting.timed_out(self.names.name(), seen).into()),
