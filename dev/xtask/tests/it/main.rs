@@ -5,4 +5,5 @@ mod support;
 
 mod book;
 mod field_cases;
+mod layers;
 mod signals_page;

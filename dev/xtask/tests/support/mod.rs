@@ -2,6 +2,8 @@
 
 #![allow(dead_code, reason = "each test file uses a part")]
 
+pub(crate) mod imports;
+
 use std::path::{Path, PathBuf};
 
 /// The top folder.

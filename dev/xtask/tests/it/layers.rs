@@ -1,0 +1,99 @@
+//! The direction of imports: backends have no cycles between files, and the core is layered.
+
+use crate::support::imports::{Graph, cycles, graph};
+use crate::support::root;
+
+const BACKENDS: [&str; 6] =
+    ["backend-common", "backend-etcd", "backend-postgres", "backend-redis", "backend-sqlite", "backend-zk"];
+
+/// The folders of `lock-core/src`. Each imports only from itself and earlier ones.
+const LAYERS: [&str; 6] = ["types", "contract", "kit", "stores", "engine", "recipes"];
+/// Pairs of an importing and an imported layer that are forbidden too: the client works with any store.
+const APART: [(&str, &str); 2] = [("engine", "stores"), ("recipes", "stores")];
+/// Imports anything, and anything may import it.
+const MUTANT: &str = "mutant";
+/// Files that belong to no layer, and import anything.
+const ROOT_FILES: [&str; 2] = ["lib", "testing"];
+
+fn graph_of(folder: &str) -> Graph {
+    let graph = graph(&|file| std::fs::read_to_string(root().join(folder).join("src").join(file)).ok());
+    assert!(graph.values().any(|imports| !imports.is_empty()), "no import was found in {folder}");
+    graph
+}
+
+fn fixture(files: &[(&str, &str)]) -> Graph {
+    graph(&|file| files.iter().find(|(name, _)| *name == file).map(|(_, source)| (*source).to_owned()))
+}
+
+fn layer_violations(graph: &Graph) -> Vec<String> {
+    fn top(file: &str) -> &str {
+        file.split(['/', '.']).next().unwrap_or(file)
+    }
+    let rank = |file: &str| LAYERS.iter().position(|layer| *layer == top(file));
+    let mut violations = Vec::new();
+    for (file, imports) in
+        graph.iter().filter(|(file, _)| top(file) != MUTANT && !ROOT_FILES.contains(&top(file)))
+    {
+        let Some(own) = rank(file) else {
+            violations.push(format!("{file} is in no layer"));
+            continue;
+        };
+        for import in imports.iter().filter(|import| top(import) != MUTANT) {
+            if rank(import).is_none_or(|other| other > own) || APART.contains(&(top(file), top(import))) {
+                violations.push(format!("{file} imports {import}"));
+            }
+        }
+    }
+    violations
+}
+
+#[test]
+fn no_backend_has_an_import_cycle() {
+    let of =
+        |folder| cycles(&graph_of(folder)).into_iter().map(move |cycle| format!("{folder}/src: {cycle}"));
+    let found: Vec<String> = BACKENDS.into_iter().flat_map(of).collect();
+    assert!(found.is_empty(), "move the items that close these cycles:\n{}", found.join("\n"));
+}
+
+#[test]
+fn the_core_imports_only_from_earlier_layers() {
+    let found = layer_violations(&graph_of("lock-core"));
+    assert!(found.is_empty(), "the layers of lock-core/src are {LAYERS:?}:\n{}", found.join("\n"));
+}
+
+#[test]
+fn imports_resolve_to_the_defining_file() {
+    let graph = fixture(&[
+        ("lib.rs", "mod a; mod b; mod c; mod d; #[cfg(test)] mod absent; pub use b::B as Renamed;"),
+        ("a.rs", "use crate::{Renamed, c::{self}}; pub struct A; fn f() { c::deep(); }"),
+        ("b.rs", "pub struct B; fn f(d: u8) -> char { m!(super::c::C); '\"' } mod inline { use super::B; }"),
+        ("c/mod.rs", "mod inner; pub(crate) use inner::*; pub struct C(self::inner::Inner);"),
+        ("c/inner.rs", "pub struct Inner(crate::a::A); pub const fn deep() {}"),
+        (
+            "d.rs",
+            r##"use other::other; // crate::a::A
+            const TEXTS: [&'static str; 2] = ["\" crate::a::A", r#"" crate::a::A"#]; /* crate::a::A */
+            #[cfg(test)] mod tests { use crate::a::A; }"##,
+        ),
+    ]);
+    let edges = graph.iter().flat_map(|(file, imports)| imports.iter().map(move |to| format!("{file} {to}")));
+    let expected =
+        ["a.rs b.rs", "a.rs c/inner.rs", "b.rs c/mod.rs", "c/inner.rs a.rs", "c/mod.rs c/inner.rs"];
+    assert_eq!(edges.collect::<Vec<_>>(), expected);
+    let expected = ["a.rs -> b.rs -> c/mod.rs -> c/inner.rs -> a.rs", "a.rs -> c/inner.rs -> a.rs"];
+    assert_eq!(Vec::from_iter(cycles(&graph)), expected);
+}
+
+#[test]
+fn an_upward_import_and_a_file_outside_the_layers_are_reported() {
+    let graph = fixture(&[
+        ("lib.rs", "mod engine; mod mutant; mod stores; mod stray; mod types; pub use engine::E;"),
+        ("types.rs", "use crate::{E, mutant::M}; pub struct T;"),
+        ("stores.rs", "use crate::types::T; pub struct S;"),
+        ("engine.rs", "use crate::{stores::S, types::T}; pub struct E;"),
+        ("mutant.rs", "use crate::E; pub struct M;"),
+        ("stray.rs", ""),
+    ]);
+    let expected = ["engine.rs imports stores.rs", "stray.rs is in no layer", "types.rs imports engine.rs"];
+    assert_eq!(layer_violations(&graph), expected);
+}
