@@ -73,11 +73,17 @@ pub mod per_runtime;
 pub mod reconnect;
 #[doc(hidden)]
 pub mod records;
+#[doc(hidden)]
+pub mod renewals;
 mod secret;
 mod stamp;
 mod suggest;
+#[doc(hidden)]
+pub mod task;
 pub mod timeout;
 mod tls;
+#[doc(hidden)]
+pub mod validate;
 
 pub use answer::{Does, Errors, one_line};
 pub use contended::Contended;

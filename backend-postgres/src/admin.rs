@@ -9,21 +9,20 @@
 
 use std::time::Duration;
 
+use leasehold_backend_common::validate;
 use leasehold_core::{
-    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
-    async_trait,
+    BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
 };
 
+use crate::SCHEME;
 use crate::backend::PostgresBackend;
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
-use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
+use crate::error::{Does, bad_floor, last_epoch, strange};
 use crate::lease::calls::{keep_micros, raised};
 use crate::lease::record::{Look, get};
 use crate::statements::{Literal, in_schema};
 
-/// Longest text that is kept of who forced a release, and of why.
-const NOTE_BYTES_MAX: usize = 1024;
 /// Waits for every statement that writes leases and began before; blocks those that come meanwhile. First the table that
 /// users' transactions write to: the other one is not blocked while it is waited for.
 const BARRIER: &str = "LOCK TABLE leasehold.locks, leasehold.leases IN SHARE ROW EXCLUSIVE MODE";
@@ -71,16 +70,7 @@ impl LeaseAdmin for PostgresBackend {
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
-        for (what, text) in [("the author", &request.by), ("the reason", &request.reason)] {
-            if text.len() > NOTE_BYTES_MAX {
-                let message = format!(
-                    "the text that records {what} has {} bytes and the limit is {NOTE_BYTES_MAX}: nothing \
-                     was released",
-                    text.len()
-                );
-                return Err(ERRORS.refused(OP, ErrorKind::ConfigInvalid, message));
-            }
-        }
+        validate::force_release(SCHEME, request)?;
         let store = &self.store;
         let query = || {
             let query = store.statements.force_release.query().bind(request.name.as_str().to_owned());

@@ -13,6 +13,7 @@ mod movable;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt};
+use leasehold_backend_common::validate;
 use leasehold_core::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
     async_trait,
@@ -23,14 +24,12 @@ use crate::SCHEME;
 use crate::backend::RedisBackend;
 use crate::cluster::All;
 use crate::core::Request;
-use crate::error::{Does, refused, strange};
+use crate::error::{Does, strange};
 use crate::keys::What;
 use crate::lease::calls::{bad_floor, floor_millis, keep_millis, released};
 use crate::lease::record::{self, KEPT, NO_FLOOR, Note, millis};
 use crate::lease::scripts::{self, FLOOR_TTL};
 
-/// Longest text that is kept of who forced a release, and of why.
-const NOTE_BYTES_MAX: usize = 1024;
 /// A note stays at least so long: a holder that renews at all has read it by then.
 const NOTE_LIFE_MIN: std::time::Duration = std::time::Duration::from_secs(60);
 /// Keys that the server is asked to walk over in one step.
@@ -102,16 +101,7 @@ impl LeaseAdmin for RedisBackend {
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
-        for (what, text) in [("the author", &request.by), ("the reason", &request.reason)] {
-            if text.len() > NOTE_BYTES_MAX {
-                let message = format!(
-                    "the text that records {what} has {} bytes and the limit is {NOTE_BYTES_MAX}: nothing \
-                     was released",
-                    text.len()
-                );
-                return Err(refused(OP, ErrorKind::ConfigInvalid, message));
-            }
-        }
+        validate::force_release(SCHEME, request)?;
         let keys = self.store.keys.of(&request.name);
         let note = Note { by: request.by.clone(), reason: request.reason.clone() };
         let mut run = Request::new(&scripts::FORCE_RELEASE, 3, 10, 512);
