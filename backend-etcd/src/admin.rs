@@ -13,7 +13,7 @@ use crate::SCHEME;
 use crate::backend::EtcdBackend;
 use crate::conn::link::KEYS_MAX;
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{Does, busy};
+use crate::error::{Does, OrError, busy};
 use crate::keys::end_of;
 use crate::lease::chunk::grant;
 use crate::lease::look::shown;
@@ -71,8 +71,7 @@ impl LeaseAdmin for EtcdBackend {
         const OP: &str = "probe";
         let link = &self.store.link;
         let give_up = link.give_up(Duration::MAX);
-        let read = link.get(OP, give_up, &self.store.keys.meta(), None).await;
-        read.map(drop).map_err(|failure| failure.into_error(OP))
+        link.get(OP, give_up, &self.store.keys.meta(), None).await.map(drop)
     }
 }
 
@@ -93,8 +92,7 @@ impl Store {
                 .with_limit(KEYS_AT_ONCE)
                 .with_sort(SortTarget::Key, SortOrder::Ascend);
             let link = &self.link;
-            let read = link.get(OP, give_up, &from, Some(options)).await;
-            let read = read.map_err(|failure| failure.into_error(OP))?;
+            let read = link.get(OP, give_up, &from, Some(options)).await?;
             for kv in read.kvs() {
                 let Some(name) = self.keys.name_of(kv.key()).filter(|_| listed.len() < limit) else {
                     continue;
@@ -135,7 +133,7 @@ impl Store {
             let places = |seen: &Inspection| TxnOp::get(self.keys.places(&seen.name), Some(count.clone()));
             let reads: Vec<_> = some.iter().map(places).collect();
             let answers = self.link.read_all(op, self.link.give_up(Duration::MAX), &reads).await;
-            let answers = answers.map_err(|failure| failure.into_error(op))?;
+            let answers = answers.or_error(op)?;
             for (seen, counted) in
                 some.iter_mut().zip(answers.iter().flat_map(|answer| answer.op_responses()))
             {
@@ -191,8 +189,7 @@ impl Store {
             note,
             Some(PutOptions::new().with_lease(lease)),
         )]);
-        let put = self.link.txn(op, Does::Guarded, give_up, txn).await;
         // A note ends nothing.
-        put.map(drop).map_err(|failure| failure.into_error(op))
+        self.link.txn(op, Does::Guarded, give_up, txn).await.map(drop).or_error(op)
     }
 }

@@ -10,16 +10,17 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, KeyValue, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::Contended;
 use leasehold_core::{BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, OwnerId, Token};
+use parking_lot::Mutex;
 
 use crate::SCHEME;
 use crate::conn::link::Link;
-use crate::error::{Does, exhausted};
+use crate::error::{Does, OrError, exhausted};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
 use crate::lease::record::{KeyRecord, Note, corrupt, is_same};
@@ -91,14 +92,10 @@ impl Store {
         })
     }
 
-    fn unclear(&self) -> MutexGuard<'_, HashMap<OwnerId, Unclear>> {
-        self.unclear.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// An attempt of this owner begins.
     pub(crate) fn asking(&self, owner: OwnerId) -> Asking<'_> {
         let now = self.link.now();
-        let mut unclear = self.unclear();
+        let mut unclear = self.unclear.lock();
         if unclear.len() >= UNCLEAR_MAX {
             unclear
                 .retain(|_, it| it.under_way > 0 || it.since.is_some_and(|since| now < since + UNCLEAR_FOR));
@@ -118,17 +115,17 @@ impl Store {
 
     /// Whether an attempt of this owner may still arrive.
     pub(crate) fn is_unclear(&self, owner: &OwnerId) -> bool {
-        self.unclear().contains_key(owner)
+        self.unclear.lock().contains_key(owner)
     }
 
     /// Whether somebody waits for the answer to an attempt of this owner.
     pub(crate) fn is_under_way(&self, owner: &OwnerId) -> bool {
-        self.unclear().get(owner).is_some_and(|it| it.under_way > 0)
+        self.unclear.lock().get(owner).is_some_and(|it| it.under_way > 0)
     }
 
     /// Nothing of this owner can arrive any more.
     pub(crate) fn settled(&self, owner: &OwnerId) {
-        let mut unclear = self.unclear();
+        let mut unclear = self.unclear.lock();
         if let Some(it) = unclear.get_mut(owner) {
             it.since = None;
             if it.under_way == 0 {
@@ -152,8 +149,7 @@ impl Store {
         let options = PutOptions::new().with_lease(lease);
         let put = Txn::new().and_then([TxnOp::put(self.keys.gone(owner), "", Some(options))]);
         // A tombstone ends nothing, and a second copy of it is the same.
-        let put = link.txn(op, Does::Guarded, give_up, put).await;
-        put.map(drop).map_err(|failure| failure.into_error(op))
+        link.txn(op, Does::Guarded, give_up, put).await.map(drop).or_error(op)
     }
 
     /// The record of a name, read from a majority.
@@ -163,8 +159,7 @@ impl Store {
         name: &LeaseName,
         give_up: BootTime,
     ) -> Result<Option<Found>, BackendError> {
-        let read = self.link.get(op, give_up, &self.keys.lease(name), None).await;
-        let read = read.map_err(|failure| failure.into_error(op))?;
+        let read = self.link.get(op, give_up, &self.keys.lease(name), None).await?;
         read.kvs().first().map(|kv| found(op, kv)).transpose()
     }
 
@@ -191,8 +186,7 @@ impl Store {
         token: Option<Token>,
         give_up: BootTime,
     ) -> Result<Option<Note>, BackendError> {
-        let read = self.link.get(op, give_up, &self.keys.note(name), None).await;
-        let read = read.map_err(|failure| failure.into_error(op))?;
+        let read = self.link.get(op, give_up, &self.keys.note(name), None).await?;
         let note = read.kvs().first().and_then(|kv| Note::from_text(SCHEME, kv.value()));
         Ok(note.filter(|note| token.is_none_or(|token| token == note.token)))
     }
@@ -252,7 +246,7 @@ impl Asking<'_> {
 
 impl Drop for Asking<'_> {
     fn drop(&mut self) {
-        let mut unclear = self.store.unclear();
+        let mut unclear = self.store.unclear.lock();
         let Some(it) = unclear.get_mut(&self.owner) else { return };
         it.under_way -= 1;
         if !self.is_settled {

@@ -84,6 +84,17 @@ impl Failure {
     }
 }
 
+/// [`Failure::into_error`] for a result.
+pub(crate) trait OrError<T> {
+    fn or_error(self, op: &'static str) -> Result<T, BackendError>;
+}
+
+impl<T> OrError<T> for Result<T, Failure> {
+    fn or_error(self, op: &'static str) -> Result<T, BackendError> {
+        self.map_err(|failure| failure.into_error(op))
+    }
+}
+
 impl From<BackendError> for Failure {
     fn from(error: BackendError) -> Self {
         Failure::Error(error)

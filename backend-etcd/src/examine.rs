@@ -4,12 +4,11 @@
 
 use std::time::Duration;
 
-use etcd_client::{AlarmAction, AlarmMember, AlarmResponse, AlarmType, MemberListResponse, ResponseHeader};
+use etcd_client::{AlarmAction, AlarmMember, AlarmType};
 use leasehold_core::{BackendError, Diagnosis, ErrorKind, Examine, Finding, Severity, async_trait};
 
 use crate::backend::EtcdBackend;
-use crate::conn::link::Headed;
-use crate::error::{Does, Failure};
+use crate::error::{Does, Failure, OrError};
 
 const OP: &str = "examine";
 
@@ -44,18 +43,6 @@ const EVEN: Diagnosis = Diagnosis::new(
     "Add or remove a member.",
 );
 
-impl Headed for AlarmResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        AlarmResponse::header(self)
-    }
-}
-
-impl Headed for MemberListResponse {
-    fn header(&self) -> Option<&ResponseHeader> {
-        MemberListResponse::header(self)
-    }
-}
-
 #[async_trait]
 impl Examine for EtcdBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
@@ -81,7 +68,7 @@ impl Examine for EtcdBackend {
 
 /// The answer, or none where this login may not ask.
 fn told<T>(answer: Result<T, Failure>) -> Result<Option<T>, BackendError> {
-    match answer.map_err(|failure| failure.into_error(OP)) {
+    match answer.or_error(OP) {
         Ok(answer) => Ok(Some(answer)),
         Err(e) if e.kind() == ErrorKind::PermissionDenied => Ok(None),
         Err(e) => Err(e),

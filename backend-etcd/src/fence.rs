@@ -76,8 +76,7 @@ impl FencedStore for EtcdBackend {
         const OP: &str = "get";
         let link = &self.store.link;
         let give_up = link.give_up(Duration::MAX);
-        let read = link.get(OP, give_up, &self.store.keys.value(name, key), None).await;
-        let read = read.map_err(|failure| failure.into_error(OP))?;
+        let read = link.get(OP, give_up, &self.store.keys.value(name, key), None).await?;
         let Some(kv) = read.kvs().first() else { return Ok(None) };
         let parts = kv.value().split_at_checked(20);
         let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
@@ -93,8 +92,7 @@ impl FencedStore for EtcdBackend {
         let (mut keys, mut from, mut revision) = (Vec::new(), start, 0);
         loop {
             let options = options.clone().with_revision(revision);
-            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await;
-            let read = read.map_err(|failure| failure.into_error(OP))?;
+            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
             let page = read.kvs().iter().filter_map(|kv| kv.key_str().ok()?.strip_prefix(&*all));
             keys.extend(page.map(str::to_owned));
             let Some(last) = read.kvs().last().filter(|_| read.more()) else { return Ok(keys) };

@@ -20,9 +20,8 @@ impl Store {
         let store = Store::new(Link::connect(config, context.clone()).await?);
         let (tell, opened) = tokio::sync::oneshot::channel();
         drop(context.io().spawn(guard(Arc::downgrade(&store), context.clone(), tell)));
-        let give_up = store.link.now() + store.link.config.connect_timeout;
         // An error means that there is no watch yet: grants look first, then.
-        let _ = futures_util::future::select(opened, context.sleep_until(give_up)).await;
+        context.timeout(store.link.config.connect_timeout, opened).await;
         let give_up = store.link.now() + store.link.config.connect_timeout;
         let looking = store.tokens.look(&store.link, "connect", give_up);
         let (rights, looked) = futures_util::future::join(store.ask_rights(give_up), looking).await;

@@ -35,8 +35,7 @@ impl Movable for EtcdBackend {
                 .with_limit(Page::LIMIT_MAX as i64)
                 .with_keys_only();
             let from = format!("{start}{after}\0");
-            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await;
-            let read = read.map_err(|failure| failure.into_error(OP))?;
+            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
             let key = |kv: &KeyValue| Some(kv.key_str().ok()?.strip_prefix(&*start)?.to_owned());
             read.kvs().iter().map(|kv| key(kv).ok_or_else(|| corrupt(OP, "key of a fencing mark"))).collect()
         })

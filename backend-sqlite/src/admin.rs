@@ -5,6 +5,7 @@ mod movable;
 
 use std::sync::{Arc, LazyLock};
 
+use leasehold_backend_common::validate;
 use leasehold_core::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
     async_trait,
@@ -13,13 +14,13 @@ use sqlx::Row as _;
 
 use crate::SCHEME;
 use crate::backend::SqliteBackend;
-use crate::calls::{end_us, micros, now_us, raise_floor_sql};
-use crate::core::Patience;
-use crate::error::{native, refused};
-use crate::line::Driver;
-use crate::queue::{Queue, Sql};
-use crate::record::{Look, bad_floor};
+use crate::conn::connect::Patience;
+use crate::conn::line::Driver;
+use crate::error::native;
+use crate::lease::calls::{end_us, micros, now_us, raise_floor_sql};
+use crate::lease::record::{Look, Queue, bad_floor};
 use crate::schema;
+use crate::wait::queue::Sql;
 
 static LIST: LazyLock<Sql> = LazyLock::new(|| Sql::new(include_str!("sql/list.sql")));
 const FORCE_RELEASE: &str = include_str!("sql/force_release.sql");
@@ -28,9 +29,6 @@ const RAISE_EPOCH: &str = include_str!("sql/raise_epoch.sql");
 /// A floor that can be read.
 const FLOOR: &str =
     "SELECT value FROM leasehold_meta WHERE key = 'floor' AND typeof(value) = 'integer' AND value >= 0";
-
-/// Longest text that is kept of who forced a release, and of why.
-const NOTE_BYTES_MAX: usize = 1024;
 
 #[async_trait]
 impl LeaseAdmin for SqliteBackend {
@@ -50,7 +48,7 @@ impl LeaseAdmin for SqliteBackend {
             let (prefix, from, clock_id) = (prefix.to_owned(), after.clone(), Arc::clone(&store.clock_id));
             let (sql, wanted) = (LIST.of(&file), limit.saturating_sub(found.len()));
             let rows = store
-                .persist(OP, &file.reader, store.give_up(None), move |now| {
+                .query(OP, &file.reader, move |now| {
                     sqlx::query(sql)
                         .bind(prefix.clone())
                         .bind(from.clone())
@@ -81,16 +79,7 @@ impl LeaseAdmin for SqliteBackend {
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
-        for (what, text) in [("the author", &request.by), ("the reason", &request.reason)] {
-            if text.len() > NOTE_BYTES_MAX {
-                let message = format!(
-                    "the text that records {what} has {} bytes and the limit is {NOTE_BYTES_MAX}: nothing \
-                     was released",
-                    text.len()
-                );
-                return Err(refused(OP, ErrorKind::ConfigInvalid, message));
-            }
-        }
+        validate::force_release(SCHEME, request)?;
         let store = &self.store;
         let file = store.file(OP).await?;
         let look = store.look(&file, OP, &request.name).await?;
@@ -100,7 +89,7 @@ impl LeaseAdmin for SqliteBackend {
         let keep = request.keep_for;
         let (wanted, clock_id) = (request.clone(), Arc::clone(&store.clock_id));
         let rows = store
-            .persist(OP, &file.writer, store.give_up(None), move |now| {
+            .query(OP, &file.writer, move |now| {
                 sqlx::query(FORCE_RELEASE)
                     .bind(wanted.name.as_str().to_owned())
                     .bind(wanted.token.as_i64())
@@ -128,7 +117,7 @@ impl LeaseAdmin for SqliteBackend {
         let store = &self.store;
         let file = store.file(OP).await?;
         let raise = move |_| sqlx::query(raise_floor_sql()).bind(token.as_i64());
-        let raised = store.persist(OP, &file.writer, store.give_up(None), raise).await?;
+        let raised = store.query(OP, &file.writer, raise).await?;
         if raised.is_empty() { Err(bad_floor(OP)) } else { Ok(()) }
     }
 
@@ -136,11 +125,11 @@ impl LeaseAdmin for SqliteBackend {
         const OP: &str = "raise_epoch";
         let store = &self.store;
         let file = store.file(OP).await?;
-        let rows = store.persist(OP, &file.writer, store.give_up(None), |_| sqlx::query(RAISE_EPOCH)).await?;
+        let rows = store.query(OP, &file.writer, |_| sqlx::query(RAISE_EPOCH)).await?;
         let Some(row) = rows.first() else {
             // Either there is no floor to raise, or it is in the last epoch.
             let look = |_| sqlx::query(FLOOR);
-            if store.persist(OP, &file.reader, store.give_up(None), look).await?.is_empty() {
+            if store.query(OP, &file.reader, look).await?.is_empty() {
                 return Err(bad_floor(OP));
             }
             let message = format!("no larger epoch exists: {} is the last one", Token::EPOCH_MAX);
@@ -152,7 +141,7 @@ impl LeaseAdmin for SqliteBackend {
     }
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        crate::upkeep::collect_all(&self.store).await
+        crate::lease::upkeep::collect_all(&self.store).await
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
@@ -171,13 +160,8 @@ impl LeaseAdmin for SqliteBackend {
     }
 
     async fn probe(&self) -> Result<(), BackendError> {
-        let store = &self.store;
-        let file = store.file("probe").await?;
-        store
-            .persist("probe", &file.reader, store.give_up(None), |_| {
-                sqlx::query("SELECT value FROM leasehold_meta WHERE key = 'schema'")
-            })
-            .await
-            .map(drop)
+        let file = self.store.file("probe").await?;
+        let schema = |_| sqlx::query("SELECT value FROM leasehold_meta WHERE key = 'schema'");
+        self.store.query("probe", &file.reader, schema).await.map(drop)
     }
 }

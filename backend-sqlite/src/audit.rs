@@ -4,6 +4,7 @@ use leasehold_core::{AUDIT_RECORDS_MAX, AuditLog, BackendError, LeaseName, async
 use sqlx::Row as _;
 
 use crate::backend::SqliteBackend;
+use crate::core::Want;
 
 const EXISTS: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'leasehold_history'";
 const CREATE: &str = "CREATE TABLE IF NOT EXISTS leasehold_history
@@ -19,7 +20,10 @@ impl AuditLog for SqliteBackend {
         const OP: &str = "create_history";
         let store = &self.store;
         let file = store.file(OP).await?;
-        store.change(OP, &file.writer, store.give_up(None), |_| sqlx::query(CREATE)).await.map(drop)
+        store
+            .persist(OP, &file.writer, store.give_up(None), Want::Changes, |_| sqlx::query(CREATE))
+            .await
+            .map(drop)
     }
 
     async fn append(&self, name: &LeaseName, record: &str) -> Result<(), BackendError> {
@@ -28,22 +32,27 @@ impl AuditLog for SqliteBackend {
         let (file, give_up) = (store.file(OP).await?, store.give_up(None));
         // No transaction: a process that is frozen between the two must not keep the file locked.
         let trim = |_| sqlx::query(TRIM).bind(AUDIT_RECORDS_MAX - 1);
-        store.change(OP, &file.writer, give_up, trim).await?;
+        store.persist(OP, &file.writer, give_up, Want::Changes, trim).await?;
         let (name, record) = (name.to_string(), record.to_owned());
         let append = move |_| sqlx::query(APPEND).bind(name.clone()).bind(record.clone());
-        store.change(OP, &file.writer, give_up, append).await.map(drop)
+        store.persist(OP, &file.writer, give_up, Want::Changes, append).await.map(drop)
     }
 
     async fn records(&self, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "history";
         let store = &self.store;
         let (file, give_up) = (store.file(OP).await?, store.give_up(None));
-        if store.persist(OP, &file.reader, give_up, |_| sqlx::query(EXISTS)).await?.is_empty() {
+        if store
+            .persist(OP, &file.reader, give_up, Want::Rows, |_| sqlx::query(EXISTS))
+            .await?
+            .rows
+            .is_empty()
+        {
             return Ok(Vec::new());
         }
         let prefix = prefix.to_owned();
         let query = move |_| sqlx::query(RECORDS).bind(prefix.clone());
-        let rows = store.persist(OP, &file.reader, give_up, query).await?;
+        let rows = store.persist(OP, &file.reader, give_up, Want::Rows, query).await?.rows;
         // The reader counts an empty record as unreadable.
         Ok(rows.iter().map(|row| row.try_get(0).unwrap_or_default()).collect())
     }

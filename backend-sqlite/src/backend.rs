@@ -13,9 +13,10 @@ use leasehold_core::{
 };
 
 use crate::core::{Counters, Store};
-use crate::queue::Queues;
-use crate::waiter::SqliteWaiter;
-use crate::{SCHEME, SqliteConfig, upkeep};
+use crate::lease::upkeep;
+use crate::wait::queue::Queues;
+use crate::wait::waiter::SqliteWaiter;
+use crate::{SCHEME, SqliteConfig};
 
 /// How often an attempt is repeated when the name was freed, or the file replaced, between its statements.
 const ROUNDS_MAX: usize = 4;

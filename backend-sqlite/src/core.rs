@@ -9,42 +9,40 @@
 //!   worthless after a power loss anyway.
 //! * **Reader**: looks. In write-ahead mode they wait for nobody.
 //!
-//! A busy file is asked again every [`BUSY_SLICE`] until the call's own limit, by this code rather than by
+//! A busy file is asked again every [`BUSY_SLICE`](crate::conn::connect::BUSY_SLICE) until the call's own limit, by this code rather than by
 //! SQLite's busy handler alone: a call that nobody waits for ends with its slice, and a gap between two long
 //! transactions of others is not slept through.
 //!
 //! What can go wrong, and where it is handled:
 //! * The file is removed or replaced: [`Store::file`] opens the new one; [`Store::same_file`] tells renewals
 //!   that the old one is gone.
-//! * A connection breaks: its slot is emptied, and the next call makes it anew ([`crate::line`]).
+//! * A connection breaks: its slot is emptied, and the next call makes it anew ([`crate::conn::line`]).
 //! * The path changes between the look at it and the opening: looked at again after the opening.
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, OwnerId, QueueEntries, Wakeups};
-use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteRow, SqliteSynchronous};
-use sqlx::{ConnectOptions, Connection};
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries, Wakeups};
+use parking_lot::RwLock;
+use sqlx::Connection;
+use sqlx::sqlite::{SqliteRow, SqliteSynchronous};
 use tokio::sync::{Mutex, watch};
 
-use crate::error::{closed, is_busy, native, opening, refused};
-use crate::file::{self, Compared, Identity, MissingDirectory, Place};
-use crate::index::{self, Index};
-use crate::line::{Checkout, Driver, Query, SerialConnection, Way};
-use crate::sys::{self, Handle, clock_id};
-use crate::watch::{Commits, wakeups_of};
+use crate::conn::connect::{Patience, connect, options};
+use crate::conn::file::{self, Compared, MissingDirectory};
+use crate::conn::index::{self, Index};
+use crate::conn::line::{Checkout, Driver, Query, SerialConnection, Way};
+use crate::error::{closed, is_busy, native, refused};
+use crate::lease::upkeep_state::Upkeep;
+use crate::sys::files::{Identity, Place};
+use crate::sys::{Handle, clock_id};
+use crate::wait::watch::{Commits, wakeups_of};
 use crate::{SqliteConfig, schema};
 
-/// How long SQLite's own busy handler waits before this code looks at the call's limit again. Its naps grow
-/// to 10 ms within it.
-const BUSY_SLICE: Duration = Duration::from_millis(25);
-/// Rows that SQLite's thread may hand over before somebody takes them: more than any statement returns, so
-/// that no statement, and with it the write lock, stays open for want of a reader.
-const ROW_BUFFER: usize = 2048;
 /// How long the database and its companions, once seen in their places, are taken to be there still: no longer than what
 /// may happen between a look and the statement behind it anyway. Before a release in a burst of calls nothing is looked
 /// at again, before an acquire the open file alone; a grant is answered only after a look of its own, and every other
@@ -76,7 +74,7 @@ pub(crate) struct Store {
     pub(crate) entries: Arc<QueueEntries>,
     /// Whether the file that was opened first had a queue: the profile never changes.
     pub(crate) is_fifo: bool,
-    pub(crate) upkeep: crate::upkeep::Upkeep,
+    pub(crate) upkeep: Upkeep,
 }
 
 /// The open file, or what is seen at its path instead.
@@ -99,7 +97,7 @@ pub(crate) struct File {
     /// Tells of other processes' commits.
     pub(crate) commits: Commits,
     /// Until the connections are closed.
-    index: std::sync::Mutex<Option<Arc<Index>>>,
+    index: parking_lot::Mutex<Option<Arc<Index>>>,
 }
 
 impl Store {
@@ -123,12 +121,15 @@ impl Store {
             reopening: Mutex::new(()),
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
-            upkeep: crate::upkeep::Upkeep::default(),
+            upkeep: Upkeep::default(),
         }))
     }
 
     pub(crate) fn counters(&self) -> Counters {
-        Counters { calls: self.calls.load(Ordering::Relaxed), upkeep: self.upkeep.statements() }
+        Counters {
+            calls: self.calls.load(Ordering::Relaxed),
+            upkeep: self.upkeep.statements.load(Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -136,7 +137,7 @@ impl Store {
     }
 
     fn current(&self) -> Arc<File> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
@@ -214,7 +215,7 @@ impl Store {
         file::refuse_stale_log(op, &self.place, &before.identity)?;
         index::refuse_removed(op, &self.place, &before.identity)?;
         let file = Arc::new(open_on_io(op, &self.config, &self.context, path).await?);
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&file);
+        *self.current.write() = Arc::clone(&file);
         Ok(file)
     }
 
@@ -225,68 +226,41 @@ impl Store {
         self.now() + bound.map_or(limit, |bound| (bound / 5 * 4).min(limit))
     }
 
+    /// Runs a statement that returns rows, within the default time limit.
+    pub(crate) async fn query(
+        self: &Arc<Self>,
+        op: &'static str,
+        line: &SerialConnection,
+        make: impl Fn(BootTime) -> Query + Send + 'static,
+    ) -> Result<Vec<SqliteRow>, BackendError> {
+        Ok(self.persist(op, line, self.give_up(None), Want::Rows, make).await?.rows)
+    }
+
     /// Sends a statement until the file is not busy, or until `give_up`. `make` is told the time of each try.
     pub(crate) async fn persist(
         self: &Arc<Self>,
         op: &'static str,
         line: &SerialConnection,
         give_up: BootTime,
-        make: impl Fn(BootTime) -> Query + Send + 'static,
-    ) -> Result<Vec<SqliteRow>, BackendError> {
-        self.persist_at(op, line, give_up, make).await.map(|(rows, _)| rows)
-    }
-
-    /// As [`Store::persist`], telling too the time of the try that was answered: what the statement counts from.
-    pub(crate) async fn persist_at(
-        self: &Arc<Self>,
-        op: &'static str,
-        line: &SerialConnection,
-        give_up: BootTime,
-        make: impl Fn(BootTime) -> Query + Send + 'static,
-    ) -> Result<(Vec<SqliteRow>, BootTime), BackendError> {
-        match self.persist_with(op, line, give_up, make, Want::Rows).await? {
-            (Sent::Rows(rows), from) => Ok((rows, from)),
-            (Sent::Changed(_), from) => Ok((Vec::new(), from)),
-        }
-    }
-
-    /// As [`Store::persist`], for a statement that returns no rows: how many it changed.
-    pub(crate) async fn change(
-        self: &Arc<Self>,
-        op: &'static str,
-        line: &SerialConnection,
-        give_up: BootTime,
-        make: impl Fn(BootTime) -> Query + Send + 'static,
-    ) -> Result<u64, BackendError> {
-        match self.persist_with(op, line, give_up, make, Want::Changes).await? {
-            (Sent::Changed(rows), _) => Ok(rows),
-            (Sent::Rows(rows), _) => Ok(rows.len() as u64),
-        }
-    }
-
-    async fn persist_with(
-        self: &Arc<Self>,
-        op: &'static str,
-        line: &SerialConnection,
-        give_up: BootTime,
-        make: impl Fn(BootTime) -> Query + Send + 'static,
         want: Want,
-    ) -> Result<(Sent, BootTime), BackendError> {
+        make: impl Fn(BootTime) -> Query + Send + 'static,
+    ) -> Result<Sent, BackendError> {
         let store = Arc::clone(self);
         line.run(op, Driver::Caller, async move |mut checkout: Checkout| {
             checkout.begin(op).await?;
             loop {
-                let now = store.now();
+                let (at, calls) = (store.now(), &store.calls);
                 let answer = match want {
-                    Want::Rows => checkout.once(&store.calls, make(now)).await.map(Sent::Rows),
-                    Want::Changes => checkout.change(&store.calls, make(now)).await.map(Sent::Changed),
+                    Want::Rows => checkout.once(calls, make(at)).await.map(|rows| (rows, 0)),
+                    Want::Changes => checkout.change(calls, make(at)).await.map(|count| (Vec::new(), count)),
                 };
                 match answer {
+                    Ok((rows, changed)) => return Ok(Sent { rows, changed, at }),
                     Err(e) if is_busy(&e) && store.now() < give_up => {
                         store.refuse_closed(op)?;
                         checkout.refuse_abandoned(op)?;
                     }
-                    answer => return answer.map(|answer| (answer, now)).map_err(|e| native(op, e)),
+                    Err(e) => return Err(native(op, e)),
                 }
             }
         })
@@ -305,20 +279,25 @@ impl Store {
 
 /// What is taken of a statement's answer.
 #[derive(Clone, Copy)]
-enum Want {
+pub(crate) enum Want {
     Rows,
     Changes,
 }
 
-enum Sent {
-    Rows(Vec<SqliteRow>),
-    Changed(u64),
+/// The answer to a statement.
+pub(crate) struct Sent {
+    /// Empty unless [`Want::Rows`].
+    pub(crate) rows: Vec<SqliteRow>,
+    /// Zero unless [`Want::Changes`].
+    pub(crate) changed: u64,
+    /// The time of the try that was answered, which the statement counts from.
+    pub(crate) at: BootTime,
 }
 
 impl File {
     /// Whether it is there under one name.
     fn has_one_name(&self) -> bool {
-        let handle = self.handle.read().unwrap_or_else(PoisonError::into_inner);
+        let handle = self.handle.read();
         handle.as_ref().is_some_and(Handle::has_one_name)
     }
 
@@ -328,7 +307,7 @@ impl File {
         for line in [&self.writer, &self.renewer, &self.queuer, &self.reader] {
             line.disconnect().await;
         }
-        self.index.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.index.lock().take();
     }
 
     /// As [`File::disconnect`], for good: nothing of it stays open.
@@ -337,8 +316,8 @@ impl File {
             line.close().await;
         }
         self.commits.close();
-        self.handle.write().unwrap_or_else(PoisonError::into_inner).take();
-        self.index.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.handle.write().take();
+        self.index.lock().take();
     }
 }
 
@@ -346,31 +325,6 @@ impl fmt::Debug for Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Store").field("path", &self.place.database).finish_non_exhaustive()
     }
-}
-
-fn options(config: &SqliteConfig, path: &std::path::Path) -> SqliteConnectOptions {
-    let mut options = SqliteConnectOptions::new()
-        .filename(path)
-        .create_if_missing(false)
-        .busy_timeout(BUSY_SLICE)
-        .journal_mode(SqliteJournalMode::Wal)
-        // A commit that a loss of power takes back would let a token be granted twice.
-        .synchronous(SqliteSynchronous::Full)
-        // A foreign schema must not run functions with side effects through our statements.
-        .pragma("trusted_schema", "OFF")
-        // The tables' checks are for other hands: our statements bind what they allow, and each grant would pay for a
-        // dozen of them.
-        .pragma("ignore_check_constraints", "ON")
-        .row_buffer_size(ROW_BUFFER)
-        .thread_name(|id| format!("leasehold-sql-{id}"))
-        .disable_statement_logging();
-    if sys::NEEDS_FULLFSYNC {
-        options = options.pragma("fullfsync", "ON");
-    }
-    if let Some(pages) = config.max_pages {
-        options = options.pragma("max_page_count", pages.to_string());
-    }
-    options
 }
 
 async fn open_on_io(
@@ -393,13 +347,13 @@ async fn open(
     let options = options(&config, &path);
     let place = Place::new(path);
     let patience = Patience { context: context.clone(), until: context.now() + config.busy_timeout };
+    let unavailable = |e: std::io::Error| refused(op, ErrorKind::Unavailable, e.to_string());
     for _ in 0..OPENINGS_MAX {
-        let before = Identity::of(&place).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;
+        let before = Identity::of(&place).map_err(unavailable)?;
         let mut writer = connect(op, &options, &patience).await?;
         let has_queue = schema::ensure(op, &mut writer, config.schema, &patience).await?;
         let renewer = connect(op, &options, &patience).await?;
-        let identity =
-            Identity::of(&place).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;
+        let identity = Identity::of(&place).map_err(unavailable)?;
         if identity.database != before.database {
             continue;
         }
@@ -418,9 +372,7 @@ async fn open(
         let line = |connection, options, way| {
             SerialConnection::new(connection, options, (identity, place.clone()), way, context.clone())
         };
-        let handle =
-            Handle::of(&place, &identity).map_err(|e| refused(op, ErrorKind::Unavailable, e.to_string()))?;
-        let Some(handle) = handle else { continue };
+        let Some(handle) = Handle::of(&place, &identity).map_err(unavailable)? else { continue };
         return Ok(File {
             identity,
             has_queue,
@@ -431,87 +383,10 @@ async fn open(
             renewer: line(Some(renewer), &options, Way::Announced(renewals)),
             reader: line(None, &options, Way::Free),
             wakeups: wakeups_of(identity.database),
-            index: std::sync::Mutex::new(Some(index)),
+            index: parking_lot::Mutex::new(Some(index)),
             commits: Commits::new(&context, &place),
         });
     }
     let message = "the database file keeps being replaced: nothing was opened";
     Err(refused(op, ErrorKind::Unavailable, message))
-}
-
-/// How long a busy file is asked again while it is opened.
-pub(crate) struct Patience {
-    pub(crate) context: BackendContext,
-    pub(crate) until: BootTime,
-}
-
-impl Patience {
-    /// A short pause; false when there is no time left.
-    pub(crate) async fn pause(&self) -> bool {
-        let now = self.context.now();
-        if now >= self.until {
-            return false;
-        }
-        self.context.sleep_until(now + Duration::from_millis(2)).await;
-        true
-    }
-}
-
-/// Connects, and waits while others make the file what it is to be: switching a new file to write-ahead mode
-/// needs it alone for a moment.
-async fn connect(
-    op: &'static str,
-    options: &SqliteConnectOptions,
-    patience: &Patience,
-) -> Result<SqliteConnection, BackendError> {
-    loop {
-        match options.connect().await {
-            Ok(mut connection) => {
-                let mode: String = sqlx::query_scalar("PRAGMA journal_mode")
-                    .fetch_one(&mut connection)
-                    .await
-                    .map_err(|e| opening(op, e))?;
-                if mode.eq_ignore_ascii_case("wal") {
-                    return Ok(connection);
-                }
-                let message = format!(
-                    "the file cannot be switched to write-ahead mode (it stays in {mode:?} mode): give another path"
-                );
-                return Err(refused(op, ErrorKind::ConfigInvalid, message));
-            }
-            Err(e) if is_busy(&e) && patience.pause().await => {}
-            Err(e) => return Err(opening(op, e)),
-        }
-    }
-}
-
-/// A small random number, for countdowns that must not march in step between processes.
-pub(crate) fn random_below(bound: u32) -> u32 {
-    let bytes = OwnerId::random();
-    let [a, b, c, d, ..] = *bytes.as_bytes();
-    u32::from_ne_bytes([a, b, c, d]) % bound.max(1)
-}
-
-/// A countdown shared by threads: true once in `every` calls.
-#[derive(Debug)]
-pub(crate) struct Countdown {
-    left: AtomicU32,
-    every: u32,
-}
-
-impl Countdown {
-    /// Starts anywhere, so that processes that only live for one grant take their turn too.
-    pub(crate) fn new(every: u32) -> Self {
-        Countdown { left: AtomicU32::new(random_below(every)), every }
-    }
-
-    pub(crate) fn is_due(&self) -> bool {
-        let every = self.every;
-        // `Err` and `Ok` both carry the value before; zero starts the next round.
-        self.left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
-                Some(left.checked_sub(1).unwrap_or(every - 1))
-            })
-            .is_ok_and(|before| before == 0)
-    }
 }

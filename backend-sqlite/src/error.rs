@@ -169,9 +169,9 @@ pub(crate) fn cut_off(op: &'static str) -> BackendError {
     BackendError::new(ErrorKind::Closed, Effect::Unknown, SCHEME, op, message)
 }
 
-/// A thing that is wrong with the file, found before any statement.
+/// Refused before any statement, or after one that changed nothing.
 pub(crate) fn refused(op: &'static str, kind: ErrorKind, message: impl Into<String>) -> BackendError {
-    // why: found by looking at the path, before any statement was sent.
+    // why: nothing was written.
     BackendError::new(kind, Effect::None, SCHEME, op, message)
 }
 

@@ -9,8 +9,8 @@ use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_
 
 use crate::backend::SqliteBackend;
 use crate::error::refused;
-use crate::file::FileSystem;
 use crate::sys;
+use crate::sys::files::FileSystem;
 
 /// Everything that can be found here.
 pub const DIAGNOSES: &[&Diagnosis] = &[&IN_MEMORY, &IN_A_CONTAINER, &NETWORK, &EVERYBODYS, &DISK_IS_FULL];

@@ -11,15 +11,16 @@
 use std::sync::Arc;
 
 use leasehold_core::{
-    BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait, refuse_fenced,
+    BackendError, ErrorKind, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait,
+    refuse_fenced,
 };
 use sqlx::{Connection, Row as _, SqliteConnection};
 
 use crate::SCHEME;
 use crate::backend::SqliteBackend;
+use crate::conn::line::{Checkout, Driver};
 use crate::core::Store;
-use crate::error::{is_busy, native, native_code};
-use crate::line::{Checkout, Driver};
+use crate::error::{is_busy, native, native_code, refused};
 
 const TABLES: &str = include_str!("sql/schema_fence.sql");
 const ADVANCE: &str = include_str!("sql/fence_advance.sql");
@@ -228,17 +229,11 @@ async fn change(
             Err(FenceError::Sqlx(e)) if is_busy(&e) && store.now() < give_up => {}
             Err(FenceError::Sqlx(e)) => return Err(native(op, e).with_name(&name)),
             Err(e @ FenceError::NewerVersion(_)) => {
-                return Err(crate::error::refused(
-                    op,
-                    leasehold_core::ErrorKind::ConfigInvalid,
-                    e.to_string(),
-                ));
+                return Err(refused(op, ErrorKind::ConfigInvalid, e.to_string()));
             }
             Err(e @ FenceError::Corrupt) => {
-                let kind = leasehold_core::ErrorKind::Corrupt;
                 // why: the transaction was rolled back.
-                let effect = leasehold_core::Effect::None;
-                return Err(BackendError::new(kind, effect, SCHEME, op, e.to_string()).with_name(&name));
+                return Err(refused(op, ErrorKind::Corrupt, e.to_string()).with_name(&name));
             }
         }
     }
@@ -323,11 +318,8 @@ impl FencedStore for SqliteBackend {
         let Some(row) = rows.first() else { return Ok(None) };
         let token: i64 = row.try_get(1).map_err(|e| native("get", e))?;
         let value = row.try_get(0).map_err(|e| native("get", e))?;
-        let token = Token::try_from(token).map_err(|e| {
-            // why: a look changes nothing.
-            let (kind, effect) = (leasehold_core::ErrorKind::Corrupt, leasehold_core::Effect::None);
-            BackendError::new(kind, effect, SCHEME, "get", e.to_string()).with_name(name)
-        })?;
+        let token = Token::try_from(token)
+            .map_err(|e| refused("get", ErrorKind::Corrupt, e.to_string()).with_name(name))?;
         Ok(Some(FencedValue { value, token }))
     }
 

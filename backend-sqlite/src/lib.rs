@@ -5,23 +5,16 @@
 mod admin;
 mod audit;
 mod backend;
-mod calls;
 mod config;
+mod conn;
 mod core;
-mod driven;
 mod error;
 pub mod examine;
 mod fence;
-mod file;
-mod index;
-mod line;
-mod queue;
-mod record;
+mod lease;
 mod schema;
 mod sys;
-mod upkeep;
-mod waiter;
-mod watch;
+mod wait;
 
 pub use crate::core::Counters;
 pub use backend::SqliteBackend;

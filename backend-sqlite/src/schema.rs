@@ -18,9 +18,9 @@ use leasehold_core::{BackendError, ErrorKind};
 use sqlx::{Connection, Row as _, SqliteConnection};
 
 use crate::SchemaMode;
-use crate::core::Patience;
+use crate::conn::connect::Patience;
 use crate::error::{is_busy, opening, refused};
-use crate::record::bad_floor;
+use crate::lease::record::bad_floor;
 
 /// The version that this code writes and reads.
 pub(crate) const CURRENT: i64 = 2;

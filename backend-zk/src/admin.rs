@@ -9,8 +9,9 @@ use leasehold_core::{
 };
 
 use crate::backend::ZkBackend;
+use crate::conn::reads::Read;
 use crate::core::{Occupant, Store, TRIES_MAX};
-use crate::error::{Does, Failure, busy};
+use crate::error::{Failure, OrError, busy};
 use crate::lease::calls::not_ours;
 use crate::lease::kept::refuse_long_note;
 use crate::lease::record::{HEADROOM, Meta};
@@ -66,7 +67,7 @@ impl LeaseAdmin for ZkBackend {
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
         let session = store.pool.control(&store.link, OP, give_up).await?;
-        session.beat(&store.link, &store.keys, OP, give_up).await.map(drop).map_err(|f| f.into_error(OP))
+        session.beat(&store.link, &store.keys, OP, give_up).await.map(drop).or_error(OP)
     }
 }
 
@@ -77,17 +78,9 @@ impl Store {
         let limit = page.limit.min(Page::LIMIT_MAX);
         let give_up = self.link.give_up(Duration::MAX);
         let session = self.pool.control(&self.link, OP, give_up).await?;
-        let client = session.client().map_err(|failure| failure.into_error(OP))?;
-        let leases = self.keys.leases();
-        let listing = async {
-            let (synced, listed) = join(client.sync(&leases), client.list_children(&leases)).await;
-            synced.and(listed)
-        };
-        let dirs = match self.link.call(OP, Does::Read, give_up, listing).await {
-            Ok(dirs) => dirs,
-            Err(Failure::NoNode) => return Ok(Vec::new()),
-            Err(failure) => return Err(failure.into_error(OP)),
-        };
+        let client = session.client().or_error(OP)?;
+        let dirs =
+            self.link.children(OP, &client, &self.keys.leases(), Read::Synced, give_up).await.or_error(OP)?;
         let is_wanted = |name: &LeaseName| {
             name.as_str().starts_with(prefix) && page.after.as_ref().is_none_or(|after| name > after)
         };
@@ -104,7 +97,7 @@ impl Store {
             }
             // The longest list takes as long as it takes; each look of it is bounded.
             let give_up = self.link.give_up(Duration::MAX);
-            let line = self.line(&session, OP, &name, false, give_up).await.map_err(|f| f.into_error(OP))?;
+            let line = self.line(&session, OP, &name, Read::Local, give_up).await.or_error(OP)?;
             if line.is_free() {
                 // A directory that nobody is in, until the servers delete it.
                 continue;
@@ -137,11 +130,10 @@ impl Store {
         refuse_long_note(OP, request)?;
         for _ in 0..TRIES_MAX {
             let session = self.pool.control(&self.link, OP, give_up).await?;
-            let line = self.line(&session, OP, name, true, give_up).await.map_err(|f| f.into_error(OP))?;
-            let occupant = self.occupant(&session, OP, name, &line, give_up).await;
-            let occupant = occupant.map_err(|failure| failure.into_error(OP))?;
+            let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
+            let occupant = self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)?;
             let others = self.other_readers(&session, OP, name, (&line, &occupant), give_up).await;
-            let reader = others.map_err(|f| f.into_error(OP))?.into_iter().find(|f| f.token == request.token);
+            let reader = others.or_error(OP)?.into_iter().find(|f| f.token == request.token);
             let found = match reader.map_or(occupant, Occupant::Holder) {
                 Occupant::Holder(found) if found.token == request.token => found,
                 Occupant::Kept(_, token) if token == request.token => {

@@ -53,6 +53,17 @@ impl Failure {
     }
 }
 
+/// [`Failure::into_error`] for a result.
+pub(crate) trait OrError<T> {
+    fn or_error(self, op: &'static str) -> Result<T, BackendError>;
+}
+
+impl<T> OrError<T> for Result<T, Failure> {
+    fn or_error(self, op: &'static str) -> Result<T, BackendError> {
+        self.map_err(|failure| failure.into_error(op))
+    }
+}
+
 impl From<BackendError> for Failure {
     fn from(error: BackendError) -> Self {
         Failure::Error(error)
@@ -178,6 +189,22 @@ pub(crate) fn busy(op: &'static str) -> BackendError {
     // why: each write compared what was read, or was taken back.
     let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
     BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
+}
+
+/// An error, which names the right that this login lacks where that is why.
+pub(crate) fn lacking(error: BackendError, op: &'static str, right: &str) -> BackendError {
+    if error.kind() == ErrorKind::PermissionDenied { lacks(op, right) } else { error }
+}
+
+/// This login lacks these rights.
+pub(crate) fn lacks(op: &'static str, rights: &str) -> BackendError {
+    let message = format!(
+        "this login may not {rights}: it needs create, read, write and delete on all nodes of the store \
+         (cdrw). Grant the missing permissions, or use the login that created the nodes. New nodes inherit \
+         the root's ACL; its digest entries only if their creator has the admin permission on the root \
+         (cdrwa)"
+    );
+    refused(op, ErrorKind::PermissionDenied, message)
 }
 
 /// No larger token exists.

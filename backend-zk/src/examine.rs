@@ -5,7 +5,8 @@ use std::time::Duration;
 use leasehold_core::{BackendError, Diagnosis, ErrorKind, Examine, Finding, Settings, Severity, async_trait};
 
 use crate::backend::ZkBackend;
-use crate::error::{Does, Failure};
+use crate::conn::reads::Read;
+use crate::error::OrError;
 
 const OP: &str = "examine";
 
@@ -42,14 +43,12 @@ impl Examine for ZkBackend {
         let (link, pool) = (&self.store.link, &self.store.pool);
         let give_up = link.give_up(Duration::MAX);
         let session = pool.control(link, OP, give_up).await?;
-        let client = session.client().map_err(|failure| failure.into_error(OP))?;
-        let reading = async { client.get_data(CONFIG).await };
-        let mut found = match link.call(OP, Does::Read, give_up, reading).await {
-            Ok((data, _)) => servers(&String::from_utf8_lossy(&data)),
+        let client = session.client().or_error(OP)?;
+        let mut found = match link.data(OP, &client, CONFIG, Read::Local, give_up).await.or_error(OP) {
+            Ok(Some((data, _))) => servers(&String::from_utf8_lossy(&data)),
+            Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error),
             // Nobody knows: it was deleted, or this login may not read it.
-            Err(Failure::NoNode) => Vec::new(),
-            Err(Failure::Error(e)) if e.kind() == ErrorKind::PermissionDenied => Vec::new(),
-            Err(failure) => return Err(failure.into_error(OP)),
+            _ => Vec::new(),
         };
         let longest = self.store.profile.ttl_max;
         if longest < Settings::TTL {

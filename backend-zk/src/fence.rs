@@ -23,8 +23,9 @@ pub use multi::{FenceError, fenced_multi};
 
 use crate::SCHEME;
 use crate::backend::ZkBackend;
+use crate::conn::reads::Read;
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{Does, Failure, busy};
+use crate::error::{Does, Failure, OrError, busy};
 use crate::lease::record::{corrupt, digits, undigits};
 
 /// Values deleted in one transaction: few enough for the servers' limit of a request.
@@ -82,12 +83,8 @@ impl FencedStore for ZkBackend {
         let client = store.reader(OP, give_up).await?;
         let Some(mark) = store.mark(OP, &client, name, give_up).await? else { return Ok(None) };
         let path = format!("{}/{}", mark.path, segment(key));
-        let reading = async { client.get_data(&path).await };
-        let text = match store.link.call(OP, Does::Read, give_up, reading).await {
-            Ok((text, _)) => text,
-            Err(Failure::NoNode) => return Ok(None),
-            Err(failure) => return Err(failure.into_error(OP).with_name(name)),
-        };
+        let read = store.link.data(OP, &client, &path, Read::Local, give_up).await.or_error(OP);
+        let Some((text, _)) = read.map_err(|e| e.with_name(name))? else { return Ok(None) };
         let parts = text.split_at_checked(20);
         let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
         let (token, value) = parts.ok_or_else(|| corrupt(OP, "fenced value").with_name(name))?;
@@ -100,7 +97,8 @@ impl FencedStore for ZkBackend {
         let give_up = store.link.give_up(Duration::MAX);
         let client = store.reader(OP, give_up).await?;
         let Some(mark) = store.mark(OP, &client, name, give_up).await? else { return Ok(Vec::new()) };
-        let children = store.values(OP, &client, &mark, give_up).await.map_err(|e| e.with_name(name))?;
+        let children = store.link.children(OP, &client, &mark.path, Read::Local, give_up).await;
+        let children = children.map_err(|failure| failure.into_error(OP).with_name(name))?;
         let mut keys: Vec<String> = children.iter().filter_map(|child| unsegment(child)).collect();
         keys.retain(|key| key.starts_with(prefix));
         keys.sort_unstable();
@@ -115,7 +113,8 @@ impl FencedStore for ZkBackend {
             let give_up = store.link.give_up(Duration::MAX);
             let client = store.reader(OP, give_up).await?;
             let Some(mark) = store.mark(OP, &client, name, give_up).await? else { return Ok(advanced) };
-            let mut values = store.values(OP, &client, &mark, give_up).await?;
+            let mut values =
+                store.link.children(OP, &client, &mark.path, Read::Local, give_up).await.or_error(OP)?;
             if advanced != Fenced::Accepted || values.is_empty() {
                 return Ok(advanced);
             }
@@ -131,7 +130,7 @@ impl FencedStore for ZkBackend {
 impl Store {
     async fn reader(&self, op: &'static str, give_up: BootTime) -> Result<Client, BackendError> {
         let session = self.pool.control(&self.link, op, give_up).await?;
-        session.client().map_err(|failure| failure.into_error(op))
+        session.client().or_error(op)
     }
 
     /// The mark of a name, not older than this call.
@@ -143,43 +142,16 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Option<Mark>, BackendError> {
         let fence = self.keys.fence(name);
-        let naming = async {
-            let (synced, read) =
-                futures_util::future::join(client.sync(&fence), client.get_data(&fence)).await;
-            synced.and(read)
-        };
-        let id = match self.link.call(op, Does::Read, give_up, naming).await {
-            Ok((text, _)) => text,
-            Err(Failure::NoNode) => return Ok(None),
-            Err(failure) => return Err(failure.into_error(op).with_name(name)),
-        };
+        let named = |failure: Failure| failure.into_error(op).with_name(name);
+        let read = self.link.data(op, client, &fence, Read::Synced, give_up).await;
+        let Some((id, _)) = read.map_err(named)? else { return Ok(None) };
         let id = String::from_utf8(id).ok().filter(|id| is_id(id));
         let id = id.ok_or_else(|| corrupt(op, "node of the fencing mark").with_name(name))?;
         let path = format!("{fence}/{id}");
-        let reading = async { client.get_data(&path).await };
-        match self.link.call(op, Does::Read, give_up, reading).await {
-            Ok((text, stat)) => {
-                let highest = undigits(&text).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
-                Ok(Some(Mark { path, highest, version: stat.version }))
-            }
-            Err(Failure::NoNode) => Ok(None),
-            Err(failure) => Err(failure.into_error(op).with_name(name)),
-        }
-    }
-
-    async fn values(
-        &self,
-        op: &'static str,
-        client: &Client,
-        mark: &Mark,
-        give_up: BootTime,
-    ) -> Result<Vec<String>, BackendError> {
-        let listing = async { client.list_children(&mark.path).await };
-        match self.link.call(op, Does::Read, give_up, listing).await {
-            Ok(children) => Ok(children),
-            Err(Failure::NoNode) => Ok(Vec::new()),
-            Err(failure) => Err(failure.into_error(op)),
-        }
+        let read = self.link.data(op, client, &path, Read::Local, give_up).await;
+        let Some((text, stat)) = read.map_err(named)? else { return Ok(None) };
+        let highest = undigits(&text).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
+        Ok(Some(Mark { path, highest, version: stat.version }))
     }
 
     /// Moves the mark and does `then` in one transaction, or tells the highest token.

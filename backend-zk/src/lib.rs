@@ -14,6 +14,7 @@ mod fence;
 mod golden;
 mod keys;
 mod lease;
+mod lifecycle;
 mod movable;
 mod sys;
 mod wait;

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use futures_util::future::join;
 use futures_util::{TryFutureExt, stream};
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{BackendError, LeaseName, async_trait};
 
 use crate::backend::ZkBackend;
-use crate::error::{Does, Failure};
+use crate::conn::reads::Read;
+use crate::error::OrError;
 
 #[async_trait]
 impl Movable for ZkBackend {
@@ -36,16 +36,7 @@ impl ZkBackend {
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
         let session = store.pool.control(&store.link, OP, give_up).await?;
-        let client = session.client().map_err(|failure| failure.into_error(OP))?;
-        let fences = store.keys.fences();
-        let listing = async {
-            let (synced, listed) = join(client.sync(&fences), client.list_children(&fences)).await;
-            synced.and(listed)
-        };
-        match store.link.call(OP, Does::Read, give_up, listing).await {
-            Ok(nodes) => Ok(nodes),
-            Err(Failure::NoNode) => Ok(Vec::new()),
-            Err(failure) => Err(failure.into_error(OP)),
-        }
+        let client = session.client().or_error(OP)?;
+        store.link.children(OP, &client, &store.keys.fences(), Read::Synced, give_up).await.or_error(OP)
     }
 }

@@ -6,10 +6,8 @@
 //! * Nobody answers in HTTP/1: a proxy passes calls alone, or the servers have another port for it
 //!   (`--listen-client-http-urls`). Then the time is not known, and nobody waits for it for long.
 
-use std::pin::pin;
 use std::time::{Duration, UNIX_EPOCH};
 
-use futures_util::future::{Either, select};
 use leasehold_backend_common::net::Transport;
 use leasehold_core::BootTime;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -45,12 +43,8 @@ pub(crate) async fn servers_clock(link: &Link, op: &'static str, give_up: BootTi
         }
         None
     };
-    let now = link.now();
-    let patience = link.context.sleep_until(now + WITHIN.min(give_up.since(now) / 4));
-    match select(pin!(link.on_io(op, asking)), patience).await {
-        Either::Left((Ok(date), _)) => date,
-        _ => None,
-    }
+    let limit = WITHIN.min(give_up.since(link.now()) / 4);
+    link.context.timeout(limit, link.on_io(op, asking)).await?.ok()?
 }
 
 /// The date in a header, in microseconds since 1970.

@@ -23,8 +23,9 @@
 //! * A caller does not look for its answer, since its runtime is blocked or it is busy elsewhere: what others wait for
 //!   runs on the I/O thread ([`Link::on_io`]).
 
+pub(crate) mod backlog;
 mod batch;
-pub(crate) mod combine;
+mod combine;
 
 use std::fmt;
 use std::pin::pin;
@@ -33,21 +34,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use etcd_client::{
-    Client, GetOptions, GetResponse, LeaseGrantResponse, LeaseKeepAliveStream, LeaseKeeper,
-    LeaseRevokeResponse, LeaseTimeToLiveResponse, PutResponse, ResponseHeader, Txn, TxnResponse,
+    AlarmResponse, Client, GetOptions, GetResponse, LeaseGrantResponse, LeaseKeepAliveStream, LeaseKeeper,
+    LeaseRevokeResponse, LeaseTimeToLiveResponse, MemberListResponse, PutResponse, ResponseHeader, Txn,
+    TxnResponse,
 };
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendContext, BackendError, BootTime, Effect, ErrorKind};
 use tokio::sync::Semaphore;
 
 use crate::EtcdConfig;
 use crate::conn::members::{Conn, HUNG_AFTER, Members};
-use crate::conn::runtimes::Abort;
 use crate::error::{
-    Does, Failure, closed, cut_off, is_away, is_stale_login, native, other_cluster, refused, stopped,
-    timed_out,
+    Does, Failure, OrError, closed, cut_off, is_away, is_stale_login, native, other_cluster, refused,
+    stopped, timed_out,
 };
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
@@ -63,7 +65,7 @@ pub(crate) struct Link {
     pub(crate) config: EtcdConfig,
     pub(crate) context: BackendContext,
     pub(crate) members: Arc<Members>,
-    combiner: combine::Backlog,
+    combiner: backlog::Backlog,
     closed: AtomicBool,
     calls: AtomicU64,
     /// The most reads in one transaction: see [`Link::read_all`].
@@ -90,10 +92,12 @@ macro_rules! headed {
 }
 
 headed!(
+    AlarmResponse,
     GetResponse,
     LeaseGrantResponse,
     LeaseRevokeResponse,
     LeaseTimeToLiveResponse,
+    MemberListResponse,
     PutResponse,
     TxnResponse
 );
@@ -118,7 +122,7 @@ impl Link {
             config,
             context,
             members,
-            combiner: combine::Backlog::default(),
+            combiner: backlog::Backlog::default(),
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
             txn_ops: AtomicUsize::new(KEYS_MAX),
@@ -170,7 +174,7 @@ impl Link {
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, BackendError> {
         let working = self.context.io().spawn(work);
-        let _abort = Abort(working.abort_handle());
+        let _abort = AbortOnDrop(working.abort_handle());
         working.await.map_err(|_| stopped(op, Does::Read))
     }
 
@@ -214,13 +218,12 @@ impl Link {
         let (mut kv, using) = self.members.own(&conn).ok_or(Effect::None)?;
         self.count();
         let answer = pin!(kv.txn(txn.clone()));
-        let patience = self.context.sleep_until(give_up.min(self.now() + HUNG_AFTER));
-        let effect = match select(answer, patience).await {
-            Either::Left((Ok(answer), _)) if self.members.check(answer.header()).is_ok() => {
+        let effect = match self.context.timeout_at(give_up.min(self.now() + HUNG_AFTER), answer).await {
+            Some(Ok(answer)) if self.members.check(answer.header()).is_ok() => {
                 using.answered();
                 return Ok(answer);
             }
-            Either::Left((Err(error), _)) => match native(op, does, error) {
+            Some(Err(error)) => match native(op, does, error) {
                 Failure::Error(error) => error.effect(),
                 Failure::LeaseGone => Effect::None,
             },
@@ -237,12 +240,12 @@ impl Link {
         give_up: BootTime,
         key: &str,
         options: Option<GetOptions>,
-    ) -> Result<GetResponse, Failure> {
-        self.call(op, Does::Read, give_up, |client| {
+    ) -> Result<GetResponse, BackendError> {
+        let reading = self.call(op, Does::Read, give_up, |client| {
             let (mut kv, key, options) = (client.kv_client(), key.to_owned(), options.clone());
             async move { kv.get(key, options).await }
-        })
-        .await
+        });
+        reading.await.or_error(op)
     }
 
     /// One call, until it answers or its time is over.
@@ -305,10 +308,10 @@ impl Link {
                         None => std::future::pending().await,
                     }
                 });
-                match select(answer, select(moved, self.context.sleep_until(wake))).await {
-                    Either::Left((answer, _)) => answer,
-                    Either::Right((Either::Left(_), _)) => Next::Moved,
-                    Either::Right((Either::Right(_), _)) => Next::Time,
+                match self.context.timeout_at(wake, select(answer, moved)).await {
+                    Some(Either::Left((answer, _))) => answer,
+                    Some(Either::Right(_)) => Next::Moved,
+                    None => Next::Time,
                 }
             };
             match next {
@@ -327,10 +330,7 @@ impl Link {
                         from.answered(self.now());
                         // why: etcd refuses a stale login before it does anything. Asked once more.
                         let client = from.client.clone();
-                        let login = pin!(client.refresh_token());
-                        if let Either::Left((Ok(()), _)) =
-                            select(login, self.context.sleep_until(give_up)).await
-                        {
+                        if let Some(Ok(())) = self.context.timeout_at(give_up, client.refresh_token()).await {
                             copies.sent = self.now();
                             flights.push(flight(&from));
                             continue;
@@ -470,6 +470,6 @@ pub(crate) fn finish(link: &Link, keeper: LeaseKeeper, mut answers: LeaseKeepAli
     drop(keeper);
     let (context, until) = (link.context.clone(), link.now() + HUNG_AFTER);
     drop(link.context.io().spawn(async move {
-        select(pin!(answers.message()), context.sleep_until(until)).await;
+        context.timeout_at(until, answers.message()).await;
     }));
 }

@@ -26,14 +26,15 @@ use etcd_client::{
     StatusResponse, TlsOptions,
 };
 use futures_util::StreamExt;
-use futures_util::future::{Either, join, select};
+use futures_util::future::{join, select};
 use futures_util::stream::FuturesUnordered;
+use leasehold_backend_common::task::{AbortOnDrop, slept_until};
 use leasehold_backend_common::{Stamp, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use tokio::sync::watch;
 
 use crate::config::PARAMS;
-use crate::conn::runtimes::{Abort, Runtimes, Using};
+use crate::conn::runtimes::{Runtimes, Using};
 use crate::error::{Does, has_no_leader, is_away, native, other_cluster, stopped, timed_out};
 use crate::{Endpoint, EtcdConfig, SCHEME};
 
@@ -144,12 +145,8 @@ impl Members {
         let mut told: Option<Opening> = None;
         let mut unverified: Vec<usize> = (0..all.len()).collect();
         let mut patience = give_up;
-        loop {
-            let next = match select(opening.next(), members.context.sleep_until(patience)).await {
-                Either::Left((Some(next), _)) => next,
-                // All have answered, or those that answer have.
-                Either::Left((None, _)) | Either::Right(_) => break,
-            };
+        // Until all have answered, or those that answer have.
+        while let Some(Some(next)) = members.context.timeout_at(patience, opening.next()).await {
             match next {
                 Ok(conn) => {
                     unverified.retain(|at| *at != conn.at);
@@ -191,15 +188,12 @@ impl Members {
         let verifying = async move {
             let status = loop {
                 let next = context.now() + VERIFY_EVERY;
-                let timeout = context.sleep_until(context.now() + limit);
-                if let Either::Left((Ok((_, status, _)), _)) =
-                    select(pin!(dial(url.clone(), options.clone())), timeout).await
+                if let Some(Ok((_, status, _))) =
+                    context.timeout(limit, dial(url.clone(), options.clone())).await
                 {
                     break status;
                 }
-                context.sleep_until(next).await;
-                if context.now() < next {
-                    // The watchdog has stopped.
+                if !slept_until(&context, next).await {
                     return;
                 }
             };
@@ -355,25 +349,21 @@ impl Members {
         let (url, options) = target(&self.config, at)?;
         let opening = self.context.io().spawn(dial(url, options));
         // A member that is frozen would keep it for ever.
-        let _abort = Abort(opening.abort_handle());
+        let _abort = AbortOnDrop(opening.abort_handle());
         let started = self.context.now();
-        let (client, status, is_proxy) = match select(opening, self.context.sleep_until(give_up)).await {
-            Either::Left((Ok(Ok(opened)), _)) => opened,
-            Either::Left((Ok(Err(error)), _)) => {
+        let (client, status, is_proxy) = match self.context.timeout_at(give_up, opening).await {
+            Some(Ok(Ok(opened))) => opened,
+            Some(Ok(Err(error))) => {
                 let has_no_leader = has_no_leader(&error);
                 let error = native(OP, Does::Read, error).into_error(OP);
                 let error = error.without_secret(self.config.password.as_ref());
                 return Err(Opening { has_no_leader, ..error.into() });
             }
-            // The I/O runtime is gone.
-            Either::Left((Err(_), _)) => return Err(stopped(OP, Does::Read).into()),
-            Either::Right(_) => {
-                let now = self.context.now();
-                if now < give_up {
-                    return Err(stopped(OP, Does::Read).into());
-                }
-                return Err(timed_out(OP, Does::Read, now.since(started)).into());
+            None if self.context.now() >= give_up => {
+                return Err(timed_out(OP, Does::Read, self.context.now().since(started)).into());
             }
+            // The watchdog has stopped, or its I/O runtime is gone.
+            None | Some(Err(_)) => return Err(stopped(OP, Does::Read).into()),
         };
         crate::conn::version::check(OP, status.version())?;
         if let Some(header) = status.header() {

@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use etcd_client::{Client, KvClient};
 use leasehold_backend_common::per_runtime::PerRuntime;
+use leasehold_backend_common::task::AbortOnDrop;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Transactions that a runtime sends before it gets a connection: a program that makes a few calls needs none.
@@ -39,7 +40,7 @@ struct Own {
     /// Set when it is open.
     client: Arc<OnceLock<Client>>,
     /// The task that opened it, which ends with its runtime.
-    task: Abort,
+    task: AbortOnDrop,
 }
 
 impl Runtime {
@@ -79,7 +80,7 @@ impl Runtimes {
                         std::future::pending::<()>().await;
                     }
                 });
-                runtime.own = Some(Own { client, task: Abort(task.abort_handle()) });
+                runtime.own = Some(Own { client, task: AbortOnDrop(task.abort_handle()) });
             }
             None
         };
@@ -112,15 +113,5 @@ impl Drop for Using<'_> {
                 (runtime.calls, runtime.own) = (0, None);
             }
         });
-    }
-}
-
-/// Ends a task that nobody waits for any more.
-#[derive(Debug)]
-pub(crate) struct Abort(pub(crate) tokio::task::AbortHandle);
-
-impl Drop for Abort {
-    fn drop(&mut self) {
-        self.0.abort();
     }
 }

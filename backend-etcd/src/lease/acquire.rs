@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
+use leasehold_backend_common::validate;
 use leasehold_core::{
     AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Token,
 };
@@ -249,11 +250,7 @@ impl Store {
         token: Token,
         give_up: BootTime,
     ) -> Result<Attempt, BackendError> {
-        if request.token_floor.is_some_and(|floor| floor >= token) {
-            let message = "this owner's grant has a token below the requested floor, and on this store a held grant \
-                 keeps its token: release it and acquire it again";
-            return Err(refused(OP, ErrorKind::TokenRegression, message));
-        }
+        validate::reacquire(SCHEME, request, token)?;
         let claim = request.claim();
         let adopted = match request.is_joint {
             true => self.renew_joint(OP, &claim, give_up).await?,

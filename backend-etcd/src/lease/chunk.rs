@@ -28,22 +28,21 @@
 //! * A key is moved to a chunk, and the answer is lost: its seat is kept ([`crate::lease::table::Moving`]).
 
 use std::collections::HashMap;
-use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_client::{
     LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveOptions, ResponseHeader,
 };
-use futures_util::future::{Either, select};
+use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::conn::link::{Headed, KEYS_MAX, Link, finish};
 use crate::conn::members::HUNG_AFTER;
-use crate::conn::runtimes::Abort;
-use crate::error::{Does, Failure, refused, timed_out};
+use crate::error::{Does, Failure, OrError, refused, timed_out};
 use crate::lease::proxy;
 
 /// One etcd lease, and who is on it.
@@ -104,7 +103,7 @@ struct Stream {
     /// Over which connection.
     conn: u64,
     /// See [`Chunk::close_stream_with`].
-    _closer: Option<(Abort, OwnedSemaphorePermit)>,
+    _closer: Option<(AbortOnDrop, OwnedSemaphorePermit)>,
 }
 
 impl Stream {
@@ -137,7 +136,7 @@ pub(crate) struct Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.chunk.state().seats -= 1;
+        self.chunk.state.lock().seats -= 1;
     }
 }
 
@@ -151,29 +150,25 @@ pub(crate) enum Fresh {
 }
 
 impl Chunk {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// When the last confirmed keep-alive was sent.
     pub(crate) fn anchor(&self) -> BootTime {
-        self.state().anchor
+        self.state.lock().anchor
     }
 
     /// Whether names on it may go on as they are.
     pub(crate) fn is_kept(&self) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         !state.is_retired && !state.is_gone
     }
 
     pub(crate) fn is_retired(&self) -> bool {
-        self.state().is_retired
+        self.state.lock().is_retired
     }
 
     /// Nobody joins it or keeps it alive any more.
     pub(crate) fn retire(&self) {
         // A defect for the tests.
-        self.state().is_retired |= !leasehold_core::mutant!(EtcdChunkNeverRetired);
+        self.state.lock().is_retired |= !leasehold_core::mutant!(EtcdChunkNeverRetired);
     }
 
     /// Retires it if it is behind a proxy that cannot keep it alive; returns whether it is retired.
@@ -186,23 +181,23 @@ impl Chunk {
 
     /// The server does not know the lease any more.
     pub(crate) fn lost(&self) {
-        self.state().is_gone = true;
+        self.state.lock().is_gone = true;
     }
 
     /// Whether it is gone, as far as is known.
     pub(crate) fn is_over(&self, now: BootTime) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         state.is_gone || now >= state.anchor.max(state.kept.sent) + self.granted
     }
 
     /// Whether it is time for another keep-alive.
     pub(crate) fn is_aging(&self, now: BootTime) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         now.since(state.anchor.max(state.kept.sent)) >= self.granted / 4
     }
 
     fn sit(self: &Arc<Self>) -> Option<Seat> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.has_room() {
             return None;
         }
@@ -212,7 +207,7 @@ impl Chunk {
 
     /// Whether it is time to look through its keys: once in a quarter of its ttl.
     pub(crate) fn begins_look(&self, now: BootTime) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let is_due = now >= state.looked + self.granted / 4;
         if is_due {
             state.looked = now;
@@ -248,7 +243,7 @@ impl Chunk {
     ) -> Result<Kept, Failure> {
         let mut slot = self.stream.lock().await;
         {
-            let state = self.state();
+            let state = self.state.lock();
             if state.is_gone {
                 return Err(Failure::LeaseGone);
             }
@@ -275,12 +270,8 @@ impl Chunk {
             link.count();
             let sent = link.now();
             // A stream that is slow is left: its answer would be taken for that to a later question.
-            let patience = link.context.sleep_until(give_up.min(sent + HUNG_AFTER));
-            let answer = match select(pin!(stream.exchange()), patience).await {
-                Either::Left((Ok(answer), _)) => answer,
-                _ => None,
-            };
-            if let Some(answer) = answer
+            let patience = give_up.min(sent + HUNG_AFTER);
+            if let Some(Ok(Some(answer))) = link.context.timeout_at(patience, stream.exchange()).await
                 && link.members.check(answer.header()).is_ok()
             {
                 if answer.ttl() <= 0 {
@@ -327,7 +318,7 @@ impl Chunk {
 
     /// Drops the stream when its connection is left or closed, which it would keep open. A keep-alive that is under way
     /// finishes first.
-    fn close_stream_with(self: &Arc<Self>, link: &Link, conn: u64) -> Abort {
+    fn close_stream_with(self: &Arc<Self>, link: &Link, conn: u64) -> AbortOnDrop {
         let (chunk, members) = (Arc::downgrade(self), Arc::clone(&link.members));
         let closer = link.context.io().spawn(async move {
             members.left(conn).await;
@@ -335,7 +326,7 @@ impl Chunk {
                 chunk.stream.lock().await.take_if(|stream| stream.conn == conn);
             }
         });
-        Abort(closer.abort_handle())
+        AbortOnDrop(closer.abort_handle())
     }
 
     fn kept(&self, sent: BootTime, answer: &LeaseKeepAliveResponse) -> Kept {
@@ -344,7 +335,7 @@ impl Chunk {
     }
 
     fn note(&self, kept: Kept) -> Kept {
-        self.state().kept = kept;
+        self.state.lock().kept = kept;
         self.retire_unless_of(kept.term);
         kept
     }
@@ -368,7 +359,7 @@ impl Chunk {
         // A defect for the tests.
         let is_same = is_own && (kept.is_of(majority) || leasehold_core::mutant!(EtcdKeepAliveUnconfirmed));
         if is_same {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.anchor = state.anchor.max(kept.sent);
         }
         is_same
@@ -389,12 +380,8 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, Class>> {
-        self.classes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn class(&self, ttl_s: u64) -> Class {
-        Arc::clone(self.lock().entry(ttl_s).or_default())
+        Arc::clone(self.classes.lock().entry(ttl_s).or_default())
     }
 
     /// A seat on a lease of this ttl. `probe` is any key: reading it confirms a keep-alive.
@@ -424,7 +411,7 @@ impl Pool {
     /// Forgets what has run out, and closes the streams of what nobody is on. Returns when to look again, if ever.
     pub(crate) fn tidy(&self, now: BootTime) -> Option<BootTime> {
         let mut next: Option<BootTime> = None;
-        self.lock().retain(|_, class| {
+        self.classes.lock().retain(|_, class| {
             // Whoever holds it is about to use it: another time.
             let Ok(mut chunks) = class.try_lock() else {
                 next = Some(next.map_or(now + HUNG_AFTER, |next| next.min(now + HUNG_AFTER)));
@@ -432,7 +419,7 @@ impl Pool {
             };
             chunks.retain(|chunk| {
                 let (is_used, end) = {
-                    let state = chunk.state();
+                    let state = chunk.state.lock();
                     (state.seats > 0, state.anchor.max(state.kept.sent) + chunk.granted)
                 };
                 if is_used {
@@ -454,7 +441,7 @@ impl Pool {
 
     /// Whether a lease is one of ours.
     pub(crate) fn has(&self, id: i64) -> bool {
-        let classes: Vec<Class> = self.lock().values().cloned().collect();
+        let classes: Vec<Class> = self.classes.lock().values().cloned().collect();
         classes.iter().any(|class| match class.try_lock() {
             Ok(chunks) => chunks.iter().any(|chunk| chunk.id == id),
             // It is looked at again.
@@ -464,7 +451,7 @@ impl Pool {
 
     /// How many classes, chunks and streams there are.
     pub(crate) fn sizes(&self) -> (usize, usize, usize) {
-        let classes: Vec<Class> = self.lock().values().cloned().collect();
+        let classes: Vec<Class> = self.classes.lock().values().cloned().collect();
         let (mut all, mut streams) = (0, 0);
         for chunks in classes.iter().filter_map(|class| class.try_lock().ok()) {
             all += chunks.len();
@@ -476,13 +463,13 @@ impl Pool {
 
     /// Takes everything out, when the backend is closed; returns the leases that nobody is on.
     pub(crate) fn close(&self) -> Vec<i64> {
-        let classes = std::mem::take(&mut *self.lock());
+        let classes = std::mem::take(&mut *self.classes.lock());
         let mut idle = Vec::new();
         for class in classes.into_values() {
             let Ok(chunks) = class.try_lock() else { continue };
             for chunk in chunks.iter() {
-                chunk.state().is_retired = true;
-                if chunk.state().seats == 0 {
+                chunk.state.lock().is_retired = true;
+                if chunk.state.lock().seats == 0 {
                     idle.push(chunk.id);
                 }
             }
@@ -528,7 +515,7 @@ async fn join_later(
     let is_young = |chunk: &Chunk| now.since(chunk.anchor()) < chunk.granted * 3 / 4;
     // Behind a proxy a keep-alive takes half a second, and a new lease one round trip.
     let is_direct = !link.members.is_proxied();
-    for chunk in chunks.iter().filter(|chunk| is_direct && chunk.state().has_room() && is_young(chunk)) {
+    for chunk in chunks.iter().filter(|chunk| is_direct && chunk.state.lock().has_room() && is_young(chunk)) {
         // One stream that hangs, and another.
         let patience = give_up.min(link.now() + HUNG_AFTER * 2);
         let kept = match chunk.keep_alive(link, op, patience).await {
@@ -537,8 +524,7 @@ async fn join_later(
             // A new lease is asked for, and that tells whether the servers are away.
             Err(Failure::Error(_)) => break,
         };
-        let read = link.get(op, give_up, probe, None).await;
-        let read = read.map_err(|failure| failure.into_error(op))?;
+        let read = link.get(op, give_up, probe, None).await?;
         if !chunk.confirm(kept, read.header()) {
             continue;
         }
@@ -587,7 +573,7 @@ pub(crate) async fn grant(
         let mut leases = client.lease_client();
         async move { leases.grant(asked, None).await }
     });
-    let made = made.await.map_err(|failure| failure.into_error(op))?;
+    let made = made.await.or_error(op)?;
     let given = u64::try_from(made.ttl()).unwrap_or(0);
     if given < ttl_s {
         let message = format!("the server gave a lease of {given} s where {ttl_s} s were asked for");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use etcd_client::{WatchOptions, WatchStream};
 use futures_util::future::{Either, select};
 use leasehold_backend_common::Pauses;
+use leasehold_backend_common::task::slept_until;
 use leasehold_core::{BackendContext, events};
 use tokio::sync::oneshot;
 
@@ -68,13 +69,10 @@ pub(crate) async fn guard(store: Weak<Store>, context: BackendContext, opened: o
         }
         drop(strong);
         opened = None;
-        let until = context.now() + pauses.after(failures);
-        failures += 1;
-        context.sleep_until(until).await;
-        if context.now() < until {
-            // The watchdog has stopped.
+        if !slept_until(&context, context.now() + pauses.after(failures)).await {
             return;
         }
+        failures += 1;
     }
 }
 

@@ -15,7 +15,7 @@ use etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use leasehold_core::{BackendError, LeaseName};
 
 use crate::core::Store;
-use crate::error::Does;
+use crate::error::{Does, OrError};
 use crate::lease::chunk::{Chunk, keys_of};
 
 const OP: &str = "tidy";
@@ -53,15 +53,14 @@ impl Store {
     /// The same order as for a grant: read, looked whether somebody here knows it, and deleted as it was read.
     async fn clean_place(&self, chunk: &Chunk, key: &str) -> Result<(), BackendError> {
         let give_up = self.link.give_up(chunk.granted);
-        let read = self.link.get(OP, give_up, key, None).await.map_err(|failure| failure.into_error(OP))?;
+        let read = self.link.get(OP, give_up, key, None).await?;
         let Some(kv) = read.kvs().first().filter(|kv| kv.lease() == chunk.id && !self.places.knows(key))
         else {
             return Ok(());
         };
         let is_same = Compare::create_revision(key, CompareOp::Equal, kv.create_revision());
         let txn = Txn::new().when([is_same]).and_then([TxnOp::delete(key, None)]);
-        let answer = self.link.txn(OP, Does::Guarded, give_up, txn).await;
-        answer.map(drop).map_err(|failure| failure.into_error(OP))
+        self.link.txn(OP, Does::Guarded, give_up, txn).await.map(drop).or_error(OP)
     }
 
     async fn clean_one(&self, chunk: &Chunk, name: &LeaseName) -> Result<(), BackendError> {

@@ -7,11 +7,9 @@
 //! So a keep-alive is only a trigger, on a stream that is closed at once. The evidence is a `LeaseTimeToLive` request, which
 //! the proxy does forward. Reads need no care: it caches only serializable ones, and this backend sends none.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use leasehold_core::{BootTime, ErrorKind};
 
 use crate::conn::link::{Link, finish};
@@ -66,8 +64,8 @@ async fn trigger(link: &Link, id: i64, give_up: BootTime) -> bool {
         return false;
     };
     link.count();
-    let timeout = link.context.sleep_until(give_up.min(link.now() + TRIGGER_WITHIN));
-    let Either::Left((Ok((keeper, answers)), _)) = select(pin!(leases.keep_alive(id)), timeout).await else {
+    let until = give_up.min(link.now() + TRIGGER_WITHIN);
+    let Some(Ok((keeper, answers))) = link.context.timeout_at(until, leases.keep_alive(id)).await else {
         return false;
     };
     // An open stream would make the proxy renew the lease for a holder that is frozen.

@@ -18,7 +18,7 @@ use leasehold_core::{
 };
 
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{busy, is_full};
+use crate::error::{OrError, busy, is_full};
 use crate::lease::chunk::{grant, revoke, seconds};
 use crate::lease::record::is_same;
 
@@ -185,8 +185,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Ended, BackendError> {
         let txn = Txn::new().when(compares).and_then([then]).or_else([TxnOp::get(key, None)]);
-        let answered = self.link.write(op, key, txn, give_up).await;
-        let answered = answered.map_err(|failure| failure.into_error(op))?;
+        let answered = self.link.write(op, key, txn, give_up).await.or_error(op)?;
         if answered.response.succeeded() {
             return Ok(Ended::Done);
         }

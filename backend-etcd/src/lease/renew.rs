@@ -23,17 +23,17 @@ use std::sync::atomic::Ordering;
 
 use etcd_client::{TxnOp, TxnOpResponse};
 use futures_util::future::join_all;
+use leasehold_backend_common::renewals::{Answer, in_order};
 use leasehold_core::{BackendError, BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
 
+use crate::SCHEME;
 use crate::core::Store;
-use crate::error::{Failure, refused};
+use crate::error::Failure;
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{Chunk, seconds};
 use crate::lease::table::Held;
 
 pub(crate) const OP: &str = "renew";
-
-type Answer = Result<RenewAnswer, BackendError>;
 
 impl Store {
     /// Renews a batch.
@@ -57,16 +57,7 @@ impl Store {
         let singles =
             single.into_iter().map(|at| async move { (at, self.renew_one(&renewals[at], give_up).await) });
         let (chunks, singles) = futures_util::future::join(join_all(chunks), join_all(singles)).await;
-        let mut answers: BTreeMap<usize, Answer> = chunks.into_iter().flatten().chain(singles).collect();
-        renewals
-            .iter()
-            .enumerate()
-            .map(|(at, renewal)| {
-                let missing =
-                    || Err(refused(OP, leasehold_core::ErrorKind::Other, "no answer").with_unknown_effect());
-                answers.remove(&at).unwrap_or_else(missing).map_err(|e| e.with_name(&renewal.claim.name))
-            })
-            .collect()
+        in_order(SCHEME, renewals, chunks.into_iter().flatten().chain(singles).collect())
     }
 
     /// All renewals whose names are on one lease.

@@ -1,13 +1,12 @@
 //! The task that ends grants whose time is over, and removes queue entries that were left ([`crate::lease::table`]).
 
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{Either, select};
 use leasehold_backend_common::Pauses;
+use leasehold_backend_common::task::slept_until;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 
 use crate::core::{Store, TRIES_MAX};
@@ -50,35 +49,31 @@ pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: Backen
         if !left.is_empty() {
             drop(context.io().spawn(leave(Weak::clone(&store), left)));
         }
-        match select(pin!(table.changed.notified()), context.sleep_until(next)).await {
+        if context.timeout_at(next, table.changed.notified()).await.is_none() && context.now() < next {
             // The watchdog has stopped: the etcd leases are the end.
-            Either::Right(_) if context.now() < next => return,
-            _ => {}
+            return;
         }
     }
 }
 
 /// Ends one grant whose time is over.
 async fn end(store: Weak<Store>, due: Due) {
-    let last = due.expires + due.chunk.granted / 2;
-    let (pauses, mut failures) = (Pauses::default(), 0);
-    loop {
+    let last = due.held.expires + due.held.chunk.granted / 2;
+    let pauses = Pauses::default();
+    for failures in 0.. {
         let Some(store) = store.upgrade() else { return };
         let link = &store.link;
         let is_kept = store.keeps_ends.load(Ordering::Relaxed);
         if !is_kept && store.end_once(&due).await.is_ok() {
             // Gone, or not ours any more.
-            return store.table.remove_if(&due.owner, due.modified);
+            return store.table.remove_if(&due.owner, due.held.modified);
         }
         let now = link.now();
         if now >= last || link.is_closed() {
-            due.chunk.retire();
-            return store.table.remove_if(&due.owner, due.modified);
+            due.held.chunk.retire();
+            return store.table.remove_if(&due.owner, due.held.modified);
         }
-        let until = now + pauses.after(failures);
-        failures += 1;
-        link.context.sleep_until(until).await;
-        if link.now() < until {
+        if !slept_until(&link.context, now + pauses.after(failures)).await {
             // The watchdog has stopped: the etcd lease is the end.
             return;
         }
@@ -89,8 +84,8 @@ impl Store {
     /// Deletes the key, or puts it anew without an owner.
     async fn end_once(&self, due: &Due) -> Result<(), BackendError> {
         const OP: &str = "end";
-        let give_up = self.link.give_up(due.chunk.granted);
-        let mut compares = is_same(&due.key, due.modified, &due.value);
+        let give_up = self.link.give_up(due.held.chunk.granted);
+        let mut compares = is_same(&due.held.key, due.held.modified, &due.held.value);
         for _ in 0..TRIES_MAX {
             let ended = if due.keep_for.is_zero() {
                 self.delete(OP, &due.name, std::mem::take(&mut compares), give_up).await
@@ -108,10 +103,10 @@ impl Store {
                 // created anew is a later grant to the same owner.
                 Ok(Ended::Instead(Some(found)) | Ended::Unclear(Some(found)))
                     if found.record.owner == Some(due.owner)
-                        && found.created == due.created
+                        && found.created == due.held.created
                         && self.pool.has(found.lease) =>
                 {
-                    compares = found.is_same(&due.key);
+                    compares = found.is_same(&due.held.key);
                 }
                 Ok(_) => return Ok(()),
                 // Left as it is.

@@ -21,13 +21,15 @@
 mod entries;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, OwnerId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use self::entries::Entries;
+pub(crate) use self::entries::Entry;
 use crate::lease::chunk::{Chunk, Seat};
 
 /// How long notes and tombstones live: longer than anything is under way.
@@ -36,41 +38,6 @@ pub(crate) const ASIDE_TTL_S: u64 = 120;
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// How long the seat of a move is kept of which nothing more is heard: longer than anything is under way.
 const MOVES_FOR: Duration = Duration::from_secs(ASIDE_TTL_S);
-
-/// A grant of this process.
-#[derive(Debug)]
-pub(crate) struct Entry {
-    name: LeaseName,
-    key: String,
-    /// What we wrote last.
-    value: Arc<[u8]>,
-    /// The revision that made the key.
-    pub(crate) created: i64,
-    /// The revision of our last write of it.
-    modified: i64,
-    seat: Seat,
-    /// When it is over unless it is renewed.
-    expires: BootTime,
-    /// Nothing renews it any more.
-    is_ending: bool,
-    /// How long the name is to stay taken after its end.
-    keep_for: Duration,
-}
-
-impl Entry {
-    /// `revisions`: the one that made the key, and the one that wrote `value`.
-    pub(crate) fn new(
-        name: LeaseName,
-        key: String,
-        value: &[u8],
-        revisions: (i64, i64),
-        seat: Seat,
-        expires: BootTime,
-    ) -> Self {
-        let ((created, modified), keep_for) = (revisions, Duration::ZERO);
-        Entry { name, key, value: value.into(), created, modified, seat, expires, is_ending: false, keep_for }
-    }
-}
 
 /// All grants of this process, by owner.
 #[derive(Debug, Default)]
@@ -107,33 +74,33 @@ pub(crate) struct Held {
     pub(crate) is_ending: bool,
 }
 
+impl Held {
+    fn of(entry: &Entry) -> Self {
+        let Entry { created, modified, expires, is_ending, .. } = *entry;
+        let (key, value, chunk) =
+            (entry.key.clone(), Arc::clone(&entry.value), Arc::clone(&entry.seat.chunk));
+        Held { key, value, created, modified, chunk, expires, is_ending }
+    }
+}
+
 /// A key to be ended.
 #[derive(Debug)]
 pub(super) struct Due {
     pub(super) owner: OwnerId,
     pub(super) name: LeaseName,
-    pub(super) key: String,
-    pub(super) value: Arc<[u8]>,
-    pub(super) created: i64,
-    pub(super) modified: i64,
-    pub(super) chunk: Arc<Chunk>,
-    pub(super) expires: BootTime,
+    pub(super) held: Held,
     pub(super) keep_for: Duration,
 }
 
 impl Table {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes a grant in, in the place of an earlier one of the same owner.
     pub(crate) fn put(&self, owner: OwnerId, entry: Entry) {
-        self.insert(self.lock(), owner, entry);
+        self.insert(self.inner.lock(), owner, entry);
     }
 
     /// Takes in a grant that was written anew. A release that has begun meanwhile goes on.
     pub(crate) fn put_moved(&self, owner: OwnerId, mut entry: Entry) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         if let Some(old) = inner.entries.get(&owner).filter(|old| old.name == entry.name) {
             (entry.is_ending, entry.keep_for) = (old.is_ending, old.keep_for);
             entry.expires = entry.expires.min(old.expires);
@@ -155,32 +122,22 @@ impl Table {
 
     /// What is known of this owner's grant of this name.
     pub(crate) fn held(&self, owner: &OwnerId, name: &LeaseName) -> Option<Held> {
-        let inner = self.lock();
-        let entry = inner.entries.get(owner).filter(|entry| entry.name == *name)?;
-        Some(Held {
-            key: entry.key.clone(),
-            value: Arc::clone(&entry.value),
-            created: entry.created,
-            modified: entry.modified,
-            chunk: Arc::clone(&entry.seat.chunk),
-            expires: entry.expires,
-            is_ending: entry.is_ending,
-        })
+        self.inner.lock().entries.get(owner).filter(|entry| entry.name == *name).map(Held::of)
     }
 
     /// Whether this name is granted to any owner here.
     pub(crate) fn has_name(&self, name: &LeaseName) -> bool {
-        self.lock().entries.has_name(name)
+        self.inner.lock().entries.has_name(name)
     }
 
     /// How many entries were looked up so far.
     pub(crate) fn lookups(&self) -> u64 {
-        self.lock().entries.lookups()
+        self.inner.lock().entries.lookups()
     }
 
     /// Whether a key of this owner is known, or just being moved.
     pub(crate) fn knows(&self, owner: &OwnerId) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.entries.get(owner).is_some() || inner.moves.get(owner).is_some_and(|moves| moves.under_way > 0)
     }
 
@@ -193,12 +150,12 @@ impl Table {
             }
             is_alive
         };
-        self.lock().entries.update(owner, extend).unwrap_or(false)
+        self.inner.lock().entries.update(owner, extend).unwrap_or(false)
     }
 
     /// Marks the beginning of a release.
     pub(crate) fn begin_end(&self, owner: &OwnerId, name: &LeaseName, keep_for: Duration) {
-        self.lock().entries.update(owner, |entry| {
+        self.inner.lock().entries.update(owner, |entry| {
             if entry.name == *name {
                 (entry.is_ending, entry.keep_for) = (true, keep_for);
             }
@@ -207,7 +164,8 @@ impl Table {
 
     /// The release has done nothing.
     pub(crate) fn take_back_end(&self, owner: &OwnerId) {
-        self.lock()
+        self.inner
+            .lock()
             .entries
             .update(owner, |entry| (entry.is_ending, entry.keep_for) = (false, Duration::ZERO));
         // Meanwhile the sweeper may have passed over its end.
@@ -216,13 +174,13 @@ impl Table {
 
     /// The grant is over: the sweeper ends what may be left.
     pub(crate) fn end_now(&self, owner: &OwnerId, now: BootTime) {
-        self.lock().entries.update(owner, |entry| (entry.expires, entry.is_ending) = (now, false));
+        self.inner.lock().entries.update(owner, |entry| (entry.expires, entry.is_ending) = (now, false));
         self.changed.notify_one();
     }
 
     /// Forgets a grant that is known to be gone.
     pub(crate) fn remove(&self, owner: &OwnerId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let gone = (inner.entries.remove(owner), inner.forget_moves(owner));
         drop(inner);
         drop(gone);
@@ -230,7 +188,7 @@ impl Table {
 
     /// As [`Table::remove`], unless it was written anew.
     pub(super) fn remove_if(&self, owner: &OwnerId, modified: i64) {
-        if self.lock().entries.get(owner).is_some_and(|entry| entry.modified == modified) {
+        if self.inner.lock().entries.get(owner).is_some_and(|entry| entry.modified == modified) {
             self.remove(owner);
         }
     }
@@ -238,21 +196,11 @@ impl Table {
     /// Marks what is over at `now` as ending, and returns it, with the moment of the next end.
     pub(super) fn due(&self, now: BootTime) -> (Vec<Due>, BootTime) {
         let mut due = Vec::new();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         while let Some((_, owner)) = inner.entries.earliest().filter(|(expires, _)| *expires <= now) {
             due.extend(inner.entries.update(&owner, |entry| {
                 entry.is_ending = true;
-                Due {
-                    owner,
-                    name: entry.name.clone(),
-                    key: entry.key.clone(),
-                    value: Arc::clone(&entry.value),
-                    created: entry.created,
-                    modified: entry.modified,
-                    chunk: Arc::clone(&entry.seat.chunk),
-                    expires: entry.expires,
-                    keep_for: entry.keep_for,
-                }
+                Due { owner, name: entry.name.clone(), held: Held::of(entry), keep_for: entry.keep_for }
             }));
         }
         let latest = now + LOOK_EVERY;
@@ -262,7 +210,7 @@ impl Table {
 
     /// Gives up the seats of moves that cannot arrive any more.
     pub(super) fn forget_old_moves(&self, now: BootTime) {
-        self.lock().moves.retain(|_, moves| {
+        self.inner.lock().moves.retain(|_, moves| {
             moves.unknown.retain(|(since, _)| now < *since + MOVES_FOR);
             moves.under_way > 0 || !moves.unknown.is_empty()
         });
@@ -297,7 +245,7 @@ pub(crate) struct Moving {
 
 impl Moving {
     pub(crate) fn begin(table: &Arc<Table>, owner: OwnerId, seat: Seat, now: BootTime) -> Self {
-        table.lock().moves.entry(owner).or_default().under_way += 1;
+        table.inner.lock().moves.entry(owner).or_default().under_way += 1;
         Moving { table: Arc::clone(table), owner, started: now, seat: Some(seat) }
     }
 
@@ -319,7 +267,7 @@ impl Moving {
 
 impl Drop for Moving {
     fn drop(&mut self) {
-        let mut inner = self.table.lock();
+        let mut inner = self.table.inner.lock();
         let moves = inner.moves.entry(self.owner).or_default();
         moves.under_way = moves.under_way.saturating_sub(1);
         moves.unknown.extend(self.seat.take().map(|seat| (self.started, seat)));

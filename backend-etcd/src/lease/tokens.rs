@@ -21,16 +21,17 @@
 //! * No server tells its time: the first clock on a new prefix is believed, at the same price.
 //! * The key holds something else: *corrupt*, and nothing is granted.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse};
 use leasehold_core::{BackendError, BootTime, Token};
+use parking_lot::Mutex;
 
 use crate::SCHEME;
 use crate::conn::date::servers_clock;
 use crate::conn::link::Link;
-use crate::error::{Does, busy, clock_ahead, exhausted};
+use crate::error::{Does, OrError, busy, clock_ahead, exhausted};
 use crate::lease::record::{HEADROOM, Meta, corrupt_meta, is_same};
 
 /// How far tokens may lie behind the wall clock before the base is lifted.
@@ -104,10 +105,6 @@ impl Tokens {
         &self.key
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// What a transaction compares to be carried out under this base only.
     pub(crate) fn is_same(&self, known: Known) -> Option<Compare> {
         // A defect for the tests: the base may be another one by now.
@@ -117,13 +114,13 @@ impl Tokens {
 
     /// The largest revision that a majority has told so far.
     pub(crate) fn seen(&self) -> i64 {
-        self.lock().seen
+        self.state.lock().seen
     }
 
     /// A majority has told this revision, asked after `before` was seen. An error means that it lies below that: the
     /// store was restored from a copy.
     pub(crate) fn saw(&self, revision: i64, before: i64) -> Result<(), ()> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if revision < before {
             (state.seen, state.went_back) = (revision, true);
             (state.known, state.doubts) = (None, state.doubts + 1);
@@ -138,13 +135,13 @@ impl Tokens {
 
     /// Whatever is at the other end now may be another store, or one restored from a copy: look again.
     pub(crate) fn doubt(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.known = None;
         state.doubts += 1;
     }
 
     pub(super) fn watched(&self, client: Option<u64>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         // Revisions may have begun again.
         (state.watched, state.changed) = (client, 0);
         drop(state);
@@ -153,12 +150,12 @@ impl Tokens {
 
     /// The watch tells of a change: ours, perhaps.
     pub(super) fn changed(&self, revision: i64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.changed = state.changed.max(revision);
     }
 
     fn keep(&self, known: Known, doubts: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.doubts == doubts {
             (state.known, state.went_back) = (Some(known), false);
         }
@@ -173,7 +170,7 @@ impl Tokens {
         give_up: BootTime,
     ) -> Result<Known, BackendError> {
         let cached = {
-            let state = self.lock();
+            let state = self.state.lock();
             let is_watched =
                 state.watched.is_some() && state.watched == link.members.current().map(|conn| conn.id);
             // That a store is sealed is not remembered: it may have been opened.
@@ -208,11 +205,10 @@ impl Tokens {
     ) -> Result<Known, BackendError> {
         for _ in 0..TRIES_MAX {
             let (doubts, before) = {
-                let state = self.lock();
+                let state = self.state.lock();
                 (state.doubts, state.seen)
             };
-            let read = link.get(op, give_up, &self.key, None).await;
-            let read = read.map_err(|failure| failure.into_error(op))?;
+            let read = link.get(op, give_up, &self.key, None).await?;
             let revision = read.header().map_or(0, |header| header.revision());
             // What is below the revision of before is a restored copy. It is what is looked at here: no doubt of it.
             let doubts = doubts + u64::from(self.saw(revision, before).is_err());
@@ -238,7 +234,7 @@ impl Tokens {
                 Err(_) => (meta, false),
             };
             let (went_back, highest) = {
-                let state = self.lock();
+                let state = self.state.lock();
                 (state.went_back, state.highest)
             };
             if went_back {
@@ -263,8 +259,7 @@ impl Tokens {
                 .when(same)
                 .and_then([TxnOp::put(self.key.as_str(), text.as_str(), None)])
                 .or_else([TxnOp::get(self.key.as_str(), None)]);
-            let answered = link.txn(op, Does::Guarded, give_up, txn).await;
-            let answered = answered.map_err(|failure| failure.into_error(op))?;
+            let answered = link.txn(op, Does::Guarded, give_up, txn).await.or_error(op)?;
             let written = answered.value;
             // The first copy of a resent write was applied. Another round would apply `change` twice.
             if answered.may_come_again

@@ -23,13 +23,14 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 use futures_util::future::join_all;
+use leasehold_backend_common::task::slept_until;
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, LeaseName, OwnerId, Token,
 };
 
-use crate::conn::link::combine::Applied;
+use crate::conn::link::backlog::Applied;
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{Does, Failure, busy, refused};
+use crate::error::{Does, Failure, OrError, busy, refused};
 use crate::lease::chunk::{Fresh, seconds};
 use crate::wait::places::{Before, Place, Position};
 
@@ -145,8 +146,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Sight, BackendError> {
         let look = Txn::new().and_then(self.sights(name, place));
-        let answer = self.link.txn(op, Does::Read, give_up, look).await;
-        let answer = Applied::from(answer.map_err(|failure| failure.into_error(op))?);
+        let answer = Applied::from(self.link.txn(op, Does::Read, give_up, look).await.or_error(op)?);
         Sight::of(op, &answer.response, answer.revision)
     }
 
@@ -274,8 +274,7 @@ impl Store {
             created => Compare::create_revision(place.key.as_str(), CompareOp::Equal, created),
         };
         let txn = Txn::new().when([is_same]).and_then([TxnOp::delete(place.key.as_str(), None)]);
-        let answer = self.link.txn(op, Does::Guarded, give_up, txn).await;
-        answer.map(drop).map_err(|failure| failure.into_error(op))
+        self.link.txn(op, Does::Guarded, give_up, txn).await.map(drop).or_error(op)
     }
 
     /// Keeps a place alive, whoever else is on its lease; returns when it is lost.
@@ -300,9 +299,7 @@ impl Store {
             } else if let Ok(false) = self.move_place(op, &request.owner, &place).await {
                 return;
             }
-            let next = self.link.now() + chunk.granted / 4;
-            self.link.context.sleep_until(next).await;
-            if self.link.now() < next {
+            if !slept_until(&self.link.context, self.link.now() + chunk.granted / 4).await {
                 // The watchdog has stopped; whoever waits is told by the other sleeps.
                 return;
             }

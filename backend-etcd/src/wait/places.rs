@@ -1,10 +1,11 @@
 //! This process's places in the lines of names: see `line.rs`.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, OwnerId};
+use parking_lot::Mutex;
 
 use crate::lease::chunk::{Chunk, Seat};
 
@@ -81,30 +82,26 @@ pub(crate) struct Before {
 }
 
 impl Places {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A place is asked for: from here on it is deleted in the end, whatever the answer is.
     pub(crate) fn begin(&self, owner: OwnerId, name: &LeaseName, key: &str, seat: Seat, now: BootTime) {
         let chunk = Arc::clone(&seat.chunk);
         let until = now + chunk.granted;
         let place = Place { key: key.to_owned(), chunk, created: 0, position: Position::Unknown };
         let entry = Entry { name: name.clone(), place, seat, until, is_leaving: false };
-        let old = self.lock().insert(owner, entry);
+        let old = self.inner.lock().insert(owner, entry);
         drop(old);
     }
 
     /// The place stands since this revision.
     pub(crate) fn stands(&self, owner: &OwnerId, created: i64) {
-        if let Some(entry) = self.lock().entries.get_mut(owner) {
+        if let Some(entry) = self.inner.lock().entries.get_mut(owner) {
             entry.place.created = created;
         }
     }
 
     /// The place that was made at this revision is on another etcd lease from here on.
     pub(crate) fn moved(&self, owner: &OwnerId, created: i64, mut seat: Seat) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(entry) = inner.entries.get_mut(owner).filter(|entry| entry.place.created == created) {
             entry.place.chunk = Arc::clone(&seat.chunk);
             std::mem::swap(&mut entry.seat, &mut seat);
@@ -115,21 +112,21 @@ impl Places {
 
     /// The owner's place in the line of `name`, which asking keeps for another while.
     pub(crate) fn of(&self, owner: &OwnerId, name: &LeaseName, now: BootTime) -> Option<Place> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let entry = inner.entries.get_mut(owner).filter(|entry| entry.name == *name && entry.stands())?;
         entry.until = now + entry.place.chunk.granted;
         Some(entry.place.clone())
     }
 
     pub(crate) fn set_position(&self, owner: &OwnerId, position: Position) {
-        if let Some(entry) = self.lock().entries.get_mut(owner) {
+        if let Some(entry) = self.inner.lock().entries.get_mut(owner) {
             entry.place.position = position;
         }
     }
 
     /// The owner waits no more: the sweeper deletes the place. False when it has none.
     pub(crate) fn leave(&self, owner: &OwnerId) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Some(entry) = inner.entries.get_mut(owner) else { return false };
         (entry.until, entry.is_leaving) = (BootTime::default(), true);
         true
@@ -137,13 +134,13 @@ impl Places {
 
     /// Forgets a place that is known to be gone.
     pub(crate) fn remove(&self, owner: &OwnerId) {
-        let gone = self.lock().remove(owner);
+        let gone = self.inner.lock().remove(owner);
         drop(gone);
     }
 
     /// As [`Places::remove`], unless the owner stands in line anew.
     pub(crate) fn remove_left(&self, owner: &OwnerId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let gone = if inner.entries.get(owner).is_some_and(|entry| entry.is_leaving) {
             inner.remove(owner)
         } else {
@@ -155,7 +152,7 @@ impl Places {
 
     /// Whether somebody here stands there, or has just asked to.
     pub(crate) fn knows(&self, key: &str) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner
             .owners
             .get(key)
@@ -165,7 +162,7 @@ impl Places {
 
     /// Places to be deleted now, and the moment of the next one.
     pub(crate) fn due(&self, now: BootTime) -> (Vec<(OwnerId, Place)>, Option<BootTime>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         // Gone with its lease.
         let over: Vec<OwnerId> = inner
             .entries
@@ -187,7 +184,7 @@ impl Places {
 
     /// Takes everything out, when the backend is closed.
     pub(crate) fn close(&self) -> Vec<Place> {
-        let all = std::mem::take(&mut *self.lock());
+        let all = std::mem::take(&mut *self.inner.lock());
         all.entries.into_values().map(|entry| entry.place).collect()
     }
 }

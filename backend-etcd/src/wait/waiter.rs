@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponseStream};
 use futures_util::future::{Either, select};
+use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
 };
@@ -34,10 +35,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::conn::members::Members;
-use crate::conn::runtimes::Abort;
 use crate::conn::watch::open_watch;
 use crate::core::{Store, TRIES_MAX};
-use crate::error::refused;
+use crate::error::{OrError, refused};
 use crate::wait::places::{Before, Place, Position};
 
 const OP: &str = "waiter";
@@ -68,7 +68,7 @@ struct Watch {
     unchecked: Option<(i64, oneshot::Sender<()>)>,
     /// Owns the stream, so that closing the backend drops it even if nobody polls the waiter.
     reader: JoinHandle<Event>,
-    _abort: Abort,
+    _abort: AbortOnDrop,
 }
 
 /// What ended a watch.
@@ -150,7 +150,7 @@ impl EtcdWaiter {
         let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
         let link = &self.store.link;
         let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
-        let (stream, first, conn) = opening.map_err(|failure| failure.into_error(OP))?;
+        let (stream, first, conn) = opening.or_error(OP)?;
         let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
         // A proxy acknowledges without a revision, and a restored server with an earlier one.
         let since =
@@ -159,7 +159,7 @@ impl EtcdWaiter {
             Some(since) => (OWN_WATCH_AFTER, options.clone().with_start_revision(since + 1)),
             None => (Duration::ZERO, options.clone()),
         };
-        let delay = link.context.sleep_until(link.now() + delay);
+        let delay = link.context.sleep(delay);
         let (members, awaited, own) = (Arc::clone(&link.members), before.clone(), place.key.clone());
         let ((mut requests, mut responses), (repeat, repeated)) = (stream.split(), oneshot::channel());
         let reader = link.context.io().spawn(async move {
@@ -178,7 +178,7 @@ impl EtcdWaiter {
                 Either::Right(((), reading)) => reading.await,
             }
         });
-        let (unchecked, _abort) = (since.map(|since| (since, repeat)), Abort(reader.abort_handle()));
+        let (unchecked, _abort) = (since.map(|since| (since, repeat)), AbortOnDrop(reader.abort_handle()));
         Ok(Some(Watch { key: before.key.clone(), created: place.created, unchecked, reader, _abort }))
     }
 }

@@ -17,7 +17,7 @@ impl Member for SqliteBackend {
         const OP: &str = "highest_token";
         let store = &self.store;
         let file = store.file(OP).await?;
-        let rows = store.persist(OP, &file.reader, store.give_up(None), |_| sqlx::query(HIGHEST)).await?;
+        let rows = store.query(OP, &file.reader, |_| sqlx::query(HIGHEST)).await?;
         let highest = rows.first().map(|row| row.try_get::<i64, _>(0).map_err(|e| native(OP, e)));
         Ok(highest.transpose()?.and_then(|token| Token::new(u64::try_from(token).ok()?).ok()))
     }
@@ -34,7 +34,7 @@ impl Member for SqliteBackend {
         let raise = move |_| {
             sqlx::query(RAISE_FLOOR_WHILE).bind(floor.as_i64()).bind(name.clone()).bind(token.as_i64())
         };
-        let raised = store.persist(OP, &file.writer, store.give_up(None), raise).await?;
+        let raised = store.query(OP, &file.writer, raise).await?;
         Ok(!raised.is_empty())
     }
 }

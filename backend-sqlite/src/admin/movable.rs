@@ -28,12 +28,12 @@ impl SqliteBackend {
         const OP: &str = "fenced_names";
         let store = &self.store;
         let file = store.file(OP).await?;
-        let has_marks = store.persist(OP, &file.reader, store.give_up(None), |_| sqlx::query(HAS_MARKS));
+        let has_marks = store.query(OP, &file.reader, |_| sqlx::query(HAS_MARKS));
         if has_marks.await?.is_empty() {
             return Ok(Vec::new());
         }
         let page = move |_| sqlx::query(MARKED).bind(after.clone()).bind(Page::LIMIT_MAX as i64);
-        let rows = store.persist(OP, &file.reader, store.give_up(None), page).await?;
+        let rows = store.query(OP, &file.reader, page).await?;
         // One key for each row, or a full page would pass for the last one.
         rows.iter().map(|row| row.try_get(0).map_err(|e| native(OP, e))).collect()
     }

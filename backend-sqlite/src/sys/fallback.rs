@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
 
-use crate::file::{Identity, Place};
+use crate::sys::files::{Identity, Place};
 
 /// These systems have no time namespaces, so all processes of a machine read one clock.
 ///
 /// The id is the same after a reboot. That is safe, because no holder survives one, and a row that ends more than its TTL
-/// from now counts as another clock's (see [`crate::record`]).
+/// from now counts as another clock's (see [`crate::lease::record`]).
 pub(crate) fn clock_id() -> String {
     format!("{}+0.0", std::env::consts::OS)
 }

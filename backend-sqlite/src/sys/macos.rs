@@ -8,7 +8,7 @@ use std::path::Path;
 use leasehold_core::OwnerId;
 use rustix::fs::{CWD, RenameFlags, renameat_with, statfs};
 
-use crate::file::{FileSystem, Inode, is_gone};
+use crate::sys::files::{FileSystem, Inode, is_gone};
 
 /// File systems whose locks and shared memory work among the processes of one machine.
 const LOCAL: [&str; 2] = ["apfs", "hfs"];

@@ -2,6 +2,7 @@
 
 #[cfg(not(target_os = "linux"))]
 mod fallback;
+pub(crate) mod files;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]

@@ -5,7 +5,7 @@ use std::io;
 use std::os::windows::fs::OpenOptionsExt;
 use std::path::{Component, Path, PathBuf, Prefix};
 
-use crate::file::{FileSystem, Inode, is_gone};
+use crate::sys::files::{FileSystem, Inode, is_gone};
 
 /// `FILE_FLAG_BACKUP_SEMANTICS | FILE_FLAG_OPEN_REPARSE_POINT`: opens directories too, and follows no link.
 const LIKE_LSTAT: u32 = 0x0200_0000 | 0x0020_0000;

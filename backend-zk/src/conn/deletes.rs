@@ -6,10 +6,11 @@
 //! it under the lock under which a batch is handed to the session's ordered connection.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::combine::Combiner;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use zookeeper_client::{Client, Error, MultiWriteError};
@@ -38,16 +39,12 @@ struct Queued<'a> {
 
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
-        let _sending = self.deletes.sending();
+        let _sending = self.deletes.sending.lock();
         self.replied.close();
     }
 }
 
 impl Deletes {
-    fn sending(&self) -> MutexGuard<'_, ()> {
-        self.sending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Deletes one node.
     pub(crate) async fn delete(
         self: &Arc<Self>,
@@ -76,7 +73,7 @@ impl Deletes {
         loop {
             let mut multi = client.new_multi_writer();
             let (mut calls, committing) = {
-                let (_sending, mut bytes) = (self.sending(), 0);
+                let (_sending, mut bytes) = (self.sending.lock(), 0);
                 let fits = |call: &Call| {
                     let has_room = bytes < BYTES_MAX;
                     bytes += call.path.len() + HEADER_BYTES;

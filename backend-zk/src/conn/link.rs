@@ -29,16 +29,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 use leasehold_backend_common::WithoutSecret;
 use leasehold_backend_common::reconnect::jittered;
+use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendContext, BackendError, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 
 use crate::conn::login::logins;
 use crate::conn::relay::Relay;
-use crate::conn::servers::{Health, full, refusal};
+use crate::conn::servers::{Health, Whose, full, health_of, is_near_limit, refusal};
 use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
 use crate::{SCHEME, ZkConfig};
 
@@ -187,10 +188,10 @@ impl Link {
         let started = self.now();
         // The client reads some answers without a look at their length.
         let call = AssertUnwindSafe(call).catch_unwind();
-        match select(pin!(call), self.context.sleep_until(give_up)).await {
-            Either::Left((Ok(answer), _)) => Ok(answer),
-            Either::Left((Err(_panic), _)) => Err(unreadable(op, does).into()),
-            Either::Right(_) => {
+        match self.context.timeout_at(give_up, pin!(call)).await {
+            Some(Ok(answer)) => Ok(answer),
+            Some(Err(_panic)) => Err(unreadable(op, does).into()),
+            None => {
                 self.unanswered.notify_one();
                 let now = self.now();
                 // Sleeps end early only when the watchdog has stopped.
@@ -232,8 +233,8 @@ impl Link {
                 return Err(full_pause.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
             let began = self.now();
-            let error = match select(pin!(self.open(wanted)), self.context.sleep_until(give_up)).await {
-                Either::Left((Some(Ok(client)), _)) => match self.log_in(op, client, give_up).await {
+            let error = match self.context.timeout_at(give_up, self.open(wanted)).await {
+                Some(Some(Ok(client))) => match self.log_in(op, client, give_up).await {
                     Ok(client) => {
                         self.sessions.fetch_add(1, Ordering::Relaxed);
                         let following = follow(
@@ -250,15 +251,10 @@ impl Link {
                         continue;
                     }
                 },
-                Either::Left((Some(Err(error)), _)) => error,
-                // The I/O runtime is gone.
-                Either::Left((None, _)) => return Err(stopped(op, Does::Read)),
-                Either::Right(_) => {
-                    if self.now() < give_up {
-                        return Err(stopped(op, Does::Read));
-                    }
-                    continue;
-                }
+                Some(Some(Err(error))) => error,
+                None if self.now() >= give_up => continue,
+                // The watchdog has stopped, or its I/O runtime is gone.
+                None | Some(None) => return Err(stopped(op, Does::Read)),
             };
             if matches!(error, zookeeper_client::Error::AuthFailed)
                 && self.config.user.is_some()
@@ -271,7 +267,9 @@ impl Link {
             let patience = wanted.silence.unwrap_or(self.config.op_timeout).min(wanted.timeout / 5 * 2);
             let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
             let is_refused = has_failed && !is_slow;
-            if is_refused && (full_pause.is_some() || self.is_near_limit().await) {
+            if is_refused
+                && (full_pause.is_some() || is_near_limit(&self.config, &self.context, Whose::All).await)
+            {
                 let pause = full_pause.map_or(PAUSE, |pause: Duration| (pause * 2).min(FULL_PAUSE_MAX));
                 full_pause = Some(pause);
                 self.context.sleep_until((self.now() + jittered(pause)).min(give_up)).await;
@@ -280,7 +278,8 @@ impl Link {
             }
             // Through the relay, every failure looks the same, and the relay knows the cause.
             if is_refused && health.is_none() && self.relay.is_none() {
-                health = Some(self.health((self.now() + SILENT_AFTER).min(give_up)).await);
+                let until = (self.now() + SILENT_AFTER).min(give_up);
+                health = Some(health_of(&self.endpoints, &self.context, until).await);
             }
             tries += 1;
             let at_once = self.logs_in_at_once.load(Ordering::Acquire);
@@ -307,8 +306,8 @@ impl Link {
         let second = async {
             let mut patience = SILENT_AFTER;
             while self.endpoints.len() > 1 && patience <= ZkConfig::TIMEOUT_MAX {
-                self.context.sleep_until(self.now() + SILENT_AFTER).await;
-                let health = self.health(self.now() + patience).await;
+                self.context.sleep(SILENT_AFTER).await;
+                let health = health_of(&self.endpoints, &self.context, self.now() + patience).await;
                 let heard =
                     self.endpoints.iter().zip(&health).filter(|(_, health)| **health != Health::Silent);
                 let heard: Vec<&str> = heard.map(|(endpoint, _)| endpoint.as_str()).collect();
@@ -341,11 +340,8 @@ impl Link {
         give_up: BootTime,
     ) -> Option<Client> {
         self.refuse_closed(CONNECT).ok()?;
-        match select(pin!(self.open_at(endpoint.to_owned(), wanted)), self.context.sleep_until(give_up)).await
-        {
-            Either::Left((opened, _)) => self.log_in(CONNECT, opened?.ok()?, give_up).await.ok(),
-            Either::Right(_) => None,
-        }
+        let opened = self.context.timeout_at(give_up, self.open_at(endpoint.to_owned(), wanted)).await?;
+        self.log_in(CONNECT, opened?.ok()?, give_up).await.ok()
     }
 
     /// Closes a session, and waits until its connection is gone or until `give_up`.
@@ -355,10 +351,8 @@ impl Link {
         // With the last clone, the client tells the servers.
         drop(client);
         while !is_over && self.now() < give_up {
-            match select(pin!(states.changed()), self.context.sleep_until(give_up)).await {
-                Either::Left((state, _)) => is_over = state.is_terminated(),
-                Either::Right(_) => return,
-            }
+            let Some(state) = self.context.timeout_at(give_up, states.changed()).await else { return };
+            is_over = state.is_terminated();
         }
     }
 
@@ -394,14 +388,6 @@ impl Link {
 }
 
 type Opened = Option<Result<Client, zookeeper_client::Error>>;
-
-struct AbortOnDrop(tokio::task::AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
 
 /// Follows the connections that the client makes for one session, until it is over.
 async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: Arc<Notify>) {

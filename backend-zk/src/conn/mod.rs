@@ -5,6 +5,7 @@ mod deletes;
 pub(crate) mod link;
 pub(crate) mod login;
 pub(crate) mod pool;
+pub(crate) mod reads;
 pub(crate) mod relay;
 pub(crate) mod servers;
 pub(crate) mod session;

@@ -4,19 +4,19 @@
 //! * Calls that keep no name borrow one of those sessions. The control session exists only while there is none to borrow.
 
 use std::collections::HashMap;
-use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{join_all, select};
+use futures_util::future::join_all;
 use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, BootTime, ErrorKind, events};
+use parking_lot::Mutex;
 use zookeeper_client::Client;
 
 use crate::SCHEME;
 use crate::conn::link::{Link, Wanted};
-use crate::conn::session::{Session, Slack, too_short};
+use crate::conn::session::{Key, Session, Slack, too_short};
 use crate::error::{Does, refused, stopped};
 
 /// Most sessions at a time: each is a connection, and a server takes only so many of a host.
@@ -26,18 +26,6 @@ const CLASSES_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 512 * 1024;
 /// A shorter session is not borrowed: its client gives up on a slow reply too soon.
 const BORROWED_MIN: Duration = Duration::from_secs(2);
-
-/// Identifies a slot of the pool. A session that replaces another has the same key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Key {
-    pub(crate) ttl_ms: u64,
-    lane: usize,
-}
-
-impl Key {
-    /// Of the session that keeps no name.
-    pub(crate) const CONTROL: Key = Key { ttl_ms: u64::MAX, lane: 0 };
-}
 
 /// Room for one node in a lane, reserved before the node is created and for as long as it may exist.
 #[derive(Debug)]
@@ -64,13 +52,9 @@ struct Class {
 }
 
 impl Class {
-    fn slot(&self) -> MutexGuard<'_, Option<Arc<Session>>> {
-        self.session.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The session, if names on it may go on.
     fn join(&self, now: BootTime) -> Option<Arc<Session>> {
-        let slot = self.slot();
+        let slot = self.session.lock();
         let session = slot.as_ref().filter(|session| session.is_kept())?;
         session.used(now);
         Some(Arc::clone(session))
@@ -105,7 +89,7 @@ impl Class {
         }
         let granted = given.saturating_sub(timeout.saturating_sub(ttl));
         let session = Arc::new(Session::new(client, key, granted, sent));
-        let mut slot = self.slot();
+        let mut slot = self.session.lock();
         // [`Pool::close`] comes after the store was marked as closed: it finds this session, or we find the mark.
         link.refuse_closed(op)?;
         let before = slot.replace(Arc::clone(&session));
@@ -138,15 +122,11 @@ impl Pool {
         self.slack
     }
 
-    fn classes(&self) -> MutexGuard<'_, HashMap<Key, Arc<Class>>> {
-        self.classes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn class(&self, op: &'static str, key: Key) -> Result<Arc<Class>, BackendError> {
-        let mut classes = self.classes();
+        let mut classes = self.classes.lock();
         if classes.len() >= CLASSES_MAX && !classes.contains_key(&key) {
             // Whoever is about to make a session has the class, too.
-            classes.retain(|_, class| Arc::strong_count(class) > 1 || class.slot().is_some());
+            classes.retain(|_, class| Arc::strong_count(class) > 1 || class.session.lock().is_some());
             if classes.len() >= CLASSES_MAX {
                 let message = format!(
                     "this client has {CLASSES_MAX} sessions already, one for each ttl and for each {} KiB of node paths (jute.maxbuffer): use fewer ttls, fewer leases or shorter names",
@@ -215,16 +195,17 @@ impl Pool {
 
     /// Takes the control session out. It closes when the calls that use it have ended.
     fn take_control(&self) -> Option<Arc<Session>> {
-        let class = self.classes().get(&Key::CONTROL).cloned()?;
-        class.slot().take()
+        let class = self.classes.lock().get(&Key::CONTROL).cloned()?;
+        class.session.lock().take()
     }
 
     /// Closes the sessions that no node and no call uses.
     pub(crate) fn close_unused(&self, now: BootTime) {
-        for class in self.classes().values() {
+        for class in self.classes.lock().values() {
             drop(
                 class
-                    .slot()
+                    .session
+                    .lock()
                     .take_if(|session| Arc::strong_count(session) == 1 && session.strays_until() <= now),
             );
         }
@@ -269,19 +250,19 @@ impl Pool {
 
     /// The sessions that are there.
     pub(crate) fn sessions(&self) -> Vec<Arc<Session>> {
-        self.classes().values().filter_map(|class| class.slot().clone()).collect()
+        self.classes.lock().values().filter_map(|class| class.session.lock().clone()).collect()
     }
 
     /// Ends all sessions of a store that was marked as closed, and waits for those that are being made, which find the
     /// mark; until `give_up`.
     pub(crate) async fn close(&self, link: &Link, give_up: BootTime) {
-        let classes: Vec<Arc<Class>> = self.classes().drain().map(|(_, class)| class).collect();
+        let classes: Vec<Arc<Class>> = self.classes.lock().drain().map(|(_, class)| class).collect();
         let closing = classes.iter().map(|class| async {
-            let session = class.slot().take();
+            let session = class.session.lock().take();
             if let Some(session) = session {
                 session.close(link, give_up).await;
             }
-            select(pin!(class.making.lock()), link.context.sleep_until(give_up)).await;
+            link.context.timeout_at(give_up, class.making.lock()).await;
         });
         join_all(closing).await;
     }
@@ -291,9 +272,9 @@ impl Pool {
         if !session.keeps_names() {
             return None;
         }
-        let class = self.classes().get(&session.key).cloned()?;
+        let class = self.classes.lock().get(&session.key).cloned()?;
         let is_idle = |found: &mut Arc<Session>| Arc::ptr_eq(found, session) && found.last_used() <= before;
-        class.slot().take_if(is_idle)
+        class.session.lock().take_if(is_idle)
     }
 }
 

@@ -17,13 +17,13 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use leasehold_backend_common::net::{Schemes, Transport};
+use leasehold_backend_common::task::slept_until;
 use leasehold_core::{BackendContext, BackendError, ErrorKind};
+use parking_lot::Mutex;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
@@ -78,7 +78,7 @@ impl Relay {
 
     /// Why the last connection to a server failed, if it did.
     pub(crate) fn trouble(&self) -> Option<BackendError> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.trouble.lock().clone()
     }
 }
 
@@ -99,9 +99,7 @@ async fn serve(
     loop {
         let Ok((mut client, from)) = listener.accept().await else {
             // Out of descriptors, for a while: a pause, and again.
-            let until = context.now() + Duration::from_millis(100);
-            context.sleep_until(until).await;
-            if context.now() < until {
+            if !slept_until(&context, context.now() + Duration::from_millis(100)).await {
                 return;
             }
             continue;
@@ -120,7 +118,7 @@ async fn serve(
                 Whose::Gone => return,
             };
             // A connection that worked says nothing of how it ended. Told before the client sees the end.
-            *trouble.lock().unwrap_or_else(PoisonError::into_inner) = failed;
+            *trouble.lock() = failed;
             drop(client);
         }));
     }
@@ -135,11 +133,8 @@ async fn pass(
 ) -> Result<(), BackendError> {
     // A call is one small packet: it must not wait for the acknowledgement of the one before.
     client.set_nodelay(true).map_err(|error| transport.trouble(OP, error))?;
-    let late = context.sleep_until(context.now() + limit);
-    let mut server = match select(pin!(transport.connect(OP)), late).await {
-        Either::Left((connected, _)) => connected?,
-        Either::Right(_) => return Err(transport.trouble(OP, io::ErrorKind::TimedOut.into())),
-    };
+    let connected = context.timeout(limit, transport.connect(OP)).await;
+    let mut server = connected.ok_or_else(|| transport.trouble(OP, io::ErrorKind::TimedOut.into()))??;
     match copy_bidirectional(client, &mut server).await {
         Ok(_) => Ok(()),
         // A server that refuses our certificate says so only after the handshake.

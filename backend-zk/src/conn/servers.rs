@@ -5,14 +5,13 @@
 
 use std::collections::{HashMap, HashSet};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::pin::pin;
 
-use futures_util::future::{Either, join_all, select};
-use leasehold_core::{BackendError, BootTime, ErrorKind};
+use futures_util::future::join_all;
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::conn::link::Link;
+use crate::ZkConfig;
 use crate::error::refused;
 use crate::sys::sockets::{established, own_inodes};
 
@@ -60,63 +59,51 @@ async fn health(addr: String) -> Health {
     }
 }
 
-impl Link {
-    /// The health of each endpoint, in their order.
-    pub(crate) async fn health(&self, give_up: BootTime) -> Vec<Health> {
-        let asking = self.endpoints.iter().map(|addr| {
-            let (addr, context) = (addr.clone(), self.context.clone());
-            let task = self.context.io().spawn(async move {
-                match select(pin!(health(addr)), context.sleep_until(give_up)).await {
-                    Either::Left((health, _)) => health,
-                    Either::Right(_) => Health::Silent,
-                }
-            });
-            async { task.await.unwrap_or(Health::Down) }
-        });
-        join_all(asking).await
-    }
+/// The health of each endpoint, in their order.
+pub(crate) async fn health_of(
+    endpoints: &[String],
+    context: &BackendContext,
+    give_up: BootTime,
+) -> Vec<Health> {
+    let asking = endpoints.iter().map(|addr| {
+        let (asking, timers) = (health(addr.clone()), context.clone());
+        let task = context.io().spawn(async move { timers.timeout_at(give_up, asking).await });
+        async { task.await.map_or(Health::Down, |health| health.unwrap_or(Health::Silent)) }
+    });
+    join_all(asking).await
+}
 
-    /// Whether other processes of this host use two thirds of `maxClientCnxns` on some server.
-    pub(crate) async fn is_crowded(&self) -> bool {
-        self.uses_two_thirds(Whose::Others).await
+/// Whether these connections of this host use two thirds of `maxClientCnxns` on some server.
+pub(crate) async fn is_near_limit(config: &ZkConfig, context: &BackendContext, whose: Whose) -> bool {
+    let limit = config.max_client_cnxns as usize;
+    if limit == 0 {
+        return false;
     }
-
-    /// Whether this host has so many connections that the limit explains a refusal.
-    pub(crate) async fn is_near_limit(&self) -> bool {
-        self.uses_two_thirds(Whose::All).await
-    }
-
-    async fn uses_two_thirds(&self, whose: Whose) -> bool {
-        let limit = self.config.max_client_cnxns as usize;
-        if limit == 0 {
+    let (endpoints, mark) = (config.endpoints.clone(), (limit * 2).div_ceil(3));
+    let counting = context.io().spawn_blocking(move || {
+        let ports: HashSet<u16> = endpoints.iter().map(|endpoint| endpoint.port).collect();
+        let mut sockets = established(&ports);
+        if sockets.len() < mark {
             return false;
         }
-        let (endpoints, mark) = (self.config.endpoints.clone(), (limit * 2).div_ceil(3));
-        let counting = self.context.io().spawn_blocking(move || {
-            let ports: HashSet<u16> = endpoints.iter().map(|endpoint| endpoint.port).collect();
-            let mut sockets = established(&ports);
-            if sockets.len() < mark {
-                return false;
-            }
-            if whose == Whose::Others {
-                let own = own_inodes();
-                sockets.retain(|(_, inode)| !own.contains(inode));
-            }
-            let mut counts: HashMap<SocketAddr, usize> = HashMap::new();
-            for (server, _) in sockets {
-                *counts.entry(server).or_default() += 1;
-            }
-            let resolved =
-                endpoints.iter().filter_map(|at| (at.host.as_str(), at.port).to_socket_addrs().ok());
-            resolved.flatten().any(|server| counts.get(&server).is_some_and(|count| *count >= mark))
-        });
-        counting.await.unwrap_or(false)
-    }
+        if whose == Whose::Others {
+            let own = own_inodes();
+            sockets.retain(|(_, inode)| !own.contains(inode));
+        }
+        let mut counts: HashMap<SocketAddr, usize> = HashMap::new();
+        for (server, _) in sockets {
+            *counts.entry(server).or_default() += 1;
+        }
+        let resolved = endpoints.iter().filter_map(|at| (at.host.as_str(), at.port).to_socket_addrs().ok());
+        resolved.flatten().any(|server| counts.get(&server).is_some_and(|count| *count >= mark))
+    });
+    counting.await.unwrap_or(false)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Whose {
+pub(crate) enum Whose {
     All,
+    /// Those of other processes.
     Others,
 }
 

@@ -22,17 +22,16 @@
 //!   closed when nobody counts on it any more (I11).
 
 use std::collections::HashSet;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, join, select};
+use futures_util::future::join;
 use leasehold_core::{BootTime, ErrorKind};
+use parking_lot::Mutex;
 use zookeeper_client::Client;
 
 use crate::conn::deletes::Deletes;
 use crate::conn::link::Link;
-use crate::conn::pool::Key;
 use crate::error::{Does, Failure, refused, stopped};
 use crate::keys::Keys;
 
@@ -87,6 +86,18 @@ impl Slack {
 /// Rounded down: the servers count sessions in whole milliseconds.
 fn whole_millis(time: Duration) -> Duration {
     Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Identifies a slot of the pool. A session that replaces another has the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Key {
+    pub(crate) ttl_ms: u64,
+    pub(super) lane: usize,
+}
+
+impl Key {
+    /// Of the session that keeps no name.
+    pub(crate) const CONTROL: Key = Key { ttl_ms: u64::MAX, lane: 0 };
 }
 
 /// A session.
@@ -149,22 +160,18 @@ impl Session {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn slot(&self) -> MutexGuard<'_, Option<Client>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The client, to ask something. Held no longer than the call: the session ends with the last clone.
     pub(crate) fn client(&self) -> Result<Client, Failure> {
-        self.slot().clone().filter(|client| !client.state().is_terminated()).ok_or(Failure::SessionOver)
+        self.client
+            .lock()
+            .clone()
+            .filter(|client| !client.state().is_terminated())
+            .ok_or(Failure::SessionOver)
     }
 
     /// Whether it is over, as far as is known.
     pub(crate) fn is_over(&self) -> bool {
-        self.slot().as_ref().is_none_or(|client| client.state().is_terminated())
+        self.client.lock().as_ref().is_none_or(|client| client.state().is_terminated())
     }
 
     /// Whether anything is answered over it until `give_up`.
@@ -180,24 +187,21 @@ impl Session {
             }
             false
         };
-        match select(pin!(looking), link.context.sleep_until(give_up)).await {
-            Either::Left((answers, _)) => answers,
-            Either::Right(_) => false,
-        }
+        link.context.timeout_at(give_up, looking).await.unwrap_or(false)
     }
 
     /// Whether names on it may go on as they are.
     pub(crate) fn is_kept(&self) -> bool {
-        !self.state().is_retired && !self.is_over()
+        !self.state.lock().is_retired && !self.is_over()
     }
 
     pub(crate) fn is_retired(&self) -> bool {
-        self.state().is_retired
+        self.state.lock().is_retired
     }
 
     /// Nobody joins it or is renewed on it any more.
     pub(crate) fn retire(&self) {
-        self.state().is_retired = true;
+        self.state.lock().is_retired = true;
     }
 
     pub(crate) fn keeps_names(&self) -> bool {
@@ -206,48 +210,48 @@ impl Session {
 
     /// Retires it, because a server gives no more than `timeout`; false if that was known.
     pub(crate) fn shorten(&self, timeout: Duration) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_retired = true;
         state.shortened.replace(timeout).is_none()
     }
 
     pub(crate) fn shortened(&self) -> Option<Duration> {
-        self.state().shortened
+        self.state.lock().shortened
     }
 
     /// A write that was sent at this moment was answered.
     pub(crate) fn answered(&self, sent: BootTime) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.anchor = state.anchor.max(sent);
     }
 
     /// When the last answered write was sent.
     pub(crate) fn anchor(&self) -> BootTime {
-        self.state().anchor
+        self.state.lock().anchor
     }
 
     /// Somebody joins it.
     pub(crate) fn used(&self, now: BootTime) {
-        self.state().used = now;
+        self.state.lock().used = now;
     }
 
     /// How many nodes it had at its last heartbeat.
     pub(crate) fn nodes(&self) -> usize {
-        self.state().nodes
+        self.state.lock().nodes
     }
 
     pub(crate) fn last_used(&self) -> BootTime {
-        self.state().used
+        self.state.lock().used
     }
 
     /// A node may come up late that nobody wants any more.
     pub(crate) fn expect_strays(&self, until: BootTime) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.strays_until = state.strays_until.max(until);
     }
 
     pub(crate) fn strays_until(&self) -> BootTime {
-        self.state().strays_until
+        self.state.lock().strays_until
     }
 
     /// A heartbeat that is sent from now on. Those who ask at the same time share an answer.
@@ -327,7 +331,7 @@ impl Session {
         let paths = paths.into_iter().filter(|path| path.starts_with(&below)).collect();
         let beat = Beat { sent, paths: Arc::new(paths) };
         self.answered(sent);
-        self.state().nodes = beat.paths.len();
+        self.state.lock().nodes = beat.paths.len();
         *last = Some(beat.clone());
         Ok(beat)
     }
@@ -335,7 +339,7 @@ impl Session {
     /// Ends it, with everything that it keeps; waits until that is done, or until `give_up`.
     pub(crate) async fn close(&self, link: &Link, give_up: BootTime) {
         self.retire();
-        let client = self.slot().take();
+        let client = self.client.lock().take();
         if let Some(client) = client {
             link.hang_up(client, give_up).await;
         }

@@ -6,6 +6,7 @@ use zookeeper_client::{Client, CreateMode, Error, MultiWriteError, MultiWriter};
 use super::{Mark, is_id};
 use crate::SCHEME;
 use crate::conn::acl::{inherited, is_masked};
+use crate::conn::reads::Read;
 use crate::core::TRIES_MAX;
 use crate::keys::Keys;
 use crate::lease::record::{digits, undigits};
@@ -102,17 +103,12 @@ pub async fn fenced_multi(
 /// The mark as the servers have it. One that is older than that is found out by its version.
 async fn read(client: &Client, fence: &str) -> Result<Option<Mark>, FenceError> {
     let corrupt = || FenceError::Corrupt(fence.to_owned());
-    let (synced, id) = futures_util::future::join(client.sync(fence), client.get_data(fence)).await;
-    let id = match synced.and(id) {
-        Ok((id, _)) => String::from_utf8(id).ok().filter(|id| is_id(id)).ok_or_else(corrupt)?,
-        Err(Error::NoNode) => return Ok(None),
-        Err(error) => return Err(error.into()),
-    };
+    let read = Read::Synced.send(client, fence, || client.get_data(fence)).await?;
+    let Some((id, _)) = read else { return Ok(None) };
+    let id = String::from_utf8(id).ok().filter(|id| is_id(id)).ok_or_else(corrupt)?;
     let path = format!("{fence}/{id}");
-    let (text, stat) = match client.get_data(&path).await {
-        Err(Error::NoNode) => return Ok(None),
-        read => read?,
-    };
+    let read = Read::Local.send(client, &path, || client.get_data(&path)).await?;
+    let Some((text, stat)) = read else { return Ok(None) };
     let highest = undigits(&text).ok_or_else(corrupt)?;
     Ok(Some(Mark { path, highest, version: stat.version }))
 }

@@ -14,17 +14,19 @@ use leasehold_core::{
 use zookeeper_client::{CreateMode, MultiReadResult, Stat};
 
 use crate::conn::pool::{Seat, millis};
+use crate::conn::reads::Read;
 use crate::conn::session::Session;
 use crate::core::{Occupant, Store, TRIES_MAX};
-use crate::error::{Does, Failure, busy, exhausted, refused};
+use crate::error::{Does, Failure, OrError, busy, exhausted, refused};
 use crate::keys::{Place, Tag};
 use crate::lease::calls::Ending;
 use crate::lease::decide::{Decision, Line};
+use crate::lease::known::Known;
 use crate::lease::readers::marked_info;
 use crate::lease::record::NodeRecord;
 use crate::lease::table::{Entry, Kind, Unclear};
-use crate::lease::tokens::Known;
-use crate::lease::turn::granted;
+
+pub(super) const OP: &str = "acquire";
 
 /// What a try came to that did not end the attempt.
 pub(crate) enum Tried {
@@ -69,6 +71,14 @@ pub(crate) fn around(
     }
 }
 
+/// The grant of a place whose session's last answered write was sent at `sent`. A holder counts from its own request:
+/// nothing is won by what came before it.
+pub(crate) fn granted(request: &AcquireRequest, entry: &Entry, sent: BootTime) -> Grant {
+    let mut grant = Grant::of(request, entry.token);
+    (grant.anchor, grant.ttl) = (sent.min(request.sent_at), entry.session.granted);
+    grant
+}
+
 impl Made {
     /// Whether epoch and base are those of its record.
     fn is_current(&self) -> bool {
@@ -79,7 +89,6 @@ impl Made {
 impl Store {
     /// One attempt: one write where nothing stands against it.
     pub(crate) async fn acquire(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        const OP: &str = "acquire";
         self.link.refuse_closed(OP)?;
         // However short the ttl is: who has the name is worth knowing later, too.
         let give_up = self.link.give_up(Duration::MAX);
@@ -131,7 +140,6 @@ impl Store {
         asking: &mut Asking<'_>,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         let (name, tag) = (&request.name, asking.tag);
         if let Some(entry) = self.table.entry(tag, name) {
             return match entry.kind {
@@ -144,9 +152,9 @@ impl Store {
         }
         let session = self.join(OP, request, asking, give_up).await?;
         if self.table.is_unclear(tag) || self.contended.is_met(name, self.link.now()) {
-            let line = match self.line(&session, OP, name, true, give_up).await {
+            let line = match self.line(&session, OP, name, Read::Synced, give_up).await {
                 Err(Failure::SessionOver) => return Ok(Tried::SessionEnded),
-                line => line.map_err(|failure| failure.into_error(OP))?,
+                line => line.or_error(OP)?,
             };
             if let Some(tried) = self.look_first(request, tag, &session, &line, give_up).await? {
                 return Ok(tried);
@@ -162,8 +170,7 @@ impl Store {
         }
         if made.entry.place.is_worn() {
             let line = self.leave_worn(OP, made, give_up).await?;
-            let occupant = self.occupant(&session, OP, name, &line, give_up).await;
-            return Ok(match occupant.map_err(|failure| failure.into_error(OP))? {
+            return Ok(match self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)? {
                 Occupant::Nobody => Tried::Freed,
                 occupant => Tried::Held(occupant.contention()),
             });
@@ -263,8 +270,7 @@ impl Store {
             }
             let session = self.join(op, request, &mut asking, give_up).await?;
             if self.table.is_unclear(tag) {
-                let line =
-                    self.line(&session, op, name, true, give_up).await.map_err(|f| f.into_error(op))?;
+                let line = self.line(&session, op, name, Read::Synced, give_up).await.or_error(op)?;
                 // Behind a node of its own nobody is ever the first.
                 if let Some(entry) = self.find_own(op, request, tag, &session, &line, give_up).await? {
                     let place = entry.place;
@@ -397,7 +403,6 @@ impl Store {
         known: Known,
         session: &Arc<Session>,
     ) -> Result<Entry, BackendError> {
-        const OP: &str = "acquire";
         // A defect for the tests: the sequence in the node's name, which begins anew with its directory.
         let zxid = if leasehold_core::mutant!(ZkTokenOfTheSequence) {
             i64::from(place.sequence)
@@ -427,7 +432,6 @@ impl Store {
 
     /// Deletes a place that was just made; whatever becomes of this call, it goes.
     async fn take_back(&self, entry: Entry, give_up: BootTime) -> Result<(), BackendError> {
-        const OP: &str = "acquire";
         let (place, session, path) = (entry.place, Arc::clone(&entry.session), entry.path.clone());
         self.table.put(Entry { kind: Kind::Ending, ..entry });
         let ending = Ending { store: self, place };
@@ -455,7 +459,6 @@ impl Store {
         sent: BootTime,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
             self.take_back(entry, give_up).await?;
             self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
@@ -477,7 +480,6 @@ impl Store {
         line: &Line,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         let session = Arc::clone(&entry.session);
         let (place, path) = (entry.place, entry.path.clone());
         let stays = request.admission == Admission::Queue && line.foreign.is_none();
@@ -499,7 +501,7 @@ impl Store {
             }
             occupant
         };
-        match occupant.map_err(|failure| failure.into_error(OP))? {
+        match occupant.or_error(OP)? {
             Occupant::Nobody if !stays => Ok(Tried::Freed),
             occupant => {
                 let mut contention = occupant.contention();
@@ -523,7 +525,7 @@ impl Store {
         let own = line.of(tag).find(|place| place.session == session.id);
         let mut found = None;
         if let Some(place) = own {
-            found = self.read(session, op, name, place, give_up).await.map_err(|f| f.into_error(op))?;
+            found = self.read(session, op, name, place, give_up).await.or_error(op)?;
         }
         let Some(found) = found else {
             self.table.settled(tag);
@@ -561,7 +563,6 @@ impl Store {
         line: &Line,
         give_up: BootTime,
     ) -> Result<Option<Tried>, BackendError> {
-        const OP: &str = "acquire";
         let name = &request.name;
         let was_try = self.table.is_grant_unclear(tag) && request.admission == Admission::Try;
         if let Some(entry) = self.find_own(OP, request, tag, session, line, give_up).await? {
@@ -581,7 +582,7 @@ impl Store {
             // It writes anyway.
             return Ok(None);
         }
-        let occupant = self.occupant(session, OP, name, line, give_up).await.map_err(|f| f.into_error(OP))?;
+        let occupant = self.occupant(session, OP, name, line, give_up).await.or_error(OP)?;
         Ok(Some(match occupant {
             // Only when nobody is left there is one write more: whoever writes beside others is in their way.
             Occupant::Nobody => Tried::Freed,

@@ -4,12 +4,13 @@
 //! which server it reached. So every server is asked for a new session of the same length. A session that any of them would
 //! shorten is retired: its nodes move to a session of verified length, or their leases are lost at the next renewal.
 
-use leasehold_backend_common::reconnect::jittered;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
+use leasehold_backend_common::reconnect::jittered;
+use leasehold_backend_common::task::slept_until;
 
 use crate::conn::link::{Link, Wanted};
 use crate::core::Store;
@@ -40,10 +41,7 @@ async fn check(store: &Weak<Store>, link: &Link, endpoint: &str) {
         let Some(given) =
             link.connect_to(endpoint, wanted, give_up).await.map(|client| client.session_timeout())
         else {
-            let next = link.now() + jittered(PAUSE * (1 << tried));
-            link.context.sleep_until(next).await;
-            // Sleeps end at once when the watchdog has stopped.
-            if link.now() < next {
+            if !slept_until(&link.context, link.now() + jittered(PAUSE * (1 << tried))).await {
                 return;
             }
             continue;

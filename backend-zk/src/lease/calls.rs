@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, ReleaseRequest, Released};
 
+use crate::conn::reads::Read;
 use crate::conn::session::Session;
 use crate::core::{Occupant, Store, TRIES_MAX};
-use crate::error::{Does, Failure, busy};
+use crate::error::{Does, Failure, OrError, busy};
 use crate::keys::{Place, Tag};
 use crate::lease::decide::Line;
 use crate::lease::table::{Entry, Kind};
@@ -107,7 +108,7 @@ impl Store {
         const OP: &str = "release";
         let name = &request.claim.name;
         let session = self.pool.control(&self.link, OP, give_up).await?;
-        let mut line = self.line(&session, OP, name, true, give_up).await.map_err(|f| f.into_error(OP))?;
+        let mut line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
         if leasehold_core::mutant!(ZkReleaseIgnoresOwner) && line.holder().is_some() {
             return self.release_first(name, give_up).await;
         }
@@ -118,8 +119,7 @@ impl Store {
         for place in &own {
             let is_grant = held == Some(*place);
             let ended = if is_grant && !request.keep_for.is_zero() {
-                let found = self.read(&session, OP, name, *place, give_up).await;
-                match found.map_err(|failure| failure.into_error(OP))? {
+                match self.read(&session, OP, name, *place, give_up).await.or_error(OP)? {
                     Some(found) => {
                         self.keep(OP, name, (*place, found.token), request.keep_for, give_up).await
                     }
@@ -153,10 +153,9 @@ impl Store {
     async fn release_first(&self, name: &LeaseName, give_up: BootTime) -> Result<Released, BackendError> {
         const OP: &str = "release";
         let session = self.pool.control(&self.link, OP, give_up).await?;
-        let line = self.line(&session, OP, name, true, give_up).await.map_err(|f| f.into_error(OP))?;
+        let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
         if let Some(first) = line.holder() {
-            let deleted = self.delete(&session, OP, &self.path(name, first), give_up).await;
-            deleted.map_err(|failure| failure.into_error(OP))?;
+            self.delete(&session, OP, &self.path(name, first), give_up).await.or_error(OP)?;
         }
         Ok(Released::Released)
     }
@@ -168,9 +167,8 @@ impl Store {
         let give_up = self.link.give_up(Duration::MAX);
         for _ in 0..TRIES_MAX {
             let session = self.pool.control(&self.link, OP, give_up).await?;
-            let line = self.line(&session, OP, name, true, give_up).await.map_err(|f| f.into_error(OP))?;
-            let occupant = self.occupant(&session, OP, name, &line, give_up).await;
-            match occupant.map_err(|failure| failure.into_error(OP))? {
+            let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
+            match self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)? {
                 // It ended between the two looks.
                 Occupant::Nobody if !line.is_free() => {}
                 occupant => return self.inspection(&session, OP, name, (&line, &occupant), give_up).await,

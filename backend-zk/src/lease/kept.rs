@@ -14,7 +14,7 @@ use crate::conn::link::Wanted;
 use crate::conn::pool::millis;
 use crate::conn::session::Session;
 use crate::core::Store;
-use crate::error::{Does, Failure, refused};
+use crate::error::{Does, Failure, OrError, refused};
 use crate::keys::{KEPT, NOTE, Place};
 use crate::lease::record::{Kept, Note};
 
@@ -147,7 +147,7 @@ impl Store {
             other => other,
         };
         // A note ends nothing.
-        put.map_err(|failure| failure.into_error(op))
+        put.or_error(op)
     }
 
     /// How long a note is there.

@@ -5,6 +5,7 @@ pub(crate) mod bounds;
 pub(crate) mod calls;
 pub(crate) mod decide;
 pub(crate) mod kept;
+pub(crate) mod known;
 pub(crate) mod moving;
 pub(crate) mod readers;
 pub(crate) mod record;

@@ -8,9 +8,10 @@ use leasehold_core::{
     AcquireRequest, BackendError, BootTime, ErrorKind, HolderInfo, Inspection, LeaseName, Mode,
 };
 
+use crate::conn::reads::Read;
 use crate::conn::session::Session;
 use crate::core::{Found, Occupant, Store};
-use crate::error::{Failure, refused};
+use crate::error::{Failure, OrError, refused};
 use crate::keys::Place;
 use crate::lease::calls::shown;
 use crate::lease::decide::Line;
@@ -62,7 +63,7 @@ impl Store {
                 return Ok(line);
             }
             // A missing node may have moved to another session, or have left the name kept.
-            line = self.line(session, op, name, false, give_up).await?;
+            line = self.line(session, op, name, Read::Local, give_up).await?;
         }
     }
 
@@ -93,8 +94,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Inspection, BackendError> {
         let mut inspection = shown(name.clone(), line, occupant);
-        let others = self.other_readers(session, op, name, (line, occupant), give_up).await;
-        for reader in others.map_err(|failure| failure.into_error(op))? {
+        for reader in self.other_readers(session, op, name, (line, occupant), give_up).await.or_error(op)? {
             inspection.waiting = inspection.waiting.map(|waiting| waiting.saturating_sub(1));
             inspection.free_in = inspection.free_in.max(Some(reader.record.ttl()));
             inspection.token_floor = inspection.token_floor.max(Some(reader.token));

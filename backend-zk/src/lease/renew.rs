@@ -18,12 +18,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{BackendError, BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
+use leasehold_backend_common::renewals::{Answer, in_order};
+use leasehold_core::{BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
 
+use crate::SCHEME;
 use crate::conn::pool::millis;
+use crate::conn::reads::Read;
 use crate::conn::session::{Beat, Session};
 use crate::core::Store;
-use crate::error::{Failure, refused};
+use crate::error::{Failure, OrError, refused};
 use crate::keys::Tag;
 use crate::lease::table::{Entry, Kind};
 
@@ -33,8 +36,6 @@ const MANY: usize = 256;
 /// These count on a heartbeat that is younger than this part of the ttl. That is more than half the time between two
 /// renewals, so of any two calls one takes the anchor of the other, and from then on they are due together.
 const YOUNG: u32 = 5;
-
-type Answer = Result<RenewAnswer, BackendError>;
 
 impl Store {
     /// Renews a batch.
@@ -58,15 +59,7 @@ impl Store {
         let singles =
             single.into_iter().map(|at| async move { (at, self.not_held(&renewals[at], give_up).await) });
         let (sessions, singles) = futures_util::future::join(join_all(sessions), join_all(singles)).await;
-        let mut answers: BTreeMap<usize, Answer> = sessions.into_iter().flatten().chain(singles).collect();
-        renewals
-            .iter()
-            .enumerate()
-            .map(|(at, renewal)| {
-                let missing = || Err(refused(OP, ErrorKind::Other, "no answer").with_unknown_effect());
-                answers.remove(&at).unwrap_or_else(missing).map_err(|e| e.with_name(&renewal.claim.name))
-            })
-            .collect()
+        in_order(SCHEME, renewals, sessions.into_iter().flatten().chain(singles).collect())
     }
 
     /// All renewals whose names are on one session.
@@ -88,19 +81,9 @@ impl Store {
         let beat = match self.beat_for(&session, &held, give_up).await {
             Ok(beat) => beat,
             Err(Failure::SessionOver) => {
-                let told = held.into_iter().map(|(at, entry)| async move {
-                    // The session was retired while it was asked, and ended when its names were on another one.
-                    if self.has_moved(&entry) {
-                        let error = refused(
-                            OP,
-                            ErrorKind::Unavailable,
-                            "the lease moved to another session meanwhile",
-                        );
-                        return (at, Err(error.with_unknown_effect()));
-                    }
-                    self.table.remove(entry.place);
-                    (at, Ok(self.lost(&entry, LostCause::SessionEnded, give_up).await))
-                });
+                let told = held
+                    .into_iter()
+                    .map(|(at, entry)| async move { (at, self.off_session(&entry, give_up).await) });
                 return join_all(told).await;
             }
             Err(failure) => {
@@ -177,16 +160,7 @@ impl Store {
                 Some(answer) => answer,
                 None => Ok(self.lost(entry, LostCause::ExpiredInStore, give_up).await),
             },
-            // The sweeper has moved it at the same time.
-            Ok(None) if self.has_moved(entry) => {
-                let error =
-                    refused(OP, ErrorKind::Unavailable, "the lease moved to another session meanwhile");
-                Err(error.with_unknown_effect())
-            }
-            Ok(None) => {
-                self.table.remove(entry.place);
-                Ok(self.lost(entry, LostCause::SessionEnded, give_up).await)
-            }
+            Ok(None) => self.off_session(entry, give_up).await,
             Err(failure) => match entry.session.shortened().filter(|_| !self.has_moved(entry)) {
                 // The node stays until its release or its deadline, while the holder stops.
                 Some(timeout) => Ok(RenewAnswer::Lost(LostCause::StoreForgot {
@@ -197,6 +171,16 @@ impl Store {
                 None => Err(failure.into_error(OP).with_unknown_effect()),
             },
         }
+    }
+
+    /// The answer for a node that its session no longer has. The sweeper may have moved it to another session meanwhile.
+    async fn off_session(&self, entry: &Entry, give_up: BootTime) -> Answer {
+        if self.has_moved(entry) {
+            let error = refused(OP, ErrorKind::Unavailable, "the lease moved to another session meanwhile");
+            return Err(error.with_unknown_effect());
+        }
+        self.table.remove(entry.place);
+        Ok(self.lost(entry, LostCause::SessionEnded, give_up).await)
     }
 
     /// Whether a grant is on another session by now: whoever asks again finds it there.
@@ -216,8 +200,7 @@ impl Store {
     async fn not_held(&self, renewal: &Renewal, give_up: BootTime) -> Answer {
         let (name, tag) = (&renewal.claim.name, Tag::of(&renewal.claim.owner));
         let session = self.pool.control(&self.link, OP, give_up).await?;
-        let line = self.line(&session, OP, name, true, give_up).await;
-        let line = line.map_err(|failure| failure.into_error(OP))?;
+        let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
         let is_ours = |session: i64| self.pool.sessions().iter().any(|ours| ours.id == session);
         if line.holder().is_some_and(|holder| holder.tag == tag && !is_ours(holder.session)) {
             let message = "this owner holds the name on a session of another client, which alone renews it";

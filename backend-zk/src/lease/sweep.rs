@@ -15,14 +15,14 @@
 //! * A renewal and the sweeper at once: whoever comes first under the table's lock wins.
 //! * The process stands still: its sessions end by themselves.
 
-use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{Either, join_all, ready, select};
+use futures_util::future::{join_all, ready};
 use leasehold_backend_common::Pauses;
+use leasehold_backend_common::task::slept_until;
 use leasehold_core::{BackendContext, BootTime, LeaseName, Token};
 
 use crate::conn::link::{Link, Wanted};
@@ -70,19 +70,18 @@ pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: Backen
                 .for_each_concurrent(DELETES_AT_ONCE, move |entry| end(Weak::clone(&store), entry));
             drop(context.io().spawn(ends));
         }
-        match select(pin!(table.changed.notified()), context.sleep_until(next)).await {
+        if context.timeout_at(next, table.changed.notified()).await.is_none() && context.now() < next {
             // The watchdog has stopped: the sessions are the end.
-            Either::Right(_) if context.now() < next => return,
-            _ => {}
+            return;
         }
     }
 }
 
 /// Deletes one node whose time is over.
 async fn end(store: Weak<Store>, entry: Entry) {
-    let (pauses, mut failures) = (Pauses::default(), 0);
+    let pauses = Pauses::default();
     let mut last = None;
-    loop {
+    for failures in 0.. {
         // A store that is closed has ended its sessions.
         let Some(store) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
         let (link, session) = (&store.link, &entry.session);
@@ -108,10 +107,7 @@ async fn end(store: Weak<Store>, entry: Entry) {
             store.table.remove(entry.place);
             return retire(&store, session).await;
         }
-        let until = now + pauses.after(failures);
-        failures += 1;
-        link.context.sleep_until(until).await;
-        if link.now() < until {
+        if !slept_until(&link.context, now + pauses.after(failures)).await {
             // The watchdog has stopped: the session is the end.
             return;
         }
@@ -172,9 +168,7 @@ pub(crate) async fn retire(store: &Arc<Store>, session: &Arc<Session>) {
         let moving = futures_util::stream::iter(left)
             .map(|entry| async move { store.relocate(OP, &entry, give_up).await.is_err().then_some(entry) });
         left = moving.buffer_unordered(MOVES_AT_ONCE).filter_map(ready).collect().await;
-        let until = link.now() + if left.is_empty() { Duration::ZERO } else { MOVE_PAUSE };
-        link.context.sleep_until(until).await;
-        if link.now() < until {
+        if !left.is_empty() && !slept_until(&link.context, link.now() + MOVE_PAUSE).await {
             return;
         }
     }

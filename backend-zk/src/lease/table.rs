@@ -5,10 +5,11 @@
 //! ([`crate::lease::sweep`]); from that moment on the entry is *ending*, and no renewal answers for it any more.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, Token};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::conn::pool::Seat;
@@ -93,10 +94,6 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Wakes the sweeper.
     pub(crate) fn ring(&self) {
         self.changed.notify_one();
@@ -104,7 +101,7 @@ impl Table {
 
     /// Takes a place in.
     pub(crate) fn put(&self, entry: Entry) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         // Whatever ends later is seen in time: most acquires wake nobody.
         let is_soon = entry.expires < inner.next_look;
         let old = inner.entries.insert(entry.place.tag, entry);
@@ -117,7 +114,7 @@ impl Table {
 
     /// What is known of this owner's place in this line.
     pub(crate) fn entry(&self, tag: Tag, name: &LeaseName) -> Option<Entry> {
-        self.lock().entries.get(&tag).filter(|entry| entry.name == *name).cloned()
+        self.inner.lock().entries.get(&tag).filter(|entry| entry.name == *name).cloned()
     }
 
     /// The owner is told that it holds the name, from now on until `expires`; false when the place is over meanwhile.
@@ -134,7 +131,7 @@ impl Table {
     }
 
     fn change(&self, place: Place, change: impl FnOnce(&mut Entry)) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let next_look = inner.next_look;
         let entry = inner.entries.get_mut(&place.tag);
         match entry.filter(|entry| entry.place == place && entry.kind.is_wanted()) {
@@ -153,14 +150,18 @@ impl Table {
 
     /// Marks the beginning of an end that its caller carries out, or takes it back.
     pub(crate) fn mark(&self, place: Place, kind: Kind, keep_until: BootTime) {
-        if let Some(entry) = self.lock().entries.get_mut(&place.tag).filter(|entry| entry.place == place) {
+        if let Some(entry) =
+            self.inner.lock().entries.get_mut(&place.tag).filter(|entry| entry.place == place)
+        {
             (entry.kind, entry.keep_until) = (kind, keep_until);
         }
     }
 
     /// The place is over: the sweeper deletes what may be left.
     pub(crate) fn end_now(&self, place: Place, now: BootTime) {
-        if let Some(entry) = self.lock().entries.get_mut(&place.tag).filter(|entry| entry.place == place) {
+        if let Some(entry) =
+            self.inner.lock().entries.get_mut(&place.tag).filter(|entry| entry.place == place)
+        {
             (entry.expires, entry.kind) = (entry.expires.min(now), Kind::Ended);
         }
         self.ring();
@@ -168,7 +169,7 @@ impl Table {
 
     /// Forgets a place that is known to be gone.
     pub(crate) fn remove(&self, place: Place) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.entries.get(&place.tag).is_some_and(|entry| entry.place == place) {
             let gone = inner.entries.remove(&place.tag);
             drop(inner);
@@ -179,7 +180,7 @@ impl Table {
     /// Marks what is over at `now` as ending, and returns it, with the moment of the next end.
     pub(crate) fn due(&self, now: BootTime) -> (Vec<Entry>, BootTime) {
         let (mut due, mut next) = (Vec::new(), now + LOOK_EVERY);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         for entry in inner.entries.values_mut().filter(|entry| entry.kind != Kind::Ending) {
             if entry.kind.is_wanted() && entry.expires > now {
                 next = next.min(entry.expires);
@@ -199,7 +200,7 @@ impl Table {
 
     /// What is held has a place on another session now, `to`, and its end is as it was; false when it is over meanwhile.
     pub(crate) fn moved(&self, from: Place, to: &Entry) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let entry = inner.entries.get_mut(&from.tag).filter(|entry| entry.kind.is_wanted());
         match entry {
             Some(entry) if entry.place == from => {
@@ -218,20 +219,20 @@ impl Table {
 
     /// What this session keeps and somebody wants.
     pub(crate) fn wanted_on(&self, session: &Arc<Session>) -> Vec<Entry> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let on_it = inner.entries.values().filter(|entry| Arc::ptr_eq(&entry.session, session));
         on_it.filter(|entry| entry.kind.is_wanted()).cloned().collect()
     }
 
     /// Whether anything here is on this session.
     pub(crate) fn uses(&self, session: &Arc<Session>) -> bool {
-        self.lock().entries.values().any(|entry| Arc::ptr_eq(&entry.session, session))
+        self.inner.lock().entries.values().any(|entry| Arc::ptr_eq(&entry.session, session))
     }
 
     /// Takes nodes in that nobody knows, to be deleted. Returns whether some have to wait: their owner has another place,
     /// or asks at this moment, or was told that it may ask again.
     pub(crate) fn adopt_strays(&self, strays: impl IntoIterator<Item = Entry>, now: BootTime) -> bool {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let (mut found, mut some_wait) = (false, false);
         for stray in strays {
             let tag = stray.place.tag;
@@ -256,33 +257,33 @@ impl Table {
 
     /// Whether an attempt of this owner may have made a node that nobody has seen.
     pub(crate) fn is_unclear(&self, tag: Tag) -> bool {
-        self.lock().unclear.contains_key(&tag)
+        self.inner.lock().unclear.contains_key(&tag)
     }
 
     /// The seat of this owner's attempt of unknown outcome.
     pub(crate) fn unclear_seat(&self, tag: Tag) -> Option<Arc<Seat>> {
-        self.lock().unclear.get(&tag)?.seat.clone()
+        self.inner.lock().unclear.get(&tag)?.seat.clone()
     }
 
     /// Whether this process has no node.
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().entries.is_empty()
+        self.inner.lock().entries.is_empty()
     }
 
     /// An attempt of this owner begins.
     pub(crate) fn asking(&self, tag: Tag) {
-        *self.lock().asking.entry(tag).or_default() += 1;
+        *self.inner.lock().asking.entry(tag).or_default() += 1;
     }
 
     /// Whether an attempt of this owner has no answer that asked for the name itself.
     pub(crate) fn is_grant_unclear(&self, tag: Tag) -> bool {
-        self.lock().unclear.get(&tag).is_some_and(|unclear| unclear.may_hold)
+        self.inner.lock().unclear.get(&tag).is_some_and(|unclear| unclear.may_hold)
     }
 
     /// Whether the first node of a line, if it is this owner's, is a grant. It is not where the owner is known here, and
     /// was told of none. Of what another client made nobody knows.
     pub(crate) fn may_hold(&self, tag: Tag, name: &LeaseName) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let entry = inner.entries.get(&tag).filter(|entry| entry.name == *name);
         match (entry, inner.unclear.get(&tag)) {
             (None, None) => true,
@@ -294,7 +295,7 @@ impl Table {
 
     /// An attempt of this owner ends. With `unclear` nobody knows how.
     pub(crate) fn asked(&self, tag: Tag, unclear: Option<Unclear>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(count) = inner.asking.get_mut(&tag) {
             *count -= 1;
             if *count == 0 {
@@ -317,13 +318,13 @@ impl Table {
 
     /// This owner wants nothing any more: what comes up late is deleted as soon as it is seen.
     pub(crate) fn keep_nothing(&self, tag: Tag) {
-        if let Some(unclear) = self.lock().unclear.get_mut(&tag) {
+        if let Some(unclear) = self.inner.lock().unclear.get_mut(&tag) {
             unclear.kept_until = BootTime::ZERO;
         }
     }
 
     /// All nodes of this owner have been seen.
     pub(crate) fn settled(&self, tag: Tag) {
-        self.lock().unclear.remove(&tag);
+        self.inner.lock().unclear.remove(&tag);
     }
 }

@@ -9,7 +9,7 @@
 //! 4. A floor is imposed by lifting the base, for all names at once. The base and the epoch never sink.
 //!
 //! What can go wrong, and where it is handled:
-//! * Somebody lifts it in between: the version is compared, and it is read again ([`Tokens::lift`]).
+//! * Somebody lifts it in between: the version is compared, and it is read again ([`Store::lift`]).
 //! * The node holds something else: *corrupt*, and nothing is granted.
 //! * The endpoints lead to two ensembles, where every name would have two holders: a session that does not see the node
 //!   which the others see is refused a grant ([`Store::outdated`]).
@@ -18,60 +18,20 @@
 //! * The data were restored from a copy: zxids begin again and the base is that of the copy. Run
 //!   `leasehold epoch raise`.
 
-use std::sync::{Mutex, PoisonError};
-
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use leasehold_core::{BackendError, BootTime, ErrorKind, Token};
 use zookeeper_client::{CreateMode, Stat};
 
 use crate::SCHEME;
 use crate::conn::link::Wanted;
-use crate::core::{Store, lacking};
-use crate::error::{Does, Failure, busy, exhausted, refused};
+use crate::conn::reads::Read;
+use crate::core::Store;
+use crate::error::{Does, Failure, OrError, busy, exhausted, lacking, refused};
+use crate::lease::known::Known;
 use crate::lease::record::{HEADROOM, Meta, corrupt};
 
 /// How often a lift is tried while others lift it too.
 const TRIES_MAX: usize = 8;
-
-/// Epoch and base as they were last seen.
-#[derive(Debug, Default)]
-pub(crate) struct Tokens {
-    known: Mutex<Option<Known>>,
-}
-
-/// What a grant has to compare.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Known {
-    pub(crate) meta: Meta,
-    /// The transaction that wrote it.
-    pub(crate) mzxid: i64,
-    /// When that was, by the servers' clock: the transactions of two ensembles may have one number.
-    mtime: i64,
-    ctime: i64,
-    version: i32,
-}
-
-impl Known {
-    /// Whether what a session sees is this.
-    pub(crate) fn is_seen(&self, stat: Option<&Stat>) -> bool {
-        stat.is_some_and(|stat| (stat.mzxid, stat.mtime) == (self.mzxid, self.mtime))
-    }
-}
-
-impl Tokens {
-    /// It was changed, or is gone: look again.
-    pub(crate) fn doubt(&self) {
-        self.keep(None);
-    }
-
-    fn keep(&self, known: Option<Known>) {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
-    }
-
-    fn kept(&self) -> Option<Known> {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 impl Store {
     /// Epoch and base.
@@ -86,32 +46,20 @@ impl Store {
     async fn read_meta(&self, op: &'static str, give_up: BootTime) -> Result<Known, BackendError> {
         for _ in 0..TRIES_MAX {
             let session = self.pool.control(&self.link, op, give_up).await?;
-            let client = session.client().map_err(|failure| failure.into_error(op))?;
+            let client = session.client().or_error(op)?;
             let path = self.keys.meta();
-            let reading = async {
-                // A server may lag behind what another one has answered.
-                let (synced, read) = join(client.sync(&path), client.get_data(&path)).await;
-                synced.and(read)
-            };
-            match self.link.call(op, Does::Read, give_up, reading).await {
-                Ok((text, stat)) => {
-                    let meta =
-                        Meta::from_text(SCHEME, &text).ok_or_else(|| corrupt(op, "node of the tokens"))?;
-                    let known = Known {
-                        meta,
-                        mzxid: stat.mzxid,
-                        mtime: stat.mtime,
-                        ctime: stat.ctime,
-                        version: stat.version,
-                    };
-                    self.tokens.keep(Some(known));
-                    return Ok(known);
-                }
-                Err(Failure::NoNode) => self.prepare(op, give_up).await?,
-                Err(failure) => {
-                    return Err(lacking(failure.into_error(op), op, &format!("read {path} (r)")));
-                }
+            // A server may lag behind what another one has answered.
+            let read = self.link.data(op, &client, &path, Read::Synced, give_up).await.or_error(op);
+            if let Some((text, stat)) =
+                read.map_err(|error| lacking(error, op, &format!("read {path} (r)")))?
+            {
+                let meta = Meta::from_text(SCHEME, &text).ok_or_else(|| corrupt(op, "node of the tokens"))?;
+                let Stat { mzxid, mtime, ctime, version, .. } = stat;
+                let known = Known { meta, mzxid, mtime, ctime, version };
+                self.tokens.keep(Some(known));
+                return Ok(known);
             }
+            self.prepare(op, give_up).await?;
         }
         Err(busy(op))
     }
@@ -151,11 +99,8 @@ impl Store {
         let path = &path;
         let created = link.endpoints.iter().map(|endpoint| async move {
             let client = link.connect_to(endpoint, wanted, give_up).await?;
-            let reading = async {
-                let (synced, stat) = join(client.sync(path), client.check_stat(path)).await;
-                synced.and(stat)
-            };
-            Some(link.call(op, Does::Read, give_up, reading).await.ok()??.ctime)
+            let reading = Read::Synced.send(&client, path, || client.check_stat(path));
+            Some(link.call(op, Does::Read, give_up, reading).await.ok()?.flatten()?.ctime)
         });
         let created: Vec<i64> = join_all(created).await.into_iter().flatten().collect();
         created.windows(2).any(|pair| pair[0] != pair[1])
@@ -164,7 +109,7 @@ impl Store {
     /// Makes what is missing of the store's own nodes.
     pub(crate) async fn prepare(&self, op: &'static str, give_up: BootTime) -> Result<(), BackendError> {
         let session = self.pool.control(&self.link, op, give_up).await?;
-        let client = session.client().map_err(|failure| failure.into_error(op))?;
+        let client = session.client().or_error(op)?;
         let persistent = CreateMode::Persistent.with_acls(self.link.acls());
         let probe = format!("{}/clock.{:016x}-", self.keys.leases(), session.id);
         let making = async {
@@ -181,7 +126,7 @@ impl Store {
                 Err(error) => Err(error),
             }
         };
-        self.link.call(op, Does::Write, give_up, making).await.map_err(|failure| failure.into_error(op))
+        self.link.call(op, Does::Write, give_up, making).await.or_error(op)
     }
 
     /// Reads epoch and base, and writes what `change` makes of them and of a zxid that is not above the present one.
@@ -199,7 +144,7 @@ impl Store {
                 return Ok(lifted);
             }
             let session = self.pool.control(&self.link, op, give_up).await?;
-            let client = session.client().map_err(|failure| failure.into_error(op))?;
+            let client = session.client().or_error(op)?;
             self.tokens.doubt();
             let (path, text) = (self.keys.meta(), lifted.to_text(SCHEME));
             let writing = async { client.set_data(&path, text.as_bytes(), Some(known.version)).await };

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use leasehold_backend_common::validate;
 use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant};
 use zookeeper_client::Stat;
 
+use crate::SCHEME;
 use crate::conn::pool::millis;
 use crate::conn::session::Session;
 use crate::core::{Occupant, Store};
-use crate::error::{Does, Failure, busy, refused, session_over};
+use crate::error::{Does, Failure, OrError, busy, refused, session_over};
 use crate::keys::Place;
-use crate::lease::acquire::{Tried, around};
+use crate::lease::acquire::{OP, Tried, around, granted};
 use crate::lease::decide::{Decision, Line};
 use crate::lease::table::Entry;
 
@@ -25,12 +27,7 @@ impl Store {
         entry: &Entry,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
-        if request.token_floor.is_some_and(|floor| floor >= entry.token) {
-            let message = "this owner's grant has a token below the requested floor, and on this store a held grant \
-                 keeps its token: release it and acquire it again";
-            return Err(refused(OP, ErrorKind::TokenRegression, message));
-        }
+        validate::reacquire(SCHEME, request, entry.token)?;
         let session = &entry.session;
         if session.is_retired() {
             return self.elsewhere(entry, give_up).await;
@@ -62,8 +59,7 @@ impl Store {
 
     /// The session of this owner's node is to end: from the beginning, on another one.
     async fn elsewhere(&self, entry: &Entry, give_up: BootTime) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
-        if self.relocate(OP, entry, give_up).await.map_err(|failure| failure.into_error(OP))?.is_none() {
+        if self.relocate(OP, entry, give_up).await.or_error(OP)?.is_none() {
             self.table.remove(entry.place);
         }
         Ok(Tried::Again)
@@ -76,7 +72,6 @@ impl Store {
         entry: &Entry,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         let (session, name, place) = (&entry.session, &request.name, entry.place);
         if session.is_retired() {
             return self.elsewhere(entry, give_up).await;
@@ -88,14 +83,7 @@ impl Store {
             let blocking = self.blocking(OP, request, (session, place), line.clone(), give_up).await?;
             Ok((if blocking.decide(place) == Decision::Granted { blocking } else { line }, meta))
         };
-        let (line, meta) = match reading.await {
-            Ok(seen) => seen,
-            Err(Failure::SessionOver) => {
-                self.table.remove(place);
-                return Err(session_over(OP));
-            }
-            Err(failure) => return Err(failure.into_error(OP)),
-        };
+        let (line, meta) = reading.await.map_err(|failure| self.waiter_error(place, failure))?;
         match line.decide(place) {
             Decision::Gone => {
                 self.table.remove(place);
@@ -105,7 +93,7 @@ impl Store {
                 let mut before = line.clone();
                 before.places.retain(|other| *other != place);
                 let occupant = self.occupant(session, OP, name, &before, give_up).await;
-                let mut contention = match occupant.map_err(|failure| failure.into_error(OP))? {
+                let mut contention = match occupant.or_error(OP)? {
                     Occupant::Nobody => return Ok(Tried::Freed),
                     occupant => occupant.contention(),
                 };
@@ -123,6 +111,15 @@ impl Store {
         }
     }
 
+    /// The error for a waiter's failed call. A session that ended took the place with it, so nothing was granted.
+    fn waiter_error(&self, place: Place, failure: Failure) -> BackendError {
+        if let Failure::SessionOver = failure {
+            self.table.remove(place);
+            return session_over(OP);
+        }
+        failure.into_error(OP)
+    }
+
     /// The queue of the entry's name and the stat of `meta`, in one request.
     async fn line_and_meta(&self, entry: &Entry, give_up: BootTime) -> Result<(Line, Option<Stat>), Failure> {
         let client = entry.session.client()?;
@@ -133,7 +130,7 @@ impl Store {
             reads.add_get_data(&meta)?;
             reads.commit().await.and_then(around)
         };
-        match self.link.call("acquire", Does::Read, give_up, reading).await {
+        match self.link.call(OP, Does::Read, give_up, reading).await {
             Ok((children, meta)) => Ok((Line::new(children), meta)),
             Err(Failure::NoNode) => Ok((Line::default(), None)),
             Err(failure) => Err(failure),
@@ -148,25 +145,17 @@ impl Store {
         entry: &Entry,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         let (session, place) = (&entry.session, entry.place);
-        let client = session.client().map_err(|failure| failure.into_error(OP))?;
+        let client = session.client().or_error(OP)?;
         let meta = self.keys.meta();
         let beating = session.beat(&self.link, &self.keys, OP, give_up);
         let stat = async { self.link.call(OP, Does::Read, give_up, client.check_stat(&meta)).await };
-        let beat = match beating.await {
-            Ok(beat) => beat,
-            Err(Failure::SessionOver) => {
-                self.table.remove(place);
-                return Err(session_over(OP));
-            }
-            Err(failure) => return Err(failure.into_error(OP)),
-        };
+        let beat = beating.await.map_err(|failure| self.waiter_error(place, failure))?;
         if !beat.paths.contains(&entry.path) {
             self.table.remove(place);
             return Ok(Tried::Again);
         }
-        let stat = stat.await.map_err(|failure| failure.into_error(OP))?;
+        let stat = stat.await.or_error(OP)?;
         self.hold(request, entry, (beat.sent, stat), give_up).await
     }
 
@@ -178,7 +167,6 @@ impl Store {
         (anchor, stat): (BootTime, Option<Stat>),
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         let place = entry.place;
         if stat.is_none_or(|stat| stat.mzxid != entry.meta_zxid) {
             self.tokens.doubt();
@@ -205,19 +193,10 @@ impl Store {
         old: Place,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        const OP: &str = "acquire";
         let found = self.read(session, OP, &request.name, old, give_up).await;
-        let Some(found) = found.map_err(|failure| failure.into_error(OP))? else { return Ok(Tried::Again) };
+        let Some(found) = found.or_error(OP)? else { return Ok(Tried::Again) };
         let mut grant = Grant::of(request, found.token);
         (grant.anchor, grant.ttl) = (self.link.now(), session.granted);
         Ok(Tried::Granted(grant))
     }
-}
-
-/// The grant of a place whose session's last answered write was sent at `sent`. A holder counts from its own request:
-/// nothing is won by what came before it.
-pub(crate) fn granted(request: &AcquireRequest, entry: &Entry, sent: BootTime) -> Grant {
-    let mut grant = Grant::of(request, entry.token);
-    (grant.anchor, grant.ttl) = (sent.min(request.sent_at), entry.session.granted);
-    grant
 }

@@ -16,13 +16,15 @@
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
 
+use crate::conn::reads::Read;
+use crate::conn::servers::{Whose, is_near_limit};
 use crate::core::Store;
 use crate::error::{Does, Failure};
 use crate::keys::{Place, Tag};
@@ -107,16 +109,16 @@ impl ZkWaiter {
 
     /// Whether waiting would keep open a connection that this host cannot spare.
     async fn must_yield(store: &Store) -> bool {
-        let counted = || store.crowded.lock().unwrap_or_else(PoisonError::into_inner);
         if !store.table.is_empty() {
             return false;
         }
-        let (is_crowded, until) = *counted();
+        let (is_crowded, until) = *store.crowded.lock();
         if store.link.now() < until {
             return is_crowded;
         }
-        let is_crowded = store.link.is_crowded().await;
-        *counted() = (is_crowded, store.link.now() + if is_crowded { BACKOFF_MIN } else { ROOMY_FOR });
+        let is_crowded = is_near_limit(&store.link.config, &store.link.context, Whose::Others).await;
+        *store.crowded.lock() =
+            (is_crowded, store.link.now() + if is_crowded { BACKOFF_MIN } else { ROOMY_FOR });
         is_crowded
     }
 
@@ -139,7 +141,7 @@ impl ZkWaiter {
             let give_up = self.store.link.give_up(entry.session.granted);
             let line = match self.line.take() {
                 Some(line) => line,
-                None => self.store.line(&entry.session, OP, name, false, give_up).await?,
+                None => self.store.line(&entry.session, OP, name, Read::Local, give_up).await?,
             };
             let line =
                 self.store.blocking(OP, &self.request, (&entry.session, entry.place), line, give_up).await?;
@@ -166,7 +168,7 @@ fn watch_own(store: Arc<Store>, entry: &Entry) -> Watch {
     let (session, path) = (Arc::downgrade(&entry.session), entry.path.clone());
     Box::pin(async move {
         let link = &store.link;
-        link.context.sleep_until(link.now() + OWN_WATCH_AFTER).await;
+        link.context.sleep(OWN_WATCH_AFTER).await;
         let Some(Ok(client)) = session.upgrade().map(|session| session.client()) else { return };
         let asking = async move { client.check_and_watch_stat(&path).await };
         if let Ok((Some(_), watcher)) = link.call(OP, Does::Read, link.give_up(Duration::MAX), asking).await {
@@ -196,7 +198,7 @@ impl Waiter for ZkWaiter {
                 // As those do who have no place: a pause, and a look.
                 _ => self.poll.next_pause(seen),
             };
-            link.context.sleep_until(link.now() + pause).await;
+            link.context.sleep(pause).await;
             false
         };
         let is_closing = pin!(closing.wait_for(|is_closing| *is_closing));

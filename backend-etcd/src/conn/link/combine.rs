@@ -1,6 +1,6 @@
 //! Sends concurrent acquires and releases as one transaction, which costs the server one replicated write.
 //!
-//! A batch of the [`Combiner`] is sent as nested transactions. Each keeps its own comparisons and its own result.
+//! A batch of the [`Backlog`] is sent as nested transactions. Each keeps its own comparisons and its own result.
 //!
 //! etcd refuses a transaction as a whole, for example for one expired lease. Its calls are then sent one by one.
 
@@ -8,27 +8,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
-use futures_util::future::{Either, select};
-use leasehold_backend_common::combine::Combiner;
 use leasehold_core::{BackendError, BootTime, Effect};
 use tokio::sync::oneshot;
 
+use crate::SCHEME;
+use crate::conn::link::backlog::{Applied, Backlog, Call, Reply};
 use crate::conn::link::{Answered, Link};
 use crate::error::{Does, Failure, stopped, timed_out};
 
 /// Calls in one transaction. They and their own operations share the server's `--max-txn-ops` of 128.
 const CALLS_MAX: usize = 48;
-
-pub(super) type Backlog = Combiner<Call, 2>;
-
-/// The result of one call.
-pub(crate) struct Applied {
-    pub(crate) response: TxnResponse,
-    /// A nested response has no header.
-    pub(crate) revision: i64,
-    /// Another copy of the request has no answer, and may still arrive.
-    pub(crate) may_come_again: bool,
-}
 
 impl From<Answered<TxnResponse>> for Applied {
     fn from(Answered { value, may_come_again }: Answered<TxnResponse>) -> Self {
@@ -38,22 +27,6 @@ impl From<Answered<TxnResponse>> for Applied {
             may_come_again,
         }
     }
-}
-
-pub(super) struct Call {
-    op: &'static str,
-    key: String,
-    txn: Txn,
-    give_up: BootTime,
-    reply: oneshot::Sender<Reply>,
-}
-
-enum Reply {
-    Applied(Box<Applied>),
-    /// The outcome is unknown.
-    Failed(BackendError),
-    /// Nothing was applied.
-    SendAlone(Box<Txn>),
 }
 
 /// The next calls whose callers still wait, with no key twice. None ends the sender.
@@ -84,10 +57,10 @@ impl Link {
                 }
             });
         }
-        match select(replied, self.context.sleep_until(give_up)).await {
-            Either::Left((Ok(Reply::Applied(applied)), _)) => Ok(*applied),
-            Either::Left((Ok(Reply::Failed(error)), _)) => Err(error.into()),
-            Either::Left((Ok(Reply::SendAlone(txn)), _)) => {
+        match self.context.timeout_at(give_up, replied).await {
+            Some(Ok(Reply::Applied(applied))) => Ok(*applied),
+            Some(Ok(Reply::Failed(error))) => Err(error.into()),
+            Some(Ok(Reply::SendAlone(txn))) => {
                 self.txn(op, Does::Guarded, give_up, *txn).await.map(Applied::from)
             }
             _ if self.now() < give_up => Err(stopped(op, Does::Guarded).into()),
@@ -114,13 +87,8 @@ impl Link {
             }
             Err(Failure::Error(error)) if error.effect() == Effect::Unknown => {
                 for call in calls {
-                    let own = BackendError::new(
-                        error.kind(),
-                        Effect::Unknown,
-                        crate::SCHEME,
-                        call.op,
-                        error.message(),
-                    );
+                    let own =
+                        BackendError::new(error.kind(), Effect::Unknown, SCHEME, call.op, error.message());
                     let _ = call.reply.send(Reply::Failed(own));
                 }
             }

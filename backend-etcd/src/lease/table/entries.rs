@@ -4,10 +4,47 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, hash_map};
+use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, OwnerId};
 
-use super::Entry;
+use crate::lease::chunk::Seat;
+
+/// A grant of this process.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(super) name: LeaseName,
+    pub(super) key: String,
+    /// What we wrote last.
+    pub(super) value: Arc<[u8]>,
+    /// The revision that made the key.
+    pub(crate) created: i64,
+    /// The revision of our last write of it.
+    pub(super) modified: i64,
+    pub(super) seat: Seat,
+    /// When it is over unless it is renewed.
+    pub(super) expires: BootTime,
+    /// Nothing renews it any more.
+    pub(super) is_ending: bool,
+    /// How long the name is to stay taken after its end.
+    pub(super) keep_for: Duration,
+}
+
+impl Entry {
+    /// `revisions`: the one that made the key, and the one that wrote `value`.
+    pub(crate) fn new(
+        name: LeaseName,
+        key: String,
+        value: &[u8],
+        revisions: (i64, i64),
+        seat: Seat,
+        expires: BootTime,
+    ) -> Self {
+        let ((created, modified), keep_for) = (revisions, Duration::ZERO);
+        Entry { name, key, value: value.into(), created, modified, seat, expires, is_ending: false, keep_for }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Entries {

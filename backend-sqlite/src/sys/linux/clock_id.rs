@@ -4,7 +4,7 @@
 //! next boot, except where a time namespace shifts it. The clock id names that clock: the boot id and the
 //! shift. Two processes with the same id read the same clock; two with different ids may still read the same
 //! one (a container may have a boot id of its own), and that costs time, never exclusion: a row of another id
-//! is never taken for expired (see [`crate::record`]).
+//! is never taken for expired (see [`crate::lease::record`]).
 //!
 //! What can go wrong, and where it is handled:
 //! * A process unshared its time namespace and has not entered it: `/proc/self/timens_offsets` shows the

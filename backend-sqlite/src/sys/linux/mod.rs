@@ -15,7 +15,7 @@ use rustix::fs::{
 pub(crate) use clock_id::clock_id;
 pub(crate) use writes::Writes;
 
-use crate::file::{FileSystem, Identity, Inode, Place, companion};
+use crate::sys::files::{FileSystem, Identity, Inode, Place, companion};
 
 /// A hold on the database that opens nothing (`O_PATH`), so that its end drops none of SQLite's locks
 /// (`filp_close` in Linux leaves them alone): it tells the number of names, without a walk along the path.

@@ -11,7 +11,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 
-use crate::file::Place;
+use crate::sys::files::Place;
 
 pub(crate) struct Writes {
     events: AsyncFd<OwnedFd>,

@@ -15,23 +15,23 @@
 
 use std::future::{Future, poll_fn};
 use std::panic::AssertUnwindSafe;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::select;
 use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind};
+use parking_lot::Mutex;
 use sqlx::sqlite::{SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteRow};
 use sqlx::{ConnectOptions, Sqlite};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
 use crate::SCHEME;
-use crate::driven::Driven;
+use crate::conn::driven::Driven;
+use crate::conn::file::Compared;
 use crate::error::{closed, cut_off, is_broken, opening, refused};
-use crate::file::{Compared, Identity, Place};
+use crate::sys::files::{Identity, Place};
 
 /// A statement with its arguments.
 pub(crate) type Query = sqlx::query::Query<'static, Sqlite, SqliteArguments>;
@@ -74,9 +74,7 @@ impl Way {
         if let Way::Given(count) = self
             && *count.borrow() > 0
         {
-            let mut renewals = count.subscribe();
-            let none = pin!(renewals.wait_for(|n| *n == 0));
-            select(none, context.sleep_until(context.now() + GIVE_WAY_MAX)).await;
+            context.timeout(GIVE_WAY_MAX, count.subscribe().wait_for(|n| *n == 0)).await;
         }
     }
 }
@@ -187,7 +185,7 @@ impl SerialConnection {
             }
         };
         let (mine, before) = {
-            let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut queue = self.queue.lock();
             let is_alone = driver == Driver::Caller && Arc::strong_count(&queue.waiting) == 1;
             match Arc::clone(&self.connection).try_lock_owned() {
                 Ok(slot) if is_alone => {
@@ -240,7 +238,7 @@ impl SerialConnection {
     }
 
     async fn leave(&self, left: Slot) {
-        let before = self.queue.lock().unwrap_or_else(PoisonError::into_inner).current.take();
+        let before = self.queue.lock().current.take();
         if let Some(before) = before.and_then(|before| before.take_over(self.shared.context.io())) {
             before.await;
         }
@@ -342,12 +340,6 @@ impl Checkout {
             return Ok(());
         }
         // why: nothing was sent, or what was sent was refused.
-        Err(BackendError::new(
-            ErrorKind::Other,
-            Effect::None,
-            SCHEME,
-            op,
-            "the caller stopped waiting for the call",
-        ))
+        Err(refused(op, ErrorKind::Other, "the caller stopped waiting for the call"))
     }
 }

@@ -23,10 +23,49 @@ use sqlx::sqlite::SqliteRow;
 use sqlx::{Decode, Row as _, Sqlite, Type, TypeInfo, ValueRef};
 
 use crate::SCHEME;
-use crate::queue::Queue;
 
 /// Layout of a row.
 const FORMAT: i64 = 1;
+/// The time that a live queue entry has left, as in `sql/acquire.sql`.
+const LIVE_MS: std::ops::RangeInclusive<i64> = 1..=10_000;
+
+/// The live waiters of a name in order, with the time that their entries have left.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Queue(Vec<(OwnerId, Duration)>);
+
+impl Queue {
+    /// Reads the column `queue` of a look. What is unreadable is no waiter.
+    pub(crate) fn read(row: &SqliteRow, now_ms: i64) -> Self {
+        let entry = |text: &str| {
+            let mut words = text.split(' ');
+            let (id, owner) = (words.next()?.parse::<i64>().ok()?, OwnerId::from_hex(words.next()?)?);
+            let left = words.next()?.parse::<i64>().ok()?.saturating_sub(now_ms);
+            LIVE_MS.contains(&left).then(|| (id, owner, Duration::from_millis(left.unsigned_abs())))
+        };
+        let text: Option<&str> = row.try_get("queue").unwrap_or_default();
+        let mut entries: Vec<_> = text.unwrap_or_default().split(',').filter_map(entry).collect();
+        entries.sort_unstable_by_key(|(id, ..)| *id);
+        Queue(entries.into_iter().map(|(_, owner, left)| (owner, left)).collect())
+    }
+
+    pub(crate) fn waiting(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    pub(crate) fn first(&self) -> Option<&OwnerId> {
+        self.0.first().map(|(owner, _)| owner)
+    }
+
+    /// How many wait before `owner`: all, if it has no entry.
+    pub(crate) fn ahead_of(&self, owner: &OwnerId) -> usize {
+        self.0.iter().take_while(|(other, _)| other != owner).count()
+    }
+
+    /// The refusal of a free name, if another waiter is next.
+    pub(crate) fn contention(&self, owner: &OwnerId) -> Option<Contention> {
+        self.0.first().filter(|(first, _)| first != owner).map(|(_, left)| Contention::new(None, Some(*left)))
+    }
+}
 
 /// One name as a look found it.
 #[derive(Clone, Debug, Default)]

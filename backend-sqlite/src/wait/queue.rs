@@ -6,11 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{BackendError, Claim, Contention, OwnerId, WaitQueue, async_trait};
-use sqlx::Row as _;
-use sqlx::sqlite::SqliteRow;
+use leasehold_core::{BackendError, Claim, WaitQueue, async_trait};
 
-use crate::core::{File, Store};
+use crate::core::{File, Store, Want};
 
 const OP: &str = "waiter";
 const JOIN: &str = "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALUES (?1, ?2, ?3)
@@ -19,8 +17,6 @@ const LEAVE: &str = "DELETE FROM leasehold_waiters WHERE name = ?1 AND owner = ?
 const EMPTY: &str = "(SELECT 0 AS id, '' AS name, '' AS owner, 0 AS expires_ms WHERE false)";
 /// How long a change of the queue waits for other writers. A waiter can do without it.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// As in `sql/acquire.sql`.
-const LIVE_MS: std::ops::RangeInclusive<i64> = 1..=10_000;
 
 /// A statement that reads the queue, for files with and without one.
 pub(crate) struct Sql {
@@ -36,44 +32,6 @@ impl Sql {
 
     pub(crate) fn of(&'static self, file: &File) -> &'static str {
         if file.has_queue { &self.with_queue } else { &self.without }
-    }
-}
-
-/// The live waiters of a name in order, with the time that their entries have left.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Queue(Vec<(OwnerId, Duration)>);
-
-impl Queue {
-    /// Reads the column `queue` of a look. What is unreadable is no waiter.
-    pub(crate) fn read(row: &SqliteRow, now_ms: i64) -> Self {
-        let entry = |text: &str| {
-            let mut words = text.split(' ');
-            let (id, owner) = (words.next()?.parse::<i64>().ok()?, OwnerId::from_hex(words.next()?)?);
-            let left = words.next()?.parse::<i64>().ok()?.saturating_sub(now_ms);
-            LIVE_MS.contains(&left).then(|| (id, owner, Duration::from_millis(left.unsigned_abs())))
-        };
-        let text: Option<&str> = row.try_get("queue").unwrap_or_default();
-        let mut entries: Vec<_> = text.unwrap_or_default().split(',').filter_map(entry).collect();
-        entries.sort_unstable_by_key(|(id, ..)| *id);
-        Queue(entries.into_iter().map(|(_, owner, left)| (owner, left)).collect())
-    }
-
-    pub(crate) fn waiting(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    pub(crate) fn first(&self) -> Option<&OwnerId> {
-        self.0.first().map(|(owner, _)| owner)
-    }
-
-    /// How many wait before `owner`: all, if it has no entry.
-    pub(crate) fn ahead_of(&self, owner: &OwnerId) -> usize {
-        self.0.iter().take_while(|(other, _)| other != owner).count()
-    }
-
-    /// The refusal of a free name, if another waiter is next.
-    pub(crate) fn contention(&self, owner: &OwnerId) -> Option<Contention> {
-        self.0.first().filter(|(first, _)| first != owner).map(|(_, left)| Contention::new(None, Some(*left)))
     }
 }
 
@@ -112,7 +70,7 @@ impl Queues {
                 let query = sqlx::query(sql).bind(Arc::clone(&name)).bind(owner.clone());
                 expires_ms.into_iter().fold(query, |query, ms| query.bind(ms))
             };
-            store.change(OP, &file.queuer, store.give_up(Some(PATIENCE)), query).await?;
+            store.persist(OP, &file.queuer, store.give_up(Some(PATIENCE)), Want::Changes, query).await?;
         }
         Ok(file)
     }

@@ -1,4 +1,4 @@
-//! Waiting for a name, with an entry in its queue ([`crate::queue`]).
+//! Waiting for a name, with an entry in its queue ([`crate::wait::queue`]).
 //!
 //! 1. A release in this process wakes the first waiter.
 //! 2. After any commit (the file watch), or a pause, the waiter checks with a cheap read that waits for no writer. It
@@ -24,8 +24,8 @@ use leasehold_core::{
 use tokio::sync::watch;
 
 use crate::core::{File, Store};
-use crate::queue::Queues;
-use crate::record::Standing;
+use crate::lease::record::Standing;
+use crate::wait::queue::Queues;
 
 /// Time between two looks: the first commit after a quiet time is looked at almost at once.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(1);
@@ -121,7 +121,6 @@ impl Watcher {
 
     /// Sleeps until a release wakes it, a commit is seen, or `until`.
     async fn nap(&mut self, until: BootTime) -> Woken {
-        let time = self.store.context.sleep_until(until);
         let released = pin!(self.wakeup.woken());
         let commits = &mut self.commits;
         let commit = pin!(async {
@@ -134,10 +133,10 @@ impl Watcher {
             }
             std::future::pending().await
         });
-        match select(released, select(commit, time)).await {
-            Either::Left(_) => Woken::Release,
-            Either::Right((Either::Left(_), _)) => Woken::Commit,
-            Either::Right((Either::Right(_), _)) => Woken::Time,
+        match self.store.context.timeout_at(until, select(released, commit)).await {
+            Some(Either::Left(_)) => Woken::Release,
+            Some(Either::Right(_)) => Woken::Commit,
+            None => Woken::Time,
         }
     }
 
@@ -185,19 +184,14 @@ impl Watcher {
             }
             // A release wakes through the spacing too; the commits that follow are in the same look.
             while self.store.now() < self.next_look.min(end) {
-                let until = self.next_look.min(end);
-                if let Either::Left(_) =
-                    select(pin!(self.wakeup.woken()), self.store.context.sleep_until(until)).await
+                if self.store.context.timeout_at(self.next_look.min(end), self.wakeup.woken()).await.is_some()
                 {
                     return;
                 }
             }
             // A removed file has no commits any more: the attempt opens its successor.
             let is_over = self.store.now() >= end || !matches!(self.store.same_file("wait"), Ok(Ok(_)));
-            if is_over {
-                return;
-            }
-            if self.has_changed(holder).await {
+            if is_over || self.has_changed(holder).await {
                 return;
             }
         }

@@ -9,7 +9,6 @@
 //! * One renewal of a batch exhausts its epoch: found out one by one ([`Store::renew_all`]).
 
 use std::collections::HashSet;
-use std::fmt::Write as _;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime};
 
@@ -18,24 +17,25 @@ use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, LeaseName, OwnerId,
     ReleaseRequest, RenewAnswer, Renewal, Token,
 };
+use serde_json::{Value, json};
 use sqlx::sqlite::SqliteArguments;
 use sqlx::{Arguments as _, Row as _};
 
 use crate::SCHEME;
-use crate::core::{File, Store};
+use crate::conn::line::{Checkout, Driver, Query};
+use crate::core::{File, Sent, Store, Want};
 use crate::error::{is_busy, is_without_token, native};
-use crate::line::{Checkout, Driver, Query};
-use crate::queue::{Queue, Sql};
-use crate::record::{Look, Standing};
+use crate::lease::record::{Look, Queue, Standing};
+use crate::wait::queue::Sql;
 
 /// Bare, because each call hashes and copies the text.
-static ACQUIRE: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("sql/acquire.sql"))));
-static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/release.sql")));
-static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("sql/renew.sql")));
-static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("sql/look.sql"))));
-const LOOK_MANY: &str = include_str!("sql/look_many.sql");
-const RAISE_FLOOR: &str = include_str!("sql/raise_floor.sql");
-const SIGHT: &str = include_str!("sql/sight.sql");
+static ACQUIRE: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/acquire.sql"))));
+static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/release.sql")));
+static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/renew.sql")));
+static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/look.sql"))));
+const LOOK_MANY: &str = include_str!("../sql/look_many.sql");
+const RAISE_FLOOR: &str = include_str!("../sql/raise_floor.sql");
+const SIGHT: &str = include_str!("../sql/sight.sql");
 
 /// Whole microseconds, rounded up: a countdown is never shorter than asked for.
 pub(crate) fn micros(d: Duration) -> i64 {
@@ -121,7 +121,7 @@ fn planted(sql: &str, right: &str, wrong: &str) -> String {
 fn acquire_query(store: &Store, file: &File, request: &AcquireRequest, now: BootTime) -> Query {
     with_room(acquire_sql(file), 11)
         .bind(Arc::<str>::from(&request.name))
-        .bind(Arc::<str>::from(hex(&request.owner).as_str()))
+        .bind(hex(&request.owner))
         .bind(now_us(now))
         .bind(micros(request.store_ttl))
         .bind(Arc::clone(&store.clock_id))
@@ -155,35 +155,9 @@ fn with_room(sql: &'static str, arguments: usize) -> Query {
     sqlx::query_with(sql, room)
 }
 
-/// The owner id as the rows keep it: 32 hexadecimal digits.
-fn hex(owner: &OwnerId) -> Hex {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut digits = [0; 32];
-    for (two, &b) in digits.chunks_exact_mut(2).zip(owner.as_bytes()) {
-        two.copy_from_slice(&[DIGITS[usize::from(b >> 4)], DIGITS[usize::from(b & 15)]]);
-    }
-    Hex(digits)
-}
-
-struct Hex([u8; 32]);
-
-impl Hex {
-    fn as_str(&self) -> &str {
-        // Digits are text.
-        std::str::from_utf8(&self.0).unwrap_or_default()
-    }
-}
-
-/// A JSON text in quotes. Names hold no control characters.
-fn push_json(out: &mut String, text: &str) {
-    out.push('"');
-    for c in text.chars() {
-        if matches!(c, '"' | '\\') {
-            out.push('\\');
-        }
-        out.push(c);
-    }
-    out.push('"');
+/// As [`OwnerId::to_hex`], with one allocation.
+fn hex(owner: &OwnerId) -> String {
+    format!("{:032x}", u128::from_be_bytes(*owner.as_bytes()))
 }
 
 /// What became of one attempt.
@@ -205,11 +179,8 @@ impl Store {
         name: &LeaseName,
     ) -> Result<Look, BackendError> {
         let (sql, wanted, clock_id) = (LOOK.of(file), name.as_str().to_owned(), Arc::clone(&self.clock_id));
-        let rows = self
-            .persist(op, &file.reader, self.give_up(None), move |_| {
-                sqlx::query(sql).bind(wanted.clone()).bind(Arc::clone(&clock_id))
-            })
-            .await?;
+        let look = move |_| sqlx::query(sql).bind(wanted.clone()).bind(Arc::clone(&clock_id));
+        let rows = self.query(op, &file.reader, look).await?;
         match rows.first() {
             Some(found) => {
                 let look = Look::read(op, found).map_err(|e| e.with_name(name))?;
@@ -314,7 +285,7 @@ impl Store {
         {
             let (name, clock_id) = (row.name.as_str().to_owned(), Arc::clone(&self.clock_id));
             let (token, seq, until) = (row.token.as_i64(), row.seq, end_us(now, remaining));
-            self.persist("acquire", &file.writer, give_up, move |_| {
+            self.persist("acquire", &file.writer, give_up, Want::Rows, move |_| {
                 sqlx::query(SIGHT)
                     .bind(name.clone())
                     .bind(Arc::clone(&clock_id))
@@ -334,22 +305,15 @@ impl Store {
         renewals: &[Renewal],
     ) -> Result<(HashSet<(String, String)>, BootTime), BackendError> {
         const OP: &str = "renew";
-        let mut batch = String::with_capacity(renewals.len() * 96 + 2);
-        batch.push('[');
-        for (n, renewal) in renewals.iter().enumerate() {
-            batch.push_str(if n == 0 { "[" } else { ",[" });
-            push_json(&mut batch, renewal.claim.name.as_str());
-            let floor = renewal.token_floor.map_or(0, Token::as_i64);
-            let owner = hex(&renewal.claim.owner);
-            let owner = owner.as_str();
-            // Writing to a string cannot fail.
-            let _ = write!(batch, ",\"{owner}\",{},{floor}]", micros(renewal.store_ttl));
-        }
-        batch.push(']');
+        let row = |Renewal { claim, store_ttl, token_floor, .. }: &Renewal| {
+            let floor = token_floor.map_or(0, Token::as_i64);
+            json!([claim.name.as_str(), hex(&claim.owner), micros(*store_ttl), floor])
+        };
+        let batch = Value::from_iter(renewals.iter().map(row)).to_string();
         let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min();
         let clock_id = Arc::clone(&self.clock_id);
-        let (rows, from) = self
-            .persist_at(OP, &file.renewer, self.give_up(shortest), move |now| {
+        let Sent { rows, at, .. } = self
+            .persist(OP, &file.renewer, self.give_up(shortest), Want::Rows, move |now| {
                 sqlx::query(renew_sql())
                     .bind(batch.clone())
                     .bind(now_us(now))
@@ -359,7 +323,7 @@ impl Store {
             .await?;
         let pair = |row: &sqlx::sqlite::SqliteRow| Ok((row.try_get(0)?, row.try_get(1)?));
         let renewed = rows.iter().map(pair).collect::<Result<_, _>>().map_err(|e| native(OP, e))?;
-        Ok((renewed, from))
+        Ok((renewed, at))
     }
 
     /// Why grants were not renewed, in their order.
@@ -369,19 +333,10 @@ impl Store {
         renewals: &[&Renewal],
     ) -> Vec<Result<RenewAnswer, BackendError>> {
         const OP: &str = "renew";
-        let mut names = String::from("[");
-        for (n, renewal) in renewals.iter().enumerate() {
-            names.push_str(if n == 0 { "" } else { "," });
-            push_json(&mut names, renewal.claim.name.as_str());
-        }
-        names.push(']');
+        let names = Value::from_iter(renewals.iter().map(|renewal| renewal.claim.name.as_str())).to_string();
         let clock_id = Arc::clone(&self.clock_id);
-        let looked = self
-            .persist(OP, &file.reader, self.give_up(None), move |_| {
-                sqlx::query(LOOK_MANY).bind(names.clone()).bind(Arc::clone(&clock_id))
-            })
-            .await;
-        let rows = match looked {
+        let look = move |_| sqlx::query(LOOK_MANY).bind(names.clone()).bind(Arc::clone(&clock_id));
+        let rows = match self.query(OP, &file.reader, look).await {
             Ok(rows) => rows,
             Err(e) => return renewals.iter().map(|_| Err(e.clone())).collect(),
         };
@@ -423,7 +378,7 @@ impl Store {
         };
         let is_renewed = |renewal: &Renewal| {
             let claim = &renewal.claim;
-            renewed.contains(&(claim.name.as_str().to_owned(), hex(&claim.owner).as_str().to_owned()))
+            renewed.contains(&(claim.name.as_str().to_owned(), hex(&claim.owner)))
         };
         let left: Vec<&Renewal> = renewals.iter().filter(|renewal| !is_renewed(renewal)).collect();
         let mut left = match left.as_slice() {
@@ -456,10 +411,10 @@ impl Store {
     ) -> Result<bool, BackendError> {
         let (claim, keep) = (&request.claim, request.keep_for);
         let (name, clock_id) = (Arc::<str>::from(&claim.name), Arc::clone(&self.clock_id));
-        let owner = Arc::<str>::from(hex(&claim.owner).as_str());
+        let owner = Arc::<str>::from(hex(&claim.owner));
         let until = if keep.is_zero() { 0 } else { end_us(request.sent_at, keep) };
         let ended = self
-            .change("release", &file.writer, self.give_up(None), move |_| {
+            .persist("release", &file.writer, self.give_up(None), Want::Changes, move |_| {
                 with_room(release_sql(), 5)
                     .bind(Arc::clone(&name))
                     .bind(Arc::clone(&owner))
@@ -468,6 +423,6 @@ impl Store {
                     .bind(Arc::clone(&clock_id))
             })
             .await?;
-        Ok(ended > 0)
+        Ok(ended.changed > 0)
     }
 }

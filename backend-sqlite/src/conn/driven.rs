@@ -7,10 +7,11 @@
 //! * Polling the job, or dropping a waker, runs code that makes another call: both happen outside of the lock. A job that
 //!   is wanted while it is polled is handed on after the poll.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 /// A job that its caller drives, until somebody takes it over.
@@ -33,14 +34,10 @@ impl Driven {
         Arc::new(Driven(Mutex::new(Drive { job: Some(job), ..Drive::default() })))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Drive> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// One poll by the caller. Ready when there is nothing to drive any more.
     pub(crate) fn drive(&self, cx: &mut Context<'_>) -> Poll<()> {
         let (mut job, caller) = {
-            let mut drive = self.lock();
+            let mut drive = self.0.lock();
             let Some(job) = drive.job.take() else { return Poll::Ready(()) };
             drive.is_polled = true;
             (job, drive.caller.take())
@@ -50,7 +47,7 @@ impl Driven {
         }
         let caller = caller.filter(|caller| caller.will_wake(cx.waker()));
         let caller = caller.unwrap_or_else(|| cx.waker().clone());
-        let mut drive = self.lock();
+        let mut drive = self.0.lock();
         drive.is_polled = false;
         let Some(io) = drive.goes_to.take() else {
             (drive.job, drive.caller) = (Some(job), Some(caller));
@@ -65,7 +62,7 @@ impl Driven {
     /// polled: then its caller hands it to `io`.
     pub(crate) fn take_over(&self, io: &Handle) -> Option<BoxFuture<'static, ()>> {
         let (job, caller) = {
-            let mut drive = self.lock();
+            let mut drive = self.0.lock();
             if drive.is_polled {
                 drive.goes_to = Some(io.clone());
             }

@@ -1,29 +1,25 @@
 //! Collecting rows that nobody holds, so that the table stays bounded however many names come and go.
 //!
-//! A released row stays, because its token is the floor of the next grant. Once in [`EVERY`] grants a task on
+//! A released row stays, because its token is the floor of the next grant. Once in [`EVERY`](super::upkeep_state::EVERY) grants a task on
 //! the I/O runtime walks over the next [`WINDOW`] names: free ones are deleted, and the trigger on the table
 //! raises the floor of all names to their tokens in the same step. What it looks at is four times what was
 //! granted meanwhile, so that the walk catches up with any churn; what it does at once is bounded. A few free names
 //! of each window stay ([`SPARED`]). The caller of the grant waits for none of it.
 //!
-//! Rows of another clock are sighted on the way ([`crate::record`]), so that what a reboot left behind goes too,
+//! Rows of another clock are sighted on the way ([`crate::lease::record`]), so that what a reboot left behind goes too,
 //! and sightings of versions that are gone are deleted.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use leasehold_backend_common::Flag;
 use leasehold_core::{BackendError, BootTime};
 use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
-use crate::calls::{end_us, now_us};
-use crate::core::{Countdown, File, Store};
+use crate::conn::line::{Checkout, Driver, Query};
+use crate::core::{File, Store};
 use crate::error::native;
-use crate::line::{Checkout, Driver, Query};
+use crate::lease::calls::{end_us, now_us};
 
-/// One pass for so many grants, on average.
-const EVERY: u32 = 256;
 /// Names in one pass.
 const WINDOW: i64 = 1024;
 /// So many free names of a window stay: names that come back again and again are cheaper kept than made anew.
@@ -32,42 +28,15 @@ const SPARED: i64 = WINDOW / 4;
 const SIGHTINGS_MAX: i64 = 64;
 
 const OP: &str = "collect";
-const LOOK: &str = include_str!("sql/collect_window.sql");
-const COLLECT: &str = include_str!("sql/collect.sql");
-const UNSIGHTED: &str = include_str!("sql/collect_unsighted.sql");
-const SIGHT: &str = include_str!("sql/sight.sql");
-const SIGHTINGS: &str = include_str!("sql/collect_sightings.sql");
-
-/// Where the walk is.
-#[derive(Debug)]
-pub(crate) struct Upkeep {
-    due: Countdown,
-    running: Flag,
-    statements: AtomicU64,
-    /// The last name that was walked over.
-    after: Mutex<String>,
-}
-
-impl Default for Upkeep {
-    fn default() -> Self {
-        Upkeep {
-            due: Countdown::new(EVERY),
-            running: Flag::default(),
-            statements: AtomicU64::new(0),
-            after: Mutex::default(),
-        }
-    }
-}
-
-impl Upkeep {
-    pub(crate) fn statements(&self) -> u64 {
-        self.statements.load(Ordering::Relaxed)
-    }
-}
+const LOOK: &str = include_str!("../sql/collect_window.sql");
+const COLLECT: &str = include_str!("../sql/collect.sql");
+const UNSIGHTED: &str = include_str!("../sql/collect_unsighted.sql");
+const SIGHT: &str = include_str!("../sql/sight.sql");
+const SIGHTINGS: &str = include_str!("../sql/collect_sightings.sql");
 
 /// Starts a pass if it is time for one and none is under way.
 pub(crate) fn after_grant(store: &Arc<Store>, file: &Arc<File>) {
-    if !store.upkeep.due.is_due() {
+    if !store.upkeep.is_due() {
         return;
     }
     let Some(running) = store.upkeep.running.raise() else { return };
@@ -82,9 +51,9 @@ pub(crate) fn after_grant(store: &Arc<Store>, file: &Arc<File>) {
 
 /// One window, whose free names are deleted if there are more than `spared`.
 pub(crate) async fn pass(store: &Arc<Store>, file: &File, spared: i64) -> Result<(), BackendError> {
-    let after = store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let after = store.upkeep.after.lock().clone();
     let (_, last) = collect_window(store, file, after, spared).await?;
-    *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = last.unwrap_or_default();
+    *store.upkeep.after.lock() = last.unwrap_or_default();
     Ok(())
 }
 

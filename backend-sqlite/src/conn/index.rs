@@ -9,18 +9,16 @@
 //! * It is removed, and a backend of this process that has not noticed keeps it open: [`Index::of`].
 //! * It is removed, and a connection of the program's own keeps it open: [`refuse_removed`].
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use leasehold_core::{BackendError, ErrorKind};
+use parking_lot::Mutex;
 
 use crate::error::refused;
-use crate::file::{Identity, Place};
 use crate::sys;
-
-/// By device and inode of the database.
-type Open = HashMap<(u64, u64), Weak<Index>>;
+use crate::sys::files::{Identity, Place};
 
 /// Which shared memory the connections of this process have open, by device and inode. Kept as long as they are.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,11 +30,11 @@ impl Index {
     /// # Errors
     /// [`ErrorKind::Unavailable`] when the connections cannot have the one that others find at the path.
     pub(crate) fn of(op: &'static str, place: &Place, opened: &Identity) -> Result<Arc<Index>, BackendError> {
-        static OPEN: Mutex<Option<Open>> = Mutex::new(None);
+        /// By device and inode of the database.
+        static OPEN: Mutex<BTreeMap<(u64, u64), Weak<Index>>> = Mutex::new(BTreeMap::new());
         // Who has read has made it: if none is there, this process has a removed one.
         let Some(shm) = opened.shm else { return Err(removed(op, &place.shm)) };
-        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = open.get_or_insert_default();
+        let mut open = OPEN.lock();
         match open.get(&opened.database).and_then(Weak::upgrade) {
             Some(index) if index.0 == shm => Ok(index),
             Some(_) => Err(removed(op, &place.shm)),

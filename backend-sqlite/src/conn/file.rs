@@ -10,11 +10,10 @@
 //!   symbolic links are resolved once, when the file is opened.
 //! * The file, its `-wal` or its `-shm` is removed or replaced under the connections: [`Identity::compare`],
 //!   before the calls and with each grant.
-//! * The `-shm` is gone, and another connection of this process keeps the removed one in use: [`crate::index`].
+//! * The `-shm` is gone, and another connection of this process keeps the removed one in use: [`crate::conn::index`].
 //! * The directory is moved away for a while: [`find`] makes one for the first connection only. One that is made
 //!   by a waiter would be in the way when the first comes back.
 
-use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,71 +21,9 @@ use std::path::{Path, PathBuf};
 use leasehold_core::{BackendError, ErrorKind};
 
 use crate::error::refused;
+use crate::sys::files::{FileSystem, Identity, Place, companion, is_gone};
 use crate::sys::{self, is_loop, see};
 use crate::{SchemaMode, SqliteConfig};
-
-/// File systems whose locks and shared memory work among the processes of one machine.
-const LOCAL: &[(u64, &str)] = &[
-    (0xef53, "ext2/3/4"),
-    (0x5846_5342, "xfs"),
-    (0x9123_683e, "btrfs"),
-    (0x0102_1994, "tmpfs"),
-    (0x8584_58f6, "ramfs"),
-    (0x794c_7630, "overlayfs"),
-    (0xf2f5_2010, "f2fs"),
-    (0x2fc1_2fc1, "zfs"),
-    (0xca45_1a4e, "bcachefs"),
-    (0x5265_4973, "reiserfs"),
-    (0x3153_464a, "jfs"),
-    (0x3434, "nilfs2"),
-];
-
-/// File systems that are refused by name; any other is refused by number.
-const REFUSED: &[(u64, &str)] = &[
-    (0x6969, "NFS"),
-    (0x517b, "SMB"),
-    (0xff53_4d42, "CIFS"),
-    (0xfe53_4d42, "SMB2"),
-    (0x0102_1997, "9p"),
-    (0x6573_5546, "FUSE"),
-    (0x00c3_6400, "Ceph"),
-    (0x5346_414f, "AFS"),
-    (0x6b41_4653, "AFS"),
-    (0x7375_7245, "Coda"),
-    (0x7461_636f, "OCFS2"),
-    (0x0116_1970, "GFS2"),
-    (0x0bd0_0bd0, "Lustre"),
-    (0x4750_4653, "GPFS"),
-    (0x4d44, "FAT"),
-    (0x2011_bab0, "exFAT"),
-    (0xf15f, "eCryptfs"),
-];
-
-/// A database's path and those of its companions.
-#[derive(Clone, Debug)]
-pub(crate) struct Place {
-    pub(crate) database: PathBuf,
-    pub(crate) wal: PathBuf,
-    pub(crate) shm: PathBuf,
-}
-
-impl Place {
-    pub(crate) fn new(database: PathBuf) -> Self {
-        let (wal, shm) = (companion(&database, "-wal"), companion(&database, "-shm"));
-        Place { database, wal, shm }
-    }
-}
-
-/// Which file the connections have open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
-    /// Device and inode of the database.
-    pub(crate) database: (u64, u64),
-    /// Device and inode of its write-ahead log, where the newest commits are.
-    wal: Option<(u64, u64)>,
-    /// Device and inode of the shared memory, where the locks are and the index of the log.
-    pub(crate) shm: Option<(u64, u64)>,
-}
 
 /// What a path shows, compared with what the connections have open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,37 +33,9 @@ pub(crate) enum Compared {
     Changed(&'static str),
 }
 
-/// Device, inode and number of names of what is at a path.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Inode {
-    pub(crate) file: (u64, u64),
-    pub(crate) links: u64,
-}
-
-/// The file system that a database lies on.
-#[derive(Clone, Debug)]
-pub(crate) struct FileSystem {
-    /// Its number on Linux.
-    pub(crate) magic: Option<u64>,
-    pub(crate) name: String,
-    /// Whether locks and shared memory are known to work on it.
-    pub(crate) is_local: bool,
-}
-
 impl FileSystem {
     pub(crate) fn of(config: &SqliteConfig, path: &Path) -> io::Result<Self> {
         config.fs_magic.map_or_else(|| sys::file_system(path), |magic| Ok(Self::from_magic(magic)))
-    }
-
-    pub(crate) fn from_magic(magic: u64) -> Self {
-        let find = |table: &[(u64, &str)]| {
-            table.iter().find(|(known, _)| *known == magic).map(|(_, name)| (*name).to_owned())
-        };
-        let local = find(LOCAL);
-        let is_local = local.is_some();
-        let name =
-            local.or_else(|| find(REFUSED)).unwrap_or_else(|| format!("of an unknown kind ({magic:#x})"));
-        FileSystem { magic: Some(magic), name, is_local }
     }
 }
 
@@ -188,17 +97,6 @@ pub(crate) fn refuse_stale_log(
         place.wal
     );
     Err(refused(op, ErrorKind::Corrupt, message))
-}
-
-pub(crate) fn is_gone(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-}
-
-/// The path with `suffix` at its end.
-pub(crate) fn companion(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = OsString::from(path);
-    name.push(suffix);
-    name.into()
 }
 
 fn unreadable(op: &'static str, path: &Path, error: &io::Error) -> BackendError {
@@ -382,6 +280,7 @@ fn refuse_mount_point(op: &'static str, path: &Path) -> Result<(), BackendError>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sys::files::{LOCAL, REFUSED};
 
     #[test]
     fn local_file_systems_pass_and_others_are_named() {

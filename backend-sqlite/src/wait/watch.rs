@@ -5,32 +5,29 @@
 //! 2. Every commit appends to the write-ahead log. The first waiter of a backend puts an inotify watch on the
 //!    directory of the file (the log itself may be removed and made anew), and a task on the I/O runtime
 //!    counts what happens to the log.
-//! 3. A counted commit says that *something* was written: the waiter looks ([`crate::waiter`]).
+//! 3. A counted commit says that *something* was written: the waiter looks ([`crate::wait::waiter`]).
 //!
 //! What can go wrong, and where it is handled:
 //! * No watch can be had (limit of instances or watches, or not Linux), or it breaks: waiters look again after a pause, as
 //!   they do anyway.
 //! * The kernel drops events when nobody reads them (`Q_OVERFLOW`): counted as a commit.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::future::select;
 use leasehold_core::{BackendContext, Wakeups};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::file::Place;
 use crate::sys::Writes;
-
-/// The waiters of this process on each file, by its device and inode.
-type Files = HashMap<(u64, u64), Weak<Wakeups>>;
+use crate::sys::files::Place;
 
 /// The waiters of this process on the file with this device and inode: all backends on it share them.
 pub(crate) fn wakeups_of(file: (u64, u64)) -> Arc<Wakeups> {
-    static FILES: Mutex<Option<Files>> = Mutex::new(None);
-    let mut files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    let files = files.get_or_insert_default();
+    static FILES: Mutex<BTreeMap<(u64, u64), Weak<Wakeups>>> = Mutex::new(BTreeMap::new());
+    let mut files = FILES.lock();
     if let Some(wakeups) = files.get(&file).and_then(Weak::upgrade) {
         return wakeups;
     }
@@ -61,13 +58,9 @@ impl Commits {
         Commits { context: context.clone(), place: place.clone(), watch: Mutex::new(Watch::Unset) }
     }
 
-    fn watch(&self) -> std::sync::MutexGuard<'_, Watch> {
-        self.watch.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// A receiver that changes with every commit from now on.
     pub(crate) fn subscribe(&self) -> Option<watch::Receiver<u64>> {
-        let mut watch = self.watch();
+        let mut watch = self.watch.lock();
         if matches!(*watch, Watch::Unset) {
             *watch = self.start().unwrap_or(Watch::Unavailable);
         }
@@ -83,7 +76,7 @@ impl Commits {
 
     /// Gives the watch up for good; waiters go on without it.
     pub(crate) fn close(&self) {
-        let before = std::mem::replace(&mut *self.watch(), Watch::Unavailable);
+        let before = std::mem::replace(&mut *self.watch.lock(), Watch::Unavailable);
         if let Watch::Counting(_, task) = before {
             task.abort();
         }

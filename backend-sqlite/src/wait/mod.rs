@@ -1,0 +1,5 @@
+//! Waiting for a name that is held.
+
+pub(crate) mod queue;
+pub(crate) mod waiter;
+pub(crate) mod watch;
