@@ -183,3 +183,17 @@ async fn sentinels_may_announce_host_names() {
     until("a grant", SOON, async || try_attempt(&mixed, &request("m", TTL)).await.ok()).await;
     leases_work(&mixed).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_info_a_silent_sentinel_confirms_no_write() {
+    let all = RedisSentinels::start(&RedisOptions::new().hide_info(), 1, NEVER).expect("redis-server");
+    let ((proxy, addrs), watchdog) = (last_behind_a_proxy(&all), Watchdog::start().expect("a watchdog"));
+    let backend = connect(&addrs, &watchdog).await;
+    leases_work(&backend).await;
+    proxy.black_hole();
+    // Three calls outlast the time after which a missing replica is written off.
+    for text in ["a", "b", "c"] {
+        let error = try_attempt(&backend, &request(text, TTL)).await.expect_err("nothing confirms it");
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::Unknown), "{error}");
+    }
+}

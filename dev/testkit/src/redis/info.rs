@@ -26,7 +26,7 @@ impl RedisServer {
     /// When the server cannot be asked.
     #[track_caller]
     pub fn info(&self, section: &str) -> BTreeMap<String, String> {
-        parse_info(&self.must(["INFO", section]))
+        parse_info(&self.must([self.options.info, section]))
     }
 
     /// How often each command was called since the start or the last [`RedisServer::reset_stats`]. The
@@ -70,7 +70,7 @@ impl RedisServer {
     pub fn wait_linked(&self) {
         eventually(START_WITHIN, "a replica is linked to its primary", || {
             // A Sentinel cuts all connections of a server that it makes a replica.
-            let said = self.command(["INFO", "replication"]).ok()?;
+            let said = self.command([self.options.info, "replication"]).ok()?;
             (parse_info(&said).get("master_link_status")? == "up").then_some(())
         });
     }

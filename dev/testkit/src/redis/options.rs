@@ -60,6 +60,8 @@ pub struct RedisOptions {
     /// Whom it watches, and after how long a silence it calls for another primary.
     pub(super) sentinel_of: Option<(SocketAddr, Duration)>,
     config: Vec<(String, String)>,
+    /// The name under which the server knows `INFO`.
+    pub(super) info: &'static str,
     pub(super) env: Vec<(OsString, OsString)>,
     pub(super) wall_clock: Option<Arc<WallClock>>,
 }
@@ -100,6 +102,7 @@ impl RedisOptions {
             replica_of: None,
             sentinel_of: None,
             config: Vec::new(),
+            info: "INFO",
             env: Vec::new(),
             wall_clock: None,
         }
@@ -171,6 +174,12 @@ impl RedisOptions {
     /// One more line of the configuration file; the value is quoted here.
     pub fn config(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.config.push((name.into(), value.into()));
+        self
+    }
+
+    /// Renames `INFO`, as some managed services do. The testkit and its Sentinels use the new name.
+    pub fn hide_info(mut self) -> Self {
+        self.info = "HIDDEN-INFO";
         self
     }
 
@@ -259,6 +268,9 @@ impl RedisOptions {
         }
         if self.has_login() {
             self.write_users(&mut text, place.admin);
+        }
+        if self.info != "INFO" {
+            let _ = writeln!(text, "rename-command INFO {}", self.info);
         }
         if let Some(primary) = self.replica_of {
             // Two words, which quotes would make one of.

@@ -68,6 +68,9 @@ impl RedisSentinels {
         let sentinel = || sentinel.clone().sentinel_of(servers[0].addr(), down_after).start();
         let sentinels = (0..SENTINELS).map(|_| sentinel()).collect::<Result<Vec<_>, _>>()?;
         for sentinel in &sentinels {
+            if options.info != "INFO" {
+                sentinel.must(["SENTINEL", "SET", Self::NAME, "rename-command", "INFO", options.info]);
+            }
             // They look every 10 s, and tell each other every 2 s. A version that cannot hurry refuses.
             let _ = sentinel.command(["SENTINEL", "DEBUG"].into_iter().chain(HURRY));
         }

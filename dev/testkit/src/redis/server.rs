@@ -40,7 +40,7 @@ pub enum Keep {
 /// A server that was started for a test. Dropped, it is killed and its directory removed.
 #[derive(Debug)]
 pub struct RedisServer {
-    options: RedisOptions,
+    pub(super) options: RedisOptions,
     dir: Scratch,
     port: Port,
     admin: Admin,
@@ -154,7 +154,7 @@ impl RedisServer {
         let mut connection = self.admin.connect()?;
         // A server that still loads refuses this one.
         connection.command(["PING"])?.accepted()?;
-        let info = parse_info(&connection.command(["INFO", "server"])?.accepted()?);
+        let info = parse_info(&connection.command([self.options.info, "server"])?.accepted()?);
         let said = |name: &str| info.get(name).cloned().unwrap_or_default();
         if said("process_id") != pid.to_string() {
             return Err(io::Error::other(format!(
@@ -177,7 +177,7 @@ impl RedisServer {
         }
         let asked = Connection::tcp(self.addr()).and_then(|mut connection| {
             self.admin.login(&mut connection)?;
-            Ok(parse_info(&connection.command(["INFO", "server"])?.accepted()?))
+            Ok(parse_info(&connection.command([self.options.info, "server"])?.accepted()?))
         });
         match asked {
             Ok(info) if info.get("run_id").is_some_and(|id| id == run_id) => Ok(()),
