@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_core::{Alarm, BootTime, Clock};
+use leasehold_core::{Alarm, BackendContext, BootTime, Clock, Watchdog};
 
 /// The true time of a run, in nanoseconds. Only the simulation moves it.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +47,13 @@ impl MachineClock {
     /// The clock that shows the true time.
     pub(crate) fn exact(time: &TrueTime) -> Arc<Self> {
         Self::new(time, 0, 0)
+    }
+
+    /// A context for code that only reads this clock. Its sleeps and tasks do not run.
+    pub(crate) fn into_context(self: Arc<Self>) -> BackendContext {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().build().expect("nothing is asked of the system");
+        Watchdog::driven(self, runtime.handle().clone()).0.context()
     }
 
     fn reading(&self, true_ns: u64) -> u64 {

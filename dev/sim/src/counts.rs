@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 thread_local! {
-    static COUNTS: RefCell<Counts> = RefCell::default();
+    /// By event and operation, so that counting formats nothing.
+    static COUNTS: RefCell<BTreeMap<(&'static str, &'static str), u64>> = RefCell::default();
 }
 
 /// How often each thing happened. A run has its thread for itself, and its counts are that thread's.
@@ -12,17 +13,18 @@ thread_local! {
 pub struct Counts(BTreeMap<String, u64>);
 
 impl Counts {
-    pub(crate) fn add(what: &str) {
-        COUNTS.with_borrow_mut(|counts| counts.count(what, 1));
+    pub(crate) fn add(what: &'static str) {
+        Self::add_for(what, "");
     }
 
-    pub(crate) fn add_for(what: &str, op: &str) {
-        Self::add(&format!("{what}: {op}"));
+    pub(crate) fn add_for(what: &'static str, op: &'static str) {
+        COUNTS.with_borrow_mut(|counts| *counts.entry((what, op)).or_default() += 1);
     }
 
     /// What was counted on this thread since the last call.
     pub(crate) fn take() -> Self {
-        COUNTS.take()
+        let name = |(what, op): (&str, &str)| [what, op].join(if op.is_empty() { "" } else { ": " });
+        Counts(COUNTS.take().into_iter().map(|(key, times)| (name(key), times)).collect())
     }
 
     pub(crate) fn count(&mut self, what: &str, times: u64) {

@@ -1,6 +1,6 @@
 //! The faults of a run that are no messages: cuts, pauses, crashes, a store that stands still, clocks that step.
 
-use crate::plan::{SECOND, Scenario};
+use crate::plan::{Plan, SECOND};
 
 /// What goes wrong next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    pub(crate) fn new(plan: &Scenario, mut rng: fastrand::Rng) -> Self {
+    pub(crate) fn new(plan: &Plan, mut rng: fastrand::Rng) -> Self {
         let kinds = [
             (Fault::Cut, plan.cuts),
             (Fault::Pause, plan.pauses),

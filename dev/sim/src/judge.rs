@@ -5,12 +5,11 @@ use std::time::Duration;
 use leasehold_conformance::checker::{Bounds, Verdict, judge};
 use leasehold_conformance::history::History;
 
-use crate::counts::Counts;
 use crate::link::LOOK_EVERY;
-use crate::plan::Scenario;
+use crate::plan::Plan;
 
 /// What has to happen in a search that is to prove something. Each is counted where it happens.
-pub const DANGERS: &[&str] = &[
+pub(crate) const DANGERS: &[&str] = &[
     // Messages.
     "request refused",
     "request lost: acquire",
@@ -54,15 +53,10 @@ pub const DANGERS: &[&str] = &[
     "refusals",
 ];
 
-/// The dangers that a search did not meet.
-pub fn missing(counts: &Counts) -> Vec<&'static str> {
-    DANGERS.iter().copied().filter(|danger| counts.of(danger) == 0).collect()
-}
-
 /// Judges a run. A process that is paused, or cut off, is told late and wakes late: the bounds of what has to happen in
 /// time are as long as the longest fault. What must never happen has no bound. Where nothing goes wrong, a waiter whose
 /// wake-up missed it looks again by itself.
-pub(crate) fn verdict(history: &History, plan: &Scenario, timeout: Duration) -> Verdict {
+pub(crate) fn verdict(history: &History, plan: &Plan, timeout: Duration) -> Verdict {
     let ttl = Duration::from_nanos(plan.ttl);
     let longest_fault = ttl * 3 + Duration::from_secs(1);
     let pauses = plan.pauses.is_some();

@@ -1,24 +1,31 @@
-//! A deterministic simulation of leasehold's own client, watchdog and guard.
+//! A deterministic simulation of leasehold's own client, watchdog, guard and locks.
 //!
 //! Only three things are doubles: the clock, the way to the store with the store behind it, and the process. A run
-//! is one seed: it draws a plan of what goes wrong, lets processes contend through it in virtual time, and
-//! has the [history](leasehold_conformance::history) of what everybody believed judged by the same
-//! [checker](leasehold_conformance::checker) as every other test. The same seed gives the same run.
+//! is one seed of one [`Scenario`]: it draws a plan of what goes wrong, lets processes contend through it in virtual
+//! time, and checks the history of what everybody believed. The same seed gives the same run.
 //!
-//! What a run shows is worth as much as what happened in it: see [`Counts`] and [`DANGERS`].
+//! What a run shows is worth as much as what happened in it: see [`Counts`] and [`Scenario::missing`].
 
+// What both scenarios use.
 mod clock;
+mod cluster;
 mod counts;
 mod faults;
-mod judge;
-mod link;
 mod net;
 mod plan;
 mod process;
+mod search;
+
+// The scenario `leases`.
+mod judge;
+mod link;
 mod run;
 mod store;
 mod work;
 
+// The scenario `waiting`.
+mod waiting;
+
 pub use counts::Counts;
-pub use judge::{DANGERS, missing};
-pub use run::{Outcome, search, simulate};
+pub use search::{Outcome, Scenario, search};
+pub use waiting::{Wrap, simulate_behind};

@@ -6,14 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Effect,
-    ErrorKind, Expiry, Facets, Grant, Inspection, LeaseBackend, LeaseName, LostCause, OwnerId, Profile,
-    ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource, TtlChange, WaitMode, Waiter, Wakeup,
-    Wakeups, async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Expiry,
+    Facets, Grant, Inspection, LeaseBackend, LeaseName, LostCause, OwnerId, Profile, ReleaseRequest,
+    Released, RenewAnswer, Renewal, TokenSource, TtlChange, WaitMode, Waiter, Wakeup, Wakeups, async_trait,
 };
 
 use crate::counts::Counts;
-use crate::net::{Net, NoAnswer};
+use crate::net::Net;
 use crate::plan::Kind;
 use crate::store::{Created, Store};
 
@@ -74,21 +73,7 @@ impl Link {
         op: &'static str,
         apply: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BackendError> {
-        let answer = self.net.call(self.process, op, apply);
-        let end = self.context.now() + self.timeout;
-        let (kind, effect, message) = tokio::select! {
-            biased;
-            answer = answer => match answer {
-                Ok(Ok(value)) => return Ok(value),
-                // why: the call never left this machine.
-                Ok(Err(NoAnswer::Refused)) => (ErrorKind::Unavailable, Effect::None, "connection refused"),
-                Ok(Err(NoAnswer::Broken)) | Err(_) => {
-                    (ErrorKind::Unavailable, Effect::Unknown, "the connection broke")
-                }
-            },
-            () = self.context.sleep_until(end) => (ErrorKind::Timeout, Effect::Unknown, "no answer came"),
-        };
-        Err(BackendError::new(kind, effect, "sim", op, message))
+        self.net.ask(self.process, &self.context, self.timeout, op, apply).await
     }
 
     /// Tells every process that a name may be free. Each message may get lost.
@@ -97,8 +82,7 @@ impl Link {
         move || {
             for process in 0..ears.len() {
                 let (ears, name) = (Arc::clone(&ears), name.clone());
-                // Its answer is the notification; nobody waits for it.
-                drop(net.call(process, "notify", move || ears[process].wake(&name)));
+                net.notify(process, move || ears[process].wake(&name));
             }
         }
     }
@@ -337,7 +321,8 @@ mod tests {
     use super::*;
     use crate::clock::{MachineClock, TrueTime};
     use crate::plan::{SECOND, Weather};
-    use crate::process::{Process, World};
+    use crate::process::Process;
+    use crate::run::World;
 
     const TTL_NS: u64 = 2 * SECOND;
     const TTL: Duration = Duration::from_nanos(TTL_NS);
@@ -347,6 +332,7 @@ mod tests {
         time: TrueTime,
         world: World,
         process: Process,
+        link: Link,
     }
 
     impl Alone {
@@ -362,8 +348,8 @@ mod tests {
                 ttl: TTL,
                 timeout: TTL / 4,
             };
-            let process = Process::start(&world, 0, clock);
-            Alone { time, world, process }
+            let (process, link) = world.connect(0, clock);
+            Alone { time, world, process, link }
         }
 
         /// Lets so many quarters of a ttl pass.
@@ -376,7 +362,7 @@ mod tests {
                     let next = self.world.net.next().min(self.process.next_wake());
                     self.time.set(next.clamp(self.time.get(), end));
                 }
-                let session = self.process.link.session().id;
+                let session = self.link.session().id;
                 if let Some(id) = session {
                     self.world.store.lock().beat(id, &[]);
                 }
@@ -425,7 +411,7 @@ mod tests {
     #[test]
     fn a_grant_that_nobody_releases_stays_as_long_as_its_session() {
         let mut alone = Alone::new();
-        let link = alone.process.link.clone();
+        let link = alone.link.clone();
         alone.process.spawn(async move {
             let request = AcquireRequest::new(name(), OwnerId::random(), TTL, link.context.now());
             assert!(matches!(link.acquire(&request).await, Ok(Attempt::Granted(_))));

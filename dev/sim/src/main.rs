@@ -4,58 +4,97 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use leasehold_sim::{missing, search, simulate};
+use leasehold_sim::{Counts, Scenario, search};
 
-const USAGE: &str = "usage: cargo xtask sim [--seeds N] [--from SEED]   a search, 2,000 seeds without more
-       cargo xtask sim --seed SEED                  one run, with its history where it breaks something";
+const USAGE: &str = "usage: cargo xtask sim [OPTION...]
+  --scenario leases|waiting   only this scenario (default: both)
+  --seeds N                   search N seeds (default: 2000)
+  --from SEED                 start the search at this seed (default: 0)
+  --jobs N                    use N threads (default: one per core)
+  --keep-going                continue after a violation, and print one line for each
+  --seed SEED                 run one seed, and print its history on a violation";
 
-fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let (mut from, mut seeds, mut one) = (0, 2_000, None);
-    let mut rest = args.iter();
-    while let Some(arg) = rest.next() {
-        let Some(number) = rest.next().and_then(|number| number.parse().ok()) else {
-            eprintln!("{USAGE}");
-            return ExitCode::from(64);
+struct Options {
+    scenarios: Vec<Scenario>,
+    from: u64,
+    seeds: u64,
+    jobs: usize,
+    keeps_going: bool,
+    one: Option<u64>,
+}
+
+impl Options {
+    fn parse(mut args: impl Iterator<Item = String>) -> Option<Self> {
+        let mut options = Options {
+            scenarios: Scenario::ALL.to_vec(),
+            from: 0,
+            seeds: 2_000,
+            jobs: std::thread::available_parallelism().map_or(2, usize::from),
+            keeps_going: false,
+            one: None,
         };
-        match &**arg {
-            "--from" => from = number,
-            "--seeds" => seeds = number,
-            "--seed" => one = Some(number),
-            _ => {
-                eprintln!("{USAGE}");
-                return ExitCode::from(64);
+        while let Some(arg) = args.next() {
+            match &*arg {
+                "--scenario" => {
+                    let name = args.next()?;
+                    options.scenarios = vec![Scenario::ALL.into_iter().find(|known| known.name() == name)?];
+                }
+                "--from" => options.from = args.next()?.parse().ok()?,
+                "--seeds" => options.seeds = args.next()?.parse().ok()?,
+                "--jobs" => options.jobs = args.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
+                "--keep-going" => options.keeps_going = true,
+                "--seed" => options.one = Some(args.next()?.parse().ok()?),
+                _ => return None,
             }
         }
+        Some(options)
     }
-    if let Some(seed) = one {
-        let outcome = simulate(seed);
-        outcome.counts.iter().for_each(|(what, times)| println!("{times:>10}  {what}"));
-        println!("digest {:016x}", outcome.digest);
-        if let Some(violation) = outcome.violation {
-            println!("seed {seed} breaks {violation}");
-            return ExitCode::FAILURE;
-        }
-        return ExitCode::SUCCESS;
+}
+
+fn main() -> ExitCode {
+    let Some(options) = Options::parse(std::env::args().skip(1)) else {
+        eprintln!("{USAGE}");
+        return ExitCode::from(64);
+    };
+    let mut passed = true;
+    for &scenario in &options.scenarios {
+        println!("scenario {}", scenario.name());
+        passed &= match options.one {
+            Some(seed) => run_one(scenario, seed),
+            None => run_search(scenario, &options),
+        };
     }
-    let began = Instant::now();
-    let done = AtomicU64::new(0);
-    let broken = AtomicU64::new(0);
-    let threads = std::thread::available_parallelism().map_or(2, usize::from);
-    let counts = search(from..from + seeds, threads, |outcome| {
-        done.fetch_add(1, Ordering::Relaxed);
-        if let Some(violation) = &outcome.violation {
-            broken.fetch_add(1, Ordering::Relaxed);
-            println!("seed {} breaks {violation}", outcome.seed);
-        }
-        outcome.violation.is_none()
-    });
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn print(counts: &Counts) {
     counts.iter().for_each(|(what, times)| println!("{times:>10}  {what}"));
+}
+
+fn run_one(scenario: Scenario, seed: u64) -> bool {
+    let outcome = scenario.simulate(seed);
+    print(&outcome.counts);
+    println!("digest {:016x}", outcome.digest);
+    outcome.violation.inspect(|violation| println!("seed {seed} breaks {violation}")).is_none()
+}
+
+fn run_search(scenario: Scenario, options: &Options) -> bool {
+    let Options { from, seeds, jobs, keeps_going, .. } = *options;
+    let (began, done, broken) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
+    let counts = search(scenario, from..from.saturating_add(seeds), jobs, |outcome| {
+        done.fetch_add(1, Ordering::Relaxed);
+        let Some(violation) = &outcome.violation else { return true };
+        broken.fetch_add(1, Ordering::Relaxed);
+        let shown = if keeps_going { violation.lines().next().unwrap_or_default() } else { violation };
+        println!("seed {} breaks {shown}", outcome.seed);
+        keeps_going
+    });
+    print(&counts);
     let (done, broken) = (done.into_inner(), broken.into_inner());
     println!("{done} seeds from {from}, {broken} break a promise, {:.1} s", began.elapsed().as_secs_f64());
-    let missing = missing(&counts);
+    let missing = scenario.missing(&counts);
     if !missing.is_empty() {
         println!("never happened: {}", missing.join(", "));
     }
-    if broken == 0 && missing.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    broken == 0 && missing.is_empty()
 }

@@ -7,7 +7,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind};
 use tokio::sync::oneshot;
 
 use crate::clock::TrueTime;
@@ -28,6 +30,10 @@ struct Inner {
     weather: Weather,
     /// Until when the link of each process is cut.
     cut: Vec<u64>,
+    /// What the link of each process adds to every message, also when nothing goes wrong.
+    latency: Vec<u64>,
+    /// Whether something has reached each process since its last turn.
+    has_mail: Vec<bool>,
     /// When the last request of each process arrives.
     last_arrival: Vec<u64>,
     /// Until when the store does not run. Frozen, it takes messages and answers later; down, it loses them.
@@ -37,7 +43,7 @@ struct Inner {
 
 /// Why a call has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+enum NoAnswer {
     /// The way to the store is provably closed: it never saw the call.
     Refused,
     /// Nobody knows.
@@ -53,6 +59,8 @@ impl Net {
             rng,
             weather,
             cut: vec![0; processes],
+            latency: vec![0; processes],
+            has_mail: vec![false; processes],
             last_arrival: vec![0; processes],
             store_stands: 0,
             store_is_down: false,
@@ -95,6 +103,22 @@ impl Net {
         self.lock().store_stands
     }
 
+    /// Makes the link of a process slower, in each direction.
+    pub(crate) fn set_latency(&self, process: usize, ns: u64) {
+        self.lock().latency[process] = ns;
+    }
+
+    /// Whether something has reached the process since the last call.
+    pub(crate) fn take_mail(&self, process: usize) -> bool {
+        std::mem::take(&mut self.lock().has_mail[process])
+    }
+
+    /// Drops the messages in flight. They refer to the network, which would otherwise never be freed.
+    pub(crate) fn clear(&self) {
+        let queue = std::mem::take(&mut self.lock().queue);
+        drop(queue);
+    }
+
     /// Cuts the link of a process for a while.
     pub(crate) fn cut(&self, process: usize, for_ns: u64) {
         let mut inner = self.lock();
@@ -109,9 +133,44 @@ impl Net {
         inner.store_is_down = down;
     }
 
+    /// Sends a notification to `process`. `wake` runs when it arrives, unless it gets lost.
+    pub(crate) fn notify(&self, process: usize, wake: impl FnOnce() + Send + 'static) {
+        let net = self.clone();
+        drop(self.call(process, "notify", move || {
+            wake();
+            net.lock().has_mail[process] = true;
+        }));
+    }
+
+    /// One call of `process`, with the errors that a backend reports.
+    pub(crate) async fn ask<T: Send + 'static>(
+        &self,
+        process: usize,
+        context: &BackendContext,
+        timeout: Duration,
+        op: &'static str,
+        apply: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let answer = self.call(process, op, apply);
+        let end = context.now() + timeout;
+        let (kind, effect, message) = tokio::select! {
+            biased;
+            answer = answer => match answer {
+                Ok(Ok(value)) => return Ok(value),
+                // why: the call never left this machine.
+                Ok(Err(NoAnswer::Refused)) => (ErrorKind::Unavailable, Effect::None, "connection refused"),
+                Ok(Err(NoAnswer::Broken)) | Err(_) => {
+                    (ErrorKind::Unavailable, Effect::Unknown, "the connection broke")
+                }
+            },
+            () = context.sleep_until(end) => (ErrorKind::Timeout, Effect::Unknown, "no answer came"),
+        };
+        Err(BackendError::new(kind, effect, "sim", op, message))
+    }
+
     /// Sends a call of `process` to the store. `apply` is done when it arrives; its answer comes back unless it
     /// gets lost: then the receiver waits for ever.
-    pub(crate) fn call<T: Send + 'static>(
+    fn call<T: Send + 'static>(
         &self,
         process: usize,
         op: &'static str,
@@ -130,7 +189,7 @@ impl Net {
             inner.keep(answer);
             return receiver;
         }
-        let delay = inner.delay();
+        let delay = inner.delay() + inner.latency[process];
         let at = inner.time.get() + delay;
         if at < std::mem::replace(&mut inner.last_arrival[process], at) {
             Counts::add("request overtook another");
@@ -157,7 +216,7 @@ impl Net {
             if inner.store_is_down {
                 Counts::add("request to a store that is down");
                 // It had been sent: nobody knows.
-                let _ = answer.send(Err(NoAnswer::Broken));
+                inner.has_mail[process] |= answer.send(Err(NoAnswer::Broken)).is_ok();
                 return;
             }
             Counts::add("request to a frozen store");
@@ -174,10 +233,10 @@ impl Net {
         }
         if inner.rng.u32(..1_000) < weather.reply_broken {
             Counts::add_for("reply broken", op);
-            let _ = answer.send(Err(NoAnswer::Broken));
+            inner.has_mail[process] |= answer.send(Err(NoAnswer::Broken)).is_ok();
             return;
         }
-        let at = now + inner.delay();
+        let at = now + inner.delay() + inner.latency[process];
         let net = self.clone();
         let deliver = move || {
             let inner = net.lock();
@@ -188,7 +247,8 @@ impl Net {
                 net.lock().keep(answer);
             } else {
                 // Whoever asked may have gone away.
-                let _ = answer.send(Ok(result));
+                let is_awaited = answer.send(Ok(result)).is_ok();
+                net.lock().has_mail[process] |= is_awaited;
             }
         };
         inner.put(at, Box::new(deliver));

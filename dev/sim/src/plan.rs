@@ -30,7 +30,7 @@ pub(crate) enum Kind {
 
 /// The plan of a run.
 #[derive(Clone, Debug)]
-pub(crate) struct Scenario {
+pub(crate) struct Plan {
     pub(crate) store: Kind,
     pub(crate) processes: usize,
     pub(crate) tasks: usize,
@@ -53,9 +53,9 @@ pub(crate) struct Scenario {
 }
 
 /// Two clocks together stay below the one part in a hundred that a deadline gives away.
-const DRIFT_PPM_MAX: i64 = 4_000;
+pub(crate) const DRIFT_PPM_MAX: i64 = 4_000;
 
-impl Scenario {
+impl Plan {
     /// One run in sixteen has no fault at all: there, everything has to happen on time.
     pub(crate) fn draw(rng: &mut fastrand::Rng) -> Self {
         let plan = Self::draw_faults(rng);
@@ -65,7 +65,7 @@ impl Scenario {
         let weather = Weather::default();
         let (cuts, pauses, crashes) = (None, None, None);
         let (store_freezes, store_restarts, wall_steps) = (None, None, None);
-        Scenario { weather, cuts, pauses, crashes, store_freezes, store_restarts, wall_steps, lag: 0, ..plan }
+        Plan { weather, cuts, pauses, crashes, store_freezes, store_restarts, wall_steps, lag: 0, ..plan }
     }
 
     /// Whether nothing goes wrong.
@@ -89,7 +89,7 @@ impl Scenario {
         };
         // About as often as a lease lives: most faults meet a holder.
         let fault = |rng: &mut fastrand::Rng| rng.bool().then(|| rng.u64(ttl..ttl * 8));
-        Scenario {
+        Plan {
             store: if rng.u32(..3) == 0 { Kind::Session } else { Kind::Value },
             processes: rng.usize(2..=4),
             tasks: rng.usize(1..=3),

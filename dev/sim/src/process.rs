@@ -10,26 +10,12 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use leasehold_core::{BootTime, Clock, Driven, Lease, LeaseBackend, LeaseClient, Watchdog};
+use futures_util::FutureExt;
+use leasehold_core::{BackendContext, BootTime, Clock, Driven, Lease, LeaseBackend, LeaseClient, Watchdog};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use crate::clock::MachineClock;
-use crate::link::{Ears, Link};
-use crate::net::Net;
-use crate::plan::Kind;
-use crate::store::Store;
-
-/// Everything of a run that outlives a process.
-#[derive(Clone)]
-pub(crate) struct World {
-    pub(crate) net: Net,
-    pub(crate) store: Store,
-    pub(crate) ears: Ears,
-    pub(crate) kind: Kind,
-    pub(crate) ttl: Duration,
-    pub(crate) timeout: Duration,
-}
 
 /// Set when nothing is left to run.
 #[derive(Default)]
@@ -62,13 +48,21 @@ pub(crate) struct Process {
     driven: Driven,
     pub(crate) clock: Arc<MachineClock>,
     pub(crate) client: LeaseClient,
-    pub(crate) link: Link,
+    pub(crate) context: BackendContext,
     pub(crate) watched: Arc<Mutex<Vec<Watched>>>,
     tasks: Vec<JoinHandle<()>>,
+    /// A task was spawned and has not run yet.
+    pub(crate) has_new_task: bool,
+    next_wake: u64,
 }
 
 impl Process {
-    pub(crate) fn start(world: &World, number: usize, clock: Arc<MachineClock>) -> Self {
+    /// `connect` makes the client's backend, and whatever else the caller needs of the connection.
+    pub(crate) fn start<T>(
+        clock: Arc<MachineClock>,
+        timeout: Duration,
+        connect: impl FnOnce(BackendContext) -> (Arc<dyn LeaseBackend>, T),
+    ) -> (Self, T) {
         let idle = Arc::new(Idle::default());
         let parked = Arc::clone(&idle);
         let runtime = Builder::new_current_thread()
@@ -77,15 +71,27 @@ impl Process {
             .expect("a runtime without drivers needs nothing of the system");
         let (watchdog, driven) =
             Watchdog::driven(Arc::<MachineClock>::clone(&clock), runtime.handle().clone());
-        let way = (number, world.net.clone(), world.store.clone(), Arc::clone(&world.ears));
-        let link = Link::new(world.kind, way, watchdog.context(), (world.ttl, world.timeout));
-        let backend: Arc<dyn LeaseBackend> = Arc::new(link.clone());
-        let client = LeaseClient::with_operation_timeout(backend, &watchdog, world.timeout);
-        Process { runtime, idle, driven, clock, client, link, watched: Arc::default(), tasks: Vec::new() }
+        let context = watchdog.context();
+        let (backend, connection) = connect(context.clone());
+        let client = LeaseClient::with_operation_timeout(backend, &watchdog, timeout);
+        let process = Process {
+            runtime,
+            idle,
+            driven,
+            clock,
+            client,
+            context,
+            watched: Arc::default(),
+            tasks: Vec::new(),
+            has_new_task: false,
+            next_wake: 0,
+        };
+        (process, connection)
     }
 
     pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.push(self.runtime.spawn(task));
+        self.has_new_task = true;
     }
 
     /// Whether all that was spawned has ended.
@@ -93,7 +99,9 @@ impl Process {
     /// # Panics
     /// When a task did: the run has found a defect, or has one.
     pub(crate) fn is_done(&mut self) -> bool {
-        self.tasks.retain(|task| !task.is_finished());
+        for task in self.tasks.extract_if(.., |task| task.is_finished()) {
+            task.now_or_never().expect("it has finished").expect("no task panics");
+        }
         self.tasks.is_empty()
     }
 
@@ -105,7 +113,7 @@ impl Process {
 
     /// When the clock thread wants to run next, by the true time.
     pub(crate) fn next_wake(&self) -> u64 {
-        self.clock.true_time_of(self.driven.next_wake())
+        self.next_wake
     }
 
     /// Runs everything that is ready. With `clock_late` the clock thread is not scheduled yet.
@@ -116,6 +124,8 @@ impl Process {
             self.settle();
         }
         self.watch();
+        self.has_new_task = false;
+        self.next_wake = self.clock.true_time_of(self.driven.next_wake());
     }
 
     /// Runs tasks and the I/O thread until all of them wait.
@@ -158,6 +168,6 @@ impl Process {
 
 impl fmt::Debug for Process {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Process").field("link", &self.link).finish_non_exhaustive()
+        f.debug_struct("Process").field("client", &self.client).finish_non_exhaustive()
     }
 }

@@ -60,11 +60,18 @@ pub(crate) struct Contender {
 }
 
 impl Contender {
-    pub(crate) fn of(process: &Process, record: &Journal, ttl: Duration, line: &str, task: usize) -> Self {
+    pub(crate) fn of(
+        process: &Process,
+        link: &Link,
+        record: &Journal,
+        ttl: Duration,
+        line: &str,
+        task: usize,
+    ) -> Self {
         Contender {
             record: record.clone(),
             client: process.client.clone(),
-            link: process.link.clone(),
+            link: link.clone(),
             clock: Arc::clone(&process.clock),
             watched: Arc::clone(&process.watched),
             rng: fastrand::Rng::new(),

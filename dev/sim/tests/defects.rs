@@ -20,10 +20,10 @@ mod prove {
     use std::process::ExitCode;
 
     use leasehold_core::mutant::{Mutant, plant};
-    use leasehold_sim::simulate;
+    use leasehold_sim::Scenario;
 
     /// Defects of client, watchdog and guard that break a property of histories.
-    const DEFECTS: &[Mutant] = &[
+    const OF_LEASES: &[Mutant] = &[
         Mutant::DeadlineFromReply,
         Mutant::LateReplyResurrects,
         Mutant::CheckIgnoresDeadline,
@@ -41,18 +41,45 @@ mod prove {
         Mutant::CleanUpEndsNewerGrant,
         Mutant::LineIsSkipped,
     ];
-    /// More than the slowest of them needs.
-    const SEEDS_MAX: u64 = 200;
+    /// Defects of the queue, the wait loop and the locks.
+    const OF_WAITING: &[Mutant] = &[
+        Mutant::RunKeepsTheLock,
+        Mutant::PermitBeyondLimit,
+        Mutant::LimitChangesWhileInUse,
+        Mutant::LimitNotConfirmed,
+        Mutant::ReaderIgnoresOtherReaders,
+        Mutant::ReaderRenewsOnlyItsSlot,
+        Mutant::ReaderJoinsClosedGroup,
+        Mutant::ReaderJoinsShorterTtl,
+        Mutant::WriterStarves,
+        Mutant::NamesUnsorted,
+        Mutant::PartialSetKept,
+        Mutant::FailedRunCounts,
+        Mutant::PeriodNotRechecked,
+        Mutant::SlowClockRepeatsPeriod,
+        Mutant::QueueEntryNeverExpires,
+        Mutant::OutageEndsTheWait,
+        Mutant::WaitNeverTimesOut,
+        Mutant::WokenDoesNotLook,
+        Mutant::LineIsSkipped,
+        Mutant::LeaderDoesNotReturn,
+    ];
+    /// Each with more seeds than its slowest defect needs.
+    const SEARCHES: [(Scenario, &[Mutant], u64); 2] =
+        [(Scenario::Leases, OF_LEASES, 200), (Scenario::Waiting, OF_WAITING, 2_000)];
 
     pub(super) fn main() -> ExitCode {
         // A defect may well panic somewhere: that is a find as well.
         std::panic::set_hook(Box::new(|_| {}));
         let mut errors = 0;
-        for &defect in DEFECTS {
+        let defects = SEARCHES.iter().flat_map(|&(scenario, defects, seeds)| {
+            defects.iter().map(move |&defect| (scenario, defect, seeds))
+        });
+        for (scenario, defect, seeds) in defects.clone() {
             plant(Some(defect));
-            let found = (0..SEEDS_MAX).find_map(|seed| {
+            let found = (0..seeds).find_map(|seed| {
                 let run = std::thread::Builder::new().name("leasehold-io".into());
-                let run = run.spawn(move || simulate(seed).violation).expect("a thread");
+                let run = run.spawn(move || scenario.simulate(seed).violation).expect("a thread");
                 match run.join() {
                     Ok(violation) => violation.map(|violation| (seed, violation)),
                     Err(_) => Some((seed, "a panic".to_owned())),
@@ -62,15 +89,15 @@ mod prove {
             match found {
                 Some((seed, violation)) => {
                     let first = violation.lines().next().unwrap_or_default();
-                    println!("{} is found by seed {seed}: {first}", defect.name());
+                    println!("{} is found by seed {seed} of {}: {first}", defect.name(), scenario.name());
                 }
                 None => {
                     errors += 1;
-                    println!("ERROR: {SEEDS_MAX} seeds do not find {}", defect.name());
+                    println!("ERROR: {seeds} seeds do not find {}", defect.name());
                 }
             }
         }
-        println!("{} defects, {errors} errors", DEFECTS.len());
+        println!("{} defects, {errors} errors", defects.count());
         if errors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }

@@ -2,26 +2,53 @@
 //!
 //! The long search is `cargo xtask sim`, optimised.
 
-use leasehold_sim::{search, simulate};
+use std::ops::Range;
+
+use leasehold_sim::{Counts, Scenario, search};
+
+fn repeats(scenario: Scenario, seeds: Range<u64>) {
+    let mut previous = None;
+    for seed in seeds {
+        let (first, second) = (scenario.simulate(seed), scenario.simulate(seed));
+        assert_ne!(previous.replace(first.digest), Some(first.digest), "seed {seed} and the one before");
+        assert_eq!((first.digest, first.counts), (second.digest, second.counts), "seed {seed}");
+    }
+}
+
+fn passes(scenario: Scenario, seeds: Range<u64>) -> Counts {
+    search(scenario, seeds, 2, |outcome| {
+        assert_eq!(outcome.violation, None, "seed {}", outcome.seed);
+        true
+    })
+}
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in 0..20 {
-        let (first, second) = (simulate(seed), simulate(seed));
-        assert_eq!((first.digest, first.counts), (second.digest, second.counts), "seed {seed}");
-        assert_ne!(first.digest, simulate(seed + 1).digest, "seeds {seed} and {}", seed + 1);
-    }
+    repeats(Scenario::Leases, 0..20);
+}
+
+#[test]
+fn the_same_seed_gives_the_same_waits() {
+    repeats(Scenario::Waiting, 0..20);
 }
 
 #[test]
 fn a_short_search_breaks_nothing_amid_faults() {
-    let counts = search(0..60, 2, |outcome| {
-        assert_eq!(outcome.violation, None, "seed {}", outcome.seed);
-        true
-    });
+    let counts = passes(Scenario::Leases, 0..60);
     for danger in
         ["paused while holding", "crashed while holding", "takeovers", "reply lost: renew", "renewed"]
     {
         assert!(counts.of(danger) > 0, "no {danger}");
+    }
+}
+
+#[test]
+fn a_short_search_serves_every_kind_of_waiter() {
+    let counts = passes(Scenario::Waiting, 0..100);
+    for kind in ["writer", "reader", "permit", "lock_all", "election", "periodic job"] {
+        assert!(counts.of(&format!("served after a wait: {kind}")) > 0, "no {kind} waited");
+    }
+    for event in ["crashed while waiting", "cancelled while waiting", "checked: refused try"] {
+        assert!(counts.of(event) > 0, "no {event}");
     }
 }

@@ -1,0 +1,92 @@
+//! The scenarios, and a search over many of their seeds.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use crate::counts::Counts;
+use crate::{judge, run, waiting};
+
+/// What the simulated processes do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scenario {
+    /// They hold exclusive leases for long, on a store without a queue.
+    Leases,
+    /// They wait for every kind of lock, on a store with a queue.
+    Waiting,
+}
+
+impl Scenario {
+    /// All scenarios.
+    pub const ALL: [Scenario; 2] = [Scenario::Leases, Scenario::Waiting];
+
+    /// Its name on the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Scenario::Leases => "leases",
+            Scenario::Waiting => "waiting",
+        }
+    }
+
+    /// Runs one seed.
+    ///
+    /// # Panics
+    /// When a task panics, or the simulation itself is at fault.
+    pub fn simulate(self, seed: u64) -> Outcome {
+        match self {
+            Scenario::Leases => run::simulate(seed),
+            Scenario::Waiting => waiting::simulate_behind(seed, |backend| backend),
+        }
+    }
+
+    /// The required kinds of event that a search did not meet.
+    pub fn missing(self, counts: &Counts) -> Vec<&'static str> {
+        let required = match self {
+            Scenario::Leases => judge::DANGERS,
+            Scenario::Waiting => waiting::REQUIRED,
+        };
+        required.iter().copied().filter(|event| counts.of(event) == 0).collect()
+    }
+}
+
+/// What a run came to.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// Brings the run back.
+    pub seed: u64,
+    /// What does not hold, in words, with the part of the history that shows it.
+    pub violation: Option<String>,
+    /// What happened.
+    pub counts: Counts,
+    /// A number that differs when anything in the history does, owners' random ids apart.
+    pub digest: u64,
+}
+
+/// Runs `seeds` on so many threads, until one breaks a property or all are done; tells each outcome.
+pub fn search(
+    scenario: Scenario,
+    seeds: std::ops::Range<u64>,
+    threads: usize,
+    tell: impl Fn(&Outcome) -> bool + Sync,
+) -> Counts {
+    let next = AtomicU64::new(seeds.start);
+    let stop = AtomicBool::new(false);
+    let all = Mutex::new(Counts::default());
+    std::thread::scope(|scope| {
+        for _ in 0..threads.max(1) {
+            scope.spawn(|| {
+                while !stop.load(Ordering::Relaxed) {
+                    let seed = next.fetch_add(1, Ordering::Relaxed);
+                    if seed >= seeds.end {
+                        return;
+                    }
+                    let outcome = scenario.simulate(seed);
+                    all.lock().unwrap_or_else(PoisonError::into_inner).join(&outcome.counts);
+                    if !tell(&outcome) {
+                        stop.store(true, Ordering::Relaxed);
+                    }
+                }
+            });
+        }
+    });
+    all.into_inner().unwrap_or_else(PoisonError::into_inner)
+}

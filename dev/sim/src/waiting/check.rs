@@ -1,0 +1,386 @@
+//! The properties of a history. The README derives the time bounds and lists the known faults.
+
+use leasehold_core::Token;
+
+use super::history::{Api, End, History, Hold, Kind, NEVER, Request, Seconds};
+use super::plan::Workload;
+use super::store::Store;
+use crate::counts::Counts;
+use crate::plan::{MS, Plan, SECOND};
+
+pub(super) struct Violation {
+    /// The report shows the store's calls up to this time.
+    pub(super) at: u64,
+    pub(super) what: String,
+}
+
+type Checked = Result<(), Violation>;
+
+macro_rules! ensure {
+    ($holds:expr, $at:expr, $($what:tt)+) => {
+        if !$holds {
+            return Err(Violation { at: $at, what: format!($($what)+) });
+        }
+    };
+}
+
+/// Faults of the product that a search counts and does not fail on.
+#[derive(Clone, Copy)]
+enum Known {
+    ClosedGroup,
+    MixedTtls,
+    WriterUnaware,
+    PermitOvertakes,
+}
+
+impl Known {
+    fn count(self) {
+        let name = match self {
+            Known::ClosedGroup => "closed group refuses a reader",
+            Known::MixedTtls => "reader with another TTL refuses a reader",
+            Known::WriterUnaware => "readers pass a writer that has not seen them",
+            Known::PermitOvertakes => "new caller passes a semaphore's waiter",
+        };
+        Counts::add_for("known fault", name);
+    }
+}
+
+/// Time bounds, in nanoseconds.
+#[derive(Debug)]
+pub(super) struct Bounds {
+    /// Of the slowest link.
+    round_trip: u64,
+    /// Without faults: until a dropped call has left nothing in the store.
+    pub(super) cleanup: u64,
+    /// Without faults: for how long a lock may be unused while somebody waits for it.
+    handover: u64,
+    /// The same after the last fault.
+    pub(super) recovery: u64,
+    /// Until all tasks of a phase have finished, once faults have stopped.
+    pub(super) phase: u64,
+}
+
+impl Bounds {
+    pub(super) fn new(plan: &Plan, workload: &Workload) -> Self {
+        const CLEANUP_CALLS: u64 = 64;
+        const CLIENT_PAUSES: u64 = 500 * MS;
+        const BACKOFF_MAX: u64 = 5 * SECOND;
+        let latency = workload.hosts.iter().map(|host| host.latency).max().unwrap_or(0);
+        let round_trip = (latency + MS + MS / 10) * 2 + plan.lag;
+        let (ttl, timeout) = (workload.ttls[1], workload.timeout.as_nanos() as u64);
+        let cleanup = round_trip * CLEANUP_CALLS;
+        let handover = cleanup + CLIENT_PAUSES;
+        let recovery = timeout + BACKOFF_MAX.max(ttl) + ttl + handover;
+        let tasks: usize = workload.hosts.iter().map(|host| host.tasks).sum();
+        // Each request in turn: a pause, a wait for an unused lock, and work.
+        let phase = tasks as u64 * u64::from(workload.rounds) * (workload.pace + recovery + ttl);
+        Bounds { round_trip, cleanup, handover, recovery, phase }
+    }
+}
+
+/// What must hold whatever goes wrong.
+pub(super) fn safety(history: &History) -> Checked {
+    for (index, hold) in history.holds.iter().enumerate() {
+        exclusion(history, &history.holds[..index], hold)?;
+    }
+    for request in &history.requests {
+        if let End::Unexpected(error) = &request.end {
+            return Err(Violation { at: request.ended, what: format!("errors: {request} failed: {error}") });
+        }
+        let held = || history.holds.iter().filter(|hold| hold.request == request.id);
+        match request.kind {
+            Kind::All if request.served != NEVER => {
+                let holds =
+                    |name: &&str| held().any(|hold| hold.name.as_str() == *name && hold.deadline > hold.from);
+                ensure!(
+                    request.names.iter().all(holds),
+                    request.served,
+                    "all or none: {request} lacks a name"
+                );
+            }
+            Kind::Election => {
+                let gave_up = request.end == End::Lost && request.wait == NEVER;
+                ensure!(!gave_up, request.ended, "election: {request} did not campaign again");
+                if held().count() > 1 {
+                    Counts::add("leader elected again");
+                }
+            }
+            Kind::Periodic => once_per_period(history, request)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
+    let (request, at) = (history.request_of(hold), hold.from);
+    let mut permits = 1;
+    for before in earlier {
+        let (other, overlaps) = (history.request_of(before), before.is_valid_at(at));
+        if overlaps && request.kind == Kind::Permit && other.kind == Kind::Permit {
+            permits += 1;
+            ensure!(other.limit == request.limit, at, "limit: {other} and {request} hold under two limits");
+            ensure!(permits <= request.limit, at, "limit: {request} holds permit number {permits}");
+        }
+        if before.name != hold.name {
+            continue;
+        }
+        if request.kind != Kind::Reader || other.kind != Kind::Reader {
+            ensure!(!overlaps, at, "exclusion: {other} and {request} hold {:?} together", hold.name);
+            ensure!(before.token < hold.token, at, "tokens: that of {request} is not above that of {other}");
+        } else if overlaps {
+            Counts::add("readers overlapped");
+        }
+    }
+    if permits > 1 && permits == request.limit {
+        Counts::add("semaphore full");
+    }
+    Ok(())
+}
+
+fn once_per_period(history: &History, job: &Request) -> Checked {
+    let Some(period) = job.period else { return Ok(()) };
+    let mut covering =
+        history.requests.iter().filter(|other| other.period.is_some_and(|own| own.covers(period)));
+    if job.end == End::Skipped {
+        let has_succeeded = covering.any(|other| other.succeeded <= job.ended);
+        ensure!(has_succeeded, job.ended, "periods: {job} was skipped, but no run had succeeded");
+    } else if job.served != NEVER {
+        for other in covering.filter(|other| other.served < job.served) {
+            ensure!(other.end != End::Done, job.served, "periods: {job} ran after {other} was recorded");
+            if other.end == End::JobFailed {
+                Counts::add("failed job ran again");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Explains why a phase did not end.
+pub(super) fn never_served(history: &History, bounds: &Bounds) -> Violation {
+    let last_end = history.requests.iter().map(|request| request.ended).filter(|at| *at != NEVER).max();
+    let at = last_end.unwrap_or(0) + bounds.handover;
+    let stuck = history.requests.iter().filter(|request| request.ended == NEVER).map(Request::to_string);
+    Violation { at, what: format!("deadlock: no end of {}", stuck.collect::<Vec<_>>().join(", ")) }
+}
+
+/// What must happen in time. All requests have ended.
+pub(super) fn liveness(history: &History, bounds: &Bounds, store: &Store) -> Checked {
+    let check = Liveness { history, bounds, closed_groups: store.closed_groups() };
+    for request in &history.requests {
+        let gave_up = request.wait == NEVER
+            && request.served == NEVER
+            && matches!(request.end, End::Outage | End::Held(_));
+        ensure!(!gave_up, request.ended, "waiting: {request} has no timeout, but ended as {:?}", request.end);
+        check.progress(request)?;
+        if request.began < history.quiet_from {
+            continue;
+        }
+        check.quiet_end(request)?;
+        match request.kind {
+            _ if request.is_try() => check.refusal(request)?,
+            Kind::Writer => check.writer_order(request).and_then(|()| check.no_starvation(request))?,
+            Kind::Permit => check.permit_order(request)?,
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+struct Liveness<'a> {
+    history: &'a History,
+    bounds: &'a Bounds,
+    closed_groups: Vec<(u64, Token)>,
+}
+
+impl Liveness<'_> {
+    /// The other requests for a name of `request`.
+    fn rivals<'a>(&'a self, request: &'a Request) -> impl Iterator<Item = &'a Request> {
+        self.history.requests.iter().filter(|other| other.shares_a_name(request))
+    }
+
+    /// Until when the store may have a grant or a queue entry of the request.
+    fn gone_at(&self, request: &Request) -> u64 {
+        request.ended
+            + match request.end {
+                End::Cancelled | End::Dropped => self.bounds.cleanup,
+                // The attempts and queue entries that it no longer needed end in the background.
+                _ => self.bounds.round_trip * 4,
+            }
+    }
+
+    /// While `request` waits, its lock is in use or changes hands.
+    fn progress(&self, request: &Request) -> Checked {
+        let History { requests, holds, calm_from, quiet_from } = self.history;
+        let (from, to) = (request.began.max(*calm_from), request.waited_until());
+        if request.began < *calm_from && *calm_from < to {
+            Counts::add("waited through the end of the faults");
+        }
+        // Through `lock_all`, a waiter can depend on any name of the readers and writers.
+        let lock = |request: &Request| match request.kind {
+            Kind::Reader | Kind::All => Kind::Writer,
+            kind => kind,
+        };
+        let holds = || holds.iter().filter(|hold| lock(self.history.request_of(hold)) == lock(request));
+        if request.served != NEVER && holds().any(|hold| (request.began..to).contains(&hold.ended)) {
+            Counts::add_for("served after a wait", request.kind.word());
+        }
+        let waiters = requests.iter().filter(|other| lock(other) == lock(request) && !other.is_try());
+        let changes =
+            holds().flat_map(|hold| [hold.from, hold.ended]).chain(waiters.map(Request::waited_until));
+        let mut times: Vec<u64> = changes.chain([from, to]).filter(|at| (from..=to).contains(at)).collect();
+        times.sort_unstable();
+        let bound = if request.began < *quiet_from { self.bounds.recovery } else { self.bounds.handover };
+        for pair in times.windows(2).filter(|pair| pair[1] - pair[0] > bound) {
+            let holders = holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0])).count();
+            let (start, length) = (Seconds(pair[0]), Seconds(pair[1] - pair[0]));
+            ensure!(
+                holders >= request.limit as usize,
+                pair[1],
+                "progress: {request} waited for an unused lock for {length} s from {start}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Without faults no call fails, and a wait ends on time.
+    fn quiet_end(&self, request: &Request) -> Checked {
+        let Request { end, ended, wait, .. } = request;
+        ensure!(
+            !matches!(end, End::Lost | End::Outage),
+            *ended,
+            "errors: {request} ended as {end:?} without a fault"
+        );
+        if *end == End::LimitMismatch {
+            let differs = |other: &Request| other.limit != request.limit && self.overlaps(other, request);
+            ensure!(
+                self.rivals(request).any(differs),
+                *ended,
+                "limit: {request} saw a limit that nobody used"
+            );
+        }
+        if *wait != NEVER {
+            // Clocks drift by less than a hundredth.
+            let (waited, drift) = (request.waited_until() - request.began, wait / 100);
+            let is_early = matches!(end, End::Held(_)) && waited < wait - drift;
+            let is_late = waited > wait + drift + self.bounds.handover;
+            ensure!(!is_early && !is_late, *ended, "timeout: {request} waited for {} s", Seconds(waited));
+        }
+        Ok(())
+    }
+
+    /// Whether `other` may have been in the store while `request` waited.
+    fn overlaps(&self, other: &Request, request: &Request) -> bool {
+        other.began <= request.waited_until() && request.began <= self.gone_at(other)
+    }
+
+    /// A try is refused only for a holder or a waiter that conflicts with it.
+    fn refusal(&self, request: &Request) -> Checked {
+        let End::Held(seen) = request.end else { return Ok(()) };
+        Counts::add("checked: refused try");
+        let rivals: Vec<&Request> =
+            self.rivals(request).filter(|other| self.overlaps(other, request)).collect();
+        // A refusal by the queue names no holder.
+        let waits = |other: &&Request| {
+            !other.is_try() && request.began <= other.waited_until() + self.bounds.round_trip * 4
+        };
+        let has_reason = match request.kind {
+            Kind::Reader => {
+                rivals.iter().any(|other| other.kind != Kind::Reader || (seen.is_none() && waits(other)))
+            }
+            // A waiter queues for every permit.
+            Kind::Permit => rivals.len() >= request.limit as usize || rivals.iter().any(waits),
+            _ => !rivals.is_empty(),
+        };
+        if has_reason {
+            return Ok(());
+        }
+        let met_closed = |&(at, token): &(u64, Token)| {
+            at <= request.ended && seen.map_or(at >= request.began, |seen| seen == token)
+        };
+        // The group's TTL is that of its first reader, which may have left.
+        let group = self.history.holds.iter().filter(|hold| Some(hold.token) == seen);
+        let mut readers = rivals.iter().copied().chain(group.map(|hold| self.history.request_of(hold)));
+        let is_among_readers = request.kind == Kind::Reader && !rivals.is_empty();
+        if is_among_readers && self.closed_groups.iter().any(met_closed) {
+            Known::ClosedGroup.count();
+        } else if is_among_readers
+            && readers.any(|other| other.ttl < request.ttl || (other.ttl > request.ttl && waits(&other)))
+        {
+            Known::MixedTtls.count();
+        } else {
+            let what = format!("tries: {request} was refused without a holder or a waiter");
+            return Err(Violation { at: request.ended, what });
+        }
+        Ok(())
+    }
+
+    /// From when `request` contends in the store: a client's tasks do so one at a time.
+    fn contends_from(&self, request: &Request) -> u64 {
+        let ahead = self.rivals(request).filter(|other| other.process == request.process && !other.is_try());
+        let ahead = ahead.filter(|other| other.id < request.id || other.kind == Kind::All);
+        let ahead = ahead.filter(|other| other.began < request.waited_until());
+        ahead.map(|other| other.ended).fold(request.began, u64::max)
+    }
+
+    /// Writers are served in the order of their arrival.
+    fn writer_order(&self, writer: &Request) -> Checked {
+        let queued = self.contends_from(writer) + self.bounds.handover;
+        for later in self.rivals(writer).filter(|other| other.kind == Kind::Writer && other.id > writer.id) {
+            let is_behind = later.began > queued || (later.process == writer.process && !later.is_try());
+            if is_behind && later.began < writer.waited_until() {
+                Counts::add("checked: order of two writers");
+                ensure!(!self.passes(later, writer), later.served, "order: {later} passed {writer}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether `later` was served while `waiter` was in the queue, which it leaves just before its call ends.
+    fn passes(&self, later: &Request, waiter: &Request) -> bool {
+        later.served.saturating_add(self.bounds.round_trip * 4) < waiter.waited_until()
+    }
+
+    /// A reader that arrives after a writer is not served before it.
+    fn no_starvation(&self, writer: &Request) -> Checked {
+        let (queued, handover) = (self.contends_from(writer) + self.bounds.handover, self.bounds.handover);
+        let arrives_later = |other: &&Request| {
+            other.kind == Kind::Reader && (queued..writer.waited_until()).contains(&other.began)
+        };
+        for reader in self.rivals(writer).filter(arrives_later).filter(|_| writer.api != Api::Run) {
+            Counts::add("checked: reader behind a waiting writer");
+            let hold = self.history.holds.iter().find(|hold| hold.request == reader.id);
+            let Some(hold) = hold.filter(|_| self.passes(reader, writer)) else { continue };
+            let first_refusal = writer.refusals.iter().find(|(_, token)| *token == Some(hold.token));
+            let noticed = first_refusal.map_or(NEVER, |(at, _)| at + handover);
+            // The writer stops readers by taking their gate. It gets that after those who queued for it earlier.
+            let is_gate_in_use = self.rivals(writer).any(|other| {
+                let until = other.waited_until();
+                let is_ahead = other.id != reader.id && !other.is_try() && other.began < noticed;
+                is_ahead
+                    && reader.began <= until + handover
+                    && (other.kind == Kind::Reader || until <= reader.served)
+            });
+            let was_refused_before =
+                writer.refusals.first().is_some_and(|(_, token)| *token != Some(hold.token));
+            if reader.began < noticed && (was_refused_before || noticed != NEVER) {
+                Known::WriterUnaware.count();
+            } else {
+                ensure!(is_gate_in_use, reader.served, "starvation: {reader} passed {writer}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Permits go to waiters in the order of their arrival.
+    fn permit_order(&self, waiter: &Request) -> Checked {
+        let queued = self.contends_from(waiter) + self.bounds.handover;
+        for later in self.rivals(waiter).filter(|later| later.began > queued && self.passes(later, waiter)) {
+            // A caller scans the permits before it queues.
+            let has_queued = !later.refusals.is_empty() || later.served > later.began + self.bounds.cleanup;
+            ensure!(!has_queued, later.served, "order: {later} passed {waiter}");
+            Known::PermitOvertakes.count();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,184 @@
+//! A process's backend. It waits as the Redis and PostgreSQL backends do, with the product's own queue client.
+
+use std::fmt::{self, Debug};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Declared, Facets, Fenced,
+    FencedStore, FencedValue, Inspection, LeaseBackend, LeaseName, Order, Profile, QueueEntries, QueueEntry,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue, Waiter, Wakeup, Wakeups,
+    async_trait,
+};
+
+use super::store::{Server, Store, Subscriber, ready};
+use crate::net::Net;
+
+static PROFILE: Profile = Profile::new("sim")
+    .with_wait(WaitMode::Notify)
+    .with_order(Order::Fifo)
+    .with_joint_renewal(Declared::Yes)
+    .with_keep_for(Declared::No);
+
+/// One connection. Clones share it.
+#[derive(Clone)]
+pub(super) struct Link {
+    subscriber: Subscriber,
+    entries: Arc<QueueEntries>,
+    net: Net,
+    store: Store,
+    context: BackendContext,
+    timeout: Duration,
+}
+
+impl Link {
+    pub(super) fn new(
+        process: usize,
+        net: &Net,
+        store: &Store,
+        context: BackendContext,
+        timeout: Duration,
+    ) -> Self {
+        let subscriber = Subscriber { process, wakeups: Wakeups::new() };
+        Link { subscriber, entries: Arc::default(), net: net.clone(), store: store.clone(), context, timeout }
+    }
+
+    /// Sends `input` to the server, which applies it when it arrives.
+    async fn ask<I: Debug + Send + 'static, T: Debug + Send + 'static>(
+        &self,
+        op: &'static str,
+        input: I,
+        apply: impl FnOnce(&mut Server, &I) -> Result<T, BackendError> + Send + 'static,
+    ) -> Result<T, BackendError> {
+        let (store, process) = (self.store.clone(), self.subscriber.process);
+        let arrive = move || {
+            let mut server = store.lock();
+            let output = apply(&mut server, &input);
+            server.log(format_args!("p{process} {op} {input:?}: {output:?}"));
+            output
+        };
+        self.net.ask(process, &self.context, self.timeout, op, arrive).await?
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for Link {
+    fn profile(&self) -> &Profile {
+        &PROFILE
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        let sent = request.clone();
+        let attempt = self.ask("acquire", request.claim(), move |server, _| server.acquire(&sent)).await?;
+        if matches!(attempt, Attempt::Granted(_)) {
+            self.entries.take(&request.owner);
+        }
+        Ok(attempt)
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        let answers =
+            self.ask("renew", renewals.to_vec(), |server, sent| Ok(ready(server.memory.renew(sent))));
+        answers.await.unwrap_or_else(|error| vec![Err(error); renewals.len()])
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.entries.take(&request.claim.owner);
+        self.ask("release", request.claim.clone(), Server::release).await
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.ask("inspect", name.clone(), |server, name| ready(server.memory.inspect(name))).await
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        let wakeup = self.subscriber.wakeups.subscribe_as(request.name.as_str(), &request.owner);
+        let entry = self.entries.join(Arc::new(self.clone()), request, &self.context).await;
+        Ok(Box::new(Queued { wakeup, entry }))
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        let mut facets = Facets::default();
+        facets.fenced = Some(self);
+        facets
+    }
+
+    async fn close(&self) {
+        self.entries.flush(&self.context).await;
+    }
+}
+
+#[async_trait]
+impl WaitQueue for Link {
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let subscriber = self.subscriber.clone();
+        self.ask("join", claim.clone(), move |server, claim| server.join(claim, ttl, subscriber)).await
+    }
+
+    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
+        self.ask("leave", claim.clone(), Server::leave).await
+    }
+}
+
+#[async_trait]
+impl FencedStore for Link {
+    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.ask("advance", name.clone(), move |server, name| ready(server.memory.advance(name, token))).await
+    }
+
+    async fn put(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        let (place, value) = ((name.clone(), key.to_owned()), value.to_vec());
+        self.ask("put", place, move |server, (name, key)| server.put(name, key, &value, token)).await
+    }
+
+    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        let place = (name.clone(), key.to_owned());
+        self.ask("get", place, |server, (name, key)| ready(server.memory.get(name, key))).await
+    }
+
+    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+        let place = (name.clone(), prefix.to_owned());
+        self.ask("list", place, |server, (name, prefix)| ready(server.memory.list(name, prefix))).await
+    }
+
+    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.ask("purge", name.clone(), move |server, name| ready(server.memory.purge(name, token))).await
+    }
+}
+
+impl Debug for Link {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Link").field("process", &self.subscriber.process).finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug)]
+struct Queued {
+    wakeup: Wakeup,
+    entry: QueueEntry,
+}
+
+#[async_trait]
+impl Waiter for Queued {
+    async fn wait(&mut self, seen: &Contention) {
+        self.entry.wait(seen, self.wakeup.woken()).await;
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.entry.is_blocked()
+    }
+
+    fn is_first(&self) -> bool {
+        self.entry.is_first()
+    }
+
+    async fn leave(&mut self) {
+        self.entry.leave().await;
+    }
+}

@@ -1,0 +1,176 @@
+//! The scenario `waiting`: a few processes wait for every kind of lock, through the public API.
+//!
+//! A run has two phases. Each ends when all tasks have finished, and must leave the store empty.
+//!
+//! 1. **Faults.** Messages get lost, and processes and the store pause or crash. Then the faults stop.
+//! 2. **Quiet.** New tasks run on the same clients. Links are still slow and callers still cancel, but nothing fails,
+//!    so the time bounds are tight and every refusal needs a reason.
+
+mod check;
+mod history;
+mod link;
+mod plan;
+mod store;
+mod work;
+
+use std::fmt::Write;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+
+use leasehold_core::LeaseBackend;
+
+use self::check::{Bounds, Violation};
+use self::history::Recorder;
+use self::link::Link;
+use self::plan::Workload;
+use self::store::Store;
+use crate::cluster::Cluster;
+use crate::counts::Counts;
+use crate::process::Process;
+use crate::search::Outcome;
+
+/// The kinds of event without which a search proves too little.
+pub(crate) const REQUIRED: &[&str] = &[
+    // Messages.
+    "request lost: acquire",
+    "request lost: join",
+    "request lost: leave",
+    "request lost: notify",
+    "request lost: put",
+    "request lost: release",
+    "reply lost: acquire",
+    "reply lost: join",
+    "reply lost: put",
+    "request overtook another",
+    "request to a frozen store",
+    "request to a store that is down",
+    // Processes and callers.
+    "paused beyond a ttl",
+    "crashed while waiting",
+    "crashed while working",
+    "cancelled while waiting",
+    "cancelled while working",
+    "cancelled while releasing",
+    "wait timed out",
+    "lease lost",
+    // The queue.
+    "free name refused for an earlier waiter",
+    "expired queue entry passed",
+    "waited through the end of the faults",
+    // Each kind of lock.
+    "served after a wait: writer",
+    "served after a wait: reader",
+    "served after a wait: permit",
+    "served after a wait: lock_all",
+    "served after a wait: election",
+    "served after a wait: periodic job",
+    "readers overlapped",
+    "semaphore full",
+    "limit mismatch",
+    "leader elected again",
+    "period skipped",
+    "failed job ran again",
+    // Checks that had something to check.
+    "checked: refused try",
+    "checked: order of two writers",
+    "checked: reader behind a waiting writer",
+];
+
+/// Puts a wrapper between a process's client and its connection to the store.
+pub type Wrap = fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>;
+
+/// Runs one seed of the scenario `waiting`, with each client behind a wrapper that may have a defect.
+///
+/// # Panics
+/// When a task panics, or the simulation itself is at fault.
+pub fn simulate_behind(seed: u64, wrap: Wrap) -> Outcome {
+    let outcome = simulate(seed, wrap, false);
+    // Runs repeat, so only a run that has failed pays for a log of the store's calls.
+    if outcome.violation.is_some() { simulate(seed, wrap, true) } else { outcome }
+}
+
+fn simulate(seed: u64, wrap: Wrap, logs_calls: bool) -> Outcome {
+    // The product's own jitter draws from the thread's generator.
+    fastrand::seed(seed);
+    drop(Counts::take());
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let (plan, workload) = plan::draw(&mut rng);
+    let bounds = Bounds::new(&plan, &workload);
+    let cluster = Cluster::new(plan, rng);
+    let (store, recorder) = (Store::new(&cluster, logs_calls), Recorder::new(&cluster.time));
+    let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, recorder };
+    let ran = run.faults(wrap).and_then(|()| run.quiet());
+    let history = run.recorder.lock().clone();
+    let checked =
+        check::safety(&history).and(ran).and_then(|()| check::liveness(&history, &run.bounds, &run.store));
+    let violation = checked.err().map(|Violation { at, what }| {
+        let mut text = format!("{what}\n{:?}\n{:?}\n{:?}\n", run.cluster.plan, run.workload, run.bounds);
+        let _ = write!(text, "{history}{}", run.store.calls_until(at));
+        text
+    });
+    let mut hasher = DefaultHasher::new();
+    history.hash(&mut hasher);
+    drop(run);
+    Outcome { seed, violation, counts: Counts::take(), digest: hasher.finish() }
+}
+
+struct Run {
+    cluster: Cluster,
+    workload: Arc<Workload>,
+    bounds: Bounds,
+    store: Store,
+    recorder: Recorder,
+}
+
+impl Run {
+    fn faults(&mut self, wrap: Wrap) -> Result<(), Violation> {
+        let (net, store) = (self.cluster.net.clone(), self.store.clone());
+        let (workload, recorder) = (Arc::clone(&self.workload), self.recorder.clone());
+        self.cluster.run_with_faults(move |number, starts, clock| {
+            let host = workload.hosts[number];
+            if starts == 1 {
+                net.set_latency(number, host.latency);
+                clock.step_wall(host.wall_error_us);
+            }
+            let (mut process, ()) = Process::start(clock, workload.timeout, |context| {
+                (wrap(Arc::new(Link::new(number, &net, &store, context, workload.timeout))), ())
+            });
+            work::spawn_tasks(&mut process, number, &workload, &recorder);
+            process
+        });
+        let plan = &self.cluster.plan;
+        if plan.is_calm() {
+            return self.finish(self.bounds.cleanup);
+        }
+        // A slow request may have a slow reply.
+        let calm_from = self.cluster.faults_end().max(plan.length) + plan.weather.slow_max * 2;
+        self.recorder.lock().calm_from = calm_from;
+        self.recorder.lock().quiet_from = u64::MAX;
+        self.cluster.run_until(calm_from, None, |_| false);
+        self.finish(self.bounds.recovery)?;
+        self.recorder.lock().quiet_from = self.cluster.time.get();
+        Ok(())
+    }
+
+    fn quiet(&mut self) -> Result<(), Violation> {
+        for number in 0..self.workload.hosts.len() {
+            work::spawn_tasks(self.cluster.process(number), number, &self.workload, &self.recorder);
+        }
+        self.finish(self.bounds.cleanup)
+    }
+
+    /// Runs until all tasks have finished. After `cleanup` more, no name may be taken or have a waiter.
+    fn finish(&mut self, cleanup: u64) -> Result<(), Violation> {
+        if !self.cluster.run_until(self.cluster.time.get() + self.bounds.phase, None, Cluster::is_done) {
+            return Err(check::never_served(&self.recorder.lock(), &self.bounds));
+        }
+        let at = self.cluster.time.get() + cleanup;
+        self.cluster.run_until(at, None, |_| false);
+        match self.store.blocked_name() {
+            Some(name) => {
+                Err(Violation { at, what: format!("cleanup: {name} after all tasks have finished") })
+            }
+            None => Ok(()),
+        }
+    }
+}

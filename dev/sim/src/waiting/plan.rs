@@ -1,0 +1,119 @@
+//! What the tasks of a run do and what goes wrong, drawn from its seed.
+
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use super::history::Kind;
+use crate::plan::{self, DRIFT_PPM_MAX, MS, Plan, SECOND, Weather};
+
+#[derive(Debug)]
+pub(super) struct Workload {
+    pub(super) hosts: Vec<Host>,
+    /// Each request draws one of these.
+    pub(super) kinds: &'static [Kind],
+    /// The names of readers, writers and `lock_all`.
+    pub(super) names: &'static [&'static str],
+    /// The TTL of most requests, and that of the others.
+    pub(super) ttls: [u64; 2],
+    /// The limit of most requests for a permit, and that of the others.
+    pub(super) limits: [u32; 2],
+    /// The longest usual work and pause. Races need one near the round trip, renewals one near the TTL.
+    pub(super) pace: u64,
+    /// Requests of each task in each phase.
+    pub(super) rounds: u32,
+    /// Of a hundred requests, how many are tries, and how many are cancelled.
+    pub(super) tries: u32,
+    pub(super) cancels: u32,
+    pub(super) timeout: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Host {
+    pub(super) tasks: usize,
+    /// Of its link, in each direction.
+    pub(super) latency: u64,
+    pub(super) wall_error_us: i64,
+}
+
+/// Most runs have one kind of lock, so that their few requests meet. Readers have the most races.
+const MIXES: &[&[Kind]] = {
+    use Kind::{All, Election, Periodic, Permit, Reader, Writer};
+    &[
+        &[Writer],
+        &[Reader],
+        &[Reader, Writer],
+        &[Reader, Reader, Reader, Writer],
+        &[Reader, Reader, Reader, Writer],
+        &[Permit],
+        &[Permit],
+        &[All, All, Writer],
+        &[Election],
+        &[Periodic],
+        &[Writer, Reader, Reader, Permit, All, Election, Periodic],
+    ]
+};
+
+pub(super) fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.usize(..choices.len())]
+}
+
+pub(super) fn draw(rng: &mut Rng) -> (Plan, Workload) {
+    let ttl = pick(rng, &[4, 6, 8]) * SECOND;
+    let (kinds, limit) = (pick(rng, MIXES), rng.u32(1..=3));
+    let pace = pick(rng, &[10 * MS, 40 * MS, 150 * MS, ttl / 4, ttl]);
+    let slow_link = pick(rng, &[0, 3 * MS, 15 * MS, 15 * MS]);
+    let hosts = (0..rng.usize(3..=5)).map(|_| Host {
+        tasks: pick(rng, &[1, 1, 1, 2, 3]),
+        latency: pick(rng, &[0, 0, slow_link]),
+        wall_error_us: rng.i64(-2_000_000..2_000_000),
+    });
+    let workload = Workload {
+        hosts: hosts.collect(),
+        kinds,
+        names: if kinds.contains(&Kind::All) { &["a", "b", "c"] } else { &["a"] },
+        ttls: [ttl, pick(rng, &[ttl, ttl, ttl * 2])],
+        limits: [limit, pick(rng, &[limit, limit, limit + 1])],
+        pace,
+        rounds: rng.u32(2..=4),
+        tries: pick(rng, &[0, 20, 50]),
+        cancels: pick(rng, &[0, 10, 30]),
+        // A reader makes dozens of calls within one operation timeout.
+        timeout: Duration::from_secs(rng.u64(3..=4)),
+    };
+    (faults(rng, &workload), workload)
+}
+
+/// Each kind of fault is in a third of the runs that have faults. One run in five has none.
+fn faults(rng: &mut Rng, workload: &Workload) -> Plan {
+    let (ttl, has_faults) = (workload.ttls[0], rng.u32(..5) > 0);
+    // About as long as the tasks need, so that faults meet waiters.
+    let length = (workload.pace + 30 * MS) * rng.u64(3..12);
+    let is_on = |rng: &mut Rng| has_faults && rng.u32(..3) == 0;
+    let chance = |rng: &mut Rng| if is_on(rng) { rng.u32(1..=80) } else { 0 };
+    let mean = |rng: &mut Rng| is_on(rng).then(|| rng.u64(length / 4..length));
+    Plan {
+        store: plan::Kind::Value,
+        processes: workload.hosts.len(),
+        tasks: workload.hosts.iter().map(|host| host.tasks).max().unwrap_or(0),
+        names: workload.names.len(),
+        ttl,
+        weather: Weather {
+            refused: chance(rng),
+            request_lost: chance(rng),
+            reply_lost: chance(rng),
+            reply_broken: chance(rng),
+            slow: chance(rng),
+            slow_max: pick(rng, &[50 * MS, ttl / 4, ttl * 2]),
+        },
+        cuts: mean(rng),
+        pauses: mean(rng),
+        crashes: mean(rng),
+        store_freezes: mean(rng),
+        store_restarts: mean(rng),
+        wall_steps: mean(rng),
+        lag: pick(rng, &[0, 2 * MS]),
+        drift_ppm: pick(rng, &[0, DRIFT_PPM_MAX]),
+        length,
+    }
+}

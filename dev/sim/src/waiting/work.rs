@@ -1,0 +1,328 @@
+//! The tasks of a process: each makes a few random calls of the public API, and records what it is told.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use fastrand::Rng;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use leasehold_core::{
+    AcquireError, BackendContext, BootTime, Contention, Error, HolderInfo, Lease, LeaseClient, LeaseName,
+    Leases, Lock, Settings, Stale, TryAcquire, Wait,
+};
+
+use super::history::{Api, End, Hold, Kind, NEVER, Period, Recorder, Request};
+use super::plan::{Workload, pick};
+use crate::clock::MachineClock;
+use crate::counts::Counts;
+use crate::process::Process;
+
+/// Starts the tasks of one phase.
+pub(super) fn spawn_tasks(
+    process: &mut Process,
+    number: usize,
+    workload: &Arc<Workload>,
+    recorder: &Recorder,
+) {
+    for _ in 0..workload.hosts[number].tasks {
+        let task = Task {
+            process: number,
+            client: process.client.clone(),
+            context: process.context.clone(),
+            clock: Arc::clone(&process.clock),
+            workload: Arc::clone(workload),
+            recorder: recorder.clone(),
+        };
+        process.spawn(Arc::new(task).run(Rng::new()));
+    }
+}
+
+struct Task {
+    process: usize,
+    client: LeaseClient,
+    context: BackendContext,
+    clock: Arc<MachineClock>,
+    workload: Arc<Workload>,
+    recorder: Recorder,
+}
+
+impl Task {
+    async fn run(self: Arc<Self>, mut rng: Rng) {
+        let Workload { rounds, pace, cancels, ttls, .. } = *self.workload;
+        for _ in 0..rounds {
+            // A call right after the last one takes the client's shortcuts.
+            if rng.u32(..4) > 0 {
+                self.context.sleep(Duration::from_nanos(rng.u64(..pace))).await;
+            }
+            let request = self.draw(&mut rng);
+            let longest = if rng.u32(..24) == 0 { ttls[0] } else { pick(&mut rng, &[pace / 8, pace]) };
+            let length = Duration::from_nanos(rng.u64(1_000..longest));
+            let call = Call { task: Arc::clone(&self), id: request.id, length, is_untidy: rng.u32(..4) == 0 };
+            self.recorder.lock().requests.push(request.clone());
+            let mut ending = Ending { call: call.clone(), end: End::Crashed };
+            let (polls, deadline) = match rng.u32(..100) < cancels {
+                false => (u32::MAX, BootTime::MAX),
+                true if rng.bool() => (rng.u32(1..16), BootTime::MAX),
+                true => (u32::MAX, self.context.now() + Duration::from_nanos(rng.u64(..pace * 2))),
+            };
+            let answer = self.context.timeout_at(deadline, for_polls(polls, call.start(request))).await;
+            ending.end = answer.flatten().map_or(End::Cancelled, |answer| answer.unwrap_or_else(end_of));
+        }
+    }
+
+    fn draw(&self, rng: &mut Rng) -> Request {
+        let Workload { kinds, names, ttls, limits, pace, tries, .. } = *self.workload;
+        let kind = pick(rng, kinds);
+        let names = match kind {
+            Kind::Writer | Kind::Reader => vec![pick(rng, names)],
+            Kind::Permit => vec!["pool"],
+            Kind::Election => vec!["leader"],
+            Kind::Periodic => vec!["job"],
+            Kind::All => {
+                let mut names = names.to_vec();
+                rng.shuffle(&mut names);
+                names.truncate(rng.usize(2..=3));
+                names
+            }
+        };
+        let wait = match rng.u32(..100) < tries {
+            true => 0,
+            false if rng.u32(..5) == 0 => rng.u64(1..pace * 3),
+            false => NEVER,
+        };
+        let api = match kind {
+            Kind::Writer => pick(rng, &[Api::Run, Api::Guard, Api::Guard, Api::Client]),
+            Kind::Reader | Kind::Permit => pick(rng, &[Api::Run, Api::Guard]),
+            _ => Api::Run,
+        };
+        Request {
+            id: self.recorder.lock().requests.len(),
+            process: self.process,
+            kind,
+            api,
+            names,
+            ttl: ttls[usize::from(rng.u32(..4) == 0)],
+            wait,
+            limit: if kind == Kind::Permit { limits[usize::from(rng.u32(..4) == 0)] } else { 1 },
+            // A job without a key takes its period from the clock when it starts.
+            period: (kind == Kind::Periodic && rng.bool()).then(|| Period::Key(rng.u32(..4))),
+            began: self.recorder.now(),
+            refusals: Vec::new(),
+            served: NEVER,
+            succeeded: NEVER,
+            ended: NEVER,
+            end: End::Crashed,
+        }
+    }
+}
+
+/// Drops `future` when it is woken after so many polls, which can be at any of its awaits.
+async fn for_polls<F: Future + Send>(mut polls: u32, future: F) -> Option<F::Output> {
+    let mut future = pin!(future);
+    poll_fn(|cx| {
+        if polls == 0 {
+            return Poll::Ready(None);
+        }
+        polls -= 1;
+        future.as_mut().poll(cx).map(Some)
+    })
+    .await
+}
+
+fn holder_token(seen: &Contention) -> Option<leasehold_core::Token> {
+    seen.holder.as_ref().map(|holder| holder.token)
+}
+
+fn end_of(error: Error) -> End {
+    match error {
+        Error::Held { seen, .. } => End::Held(holder_token(&seen)),
+        Error::LimitMismatch { .. } => End::LimitMismatch,
+        Error::Lost(_) | Error::Acquire(AcquireError::GrantedTooLate { .. }) => End::Lost,
+        Error::Other(error) if error.is::<Stale>() => End::Lost,
+        Error::Other(error) if error.is::<std::fmt::Error>() => End::JobFailed,
+        Error::Backend(error) if error.is_outage() => End::Outage,
+        error => End::Unexpected(error.to_string()),
+    }
+}
+
+/// One request under way.
+#[derive(Clone)]
+struct Call {
+    task: Arc<Task>,
+    id: usize,
+    /// Of its work.
+    length: Duration,
+    /// It drops its guard without a release, or its periodic job fails.
+    is_untidy: bool,
+}
+
+impl Call {
+    fn update(&self, change: impl FnOnce(&mut Request, u64)) {
+        let recorder = &self.task.recorder;
+        change(&mut recorder.lock().requests[self.id], recorder.now());
+    }
+
+    fn start(self, request: Request) -> BoxFuture<'static, Result<End, Error>> {
+        let (client, name) = (self.task.client.clone(), request.names[0]);
+        let holder = HolderInfo::new(format!("#{}", self.id), [("", ""); 0]).expect("a short label is legal");
+        let settings = Settings::new().ttl(Duration::from_nanos(request.ttl)).holder(holder);
+        let wait = if request.wait == NEVER { Duration::MAX } else { Duration::from_nanos(request.wait) };
+        let lock = client.lock(name).settings(settings.clone()).wait(wait);
+        match request.kind {
+            Kind::Writer if request.api == Api::Client => self.through_client(name, settings, wait).boxed(),
+            Kind::Writer => self.lock(lock, request.api).boxed(),
+            Kind::Reader => self.lock(lock.shared(), request.api).boxed(),
+            Kind::Permit => self.lock(lock.limit(request.limit), request.api).boxed(),
+            Kind::Periodic => self.periodic(lock, request.period).boxed(),
+            Kind::All => async move {
+                let all = client.lock_all(request.names).settings(settings).wait(wait);
+                all.run(async move |leases: &Leases| self.work(leases.iter().collect()).await).await?;
+                Ok(End::Done)
+            }
+            .boxed(),
+            Kind::Election => async move {
+                let election = client.election(name).settings(settings).wait(wait);
+                election.run(async move |lease: &Lease| self.work(vec![lease]).await).await?;
+                Ok(End::Done)
+            }
+            .boxed(),
+        }
+    }
+
+    fn observe(&self, seen: &Contention) {
+        self.update(|request, now| request.refusals.push((now, holder_token(seen))));
+    }
+
+    async fn through_client(
+        self,
+        name: &'static str,
+        settings: Settings,
+        wait: Duration,
+    ) -> Result<End, Error> {
+        let (client, name) = (&self.task.client, LeaseName::new(name)?);
+        let lease = if wait.is_zero() {
+            match client.try_acquire(&name, &settings).await? {
+                TryAcquire::Granted(lease) => lease,
+                TryAcquire::Held(seen) => return Ok(End::Held(holder_token(&seen))),
+            }
+        } else {
+            let wait = if wait == Duration::MAX { Wait::Forever } else { Wait::AtMost(wait) };
+            client.acquire_observed(&name, &settings, wait, |seen| self.observe(seen)).await?
+        };
+        self.under_guard(lease).await
+    }
+
+    async fn lock(self, lock: Lock, api: Api) -> Result<End, Error> {
+        if api == Api::Run {
+            lock.run(async move |lease: &Lease| self.work(vec![lease]).await).await?;
+            return Ok(End::Done);
+        }
+        let lease = lock.acquire_observed(|seen| self.observe(seen)).await?;
+        self.under_guard(lease).await
+    }
+
+    async fn under_guard(&self, lease: Lease) -> Result<End, Error> {
+        lease.run(self.work(vec![&lease])).await?;
+        if self.is_untidy {
+            return Ok(End::Dropped);
+        }
+        lease.complete().await?;
+        Ok(End::Done)
+    }
+
+    async fn periodic(self, lock: Lock, period: Option<Period>) -> Result<End, Error> {
+        let job = match period {
+            Some(Period::Key(key)) => lock.once_for(key.to_string()),
+            _ => lock.once_per(Duration::from_nanos(self.task.workload.pace * 4)),
+        };
+        if let Some(span) = job.period()?.unix_ms {
+            self.update(|request, _| request.period = Some(Period::Time(span.start)));
+        }
+        let ran = job.run(async move |lease: &Lease| {
+            self.work(vec![lease]).await;
+            if self.is_untidy {
+                return Err(Error::Other(Box::new(std::fmt::Error)));
+            }
+            self.update(|request, now| request.succeeded = now);
+            Ok(())
+        });
+        Ok(ran.await?.map_or(End::Skipped, |()| End::Done))
+    }
+
+    /// Relies on the leases for the length of the work, and records each deadline that it sees.
+    async fn work(&self, leases: Vec<&Lease>) {
+        let Task { context, clock, recorder, .. } = &*self.task;
+        self.update(|request, now| request.served = now);
+        let (request, from, first) = (self.id, recorder.now(), recorder.lock().holds.len());
+        recorder.lock().holds.extend(leases.iter().map(|lease| Hold {
+            request,
+            name: lease.name().clone(),
+            token: lease.token(),
+            from,
+            deadline: 0,
+            ended: NEVER,
+        }));
+        let working = Working { recorder, holds: first..first + leases.len() };
+        let end = context.now() + self.length;
+        loop {
+            for (index, lease) in working.holds.clone().zip(&leases) {
+                if let Some(until) = lease.valid_until() {
+                    recorder.lock().holds[index].deadline = clock.true_time_of(until);
+                }
+            }
+            if context.now() >= end {
+                return;
+            }
+            context.sleep_until(end.min(context.now() + leases[0].ttl() / 4)).await;
+        }
+    }
+}
+
+/// Records the end of work, also of work that is dropped.
+struct Working<'a> {
+    recorder: &'a Recorder,
+    holds: Range<usize>,
+}
+
+impl Drop for Working<'_> {
+    fn drop(&mut self) {
+        let now = self.recorder.now();
+        self.recorder.lock().holds[self.holds.clone()].iter_mut().for_each(|hold| hold.ended = now);
+    }
+}
+
+/// Records the end of a call, also if its process crashes.
+struct Ending {
+    call: Call,
+    end: End,
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        let (recorder, id) = (&self.call.task.recorder, self.call.id);
+        let (mut history, now) = (recorder.lock(), recorder.now());
+        let work_ended = history.holds.iter().rfind(|hold| hold.request == id).map(|hold| hold.ended);
+        let request = &mut history.requests[id];
+        (request.ended, request.end) = (now, self.end.clone());
+        Counts::add(match (&self.end, work_ended) {
+            (End::Crashed, None) => "crashed while waiting",
+            (End::Crashed, Some(at)) if at >= now => "crashed while working",
+            (End::Crashed, _) => "crashed while releasing",
+            (End::Cancelled, None) => "cancelled while waiting",
+            (End::Cancelled, Some(at)) if at >= now => "cancelled while working",
+            (End::Cancelled, _) => "cancelled while releasing",
+            (End::Held(_), _) if request.is_try() => "try refused",
+            (End::Held(_), _) => "wait timed out",
+            (End::Done | End::Dropped, _) => "work done",
+            (End::Skipped, _) => "period skipped",
+            (End::JobFailed, _) => "job failed",
+            (End::LimitMismatch, _) => "limit mismatch",
+            (End::Lost, _) => "lease lost",
+            (End::Outage | End::Unexpected(_), _) => "call failed",
+        });
+    }
+}
