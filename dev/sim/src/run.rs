@@ -1,11 +1,12 @@
 //! One run of the scenario `leases`.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_conformance::history::{History, Recorder, excerpt};
+use leasehold_conformance::history::{Event, History, Recorder, excerpt};
 use leasehold_core::{LeaseName, Settings, Wait, Wakeups};
 
 use crate::clock::MachineClock;
@@ -70,19 +71,18 @@ pub(crate) fn simulate(seed: u64) -> Outcome {
     Outcome { seed, violation, counts, digest: digest(&history) }
 }
 
-/// FNV-1a over every event.
+/// A hash of every field that this scenario records. Hashing the events' JSON would take longer than the run.
 fn digest(history: &History) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    let mut hasher = DefaultHasher::new();
     let events = history
         .operations
         .iter()
         .flat_map(|operation| std::iter::once(&operation.invoke).chain(operation.end.as_ref()));
     for event in events.chain(&history.moments) {
-        for byte in event.to_line().bytes() {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-        }
+        let Event { op, kind, action, name, owner, at_ns, seq, token, until_ns, released, line, .. } = event;
+        (op, kind, action, name, owner, at_ns, seq, token, until_ns, released, line).hash(&mut hasher);
     }
-    hash
+    hasher.finish()
 }
 
 impl Run {

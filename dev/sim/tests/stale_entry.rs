@@ -22,7 +22,9 @@ fn a_stale_queue_entry_deadlocks_unless_the_client_drops_it() {
     let (seed, violation) = found.expect("some seed finds the defect");
     println!("found by seed {seed}");
     assert!(violation.starts_with("deadlock"), "seed {seed} breaks {violation}");
-    assert_eq!(simulate_behind(seed, guarded).violation, None, "seed {seed}");
+    if let Some(violation) = simulate_behind(seed, guarded).violation {
+        panic!("the client keeps the stuck entry: seed {seed} breaks {violation}");
+    }
 }
 
 #[derive(Debug)]

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `test` | the tests, in three tiers |
 //! | `campaigns` | the program, killed and frozen, for as long as wanted |
-//! | `sim` | simulated runs of client and watchdog, as many as wanted |
+//! | `sim` | simulated runs of client, watchdog and locks, as many as wanted |
 //! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
 //! | `api` | lists the public API of a release |
 //! | `bench` | the measurements, beside the raw client |
@@ -51,8 +51,8 @@ Usage: cargo xtask COMMAND
   campaigns [--rounds N] [--times K] [--at-once J] [--seed S] [STORE...]
                       on every store, or those named, K campaigns of N grants (1 of 500), J at a time (3):
                       the program is killed and frozen while it contends; each run has another seed
-  sim [--seeds N] [--from SEED] | [--seed SEED]
-                      simulated runs of client and watchdog: a search (2000 seeds), or one run
+  sim [--scenario leases|waiting] [--seeds N] [--from SEED] [--jobs N] [--keep-going] | [--seed SEED]
+                      simulated runs of client, watchdog and locks: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
   api COMMIT          write the listing of a release's public API (docs/compat.md)
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)

@@ -60,7 +60,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
     part("campaigns", Tier::Full, 25, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen"),
     part("mutants", Tier::Full, 20, mutants, "each mutant fails the case that is meant to catch it"),
-    part("sim", Tier::Full, 12, sim, "deterministic simulation of client and watchdog"),
+    part("sim", Tier::Full, 12, sim, "deterministic simulation of client, watchdog and locks"),
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
     part("features", Tier::Full, 20, features, "each feature compiles alone, and none brings OpenSSL"),
     part("portable", Tier::Full, 40, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
@@ -197,7 +197,7 @@ fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
     turn.run(jobs.collect(), 2).map(Done::Tests)
 }
 
-/// Two thousand seeds, with debug assertions.
+/// Two thousand seeds of each scenario, with debug assertions.
 fn sim(turn: &Turn<'_>) -> Result<Done, String> {
     let cargo = Cargo::new("run").args(["--profile", "sim", "--quiet", "-p", "leasehold-sim"]);
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("2000 seeds".to_owned()))

@@ -3,7 +3,7 @@
 use leasehold_core::Token;
 
 use super::history::{Api, End, History, Hold, Kind, NEVER, Request, Seconds};
-use super::plan::Workload;
+use super::plan::{Host, Workload};
 use super::store::Store;
 use crate::counts::Counts;
 use crate::plan::{MS, Plan, SECOND};
@@ -31,6 +31,7 @@ enum Known {
     MixedTtls,
     WriterUnaware,
     PermitOvertakes,
+    UnconfirmedPermit,
 }
 
 impl Known {
@@ -40,6 +41,7 @@ impl Known {
             Known::MixedTtls => "reader with another TTL refuses a reader",
             Known::WriterUnaware => "readers pass a writer that has not seen them",
             Known::PermitOvertakes => "new caller passes a semaphore's waiter",
+            Known::UnconfirmedPermit => "unconfirmed permit keeps an unused limit",
         };
         Counts::add_for("known fault", name);
     }
@@ -71,9 +73,11 @@ impl Bounds {
         let cleanup = round_trip * CLEANUP_CALLS;
         let handover = cleanup + CLIENT_PAUSES;
         let recovery = timeout + BACKOFF_MAX.max(ttl) + ttl + handover;
-        let tasks: usize = workload.hosts.iter().map(|host| host.tasks).sum();
-        // Each request in turn: a pause, a wait for an unused lock, and work.
-        let phase = tasks as u64 * u64::from(workload.rounds) * (workload.pace + recovery + ttl);
+        // Each request in turn: a pause, its calls or its wait for an unused lock, and work.
+        let each =
+            |host: &Host| host.pause + host.work[2] + if host.tries < 100 { recovery } else { cleanup };
+        let phase =
+            workload.hosts.iter().map(|host| host.tasks as u64 * u64::from(host.rounds) * each(host)).sum();
         Bounds { round_trip, cleanup, handover, recovery, phase }
     }
 }
@@ -252,12 +256,7 @@ impl Liveness<'_> {
             "errors: {request} ended as {end:?} without a fault"
         );
         if *end == End::LimitMismatch {
-            let differs = |other: &Request| other.limit != request.limit && self.overlaps(other, request);
-            ensure!(
-                self.rivals(request).any(differs),
-                *ended,
-                "limit: {request} saw a limit that nobody used"
-            );
+            self.limit_mismatch(request)?;
         }
         if *wait != NEVER {
             // Clocks drift by less than a hundredth.
@@ -266,6 +265,21 @@ impl Liveness<'_> {
             let is_late = waited > wait + drift + self.bounds.handover;
             ensure!(!is_early && !is_late, *ended, "timeout: {request} waited for {} s", Seconds(waited));
         }
+        Ok(())
+    }
+
+    /// A limit is refused only while a permit is taken under another one.
+    fn limit_mismatch(&self, request: &Request) -> Checked {
+        let present = || self.rivals(request).filter(|other| self.overlaps(other, request));
+        if present().any(|other| other.limit != request.limit) {
+            return Ok(());
+        }
+        // A waiter that has slept through a change of the limit takes a permit before it notices, and gives it back.
+        let has_slept = |waiter: &Request| {
+            self.rivals(waiter).any(|other| other.limit != waiter.limit && self.overlaps(other, waiter))
+        };
+        ensure!(present().any(has_slept), request.ended, "limit: {request} saw a limit that nobody used");
+        Known::UnconfirmedPermit.count();
         Ok(())
     }
 

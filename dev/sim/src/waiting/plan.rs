@@ -10,8 +10,6 @@ use crate::plan::{self, DRIFT_PPM_MAX, MS, Plan, SECOND, Weather};
 #[derive(Debug)]
 pub(super) struct Workload {
     pub(super) hosts: Vec<Host>,
-    /// Each request draws one of these.
-    pub(super) kinds: &'static [Kind],
     /// The names of readers, writers and `lock_all`.
     pub(super) names: &'static [&'static str],
     /// The TTL of most requests, and that of the others.
@@ -20,10 +18,7 @@ pub(super) struct Workload {
     pub(super) limits: [u32; 2],
     /// The longest usual work and pause. Races need one near the round trip, renewals one near the TTL.
     pub(super) pace: u64,
-    /// Requests of each task in each phase.
-    pub(super) rounds: u32,
-    /// Of a hundred requests, how many are tries, and how many are cancelled.
-    pub(super) tries: u32,
+    /// Of a hundred requests, how many are cancelled.
     pub(super) cancels: u32,
     pub(super) timeout: Duration,
 }
@@ -31,10 +26,23 @@ pub(super) struct Workload {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Host {
     pub(super) tasks: usize,
+    /// Requests of each task in each phase.
+    pub(super) rounds: u32,
+    /// Each request draws one of these.
+    pub(super) kinds: &'static [Kind],
+    /// Of a hundred requests, how many are tries.
+    pub(super) tries: u32,
+    /// The longest pause between two requests.
+    pub(super) pause: u64,
+    /// The longest work of a short request, of a usual one, and of a rare one.
+    pub(super) work: [u64; 3],
     /// Of its link, in each direction.
     pub(super) latency: u64,
     pub(super) wall_error_us: i64,
 }
+
+/// About thirty times the delay of a fast link.
+const SLOW_LINK: u64 = 15 * MS;
 
 /// Most runs have one kind of lock, so that their few requests meet. Readers have the most races.
 const MIXES: &[&[Kind]] = {
@@ -62,26 +70,53 @@ pub(super) fn draw(rng: &mut Rng) -> (Plan, Workload) {
     let ttl = pick(rng, &[4, 6, 8]) * SECOND;
     let (kinds, limit) = (pick(rng, MIXES), rng.u32(1..=3));
     let pace = pick(rng, &[10 * MS, 40 * MS, 150 * MS, ttl / 4, ttl]);
-    let slow_link = pick(rng, &[0, 3 * MS, 15 * MS, 15 * MS]);
+    let slow_link = pick(rng, &[0, 3 * MS, SLOW_LINK, SLOW_LINK]);
+    let (rounds, tries) = (rng.u32(2..=3), pick(rng, &[0, 20, 50]));
     let hosts = (0..rng.usize(3..=5)).map(|_| Host {
-        tasks: pick(rng, &[1, 1, 1, 2, 3]),
+        tasks: pick(rng, &[1, 1, 1, 1, 2, 3]),
+        rounds,
+        kinds,
+        tries,
+        pause: pace,
+        work: [pace / 8, pace, ttl],
         latency: pick(rng, &[0, 0, slow_link]),
         wall_error_us: rng.i64(-2_000_000..2_000_000),
     });
-    let workload = Workload {
+    let mut workload = Workload {
         hosts: hosts.collect(),
-        kinds,
         names: if kinds.contains(&Kind::All) { &["a", "b", "c"] } else { &["a"] },
         ttls: [ttl, pick(rng, &[ttl, ttl, ttl * 2])],
         limits: [limit, pick(rng, &[limit, limit, limit + 1])],
         pace,
-        rounds: rng.u32(2..=4),
-        tries: pick(rng, &[0, 20, 50]),
         cancels: pick(rng, &[0, 10, 30]),
         // A reader makes dozens of calls within one operation timeout.
         timeout: Duration::from_secs(rng.u64(3..=4)),
     };
+    if rng.u32(..25) == 0 {
+        workload = slow_reader(workload);
+    }
     (faults(rng, &workload), workload)
+}
+
+/// A distant reader waits for a writer, while a nearby reader that only tries comes and goes between two of its calls.
+/// Hosts that all draw alike rarely get there: the fast ones have finished before the slow one has waited.
+fn slow_reader(workload: Workload) -> Workload {
+    let reader = Host {
+        tasks: 1,
+        rounds: 1,
+        kinds: &[Kind::Reader],
+        tries: 0,
+        pause: 3 * MS,
+        work: [MS; 3],
+        latency: 0,
+        wall_error_us: 0,
+    };
+    let hosts = vec![
+        Host { kinds: &[Kind::Writer], work: [500 * MS; 3], ..reader },
+        Host { rounds: 2, latency: SLOW_LINK, ..reader },
+        Host { rounds: 120, tries: 100, ..reader },
+    ];
+    Workload { hosts, names: &["a"], pace: 60 * MS, cancels: 0, ..workload }
 }
 
 /// Each kind of fault is in a third of the runs that have faults. One run in five has none.

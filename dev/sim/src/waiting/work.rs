@@ -12,11 +12,11 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_core::{
     AcquireError, BackendContext, BootTime, Contention, Error, HolderInfo, Lease, LeaseClient, LeaseName,
-    Leases, Lock, Settings, Stale, TryAcquire, Wait,
+    Leases, Lock, Settings, Stale, Token, TryAcquire, Wait,
 };
 
 use super::history::{Api, End, Hold, Kind, NEVER, Period, Recorder, Request};
-use super::plan::{Workload, pick};
+use super::plan::{Host, Workload, pick};
 use crate::clock::MachineClock;
 use crate::counts::Counts;
 use crate::process::Process;
@@ -52,14 +52,15 @@ struct Task {
 
 impl Task {
     async fn run(self: Arc<Self>, mut rng: Rng) {
-        let Workload { rounds, pace, cancels, ttls, .. } = *self.workload;
+        let Workload { pace, cancels, .. } = *self.workload;
+        let Host { rounds, pause, work, .. } = self.workload.hosts[self.process];
         for _ in 0..rounds {
             // A call right after the last one takes the client's shortcuts.
             if rng.u32(..4) > 0 {
-                self.context.sleep(Duration::from_nanos(rng.u64(..pace))).await;
+                self.context.sleep(Duration::from_nanos(rng.u64(..pause))).await;
             }
             let request = self.draw(&mut rng);
-            let longest = if rng.u32(..24) == 0 { ttls[0] } else { pick(&mut rng, &[pace / 8, pace]) };
+            let longest = if rng.u32(..24) == 0 { work[2] } else { pick(&mut rng, &work[..2]) };
             let length = Duration::from_nanos(rng.u64(1_000..longest));
             let call = Call { task: Arc::clone(&self), id: request.id, length, is_untidy: rng.u32(..4) == 0 };
             self.recorder.lock().requests.push(request.clone());
@@ -75,7 +76,8 @@ impl Task {
     }
 
     fn draw(&self, rng: &mut Rng) -> Request {
-        let Workload { kinds, names, ttls, limits, pace, tries, .. } = *self.workload;
+        let Workload { names, ttls, limits, pace, .. } = *self.workload;
+        let Host { kinds, tries, .. } = self.workload.hosts[self.process];
         let kind = pick(rng, kinds);
         let names = match kind {
             Kind::Writer | Kind::Reader => vec![pick(rng, names)],
@@ -133,7 +135,7 @@ async fn for_polls<F: Future + Send>(mut polls: u32, future: F) -> Option<F::Out
     .await
 }
 
-fn holder_token(seen: &Contention) -> Option<leasehold_core::Token> {
+fn holder_token(seen: &Contention) -> Option<Token> {
     seen.holder.as_ref().map(|holder| holder.token)
 }
 
