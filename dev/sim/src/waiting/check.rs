@@ -31,7 +31,6 @@ enum Known {
     MixedTtls,
     WriterUnaware,
     PermitOvertakes,
-    UnconfirmedPermit,
 }
 
 impl Known {
@@ -41,7 +40,6 @@ impl Known {
             Known::MixedTtls => "reader with another TTL refuses a reader",
             Known::WriterUnaware => "readers pass a writer that has not seen them",
             Known::PermitOvertakes => "new caller passes a semaphore's waiter",
-            Known::UnconfirmedPermit => "unconfirmed permit keeps an unused limit",
         };
         Counts::add_for("known fault", name);
     }
@@ -256,7 +254,12 @@ impl Liveness<'_> {
             "errors: {request} ended as {end:?} without a fault"
         );
         if *end == End::LimitMismatch {
-            self.limit_mismatch(request)?;
+            let differs = |other: &Request| other.limit != request.limit && self.overlaps(other, request);
+            ensure!(
+                self.rivals(request).any(differs),
+                *ended,
+                "limit: {request} saw a limit that nobody used"
+            );
         }
         if *wait != NEVER {
             // Clocks drift by less than a hundredth.
@@ -265,21 +268,6 @@ impl Liveness<'_> {
             let is_late = waited > wait + drift + self.bounds.handover;
             ensure!(!is_early && !is_late, *ended, "timeout: {request} waited for {} s", Seconds(waited));
         }
-        Ok(())
-    }
-
-    /// A limit is refused only while a permit is taken under another one.
-    fn limit_mismatch(&self, request: &Request) -> Checked {
-        let present = || self.rivals(request).filter(|other| self.overlaps(other, request));
-        if present().any(|other| other.limit != request.limit) {
-            return Ok(());
-        }
-        // A waiter that has slept through a change of the limit takes a permit before it notices, and gives it back.
-        let has_slept = |waiter: &Request| {
-            self.rivals(waiter).any(|other| other.limit != waiter.limit && self.overlaps(other, waiter))
-        };
-        ensure!(present().any(has_slept), request.ended, "limit: {request} saw a limit that nobody used");
-        Known::UnconfirmedPermit.count();
         Ok(())
     }
 
