@@ -410,6 +410,15 @@ pub enum Fenced {
     Stale(Stale),
 }
 
+impl Fenced {
+    pub(crate) fn accepted(self) -> Result<(), Stale> {
+        match self {
+            Fenced::Accepted => Ok(()),
+            Fenced::Stale(stale) => Err(stale),
+        }
+    }
+}
+
 /// A stale token: the resource has already accepted a larger one.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -459,5 +468,5 @@ pub fn refuse_fenced(backend: &'static str, key: &str, value: &[u8]) -> Result<(
         return Ok(());
     };
     // why: refused before anything was sent.
-    Err(BackendError::new(crate::ErrorKind::ConfigInvalid, crate::Effect::None, backend, "put", message))
+    Err(BackendError::refusal(crate::ErrorKind::ConfigInvalid, backend, "put", message))
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::{AcquireRequest, Admission, BackendError, Effect, ErrorKind, Mode};
+use crate::{AcquireRequest, Admission, BackendError, ErrorKind, Mode};
 
 /// How a grant expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -230,37 +230,28 @@ impl Profile {
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] or [`ErrorKind::ConfigInvalid`] (ttl out of range), always with
-    /// [`Effect::None`]: nothing was sent.
+    /// [`Effect::None`](crate::Effect::None): nothing was sent.
     pub fn refuse(&self, request: &AcquireRequest) -> Result<(), BackendError> {
         self.refuse_ttl(request.store_ttl).map_err(|e| e.with_name(&request.name))?;
-        let missing = match (request.mode, request.admission) {
-            (Mode::Shared, _) if self.shared == Declared::No => Some("shared leases"),
-            (Mode::Permit { .. }, _) if self.permits == Declared::No => Some("permits (semaphores)"),
-            (_, Admission::Queue) if self.queue == Declared::No => Some("a queue of waiters"),
-            _ => None,
+        let what = match (request.mode, request.admission) {
+            (Mode::Shared, _) if self.shared == Declared::No => "shared leases",
+            (Mode::Permit { .. }, _) if self.permits == Declared::No => "permits (semaphores)",
+            (_, Admission::Queue) if self.queue == Declared::No => "a queue of waiters",
+            _ => return Ok(()),
         };
-        match missing {
-            None => Ok(()),
-            Some(what) => Err(BackendError::new(
-                ErrorKind::Unsupported,
-                // why: refused before anything was sent.
-                Effect::None,
-                self.name,
-                "acquire",
-                format!(
-                    "this store does not offer {what}; nothing was granted. Request a plain exclusive \
-                     lease, or choose a store that supports it"
-                ),
-            )
-            .with_name(&request.name)),
-        }
+        let message = format!(
+            "this store does not offer {what}; nothing was granted. Request a plain exclusive lease, or choose a store that supports it"
+        );
+        // why: refused before anything was sent.
+        Err(BackendError::refusal(ErrorKind::Unsupported, self.name, "acquire", message)
+            .with_name(&request.name))
     }
 
     /// Rejects a TTL outside this store's range.
     ///
     /// # Errors
-    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`]. The message gives the TTL and the bound that it
-    /// violates.
+    /// [`ErrorKind::ConfigInvalid`] with [`Effect::None`](crate::Effect::None). The message gives the TTL and
+    /// the bound that it violates.
     pub fn refuse_ttl(&self, ttl: Duration) -> Result<(), BackendError> {
         let (word, bound, limit) = if ttl < self.ttl_min {
             ("short", "minimum", self.ttl_min)
@@ -269,11 +260,11 @@ impl Profile {
         } else {
             return Ok(());
         };
-        // why: refused before anything was sent.
-        let effect = Effect::None;
+
         let message = format!(
             "the ttl of {ttl:?} is too {word} for this store: the {bound} is {limit:?}; nothing was granted"
         );
-        Err(BackendError::new(ErrorKind::ConfigInvalid, effect, self.name, "acquire", message))
+        // why: refused before anything was sent.
+        Err(BackendError::refusal(ErrorKind::ConfigInvalid, self.name, "acquire", message))
     }
 }

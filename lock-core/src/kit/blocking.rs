@@ -15,13 +15,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
 
-use crate::types::sync::guarded;
+use crate::types::sync::{MutexExt, guarded};
 use crate::{BackendContext, BackendError, Effect, ErrorKind, TokenError};
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -41,10 +40,6 @@ struct CallQueue {
     /// Whether a thread takes jobs out of the line.
     running: bool,
     closed: bool,
-}
-
-fn locked(line: &Mutex<CallQueue>) -> MutexGuard<'_, CallQueue> {
-    line.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Blocking {
@@ -79,16 +74,11 @@ impl Blocking {
             let _ = done.send(catch_unwind(AssertUnwindSafe(work)));
         };
         self.put(op, Box::new(job))?;
-        let timeout = self.context.sleep_until(self.context.now() + self.limit);
-        match select(answer, timeout).await {
-            Either::Left((Ok(Ok(result)), _)) => result.map_err(|error| self.failed(op, error)),
-            Either::Left((Ok(Err(_)), _)) => {
-                Err(self.error(ErrorKind::Other, Effect::Unknown, op, "the call panicked"))
-            }
-            Either::Left((Err(_), _)) => {
-                Err(self.error(ErrorKind::Other, Effect::Unknown, op, "the call was dropped"))
-            }
-            Either::Right(_) => {
+        match self.context.timeout(self.limit, answer).await {
+            Some(Ok(Ok(result))) => result.map_err(|error| self.failed(op, error)),
+            Some(Ok(Err(_))) => Err(self.error(ErrorKind::Other, Effect::Unknown, op, "the call panicked")),
+            Some(Err(_)) => Err(self.error(ErrorKind::Other, Effect::Unknown, op, "the call was dropped")),
+            None => {
                 let message = format!("no response within {:?}", self.limit);
                 Err(self.error(ErrorKind::Timeout, Effect::Unknown, op, message))
             }
@@ -97,7 +87,7 @@ impl Blocking {
 
     /// Rejects new calls. Queued calls run to completion. Idempotent.
     pub fn close(&self) {
-        locked(&self.line).closed = true;
+        self.line.locked().closed = true;
     }
 
     fn put(&self, op: &'static str, job: Job) -> Result<(), BackendError> {
@@ -110,7 +100,7 @@ impl Blocking {
 
     /// Puts a job into the line; whether a thread has to be started for it.
     fn stand_in_line(&self, op: &'static str, job: Job) -> Result<bool, BackendError> {
-        let mut line = locked(&self.line);
+        let mut line = self.line.locked();
         // why: neither was put into the line.
         if line.closed {
             return Err(self.error(ErrorKind::Closed, Effect::None, op, "the store was closed"));
@@ -167,7 +157,7 @@ impl Runner {
     fn run(&mut self) {
         loop {
             let job = {
-                let mut line = locked(&self.line);
+                let mut line = self.line.locked();
                 let Some(job) = line.jobs.pop_front() else {
                     line.running = false;
                     self.done = true;
@@ -184,7 +174,7 @@ impl Runner {
 impl Drop for Runner {
     fn drop(&mut self) {
         if !self.done {
-            locked(&self.line).running = false;
+            self.line.locked().running = false;
         }
     }
 }

@@ -1,9 +1,10 @@
 //! A fence in memory: the check that a resource makes, in its smallest form.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::types::sync::{AtomicU64, Ordering};
-use crate::{Stale, Token};
+use crate::{BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token};
 
 /// A fence for a resource in this process. It keeps the highest token that the resource has accepted.
 ///
@@ -50,4 +51,47 @@ impl fmt::Debug for FencePost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("FencePost").field(&self.highest()).finish()
     }
+}
+
+/// One of the three writes of a [`FencedStore`].
+#[derive(Clone, Copy)]
+pub(crate) enum FencedWrite<'a> {
+    Advance,
+    Put(&'a str, &'a [u8]),
+    Purge,
+}
+
+impl FencedWrite<'_> {
+    /// Changes the values of a name whose mark has accepted `token`.
+    pub(crate) fn apply(self, values: &mut BTreeMap<String, FencedValue>, token: Token) {
+        match self {
+            FencedWrite::Advance => {}
+            FencedWrite::Put(key, value) => {
+                values.insert(key.to_owned(), FencedValue { value: value.to_vec(), token });
+            }
+            FencedWrite::Purge => values.clear(),
+        }
+    }
+
+    pub(crate) async fn send(
+        self,
+        to: &dyn FencedStore,
+        name: &LeaseName,
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        match self {
+            FencedWrite::Advance => to.advance(name, token).await,
+            FencedWrite::Put(key, value) => to.put(name, key, value, token).await,
+            FencedWrite::Purge => to.purge(name, token).await,
+        }
+    }
+}
+
+/// The highest token that `store` has seen under `name`: the smallest one is refused with it.
+pub(crate) async fn high_water_mark(
+    store: &dyn FencedStore,
+    name: &LeaseName,
+) -> Result<Token, BackendError> {
+    let refused = store.advance(name, Token::FIRST).await?.accepted().err();
+    Ok(refused.map_or(Token::FIRST, |stale| stale.highest))
 }

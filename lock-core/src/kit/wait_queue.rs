@@ -12,13 +12,14 @@ use std::collections::HashSet;
 use std::fmt::{self, Debug};
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{BoxFuture, Either, poll_immediate, select};
+use futures_util::future::{BoxFuture, poll_immediate};
 use tokio::sync::watch;
 
+use crate::types::sync::MutexExt;
 use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter};
 
 /// Stores let a grant expire up to this much after the time that they report.
@@ -64,18 +65,14 @@ pub struct QueueEntries {
 }
 
 impl QueueEntries {
-    fn owners(&self) -> MutexGuard<'_, HashSet<OwnerId>> {
-        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn insert(&self, owner: OwnerId) {
-        let mut owners = self.owners();
+        let mut owners = self.owners.locked();
         owners.insert(owner);
         self.count.store(owners.len(), Ordering::Release);
     }
 
     fn remove(&self, owner: &OwnerId) -> bool {
-        let mut owners = self.owners();
+        let mut owners = self.owners.locked();
         let was_there = owners.remove(owner);
         self.count.store(owners.len(), Ordering::Release);
         was_there
@@ -115,7 +112,7 @@ impl QueueEntries {
 
     /// Waits briefly until the entries of dropped waiters are removed. Call it before closing the connections.
     pub async fn flush(&self, context: &BackendContext) {
-        select(pin!(self.leaving.closed()), context.sleep_until(context.now() + FLUSH_LIMIT)).await;
+        context.timeout(FLUSH_LIMIT, self.leaving.closed()).await;
     }
 }
 
@@ -199,9 +196,9 @@ impl QueueEntry {
         while poll_immediate(&mut notified).await.is_none() {
             let mut until = end;
             let is_turn = context.now() >= self.refresh_at
-                && match select(pin!(self.refresh()), context.sleep_until(end)).await {
-                    Either::Left((is_turn, _)) => is_turn,
-                    Either::Right(_) => return false,
+                && match context.timeout_at(end, self.refresh()).await {
+                    Some(is_turn) => is_turn,
+                    None => return false,
                 };
             if !is_turn {
                 until = until.min(self.refresh_at);
@@ -212,7 +209,7 @@ impl QueueEntry {
                 self.backoff = Some(PollWaiter::new(context));
                 return false;
             }
-            if let Either::Left(_) = select(&mut notified, context.sleep_until(until)).await {
+            if context.timeout_at(until, &mut notified).await.is_some() {
                 break;
             }
             // Sleeps end early once the watchdog has stopped.

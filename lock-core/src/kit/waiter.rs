@@ -15,6 +15,7 @@ use crate::{BackendContext, Contention, Waiter};
 pub struct PollWaiter {
     context: BackendContext,
     pause: Duration,
+    pause_max: Duration,
     jitter: Jitter,
 }
 
@@ -26,13 +27,18 @@ impl PollWaiter {
 
     /// A waiter that has not waited yet.
     pub fn new(context: BackendContext) -> Self {
-        PollWaiter { context, pause: Self::PAUSE_MIN, jitter: Jitter::seeded() }
+        Self::at_most(Self::PAUSE_MAX, context)
+    }
+
+    /// A waiter whose pauses are cut off at `pause_max`.
+    pub(crate) fn at_most(pause_max: Duration, context: BackendContext) -> Self {
+        PollWaiter { context, pause: Self::PAUSE_MIN, pause_max, jitter: Jitter::seeded() }
     }
 
     /// Returns the next delay, with backoff and jitter applied, and capped at the holder's expiry. For
     /// waiters that combine polling with notifications.
     pub fn next_pause(&mut self, seen: &Contention) -> Duration {
-        let pause = self.jitter.shorten(self.pause, 50);
+        let pause = self.jitter.shorten(self.pause, 50).min(self.pause_max);
         self.pause = (self.pause + self.pause / 2).min(Self::PAUSE_MAX);
         seen.remaining.map_or(pause, |left| pause.min(left.max(Duration::from_millis(1))))
     }
@@ -42,6 +48,6 @@ impl PollWaiter {
 impl Waiter for PollWaiter {
     async fn wait(&mut self, seen: &Contention) {
         let pause = self.next_pause(seen);
-        self.context.sleep_until(self.context.now() + pause).await;
+        self.context.sleep(pause).await;
     }
 }

@@ -230,13 +230,11 @@ impl LeaseClient {
             id: id.clone(),
             by: by.clone(),
             reason: reason.clone(),
-            within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
+            within_ms: crate::events::ms(*within),
         };
         let text = serde_json::to_vec(&written).unwrap_or_default();
         let put = notes.put(name, REQUEST, &text, granted);
-        if let Fenced::Stale(stale) = self.bounded("revoke", Effect::Unknown, put).await? {
-            return Err(stale.into());
-        }
+        self.bounded("revoke", Effect::Unknown, put).await?.accepted()?;
         self.ring(&id).await?;
         // Counted from here: whoever hears it counts from before.
         let until = self.now() + *within;
@@ -252,12 +250,14 @@ impl LeaseClient {
     }
 
     fn notes(&self) -> Result<&dyn FencedStore, BackendError> {
-        self.backend().facets().fenced.ok_or_else(|| {
-            let message = "this store keeps no fenced values, which a revocation needs; nothing was written. Force the release, or stop the holder";
-            // why: nothing was asked of it.
-            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
-            BackendError::new(kind, effect, self.profile().name, "revoke", message)
-        })
+        let message = "this store keeps no fenced values, which a revocation needs; nothing was written. Force the release, or stop the holder";
+        self.backend().facets().fenced.ok_or_else(|| self.unsupported("revoke", message))
+    }
+
+    /// The error for a recipe whose store lacks the facet that it needs.
+    pub(super) fn unsupported(&self, op: &'static str, message: &str) -> BackendError {
+        // why: nothing was asked of the store.
+        BackendError::refusal(ErrorKind::Unsupported, self.profile().name, op, message)
     }
 
     /// Changes the value that every holder looks at.
@@ -438,12 +438,8 @@ impl PendingRevoke {
     pub async fn force(&self, keep_for: Duration) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
         let Facets { admin, fenced, .. } = self.client.backend().facets();
-        let Some(admin) = admin else {
-            let message = "this store has no admin operations; nothing was released";
-            // why: nothing was asked of it.
-            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
-            return Err(BackendError::new(kind, effect, self.client.profile().name, OP, message));
-        };
+        let message = "this store has no admin operations; nothing was released";
+        let admin = admin.ok_or_else(|| self.client.unsupported(OP, message))?;
         let RevokeRequest { name, token, by, reason, .. } = &self.request;
         let mut request = ForceRelease::new(name.clone(), *token, by, reason, self.client.now());
         request.keep_for = keep_for;
@@ -587,10 +583,7 @@ impl Revokes {
         let answer = Refusal { id: request.id.clone(), why: why.to_owned() };
         let text = serde_json::to_vec(&answer).unwrap_or_default();
         let put = self.client.notes()?.put(&self.cell.name, ANSWER, &text, self.cell.token);
-        match self.client.bounded("revoke", Effect::Unknown, put).await? {
-            Fenced::Accepted => Ok(()),
-            Fenced::Stale(stale) => Err(stale.into()),
-        }
+        Ok(self.client.bounded("revoke", Effect::Unknown, put).await?.accepted()?)
     }
 }
 

@@ -22,10 +22,11 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::kit::fence::FencedWrite;
 use crate::recipes::revoke::{OWN_KEYS, REQUEST};
 use crate::{
-    BackendError, Effect, ErrorKind, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Fenced, FencedStore,
-    FencedValue, HolderInfo, Lease, LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Stale, Token,
+    BackendError, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, FencedStore, FencedValue, HolderInfo, Lease,
+    LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Stale, Token,
 };
 
 /// The key of the head of a log, and what it begins with.
@@ -129,12 +130,6 @@ pub struct StepLog {
     run: String,
 }
 
-enum Change<'a> {
-    Advance,
-    Put(&'a str, &'a [u8]),
-    Purge,
-}
-
 impl StepLog {
     /// Longest key of a step, and longest name of a job, in bytes.
     pub const KEY_BYTES_MAX: usize = FENCED_KEY_BYTES_MAX - STEP.len();
@@ -146,8 +141,8 @@ impl StepLog {
     ///
     /// # Errors
     /// [`StepError::Stale`], [`StepError::OtherJob`], [`StepError::BadKey`], [`StepError::Unreadable`],
-    /// [`StepError::NotExclusive`], and [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no
-    /// fenced values.
+    /// [`StepError::NotExclusive`], and [`StepError::Backend`] with
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) where the store keeps no fenced values.
     ///
     /// # Cancel safety
     /// If the future is dropped, an empty log may have been created.
@@ -162,7 +157,7 @@ impl StepLog {
         if !log.look(job).await? {
             log.run = OwnerId::random().to_hex();
             let head = format!("{FORMAT}{VERSION}\n{}\n{job}", log.run);
-            log.write(Change::Put(HEAD, head.as_bytes())).await?;
+            log.write(FencedWrite::Put(HEAD, head.as_bytes())).await?;
         }
         Ok(log)
     }
@@ -218,18 +213,18 @@ impl StepLog {
         let keys = self.retrying(|store| store.list(&self.name, "")).await?;
         if !keys.iter().any(|key| is_users(key)) {
             let request = self.read(REQUEST).await?.filter(|request| request.token == self.token);
-            self.write(Change::Purge).await?;
+            self.write(FencedWrite::Purge).await?;
             // The holder may not have read it yet.
             return match request {
-                Some(request) => self.write(Change::Put(REQUEST, &request.value)).await,
+                Some(request) => self.write(FencedWrite::Put(REQUEST, &request.value)).await,
                 None => Ok(()),
             };
         }
         // The head first: without it no record counts.
-        self.write(Change::Put(HEAD, &[])).await?;
+        self.write(FencedWrite::Put(HEAD, &[])).await?;
         for key in keys.iter().filter(|key| key.starts_with(STEP)) {
             if self.read(key).await?.is_some_and(|found| found.value != BLANK) {
-                self.write(Change::Put(key, &BLANK)).await?;
+                self.write(FencedWrite::Put(key, &BLANK)).await?;
             }
         }
         Ok(())
@@ -239,7 +234,7 @@ impl StepLog {
     async fn look(&mut self, job: &str) -> Result<bool, StepError> {
         check(job)?;
         // Before anything is read: what is read then is the last word.
-        self.write(Change::Advance).await?;
+        self.write(FencedWrite::Advance).await?;
         let Some(head) = self.read(HEAD).await?.filter(|head| !head.value.is_empty()) else {
             return Ok(false);
         };
@@ -295,7 +290,7 @@ impl StepLog {
     /// If the future is dropped, the step may have been recorded.
     pub async fn record(&self, key: &str, result: &[u8]) -> Result<(), StepError> {
         let (key, value) = self.entry(key, result)?;
-        self.write(Change::Put(&key, &value)).await
+        self.write(FencedWrite::Put(&key, &value)).await
     }
 
     /// The key and value that record this step in the fenced store, for a resource in the same database.
@@ -317,13 +312,8 @@ impl StepLog {
     }
 
     fn store(&self) -> Result<&dyn FencedStore, BackendError> {
-        let backend = self.client.backend();
-        backend.facets().fenced.ok_or_else(|| {
-            let message = "this store does not support fenced values, which steps require; nothing was run";
-            // why: nothing was asked of it.
-            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
-            BackendError::new(kind, effect, backend.profile().name, "steps", message)
-        })
+        let message = "this store does not support fenced values, which steps require; nothing was run";
+        self.client.backend().facets().fenced.ok_or_else(|| self.client.unsupported("steps", message))
     }
 
     async fn read(&self, key: &str) -> Result<Option<FencedValue>, StepError> {
@@ -342,37 +332,18 @@ impl StepLog {
         loop {
             let answer = call(self.store()?);
             match answer.await {
-                Err(e) if e.is_retryable() && self.client.now() < give_up => self.pause().await,
+                Err(e) if e.is_retryable() && self.client.now() < give_up => {}
                 answer => return Ok(answer?),
             }
+            self.client.0.watchdog.sleep_until(self.client.now() + PAUSE).await;
         }
     }
 
-    async fn write(&self, change: Change<'_>) -> Result<(), StepError> {
-        let give_up = self.client.now() + ASK_FOR;
+    async fn write(&self, change: FencedWrite<'_>) -> Result<(), StepError> {
         let token = if mutant!(StepWithoutToken) { Token::LAST } else { self.token };
-        loop {
-            let store = self.store()?;
-            let answer = match change {
-                Change::Advance => store.advance(&self.name, token).await,
-                Change::Put(key, value) => store.put(&self.name, key, value, token).await,
-                Change::Purge => store.purge(&self.name, token).await,
-            };
-            match answer {
-                Ok(Fenced::Accepted) => return Ok(()),
-                Ok(Fenced::Stale(stale)) => {
-                    crate::metrics::fencing_rejected("steps");
-                    return Err(stale.into());
-                }
-                // The same again under the same token: whether the first one was written makes no difference.
-                Err(e) if e.is_retryable() && self.client.now() < give_up => self.pause().await,
-                Err(e) => return Err(e.into()),
-            }
-        }
-    }
-
-    async fn pause(&self) {
-        self.client.0.watchdog.sleep_until(self.client.now() + PAUSE).await;
+        // A retry has the same token: whether the first attempt was written makes no difference.
+        let answer = self.retrying(|store| change.send(store, &self.name, token)).await?;
+        Ok(answer.accepted().inspect_err(|_| crate::metrics::fencing_rejected("steps"))?)
     }
 }
 

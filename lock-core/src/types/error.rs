@@ -117,6 +117,16 @@ impl BackendError {
         }))
     }
 
+    /// An error with [`Effect::None`]. Explain in a comment why the store cannot have changed.
+    pub(crate) fn refusal(
+        kind: ErrorKind,
+        backend: &'static str,
+        op: &'static str,
+        message: impl Into<String>,
+    ) -> Self {
+        Self::new(kind, Effect::None, backend, op, message)
+    }
+
     /// Adds the name of the affected lease.
     #[must_use]
     pub fn with_name(mut self, name: &LeaseName) -> Self {

@@ -60,6 +60,18 @@ mod preempted {
     }
 }
 
+/// For mutexes that are std's in every build. Those that shuttle replaces use `lock`.
+pub(crate) trait MutexExt<T> {
+    /// Locks the mutex, also if it is poisoned.
+    fn locked(&self) -> std::sync::MutexGuard<'_, T>;
+}
+
+impl<T> MutexExt<T> for std::sync::Mutex<T> {
+    fn locked(&self) -> std::sync::MutexGuard<'_, T> {
+        self.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
 /// Counts loads, for the tests of what a look at a lease costs.
 #[cfg(all(test, not(shuttle)))]
 pub(crate) mod counted {

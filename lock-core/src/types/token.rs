@@ -101,6 +101,11 @@ impl Token {
         self.0.get() & Self::NATIVE_MAX
     }
 
+    /// Whether this is the last token of its epoch. As a floor it seals a store: no grant can follow it.
+    pub(crate) const fn is_seal(self) -> bool {
+        self.native() == Self::NATIVE_MAX
+    }
+
     /// Computes the next token for a store with value tokens. It is larger than `last` and `floor`, uses the
     /// epoch of the larger of the two, and its native part is at least the store's clock.
     ///
@@ -122,7 +127,7 @@ impl Token {
         let highest = last.max(floor);
         let epoch = highest.map_or(0, Token::epoch);
         let counted = match highest {
-            Some(t) if t.native() == Self::NATIVE_MAX => return Err(TokenError::NativeExhausted),
+            Some(t) if t.is_seal() => return Err(TokenError::NativeExhausted),
             Some(t) => t.native() + 1,
             None => 1,
         };

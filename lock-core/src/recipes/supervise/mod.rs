@@ -25,9 +25,9 @@ use crate::contract::movable::unmarked_holder;
 use crate::recipes::revoke::check_text;
 use crate::recipes::steps::count_records;
 use crate::{
-    AcquireError, BackendError, BootTime, Effect, ErrorKind, Expiry, Fenced, HolderInfo, HolderView,
-    Inspection, Lease, LeaseClient, LeaseName, OwnerId, PendingRevoke, Released, RevokeError, RevokeRequest,
-    RevokeStanding, Settings, StepError, Token, TryAcquire,
+    AcquireError, BackendError, BootTime, Effect, Expiry, HolderInfo, HolderView, Inspection, Lease,
+    LeaseClient, LeaseName, OwnerId, PendingRevoke, Released, RevokeError, RevokeRequest, RevokeStanding,
+    Settings, StepError, Token, TryAcquire,
 };
 
 pub use decide::{Complaint, Health};
@@ -453,23 +453,17 @@ impl Lease {
     /// write to the store's fenced values. [`Lease::report_progress`] notifies only this process's watchdog, and costs nothing.
     ///
     /// # Errors
-    /// [`StepError::Stale`], and [`StepError::Backend`] with [`ErrorKind::Unsupported`] where the store keeps no fenced
-    /// values.
+    /// [`StepError::Stale`], and [`StepError::Backend`] with
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) where the store keeps no fenced values.
     ///
     /// # Cancel safety
     /// If the future is dropped, it may have been written.
     pub async fn publish_progress(&self, said: &str) -> Result<(), StepError> {
         const OP: &str = "progress";
-        let Some(values) = self.client.backend().facets().fenced else {
-            let message = "this store does not support fenced values, which publishing progress requires";
-            // why: nothing was asked of it.
-            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
-            return Err(BackendError::new(kind, effect, self.client.profile().name, OP, message).into());
-        };
+        let message = "this store does not support fenced values, which publishing progress requires";
+        let values =
+            self.client.backend().facets().fenced.ok_or_else(|| self.client.unsupported(OP, message))?;
         let put = values.put(self.name(), PROGRESS, said.as_bytes(), self.token());
-        match self.client.bounded(OP, Effect::Unknown, put).await? {
-            Fenced::Accepted => Ok(()),
-            Fenced::Stale(stale) => Err(stale.into()),
-        }
+        Ok(self.client.bounded(OP, Effect::Unknown, put).await?.accepted()?)
     }
 }

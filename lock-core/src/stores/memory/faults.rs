@@ -35,7 +35,7 @@ impl Faults {
         }
         let message = "injected fault: the record is unreadable";
         // why: refused before anything is written.
-        Err(BackendError::new(ErrorKind::Corrupt, Effect::None, "memory", op, message).with_name(name))
+        Err(BackendError::refusal(ErrorKind::Corrupt, "memory", op, message).with_name(name))
     }
 
     /// Called after the record is written.

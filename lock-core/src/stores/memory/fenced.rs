@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 
 use super::MemoryBackend;
+use crate::kit::fence::FencedWrite;
 use crate::{BackendError, FencePost, Fenced, FencedStore, FencedValue, LeaseName, Token, refuse_fenced};
 
 #[derive(Default)]
@@ -20,14 +21,14 @@ impl MemoryBackend {
         op: &'static str,
         name: &LeaseName,
         token: Token,
-        change: impl FnOnce(&mut BTreeMap<String, FencedValue>),
+        write: FencedWrite<'_>,
     ) -> Result<Fenced, BackendError> {
         let mut contents = self.open(op)?;
         let record = contents.fenced.entry(name.clone()).or_default();
         if let Err(stale) = record.post.accept(token) {
             return Ok(Fenced::Stale(stale));
         }
-        change(&mut record.values);
+        write.apply(&mut record.values, token);
         Ok(Fenced::Accepted)
     }
 }
@@ -35,7 +36,7 @@ impl MemoryBackend {
 #[async_trait]
 impl FencedStore for MemoryBackend {
     async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fence("advance", name, token, |_| {})
+        self.fence("advance", name, token, FencedWrite::Advance)
     }
 
     async fn put(
@@ -46,9 +47,7 @@ impl FencedStore for MemoryBackend {
         token: Token,
     ) -> Result<Fenced, BackendError> {
         refuse_fenced(self.profile.name, key, value)?;
-        self.fence("put", name, token, |values| {
-            values.insert(key.to_owned(), FencedValue { value: value.to_vec(), token });
-        })
+        self.fence("put", name, token, FencedWrite::Put(key, value))
     }
 
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
@@ -62,6 +61,6 @@ impl FencedStore for MemoryBackend {
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fence("purge", name, token, BTreeMap::clear)
+        self.fence("purge", name, token, FencedWrite::Purge)
     }
 }

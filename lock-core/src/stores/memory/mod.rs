@@ -25,15 +25,16 @@ mod waiting;
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, Effect,
-    ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, Profile, QueueEntries, Record, ReleaseRequest,
-    Released, RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeups,
+    AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, ErrorKind,
+    Facets, Inspection, LeaseBackend, LeaseName, Profile, QueueEntries, Record, ReleaseRequest, Released,
+    RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeups,
 };
 
 pub(crate) use contents::Contents;
@@ -99,7 +100,7 @@ impl MemoryBackend {
     }
 
     pub(crate) fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.store.contents.lock().unwrap_or_else(PoisonError::into_inner)
+        self.store.contents.locked()
     }
 
     /// What the store holds, unless this backend was closed.
@@ -135,7 +136,7 @@ impl MemoryBackend {
 
     /// The error of a call that wrote nothing: a step of this store is done as a whole or not at all.
     fn refusal(&self, kind: ErrorKind, op: &'static str, message: impl Into<String>) -> BackendError {
-        BackendError::new(kind, Effect::None, self.profile.name, op, message)
+        BackendError::refusal(kind, self.profile.name, op, message)
     }
 }
 

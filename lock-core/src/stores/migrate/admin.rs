@@ -8,7 +8,9 @@ use futures_util::future::try_join;
 use super::backend::{MigratingBackend, one_view, released, unmarked};
 use super::decide::{self, Phase, Side};
 use super::record::RESERVED;
-use crate::{BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token};
+use crate::{
+    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
+};
 
 impl MigratingBackend {
     fn admin(&self, side: Side) -> &dyn LeaseAdmin {
@@ -124,9 +126,8 @@ impl LeaseAdmin for MigratingBackend {
             if super::is_sealed(self.at(side)).await? {
                 let message = "a migration has sealed one of the stores, and a new epoch would reopen it; nothing was changed. Finish the migration first";
                 // why: records were read only.
-                return Err(BackendError::new(
-                    crate::ErrorKind::ConfigInvalid,
-                    crate::Effect::None,
+                return Err(BackendError::refusal(
+                    ErrorKind::ConfigInvalid,
                     "migrate",
                     "raise_epoch",
                     message,

@@ -108,8 +108,7 @@ impl MigratingBackend {
             if told.phase.locks(Side::Target) {
                 target.connect().await?;
             } else if desk.reader.target_failure().is_none() {
-                let timeout = pin!(context.sleep_until(context.now() + OPTIONAL_WITHIN));
-                select(pin!(target.connect()), timeout).await;
+                context.timeout(OPTIONAL_WITHIN, target.connect()).await;
             }
             Ok(told)
         };
@@ -203,12 +202,11 @@ impl MigratingBackend {
                         }
                         Err(e) => return Err(unclear(e, &locks)),
                     };
-                    let (slot, countdown) = match side {
-                        Side::Source => (&mut locks.source, &mut countdowns[0]),
-                        Side::Target => (&mut locks.target, &mut countdowns[1]),
-                    };
-                    (*slot, *countdown) =
-                        (Some(grant.token), Some((grant.anchor, self.net_of_margin(side, grant.ttl))));
+                    match side {
+                        Side::Source => locks.source = Some(grant.token),
+                        Side::Target => locks.target = Some(grant.token),
+                    }
+                    countdowns[side as usize] = Some((grant.anchor, self.net_of_margin(side, grant.ttl)));
                     if drains && Some(grant.token) <= request.token_floor {
                         // The target meets that floor, once the name is sealed.
                         self.undo(request, &locks).await?;
@@ -267,17 +265,16 @@ impl MigratingBackend {
         // Counted from the request, also where the phase had to be read first (I3).
         let (anchor, ttl) = decide::within((anchor.min(request.sent_at), ttl), until);
         if self.now() >= anchor + ttl {
-            let message = format!("the stores took longer than {ttl:?}; the grant has expired");
-            let error = BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "acquire", message);
-            return Err(error.with_name(&request.name));
+            return Err(too_slow(
+                request,
+                &format!("the stores took longer than {ttl:?}; the grant has expired"),
+            ));
         }
         self.desk.update(&request.claim(), |held| {
             held.token = Some(token);
             held.until = anchor + ttl;
         });
-        let mut grant = Grant::of(request, token);
-        (grant.anchor, grant.ttl) = (anchor, ttl);
-        Ok(grant)
+        Ok(Grant { anchor, ttl, ..Grant::of(request, token) })
     }
 
     /// Tells a store of a token that the other one has issued, and awaits its answer: later ones are larger.
@@ -304,9 +301,7 @@ impl MigratingBackend {
             Some(Ok(RenewAnswer::Lost(_))) | None => {
                 let message =
                     "the lease expired in one store before the other had responded: retry, or release";
-                let error =
-                    BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "acquire", message);
-                Err(error.with_name(&request.name))
+                Err(too_slow(request, message))
             }
         }
     }
@@ -323,7 +318,7 @@ impl MigratingBackend {
     /// The phase that a claim is of, and where it may have left something.
     async fn sides(&self, claim: &Claim) -> Result<(Phase, [bool; 2]), BackendError> {
         if let Some(held) = self.desk.held(claim) {
-            return Ok((held.phase, [held.touches(Side::Source), held.touches(Side::Target)]));
+            return Ok((held.phase, held.touched));
         }
         let told = self.desk.told().await?;
         let is_alone = told.is_draining() && self.is_in_target_alone(claim).await?;
@@ -351,8 +346,7 @@ impl MigratingBackend {
 
 /// Whether a store refused since it is sealed, and not since the caller's own floor is the last token.
 pub(super) fn is_sealed(error: &BackendError, request: &AcquireRequest) -> bool {
-    let is_last = |floor: Token| floor.native() == Token::NATIVE_MAX;
-    error.kind() == ErrorKind::TokenRegression && !request.token_floor.is_some_and(is_last)
+    error.kind() == ErrorKind::TokenRegression && !request.token_floor.is_some_and(Token::is_seal)
 }
 
 /// What both stores promise.
@@ -507,8 +501,7 @@ pub(super) fn refuse_reserved(name: &LeaseName) -> Result<(), BackendError> {
         "names that begin with {RESERVED:?} are reserved for migrations; nothing was sent. Choose another name"
     );
     // why: refused before anything was sent.
-    Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "migrate", "acquire", message)
-        .with_name(name))
+    Err(BackendError::refusal(ErrorKind::ConfigInvalid, "migrate", "acquire", message).with_name(name))
 }
 
 /// The error of a call that has failed in both stores: without effect if neither has changed.
@@ -553,9 +546,14 @@ pub(super) fn one_view(mut source: Inspection, target: Inspection) -> Inspection
     // A waiter is in one store. Where either does not count its own, nobody knows how many there are.
     source.waiting = source.waiting.zip(target.waiting).map(|(here, there)| here + there);
     // A seal is no token of this name.
-    let floor = source.token_floor.filter(|floor| floor.native() != Token::NATIVE_MAX);
+    let floor = source.token_floor.filter(|floor| !floor.is_seal());
     source.token_floor = floor.max(target.token_floor);
     source
+}
+
+fn too_slow(request: &AcquireRequest, message: &str) -> BackendError {
+    BackendError::new(ErrorKind::Timeout, Effect::Unknown, "migrate", "acquire", message)
+        .with_name(&request.name)
 }
 
 impl fmt::Debug for MigratingBackend {

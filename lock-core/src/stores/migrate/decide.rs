@@ -113,6 +113,16 @@ pub enum Found<T> {
     Is(T),
 }
 
+impl<T> Found<T> {
+    pub(super) fn map<U>(&self, f: impl FnOnce(&T) -> U) -> Found<U> {
+        match self {
+            Found::Nothing => Found::Nothing,
+            Found::Missing => Found::Missing,
+            Found::Is(found) => Found::Is(f(found)),
+        }
+    }
+}
+
 /// What the record permits a client to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {

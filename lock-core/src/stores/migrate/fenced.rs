@@ -18,6 +18,7 @@ use async_trait::async_trait;
 use super::backend::{MigratingBackend, refuse_reserved};
 use super::decide::{Phase, Side};
 use super::presence::Acting;
+use crate::kit::fence::FencedWrite;
 use crate::{
     BackendError, Effect, ErrorKind, Fenced, FencedStore, FencedValue, HolderInfo, LeaseName, Token,
 };
@@ -25,31 +26,9 @@ use crate::{
 /// What a write is expected to take at most; a slower one is reported as unknown when the phase is over.
 const WRITE_TIME: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy)]
-enum Write<'a> {
-    Advance,
-    Put { key: &'a str, value: &'a [u8] },
-    Purge,
-}
-
 impl MigratingBackend {
     fn values(&self, side: Side) -> &dyn FencedStore {
         self.desk.stores.at(side)
-    }
-
-    async fn write_at(
-        &self,
-        side: Side,
-        name: &LeaseName,
-        token: Token,
-        write: Write<'_>,
-    ) -> Result<Fenced, BackendError> {
-        let store = self.values(side);
-        match write {
-            Write::Advance => store.advance(name, token).await,
-            Write::Put { key, value } => store.put(name, key, value, token).await,
-            Write::Purge => store.purge(name, token).await,
-        }
     }
 
     /// The phase to write in.
@@ -60,18 +39,23 @@ impl MigratingBackend {
             ErrorKind::TokenRegression => {
                 let message = "clients are being switched to the target; nothing was written. Retry";
                 // why: only a presence was asked for.
-                BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "fence", message)
+                BackendError::refusal(ErrorKind::Unavailable, "migrate", "fence", message)
             }
             _ => e,
         })
     }
 
-    async fn write(&self, name: &LeaseName, token: Token, write: Write<'_>) -> Result<Fenced, BackendError> {
+    async fn write(
+        &self,
+        name: &LeaseName,
+        token: Token,
+        write: FencedWrite<'_>,
+    ) -> Result<Fenced, BackendError> {
         refuse_reserved(name)?;
         let mut acting = self.writing().await?;
         let mut has_written = false;
         if acting.phase.locks(Side::Source) {
-            let answer = self.write_at(Side::Source, name, token, write).await?;
+            let answer = write.send(self.values(Side::Source), name, token).await?;
             if answer != Fenced::Accepted {
                 if acting.phase == Phase::Source {
                     return Ok(answer);
@@ -86,7 +70,7 @@ impl MigratingBackend {
         }
         let mut answer = Fenced::Accepted;
         if acting.phase.locks(Side::Target) {
-            let there = self.write_at(Side::Target, name, token, write).await;
+            let there = write.send(self.values(Side::Target), name, token).await;
             answer = there.map_err(|e| if has_written { e.with_unknown_effect() } else { e })?;
         }
         if self.now() > acting.until {
@@ -106,7 +90,7 @@ impl MigratingBackend {
 #[async_trait]
 impl FencedStore for MigratingBackend {
     async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.write(name, token, Write::Advance).await
+        self.write(name, token, FencedWrite::Advance).await
     }
 
     async fn put(
@@ -116,7 +100,7 @@ impl FencedStore for MigratingBackend {
         value: &[u8],
         token: Token,
     ) -> Result<Fenced, BackendError> {
-        self.write(name, token, Write::Put { key, value }).await
+        self.write(name, token, FencedWrite::Put(key, value)).await
     }
 
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
@@ -140,6 +124,6 @@ impl FencedStore for MigratingBackend {
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.write(name, token, Write::Purge).await
+        self.write(name, token, FencedWrite::Purge).await
     }
 }

@@ -3,23 +3,21 @@
 //! The check reads the target's record. A login with permissions for leases only cannot, so the coordinator also holds a
 //! marker lease in the target, on stores whose leases can last long enough.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{Either, select};
 use futures_util::stream;
 
 use super::movable::is_unfinished_target;
 use super::presence::unsupported;
-use super::record::{Place, RESERVED};
+use super::record::reserved;
 use super::{Movable, NameStream};
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Effect, ErrorKind, Expiry, Facets, HolderInfo,
-    Inspection, LeaseBackend, LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    TokenSource, Waiter,
+    AcquireRequest, Attempt, BackendContext, BackendError, ErrorKind, Expiry, Facets, HolderInfo, Inspection,
+    LeaseBackend, LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource,
+    Waiter,
 };
 
 /// How long a connect waits for the check. After that the first acquire repeats it.
@@ -27,6 +25,9 @@ const CHECK_WITHIN: Duration = Duration::from_secs(1);
 const MARKER_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The same for all coordinators, so that any of them can release the marker.
 const MARKER_OWNER: OwnerId = OwnerId::from_bytes(*b"migration-target");
+
+/// The name of the marker lease, below the reserved prefix.
+const MARKER: &str = "target";
 
 /// Returns `store`, or a backend that refuses to acquire there while it is the target of an unfinished migration. Other
 /// operations work, and [`Migration`](super::Migration) and [`MigratingBackend`](super::MigratingBackend) are exempt.
@@ -37,11 +38,7 @@ const MARKER_OWNER: OwnerId = OwnerId::from_bytes(*b"migration-target");
 /// # Cancel safety
 /// Dropping the future has no side effects.
 pub async fn guard_target(store: Arc<dyn LeaseBackend>, context: &BackendContext) -> Arc<dyn LeaseBackend> {
-    let is_clear = {
-        let (check, timeout) =
-            (pin!(is_reserved(&*store)), pin!(context.sleep_until(context.now() + CHECK_WITHIN)));
-        matches!(select(check, timeout).await, Either::Left((Ok(false), _)))
-    };
+    let is_clear = matches!(context.timeout(CHECK_WITHIN, is_reserved(&*store)).await, Some(Ok(false)));
     if is_clear { store } else { Arc::new(Guarded { store, is_clear: AtomicBool::new(false) }) }
 }
 
@@ -49,16 +46,12 @@ pub async fn guard_target(store: Arc<dyn LeaseBackend>, context: &BackendContext
 async fn is_reserved(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
     let found = match is_unfinished_target(store).await {
         Err(e) if e.kind() == ErrorKind::PermissionDenied => {
-            store.inspect(&marker_name()).await.map(|marker| marker.free_in.is_some())
+            store.inspect(&reserved(MARKER)).await.map(|marker| marker.free_in.is_some())
         }
         found => found,
     };
     // No command repairs a damaged record, so it must not stop clients that arrived long ago.
     found.or_else(|e| if e.is_retryable() { Err(e) } else { Ok(false) })
-}
-
-fn marker_name() -> LeaseName {
-    LeaseName::new(format!("{RESERVED}:target")).unwrap_or_else(|_| Place::name())
 }
 
 /// Acquires or releases the marker, as the target's record requires.
@@ -77,7 +70,7 @@ pub(super) async fn update_marker(
         if written.replace(wanted) == Some(wanted) {
             return Ok(());
         }
-        let mut request = AcquireRequest::new(marker_name(), MARKER_OWNER, MARKER_TTL, context.now());
+        let mut request = AcquireRequest::new(reserved(MARKER), MARKER_OWNER, MARKER_TTL, context.now());
         request.holder_info = HolderInfo::new("unfinished migration", [("", ""); 0]).unwrap_or_default();
         if !wanted {
             target.release(&ReleaseRequest::new(request.claim(), context.now())).await?;
@@ -104,13 +97,7 @@ impl Guarded {
         }
         let message = "this store is the target of an unfinished migration, and does not exclude the source's clients yet; nothing was granted. Use the migration's URL until `leasehold migrate finish` has succeeded. If the migration was aborted, repeat the abort";
         // why: the record was only read.
-        let error = BackendError::new(
-            ErrorKind::ConfigInvalid,
-            Effect::None,
-            self.profile().name,
-            "acquire",
-            message,
-        );
+        let error = BackendError::refusal(ErrorKind::ConfigInvalid, self.profile().name, "acquire", message);
         Err(error.with_name(name))
     }
 

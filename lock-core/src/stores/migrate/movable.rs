@@ -69,11 +69,7 @@ async fn record_in(store: &dyn LeaseBackend, part: Part) -> Result<Option<Migrat
 /// that computes tokens from a base and its own counter replaces the base in that case, and otherwise only
 /// raises it.
 pub fn moves_seal(epoch: u64, is_sealed: bool, floor: Token) -> bool {
-    if floor.native() == Token::NATIVE_MAX {
-        floor.epoch() >= epoch
-    } else {
-        is_sealed && floor.epoch() > epoch
-    }
+    if floor.is_seal() { floor.epoch() >= epoch } else { is_sealed && floor.epoch() > epoch }
 }
 
 #[cfg(all(test, not(shuttle)))]

@@ -11,17 +11,18 @@
 //! Presences only hold back an abort and the last step. So from [`Stage::Draining`](super::Stage::Draining) on nobody needs one.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::decide::{Phase, Side};
 use super::reader::{Reader, Told, closed};
-use super::record::{Part, Place, RESERVED};
+use super::record::{Place, RESERVED};
 use super::store::SideStore;
 use super::waiter::Refusals;
 use crate::deadline::valid_until;
+use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, ErrorKind, HolderInfo,
     LeaseBackend, LeaseName, OwnerId, ReleaseRequest, RenewAnswer, Renewal, Token, TtlChange,
 };
 
@@ -54,20 +55,14 @@ impl Stores {
 
     /// Where the store of a side keeps its part of the record.
     pub(super) fn place(&self, side: Side) -> Place<'_> {
-        place(self.at(side), side)
+        self.at(side).place()
     }
-}
-
-/// Where the store of a side keeps its part of the record.
-pub(super) fn place(store: &SideStore, side: Side) -> Place<'_> {
-    let part = if side == Side::Source { Part::Out } else { Part::In };
-    Place { store, backend: store.profile().name, part }
 }
 
 pub(super) fn unsupported(backend: &'static str, what: &str) -> BackendError {
     let message = format!("this store has no {what}; it cannot take part in a migration");
     // why: nothing was sent.
-    BackendError::new(ErrorKind::Unsupported, Effect::None, backend, "migrate", message)
+    BackendError::refusal(ErrorKind::Unsupported, backend, "migrate", message)
 }
 
 /// The name of a presence; its phase can be read off it.
@@ -93,7 +88,7 @@ pub(super) struct Held {
     /// The presence that it may not outlive; none once there is no way back.
     pub(super) presence: Option<u64>,
     /// Where something may have been left for it.
-    pub(super) touched: (bool, bool),
+    pub(super) touched: [bool; 2],
     /// What was returned to its holder.
     pub(super) token: Option<Token>,
     /// It is over by then at the latest.
@@ -104,18 +99,8 @@ pub(super) struct Held {
 }
 
 impl Held {
-    pub(super) fn touches(&self, side: Side) -> bool {
-        match side {
-            Side::Source => self.touched.0,
-            Side::Target => self.touched.1,
-        }
-    }
-
     pub(super) fn touch(&mut self, side: Side, is_touched: bool) {
-        match side {
-            Side::Source => self.touched.0 = is_touched,
-            Side::Target => self.touched.1 = is_touched,
-        }
+        self.touched[side as usize] = is_touched;
     }
 }
 
@@ -195,7 +180,7 @@ impl State {
         let fresh = Held {
             phase: acting.phase,
             presence: acting.presence,
-            touched: (false, false),
+            touched: [false; 2],
             token: None,
             until,
             info: info.clone(),
@@ -205,7 +190,7 @@ impl State {
         (held.phase, held.presence) = (acting.phase, acting.presence);
         held.until = held.until.max(until);
         for side in [Side::Source, Side::Target] {
-            held.touch(side, held.touches(side) || acting.phase.locks(side));
+            held.touched[side as usize] |= acting.phase.locks(side);
         }
     }
 }
@@ -227,10 +212,6 @@ impl Desk {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
     /// A phase to act in for one lease until `need`, which is remembered from this moment on.
     pub(super) async fn enter(
         self: &Arc<Self>,
@@ -242,7 +223,7 @@ impl Desk {
         loop {
             let now = self.stores.context.now();
             {
-                let mut state = self.state();
+                let mut state = self.state.locked();
                 if let Some(acting) = state.acting(present_until, now.before(LOOK_EVERY)) {
                     // An attempt that is given up may arrive as late as its own time limit.
                     let until = need + need.since(now) + PRESENCE_MIN;
@@ -263,7 +244,7 @@ impl Desk {
         let need = self.reachable(need);
         loop {
             let oldest = self.stores.context.now().before(LOOK_EVERY);
-            if let Some(acting) = self.state().acting(need, oldest) {
+            if let Some(acting) = self.state.locked().acting(need, oldest) {
                 return Ok(acting);
             }
             self.look(need, info).await?;
@@ -277,8 +258,7 @@ impl Desk {
 
     /// As [`Desk::phase`], with all that the record says.
     pub(super) async fn told(&self) -> Result<Told, BackendError> {
-        let known = self.known();
-        match known {
+        match self.known() {
             Some(told) => Ok(told),
             None => self.read(true).await,
         }
@@ -287,14 +267,14 @@ impl Desk {
     /// What the record says, if it was read within the last second.
     pub(super) fn known(&self) -> Option<Told> {
         let oldest = self.stores.context.now().before(LOOK_EVERY);
-        let state = self.state();
+        let state = self.state.locked();
         let (phase, _) = state.phase.filter(|(_, at)| *at >= oldest || state.is_final)?;
         Some(Told { phase, is_final: state.is_final, lifted: state.lifted })
     }
 
     /// Reads the record again before the next step.
     pub(super) fn doubt(&self) {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         state.is_final = false;
         if let Some((_, at)) = &mut state.phase {
             *at = BootTime::ZERO;
@@ -307,7 +287,7 @@ impl Desk {
     pub(super) fn pause_while_sealed(&self) -> Duration {
         let now = self.stores.context.now();
         let [shortest, longest] = SEALED_PAUSE;
-        let mut state = self.state();
+        let mut state = self.state.locked();
         // When nobody has asked for long, this may be another seal.
         let before = state.refused.filter(|(_, last)| now.since(*last) <= longest * 2);
         let since = before.map_or(now, |(first, _)| first);
@@ -340,7 +320,7 @@ impl Desk {
         for _ in 0..TRIES_MAX {
             let now = context.now();
             let (is_ready, covered, current) = {
-                let state = self.state();
+                let state = self.state.locked();
                 let current = state.current.and_then(|id| Some((id, state.present.get(&id)?)));
                 let current = current.map(|(id, p)| (id, p.phase, p.until));
                 let ready = state.acting(need, now.before(LOOK_EVERY)).is_some();
@@ -361,7 +341,7 @@ impl Desk {
             };
             let phase = told.phase;
             if phase == Phase::Target || told.is_draining() {
-                self.state().current = None;
+                self.state.locked().current = None;
                 self.found(Some(told));
                 self.retire().await;
                 return Ok(());
@@ -385,13 +365,13 @@ impl Desk {
         let message =
             "the migration changes stage faster than this client can follow; nothing was granted. Retry";
         // why: only presences were written.
-        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "phase", message))
+        Err(BackendError::refusal(ErrorKind::Unavailable, "migrate", "phase", message))
     }
 
     /// Notes what was read just now; none: what is known has to do for another while.
     pub(super) fn found(&self, told: Option<Told>) {
         let now = self.stores.context.now();
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if let Some(phase) = told.map(|told| told.phase).or(state.phase.map(|(phase, _)| phase)) {
             state.phase = Some((phase, now));
         }
@@ -425,7 +405,7 @@ impl Desk {
             drop(gone);
             return is_same;
         }
-        let mut state = self.state();
+        let mut state = self.state.locked();
         let id = state.next;
         state.next += 1;
         state.present.insert(id, Present { phase, claim: request.claim(), ttl, until });
@@ -447,7 +427,7 @@ impl Desk {
     /// Renews a presence for leases of this length: until when it lasts now.
     async fn extend(&self, id: u64, length: Duration) -> Result<BootTime, BackendError> {
         let source = &self.stores.source;
-        let found = self.state().present.get(&id).map(|p| (p.claim.clone(), p.ttl, p.until));
+        let found = self.state.locked().present.get(&id).map(|p| (p.claim.clone(), p.ttl, p.until));
         let Some((claim, ttl, old)) = found else { return Ok(BootTime::ZERO) };
         let now = self.stores.context.now();
         let can_change = source.profile().ttl_change == TtlChange::InPlace;
@@ -463,7 +443,7 @@ impl Desk {
             Some(Ok(RenewAnswer::Lost(_))) | None => None,
         };
         let in_time = self.stores.context.now() < old;
-        let mut state = self.state();
+        let mut state = self.state.locked();
         match renewed.filter(|_| in_time) {
             Some(until) => {
                 if let Some(present) = state.present.get_mut(&id) {
@@ -483,7 +463,7 @@ impl Desk {
     pub(super) async fn lasts(&self, presence: Option<u64>, need: BootTime) -> BootTime {
         let Some(id) = presence else { return BootTime::MAX };
         let need = self.reachable(need);
-        let until = self.state().present.get(&id).map_or(BootTime::ZERO, |p| p.until);
+        let until = self.state.locked().present.get(&id).map_or(BootTime::ZERO, |p| p.until);
         if until >= need || until == BootTime::ZERO {
             return until;
         }
@@ -495,7 +475,7 @@ impl Desk {
     pub(super) async fn retire(&self) {
         let now = self.stores.context.now();
         let gone: Vec<Claim> = {
-            let mut state = self.state();
+            let mut state = self.state.locked();
             if state.present.len() <= usize::from(state.current.is_some()) {
                 return;
             }
@@ -512,23 +492,23 @@ impl Desk {
     }
 
     pub(super) fn held(&self, claim: &Claim) -> Option<Held> {
-        self.state().held.get(&(claim.name.clone(), claim.owner)).cloned()
+        self.state.locked().held.get(&(claim.name.clone(), claim.owner)).cloned()
     }
 
     /// Changes what is known of a lease, if anything is.
     pub(super) fn update(&self, claim: &Claim, change: impl FnOnce(&mut Held)) {
-        if let Some(held) = self.state().held.get_mut(&(claim.name.clone(), claim.owner)) {
+        if let Some(held) = self.state.locked().held.get_mut(&(claim.name.clone(), claim.owner)) {
             change(held);
         }
     }
 
     pub(super) fn forget(&self, claim: &Claim) {
-        self.state().held.remove(&(claim.name.clone(), claim.owner));
+        self.state.locked().held.remove(&(claim.name.clone(), claim.owner));
     }
 
     /// Leaves at once where nothing is held.
     pub(super) async fn leave(&self) {
-        self.state().current = None;
+        self.state.locked().current = None;
         self.retire().await;
     }
 }

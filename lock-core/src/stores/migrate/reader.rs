@@ -1,16 +1,14 @@
 //! How a client reads the record, and verifies that its two stores belong together.
 
-use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
-
-use futures_util::future::{Either, select};
 
 use super::decide::{Found, Phase, Side, Stage, Verdict, verdict};
 use super::presence::Stores;
 use super::record::{MigrationRecord, is_exchanged};
 use super::store::word;
-use crate::{BackendError, BootTime, Effect, ErrorKind, Token};
+use crate::types::sync::MutexExt;
+use crate::{BackendError, BootTime, ErrorKind, Token};
 
 /// How long a client waits for a target that it does not need yet.
 pub(super) const OPTIONAL_WITHIN: Duration = Duration::from_secs(1);
@@ -65,12 +63,12 @@ pub(super) fn closed(side: Side, error: Option<BackendError>) -> BackendError {
     let why = error.map_or_else(|| format!("the {} store did not respond", word(side)), |e| e.to_string());
     let message = format!("the stage of the migration cannot be read, so nothing was granted ({why})");
     // why: records were read only.
-    BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "phase", message)
+    BackendError::refusal(ErrorKind::Unavailable, "migrate", "phase", message)
 }
 
 fn refused(message: &'static str) -> BackendError {
     // why: records were read only.
-    BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "migrate", "phase", message)
+    BackendError::refusal(ErrorKind::ConfigInvalid, "migrate", "phase", message)
 }
 
 /// Why the two parts of the record permit nothing, if they do not fit each other.
@@ -98,31 +96,27 @@ impl Reader {
         Reader { id, known: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn is_paired(&self) -> bool {
         self.id.is_some()
     }
 
     /// See [`next_step_in`](super::decide::next_step_in).
     pub(super) fn shared_epoch(&self) -> u64 {
-        self.known().shared_epoch
+        self.known.locked().shared_epoch
     }
 
     /// The result of the last read, however old.
     pub(super) fn last(&self) -> Option<Told> {
-        self.known().last
+        self.known.locked().last
     }
 
     pub(super) fn target_failure(&self) -> Option<BackendError> {
-        self.known().target_failure.as_ref().map(|(error, _)| error.clone())
+        self.known.locked().target_failure.as_ref().map(|(error, _)| error.clone())
     }
 
     pub(super) async fn read(&self, stores: &Stores, ask_target: bool) -> Result<Told, BackendError> {
         let told = self.read_both(stores, ask_target).await?;
-        self.known().last = Some(told);
+        self.known.locked().last = Some(told);
         Ok(told)
     }
 
@@ -134,7 +128,7 @@ impl Reader {
     }
 
     fn finished(&self, there: &MigrationRecord) -> Told {
-        *self.known().last.insert(Told { phase: Phase::Target, is_final: true, lifted: there.floor() })
+        *self.known.locked().last.insert(Told { phase: Phase::Target, is_final: true, lifted: there.floor() })
     }
 
     /// That the target is final counts only where it is known to belong to this source: it may have been the target of
@@ -156,9 +150,9 @@ impl Reader {
             }
         }
         let (source, error) = looked?;
-        let stage = MigrationRecord::stage_of(&source);
+        let stage = source.map(|record| record.stage);
         let (id, is_joined) = {
-            let mut known = self.known();
+            let mut known = self.known.locked();
             if let Found::Is(record) = &source {
                 if known.pair.as_ref().is_none_or(|pair| !pair.is_pair_of(record)) {
                     (known.pair, known.is_joined) = (Some(record.clone()), false);
@@ -193,11 +187,7 @@ impl Reader {
             }
             return Err(refused(message));
         }
-        let final_there = match &target {
-            Found::Is(record) => Found::Is(record.stage == Stage::Target && is_ours(record)),
-            Found::Missing => Found::Missing,
-            Found::Nothing => Found::Nothing,
-        };
+        let final_there = target.map(|record| record.stage == Stage::Target && is_ours(record));
         let lifted = floor(&source).max(floor(&target).filter(|_| final_there == Found::Is(true)));
         match verdict(stage, Some(final_there)) {
             // Whether the target belongs to it could not be seen.
@@ -206,7 +196,7 @@ impl Reader {
                 Err(closed(Side::Target, trouble))
             }
             Verdict::Act(phase) => {
-                let mut known = self.known();
+                let mut known = self.known.locked();
                 if let (Some(pair), Found::Is(there)) = (&known.pair, &target) {
                     known.is_joined |= pair.is_pair_of(there);
                 }
@@ -241,22 +231,21 @@ impl Reader {
     /// The target's record, at a stage where clients must work without the target.
     async fn read_optional_target(&self, stores: &Stores) -> Found<MigrationRecord> {
         let now = stores.context.now();
-        if self.known().target_failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at) {
+        if self.known.locked().target_failure.as_ref().is_some_and(|(_, retry_at)| now < *retry_at) {
             return Found::Nothing;
         }
         let place = stores.place(Side::Target);
-        let (read, timeout) = (pin!(place.read()), pin!(stores.context.sleep_until(now + OPTIONAL_WITHIN)));
-        let (found, error) = match select(read, timeout).await {
-            Either::Left((Ok(record), _)) => (record.map_or(Found::Missing, Found::Is), None),
-            Either::Left((Err(e), _)) => (Found::Nothing, Some(e.without_source())),
-            Either::Right(_) => {
+        let (found, error) = match stores.context.timeout_at(now + OPTIONAL_WITHIN, place.read()).await {
+            Some(Ok(record)) => (record.map_or(Found::Missing, Found::Is), None),
+            Some(Err(e)) => (Found::Nothing, Some(e.without_source())),
+            None => {
                 let message = format!("target store: no response within {OPTIONAL_WITHIN:?}");
                 // why: a read changes nothing.
-                let error = BackendError::new(ErrorKind::Timeout, Effect::None, "migrate", "phase", message);
+                let error = BackendError::refusal(ErrorKind::Timeout, "migrate", "phase", message);
                 (Found::Nothing, Some(error))
             }
         };
-        self.known().target_failure = error.map(|error| (error, now + OPTIONAL_BACKOFF));
+        self.known.locked().target_failure = error.map(|error| (error, now + OPTIONAL_BACKOFF));
         found
     }
 

@@ -6,15 +6,18 @@
 //! number is the record's version, and the write a compare-and-set on it, on every store that has fenced values, and on
 //! one that grants no leases any more.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::decide::{Found, Phase, Stage};
-use crate::{BackendError, Effect, ErrorKind, Fenced, FencedStore, FencedValue, LeaseName, Token};
+use crate::{BackendError, ErrorKind, Fenced, FencedStore, FencedValue, LeaseName, Token};
 
 /// What every name begins with that a migration keeps for itself.
 pub(super) const RESERVED: &str = "leasehold:migration";
+
+/// A name below [`RESERVED`].
+pub(super) fn reserved(what: &str) -> LeaseName {
+    LeaseName::new(format!("{RESERVED}:{what}")).unwrap_or_else(|_| Place::name())
+}
 
 /// Which part of the record: a store may be the source of one move and the target of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,15 +119,6 @@ impl MigrationRecord {
         Token::from_parts(epoch, 0).ok()
     }
 
-    /// The stage of what was found.
-    pub(super) fn stage_of(found: &Found<MigrationRecord>) -> Found<Stage> {
-        match found {
-            Found::Nothing => Found::Nothing,
-            Found::Missing => Found::Missing,
-            Found::Is(record) => Found::Is(record.stage),
-        }
-    }
-
     fn parse(backend: &'static str, bytes: &[u8]) -> Result<Self, BackendError> {
         #[derive(Deserialize)]
         struct Format {
@@ -143,7 +137,7 @@ impl MigrationRecord {
                  the store".to_owned(),
         };
         // why: it was only read.
-        Err(BackendError::new(ErrorKind::Corrupt, Effect::None, backend, "migrate", message))
+        Err(BackendError::refusal(ErrorKind::Corrupt, backend, "migrate", message))
     }
 }
 
@@ -212,22 +206,13 @@ impl Place<'_> {
         let round = highest.map_or(0, |token| token.get() >> DRAWN_BITS) + 1;
         Token::new(round << DRAWN_BITS | u64::from(fastrand::u32(..))).map_err(|e| {
             // why: nothing was sent.
-            BackendError::new(
-                ErrorKind::TokenRegression,
-                Effect::None,
-                self.backend,
-                "migrate",
-                e.to_string(),
-            )
+            BackendError::refusal(ErrorKind::TokenRegression, self.backend, "migrate", e.to_string())
         })
     }
 
     /// Fails if somebody else has begun since `change` did.
     pub(super) async fn confirm(&self, change: &Change) -> Result<(), BackendError> {
-        match self.advance(change.version).await? {
-            Fenced::Accepted => Ok(()),
-            Fenced::Stale(_) => Err(self.beaten()),
-        }
+        self.advance(change.version).await?.accepted().map_err(|_| self.beaten())
     }
 
     /// Writes the record, unless somebody else has begun meanwhile. One change writes once.
@@ -242,16 +227,15 @@ impl Place<'_> {
         key: &str,
         value: &[u8],
     ) -> Result<(), BackendError> {
-        match self.store.put(&Self::name(), key, value, change.version).await.map_err(without_advice)? {
-            Fenced::Accepted => Ok(()),
-            Fenced::Stale(_) => Err(self.beaten()),
-        }
+        let answer =
+            self.store.put(&Self::name(), key, value, change.version).await.map_err(without_advice)?;
+        answer.accepted().map_err(|_| self.beaten())
     }
 
     fn beaten(&self) -> BackendError {
         let message = "another coordinator is changing this migration; this step was not taken. Check the status, then retry";
         // why: the store refused the write.
-        BackendError::new(ErrorKind::Unavailable, Effect::None, self.backend, "migrate", message)
+        BackendError::refusal(ErrorKind::Unavailable, self.backend, "migrate", message)
     }
 }
 
@@ -285,19 +269,10 @@ pub(super) async fn is_exchanged(source: Place<'_>, target: Place<'_>) -> Result
     Ok(there.is_some_and(|there| there.is_unfinished() && there.is_pair_of(&here)))
 }
 
-impl fmt::Debug for Place<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Place")
-            .field("backend", &self.backend)
-            .field("part", &self.part)
-            .finish_non_exhaustive()
-    }
-}
-
 #[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
-    use crate::{MemoryBackend, Watchdog};
+    use crate::{Effect, MemoryBackend, Watchdog};
 
     #[tokio::test]
     async fn a_source_that_does_not_answer_is_not_taken_for_the_right_one() {

@@ -7,11 +7,10 @@
 //! it may have been left because it is down.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{Either, join, select};
+use futures_util::future::join;
 
 use super::backend::{MigratingBackend, marked, one_error};
 use super::decide::{self, Carry, Phase, Side};
@@ -162,9 +161,7 @@ impl MigratingBackend {
         let over = |renewal: &Renewal| renewal.sent_at + renewal.store_ttl / CARRIED_WITHIN;
         let give_up = renewals.iter().map(over).min().unwrap_or_default();
         let mut carrying = futures_util::stream::iter(carried).buffer_unordered(CARRIED_AT_ONCE);
-        loop {
-            let (next, over) = (pin!(carrying.next()), pin!(context.sleep_until(give_up)));
-            let Either::Left((Some((at, countdown)), _)) = select(next, over).await else { break };
+        while let Some(Some((at, countdown))) = context.timeout_at(give_up, carrying.next()).await {
             if let (Some(countdown), Ok(RenewAnswer::Renewed { anchor, ttl, .. })) =
                 (countdown, &mut answers[at])
             {
@@ -186,7 +183,7 @@ impl MigratingBackend {
         let now = self.desk.stores.context.now();
         let claim = &renewal.claim;
         let countdown = match carry {
-            Carry::Keep => None,
+            Carry::Keep | Carry::Drop(_) => None,
             Carry::Add(side) => {
                 let mut ask = AcquireRequest::new(claim.name.clone(), claim.owner, renewal.store_ttl, now);
                 ask.holder_info =
@@ -198,7 +195,6 @@ impl MigratingBackend {
                     Ok(Attempt::Held(_)) | Err(_) => return None,
                 }
             }
-            Carry::Drop(_) => None,
         };
         let mut is_carried = false;
         self.desk.update(claim, |held| {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use async_trait::async_trait;
 use futures_util::future::{BoxFuture, Shared};
@@ -11,9 +11,11 @@ use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 
 use super::decide::Side;
 use super::presence::unsupported;
+use super::record::{Part, Place};
 use super::{Movable, NameStream};
+use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore,
+    AcquireRequest, Attempt, BackendContext, BackendError, ErrorKind, Facets, Fenced, FencedStore,
     FencedValue, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page, Profile,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
 };
@@ -85,6 +87,12 @@ impl SideStore {
         self.0.store.get().map(|store| &**store)
     }
 
+    /// Where this store keeps its part of the migration's record.
+    pub(super) fn place(&self) -> Place<'_> {
+        let part = if self.0.side == Side::Source { Part::Out } else { Part::In };
+        Place { store: self, backend: self.profile().name, part }
+    }
+
     /// The store, once it is connected.
     pub(super) async fn connect(&self) -> Result<&dyn LeaseBackend, BackendError> {
         if let Some(attempt) = self.attempt() {
@@ -96,7 +104,7 @@ impl SideStore {
     /// Joins or starts an attempt to connect; none if it is connected or closed.
     fn attempt(&self) -> Option<Connecting> {
         let (_, context) = self.0.connector.as_ref().filter(|_| self.connected_store().is_none())?;
-        let mut connecting = self.0.connecting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connecting = self.0.connecting.locked();
         if self.connected_store().is_some() || self.0.is_closed.load(Ordering::SeqCst) {
             return None;
         }
@@ -111,7 +119,7 @@ impl SideStore {
     async fn connect_once(self) -> Result<(), BackendError> {
         let Some((connector, _)) = &self.0.connector else { return Ok(()) };
         let connected = connector().await.and_then(|store| self.adopt(store));
-        let attempt = self.0.connecting.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let attempt = self.0.connecting.locked().take();
         drop(attempt);
         if self.0.is_closed.load(Ordering::SeqCst) {
             self.close().await;
@@ -126,7 +134,7 @@ impl SideStore {
 
 fn closed() -> BackendError {
     // why: nothing was sent.
-    BackendError::new(ErrorKind::Closed, Effect::None, "migrate", "connect", "the client is closed")
+    BackendError::refusal(ErrorKind::Closed, "migrate", "connect", "the client is closed")
 }
 
 fn admin(store: &dyn LeaseBackend) -> Result<&dyn LeaseAdmin, BackendError> {

@@ -8,16 +8,15 @@
 //! 4. Refused by a seal, or by a holder behind one, it leaves the queue and polls.
 
 use std::collections::HashMap;
-use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{Either, select};
 
 use super::backend::is_sealed;
 use super::decide::{Phase, Side};
 use super::presence::Desk;
+use crate::types::sync::MutexExt;
 use crate::{AcquireRequest, BackendError, BootTime, Contention, LeaseBackend, LeaseName, OwnerId, Waiter};
 
 /// A waiter looks again so often: the store that it is subscribed to may have been left.
@@ -34,13 +33,9 @@ type Refused = HashMap<(LeaseName, OwnerId), Option<(Option<Side>, Contention)>>
 pub(super) struct Refusals(Mutex<Refused>);
 
 impl Refusals {
-    fn lock(&self) -> MutexGuard<'_, Refused> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Keeps it for the request's waiter, if there is one.
     pub(super) fn note(&self, request: &AcquireRequest, side: Option<Side>, said: &Contention) {
-        if let Some(last) = self.lock().get_mut(&key(request)) {
+        if let Some(last) = self.0.locked().get_mut(&key(request)) {
             *last = Some((side, said.clone()));
         }
     }
@@ -67,7 +62,7 @@ impl MigratingWaiter {
         request: AcquireRequest,
         phase: Phase,
     ) -> Result<Self, BackendError> {
-        desk.refusals.lock().insert(key(&request), None);
+        desk.refusals.0.locked().insert(key(&request), None);
         let mut waiter =
             MigratingWaiter { desk, request, subscription: None, woken_at: BootTime::ZERO, lag: None };
         waiter.subscribe(if phase.locks(Side::Source) { Side::Source } else { Side::Target }).await?;
@@ -95,7 +90,7 @@ impl MigratingWaiter {
             self.subscription = None;
             return Some(seen.clone());
         }
-        let noted = self.desk.refusals.lock().entry(key(&self.request)).or_default().clone();
+        let noted = self.desk.refusals.0.locked().entry(key(&self.request)).or_default().clone();
         let Some((side, said)) = noted else { return Some(seen.clone()) };
         let Some(side) = side else {
             self.subscription = None;
@@ -112,7 +107,7 @@ impl MigratingWaiter {
 
 impl Drop for MigratingWaiter {
     fn drop(&mut self) {
-        self.desk.refusals.lock().remove(&key(&self.request));
+        self.desk.refusals.0.locked().remove(&key(&self.request));
     }
 }
 
@@ -130,13 +125,13 @@ impl Waiter for MigratingWaiter {
             if phase != Some(Phase::Target) || self.side() != Some(Side::Target) {
                 pause = pause.min(LOOK_AGAIN);
             }
-            let over = pin!(context.sleep_until(context.now() + pause));
+
             match &mut self.subscription {
                 Some((_, waiter)) => {
-                    let has_returned = matches!(select(waiter.wait(&said), over).await, Either::Left(_));
+                    let has_returned = context.timeout(pause, waiter.wait(&said)).await.is_some();
                     self.lag = waiter.lag().filter(|_| has_returned);
                 }
-                None => over.await,
+                None => context.sleep(pause).await,
             }
         }
         self.woken_at = context.now();

@@ -12,7 +12,6 @@ use async_trait::async_trait;
 use super::backend::QuorumBackend;
 use super::decide::majority;
 use super::fenced::floor_of;
-use super::movable::is_seal;
 use super::nodes::{NAME, Nodes, STRAGGLERS};
 use super::quarantine::PATIENCE;
 use super::view;
@@ -28,7 +27,7 @@ fn admin<'a>(store: &'a dyn LeaseBackend, op: &'static str) -> Result<&'a dyn Le
     store.facets().admin.ok_or_else(|| {
         let message = format!("nodes on {} have no admin operations", store.profile().name);
         // why: nobody has been asked.
-        BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, op, message)
+        BackendError::refusal(ErrorKind::Unsupported, NAME, op, message)
     })
 }
 
@@ -64,17 +63,15 @@ impl LeaseAdmin for QuorumBackend {
                 Forced::Unclear => {}
                 Forced::InPart => effect = Effect::Unknown,
             }
-            let now = self.nodes.context.now();
-            self.nodes.context.sleep_until(now + STRAGGLERS * 2_u32.pow(looks)).await;
+            self.nodes.context.sleep(STRAGGLERS * 2_u32.pow(looks)).await;
         }
         let message =
             "the nodes disagree on the holder, because the lease is being acquired or released: retry";
         Err(BackendError::new(ErrorKind::Unavailable, effect, NAME, OP, message).with_name(&request.name))
     }
 
-    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
+    async fn raise_floor(&self, _name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         // One floor serves all names: raising it for all is raising it for one.
-        let _ = name;
         self.refuse_closed("raise_floor")?;
         self.nodes.raise("raise_floor", token).await
     }
@@ -85,7 +82,7 @@ impl LeaseAdmin for QuorumBackend {
         let epoch = self.nodes.epoch(OP).await? + 1;
         let floor = Token::from_parts(epoch, 0).map_err(|e| {
             // why: no floor was raised.
-            BackendError::new(ErrorKind::TokenRegression, Effect::None, NAME, OP, e.to_string())
+            BackendError::refusal(ErrorKind::TokenRegression, NAME, OP, e.to_string())
         })?;
         self.nodes.raise(OP, floor).await.map(|()| epoch)
     }
@@ -128,10 +125,10 @@ impl Nodes {
         page: &Page,
     ) -> Result<(Vec<Inspection>, Option<LeaseName>), BackendError> {
         let asked = Arc::new((prefix.to_owned(), page.clone()));
-        let list_at = |node, store: Arc<dyn LeaseBackend>| {
-            let (nodes, asked) = (Arc::clone(self), Arc::clone(&asked));
+        let list_at = |nodes: Arc<Self>, node: usize| {
+            let (store, asked) = (Arc::clone(&nodes.stores[node]), Arc::clone(&asked));
             async move {
-                let is_sealed = is_seal(floor_of(&*store).await?);
+                let is_sealed = floor_of(&*store).await?.is_seal();
                 let list = admin(&*store, "list")?.list(&asked.0, &asked.1).await?;
                 nodes.check_member(node).await?;
                 Ok((is_sealed, list))
@@ -146,10 +143,7 @@ impl Nodes {
 
     /// Raises the floor of all names at a majority of members.
     async fn raise(self: &Arc<Self>, op: &'static str, floor: Token) -> Result<(), BackendError> {
-        let raise_at = |node, _| {
-            let nodes = Arc::clone(self);
-            async move { nodes.raise_at(node, floor).await }
-        };
+        let raise_at = |nodes: Arc<Self>, node| async move { nodes.raise_at(node, floor).await };
         // Slow nodes are awaited: the process may exit next.
         self.of_majority(op, None, self.ask_until(1, raise_at, |_| true).await).map(drop)
     }
@@ -178,19 +172,19 @@ impl Nodes {
             None => return Ok(Forced::Done(Released::NotHeld { by: None })),
         };
         let has = Arc::new(view::tokens_of(&holder.fingerprint, &at_nodes));
-        let end_at = |node: usize, store: Arc<dyn LeaseBackend>| {
+        let end_at = |nodes: Arc<Self>, node: usize| {
             let (has, mut request) = (Arc::clone(&has), request.clone());
             async move {
                 match has[node] {
                     view::Has::Token(token) => {
                         request.token = token;
-                        admin(&*store, OP)?.force_release(&request).await
+                        admin(&*nodes.stores[node], OP)?.force_release(&request).await
                     }
                     view::Has::Nothing => Ok(Released::AlreadyReleased),
                     view::Has::Unknown => {
                         let message = "this node did not report the holder";
                         // why: it is not asked to release anything.
-                        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, OP, message))
+                        Err(BackendError::refusal(ErrorKind::Unavailable, NAME, OP, message))
                     }
                 }
             }

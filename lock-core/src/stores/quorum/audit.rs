@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::backend::QuorumBackend;
 use super::decide::majority;
 use super::nodes::{NAME, Nodes};
-use crate::{AuditLog, BackendError, Effect, ErrorKind, LeaseBackend, LeaseName};
+use crate::{AuditLog, BackendError, ErrorKind, LeaseBackend, LeaseName};
 
 const OP: &str = "history";
 
@@ -16,7 +16,7 @@ fn log_of(store: &dyn LeaseBackend) -> Result<&dyn AuditLog, BackendError> {
     store.facets().audit.ok_or_else(|| {
         let message = "this node is not connected, or has no table for the audit log";
         // why: nothing was sent.
-        BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, OP, message)
+        BackendError::refusal(ErrorKind::Unavailable, NAME, OP, message)
     })
 }
 

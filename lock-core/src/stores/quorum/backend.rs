@@ -12,9 +12,9 @@ use super::nodes::{NAME, Nodes};
 use super::quarantine::Quarantine;
 use super::{identity, join, movable, view};
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Effect, ErrorKind, Expiry,
-    Facets, Finding, Inspection, LeaseBackend, LeaseName, PollWaiter, Profile, ReleaseRequest, Released,
-    RenewAnswer, Renewal, TokenSource, TtlChange, Waiter,
+    AcquireRequest, Attempt, BackendContext, BackendError, Declared, ErrorKind, Expiry, Facets, Finding,
+    Inspection, LeaseBackend, LeaseName, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    TokenSource, TtlChange, Waiter,
 };
 
 /// A backend that holds each lease on a majority of independent stores, and tolerates the failure of any
@@ -91,8 +91,7 @@ impl QuorumBackend {
                 "the ID of a quorum has {} hexadecimal digits: copy the URL that `leasehold init` prints",
                 identity::PIN_DIGITS
             );
-            // why: nothing was sent.
-            return Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, NAME, "connect", message));
+            return Err(join::error(ErrorKind::ConfigInvalid, message));
         }
         Self::join(stores, Some(&id.to_ascii_lowercase()), max_ttl, context).await
     }
@@ -111,9 +110,9 @@ impl QuorumBackend {
         if !nodes.keeps_values() {
             let message = "these nodes keep no fenced values, in which a quorum's ID is stored";
             // why: nothing was sent.
-            return Err(BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, OP, message));
+            return Err(BackendError::refusal(ErrorKind::Unsupported, NAME, OP, message));
         }
-        let read = |_, store: Arc<dyn LeaseBackend>| async move { identity::read(&*store).await };
+        let read = |nodes: Arc<Nodes>, node: usize| async move { identity::read(&*nodes.stores[node]).await };
         let ids = nodes.of_readers(OP, nodes.ask_until(1, read, |_| true).await)?;
         let new = || identity::new_id(&identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl));
         let id = identity::commonest(&ids).cloned().unwrap_or_else(new);
@@ -151,7 +150,7 @@ impl QuorumBackend {
             return Ok(());
         }
         // why: nobody is asked any more.
-        Err(BackendError::new(ErrorKind::Closed, Effect::None, NAME, op, "the quorum was closed"))
+        Err(BackendError::refusal(ErrorKind::Closed, NAME, op, "the quorum was closed"))
     }
 
     pub(super) fn refuse_keep_for(
@@ -165,22 +164,18 @@ impl QuorumBackend {
         }
         let message = "not every node keeps a name taken after its release; nothing was released. Release it at once, or let it expire";
         // why: nobody has been asked.
-        Err(BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, op, message).with_name(name))
+        Err(BackendError::refusal(ErrorKind::Unsupported, NAME, op, message).with_name(name))
     }
 }
 
 /// What a quorum of these stores promises: what all of them do.
 fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profile, BackendError> {
-    let refuse = |kind, message: String| {
-        // why: nobody has been asked.
-        Err(BackendError::new(kind, Effect::None, NAME, "connect", message))
-    };
     if stores.len() < NODES_MIN {
         let message = format!(
             "a quorum has at least {NODES_MIN} nodes and this one {}: fewer survive no loss. Use one store, or name more",
             stores.len()
         );
-        return refuse(ErrorKind::ConfigInvalid, message);
+        return Err(join::error(ErrorKind::ConfigInvalid, message));
     }
     for (node, store) in (1..).zip(stores) {
         let Profile { name, token, expiry, .. } = store.profile();
@@ -188,13 +183,13 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
             let message = format!(
                 "node {node} ({name}) cannot vote: it numbers its grants itself, or keeps them by a session. Use it alone, which is safer than a quorum, or choose nodes such as Redis or Postgres"
             );
-            return refuse(ErrorKind::Unsupported, message);
+            return Err(join::error(ErrorKind::Unsupported, message));
         }
         if stores.iter().take(node - 1).any(|other| Arc::ptr_eq(other, store)) {
-            return refuse(
+            return Err(join::error(
                 ErrorKind::ConfigInvalid,
                 format!("node {node} is named twice: it would vote twice"),
-            );
+            ));
         }
     }
     let profiles = || stores.iter().map(|store| store.profile());
@@ -207,7 +202,7 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
             "max_ttl, the longest ttl of a quorum, cannot be {max_ttl:?} on these nodes: choose one between {ttl_min:?} and {:?}",
             kept_max / 5
         );
-        return refuse(ErrorKind::ConfigInvalid, message);
+        return Err(join::error(ErrorKind::ConfigInvalid, message));
     }
     let mut profile = Profile::new(NAME)
         .with_ttl_range(ttl_min, max_ttl, longest(|p| p.ttl_granularity))
@@ -223,21 +218,8 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
     Ok(profile)
 }
 
-/// A waiter that looks again before a holder who left and wants to return has yielded for long enough.
-#[derive(Debug)]
-struct Looking(PollWaiter, BackendContext);
-
-impl Looking {
-    const PAUSE_MAX: Duration = Duration::from_millis(80);
-}
-
-#[async_trait]
-impl Waiter for Looking {
-    async fn wait(&mut self, seen: &Contention) {
-        let pause = self.0.next_pause(seen).min(Self::PAUSE_MAX);
-        self.1.sleep_until(self.1.now() + pause).await;
-    }
-}
+/// A waiter polls again before a holder who left and wants to return has yielded for long enough.
+const PAUSE_MAX: Duration = Duration::from_millis(80);
 
 #[async_trait]
 impl LeaseBackend for QuorumBackend {
@@ -282,7 +264,7 @@ impl LeaseBackend for QuorumBackend {
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         self.profile.refuse(request)?;
         self.refuse_closed("waiter")?;
-        Ok(Box::new(Looking(PollWaiter::new(self.nodes.context.clone()), self.nodes.context.clone())))
+        Ok(Box::new(PollWaiter::at_most(PAUSE_MAX, self.nodes.context.clone())))
     }
 
     fn facets(&self) -> Facets<'_> {

@@ -5,10 +5,11 @@
 //! goes on under another id.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::view::marked;
+use crate::types::sync::MutexExt;
 use crate::{BootTime, HolderInfo, OwnerId, Token};
 
 /// What a node's client gave up may reach the node so much later.
@@ -21,7 +22,7 @@ pub(super) struct Ballot {
     state: Mutex<State>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     /// Until when its holder may believe; the time of the first attempt before that.
     until: BootTime,
@@ -48,36 +49,22 @@ struct Countdown {
 
 impl Ballot {
     fn new(owner: OwnerId, until: BootTime) -> Arc<Self> {
-        let state = State {
-            until,
-            is_over: false,
-            under_way: 0,
-            is_unclear: false,
-            taken_late: false,
-            dismissed: Vec::new(),
-            repairing: Vec::new(),
-            countdowns: Vec::new(),
-        };
-        Arc::new(Ballot { owner, state: Mutex::new(state) })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::new(Ballot { owner, state: Mutex::new(State { until, ..State::default() }) })
     }
 
     /// Before a call; [`Ballot::answered`] after it.
     pub(super) fn sent(&self) {
-        self.state().under_way += 1;
+        self.state.locked().under_way += 1;
     }
 
     pub(super) fn answered(&self) {
-        self.state().under_way -= 1;
+        self.state.locked().under_way -= 1;
     }
 
     /// Before a call that starts a countdown of `ttl` at a node; [`Ballot::counted`] after it. How long the node keeps the
     /// name at least, whatever older call arrives there after this one.
     pub(super) fn count(&self, node: usize, ttl: Duration, now: BootTime) -> Duration {
-        let countdowns = &mut self.state().countdowns;
+        let countdowns = &mut self.state.locked().countdowns;
         countdowns.retain(|older| older.by.is_none_or(|by| now < by));
         let older = countdowns.iter().filter(|older| older.node == node).map(|older| older.ttl);
         let least = older.fold(ttl, Duration::min);
@@ -87,7 +74,7 @@ impl Ballot {
 
     /// The call was answered, or was given up and may still arrive.
     pub(super) fn counted(&self, node: usize, ttl: Duration, is_clear: bool, now: BootTime) {
-        let countdowns = &mut self.state().countdowns;
+        let countdowns = &mut self.state.locked().countdowns;
         let this = |one: &Countdown| one.node == node && one.ttl == ttl && one.by.is_none();
         let Some(place) = countdowns.iter().position(this) else { return };
         countdowns.swap_remove(place);
@@ -100,13 +87,13 @@ impl Ballot {
 
     /// Until when its holder may believe.
     pub(super) fn until(&self) -> BootTime {
-        self.state().until
+        self.state.locked().until
     }
 
     /// The name was granted or renewed. Who has left believes nothing any more, and of another client's holder nobody here
     /// knows more than before.
     pub(super) fn believe(&self, until: BootTime) {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if !state.is_over && state.until != BootTime::MAX {
             state.until = until;
         }
@@ -114,53 +101,53 @@ impl Ballot {
 
     /// From now on whatever a node grants is given back.
     pub(super) fn end(&self) {
-        self.state().is_over = true;
+        self.state.locked().is_over = true;
     }
 
     /// As [`Ballot::end`], by the holder, who believes no more. Whether there was anything to leave.
     fn leave(&self, now: BootTime) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         state.until = now;
         !std::mem::replace(&mut state.is_over, true)
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.state().is_over
+        self.state.locked().is_over
     }
 
     /// Something may remain, or arrive later.
     pub(super) fn unclear(&self) {
-        self.state().is_unclear = true;
+        self.state.locked().is_unclear = true;
     }
 
     /// A node granted the name when the time of the attempt was over, or may still do so.
     pub(super) fn taken_late(&self) {
-        self.state().taken_late = true;
+        self.state.locked().taken_late = true;
     }
 
     /// Whether the nodes that hold the name now have done so since before the deadline: nobody else can have been
     /// granted it meanwhile.
     pub(super) fn is_unbroken(&self, now: BootTime) -> bool {
-        let state = self.state();
+        let state = self.state.locked();
         now < state.until || (!state.taken_late && state.under_way == 0)
     }
 
     /// What this node keeps is no vote, until it is gone.
     pub(super) fn dismiss(&self, node: usize) {
-        self.state().dismissed.push(node);
+        self.state.locked().dismissed.push(node);
     }
 
     pub(super) fn gone(&self, node: usize) {
-        self.state().dismissed.retain(|one| *one != node);
+        self.state.locked().dismissed.retain(|one| *one != node);
     }
 
     pub(super) fn counts(&self, node: usize) -> bool {
-        !self.state().dismissed.contains(&node)
+        !self.state.locked().dismissed.contains(&node)
     }
 
     /// Before a free node is taken again; no when that is under way. [`Ballot::repaired`] after it.
     pub(super) fn repair(&self, node: usize) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.locked();
         if state.is_over || state.repairing.contains(&node) || state.dismissed.contains(&node) {
             return false;
         }
@@ -169,12 +156,12 @@ impl Ballot {
     }
 
     pub(super) fn repaired(&self, node: usize) {
-        self.state().repairing.retain(|one| *one != node);
+        self.state.locked().repairing.retain(|one| *one != node);
     }
 
     /// Nothing of this id is left anywhere.
     fn is_settled(&self) -> bool {
-        let state = self.state();
+        let state = self.state.locked();
         state.is_over && state.under_way == 0 && !state.is_unclear
     }
 }
@@ -217,13 +204,9 @@ impl Entries {
 }
 
 impl Desk {
-    fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The ballot that an attempt of this owner goes on with, or begins.
     pub(super) fn ask(&self, owner: OwnerId, info: &HolderInfo, now: BootTime) -> Held {
-        let mut entries = self.entries();
+        let mut entries = self.0.locked();
         let used = match entries.by_owner.get(&owner) {
             Some(held) if !held.ballot.is_over() => return held.clone(),
             Some(held) if held.ballot.owner == owner && held.ballot.is_settled() => owner,
@@ -240,7 +223,7 @@ impl Desk {
     pub(super) fn find(&self, owner: OwnerId) -> Held {
         let unknown =
             || Held { ballot: Ballot::new(owner, BootTime::MAX), info: HolderInfo::default(), token: None };
-        self.entries().by_owner.get(&owner).cloned().unwrap_or_else(unknown)
+        self.0.locked().by_owner.get(&owner).cloned().unwrap_or_else(unknown)
     }
 
     /// As [`Desk::find`], for a release: its id is remembered until everything was answered. With a no this client knows of
@@ -248,7 +231,7 @@ impl Desk {
     pub(super) fn leave(&self, owner: OwnerId, now: BootTime) -> (Held, bool) {
         let held = self.find(owner);
         let is_first = held.ballot.leave(now);
-        let mut entries = self.entries();
+        let mut entries = self.0.locked();
         if !entries.by_owner.contains_key(&owner) {
             entries.insert(owner, held.clone(), now);
         }
@@ -257,7 +240,7 @@ impl Desk {
 
     /// Remembers what a holder was granted, unless it goes on under another id already.
     pub(super) fn granted(&self, owner: OwnerId, ballot: &Arc<Ballot>, token: Token) {
-        let mut entries = self.entries();
+        let mut entries = self.0.locked();
         if let Some(held) = entries.by_owner.get_mut(&owner).filter(|h| Arc::ptr_eq(&h.ballot, ballot)) {
             held.token = Some(token);
         }
@@ -301,7 +284,7 @@ mod tests {
             desk.ask(OwnerId::random(), &HolderInfo::default(), now).ballot.end();
             desk.leave(OwnerId::random(), now);
         }
-        assert!(desk.entries().by_owner.len() <= 2 * SWEEP_MIN);
+        assert!(desk.0.locked().by_owner.len() <= 2 * SWEEP_MIN);
     }
 
     #[test]

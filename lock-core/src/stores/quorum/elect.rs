@@ -190,8 +190,8 @@ impl Election<'_> {
             self.votes.iter().zip(&self.kept_for).filter(|(vote, _)| matches!(vote, Vote::Mine { .. }));
         let mut kept_for: Vec<Duration> = mine.map(|(_, kept_for)| *kept_for).collect();
         kept_for.sort_unstable_by_key(|kept_for| std::cmp::Reverse(*kept_for));
-        let mut grant = Grant::of(self.request, token);
-        grant.ttl = *kept_for.get(majority(self.votes.len()) - 1)?;
+        let grant =
+            Grant { ttl: *kept_for.get(majority(self.votes.len()) - 1)?, ..Grant::of(self.request, token) };
         let until = self.nodes.until((grant.anchor, grant.ttl));
         if self.nodes.context.now() >= until {
             return None;

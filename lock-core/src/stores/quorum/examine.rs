@@ -5,7 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::backend::QuorumBackend;
-use crate::{BackendError, Diagnosis, Examine, Finding, LeaseBackend, Severity};
+use super::nodes::Nodes;
+use crate::{BackendError, Diagnosis, Examine, Finding, Severity};
 
 pub(super) static NODE_OUT: Diagnosis = Diagnosis::new(
     "LH601",
@@ -51,15 +52,12 @@ fn merged(of_nodes: Vec<(usize, Finding)>) -> impl Iterator<Item = Finding> {
 impl Examine for QuorumBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         self.refuse_closed("examine")?;
-        let examine = |node, store: Arc<dyn LeaseBackend>| {
-            let nodes = Arc::clone(&self.nodes);
-            async move {
-                let findings = match store.facets().examine {
-                    Some(examine) => examine.examine().await?,
-                    None => Vec::new(),
-                };
-                Ok((nodes.check_member(node).await.err(), findings))
-            }
+        let examine = |nodes: Arc<Nodes>, node: usize| async move {
+            let findings = match nodes.stores[node].facets().examine {
+                Some(examine) => examine.examine().await?,
+                None => Vec::new(),
+            };
+            Ok((nodes.check_member(node).await.err(), findings))
         };
         let said = self.nodes.ask_until(1, examine, |_| true).await;
         let (count, mut found, mut of_nodes) = (said.len(), Vec::new(), Vec::new());

@@ -30,10 +30,11 @@ use super::backend::QuorumBackend;
 use super::ballot::Desk;
 use super::decide::majority;
 use super::identity;
-use super::movable::{is_seal, names_on};
+use super::movable::names_on;
 use super::nodes::{NAME, Nodes, Said};
 use super::snapshot::{self, Replica, Snapshot, Versioned};
 use super::view::{RESERVED, reserved};
+use crate::kit::fence::FencedWrite;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Effect, ErrorKind, Fenced, FencedStore, FencedValue,
     LeaseBackend, LeaseName, OwnerId, PollWaiter, ReleaseRequest, Stale, Token, Waiter, refuse_fenced,
@@ -57,28 +58,13 @@ const DRAWN_BITS: u32 = 28;
 /// The longest backoff of a writer whose drawn round was overtaken.
 const DRAWN_BACKOFF_MS: u64 = 20;
 
-#[derive(Clone, Copy)]
-enum Change<'a> {
-    Advance,
-    Put(&'a str, &'a [u8]),
-    Purge,
-}
-
-impl Change<'_> {
-    fn apply(self, token: Token, to: &mut Snapshot) -> Fenced {
-        if let Some(highest) = to.mark.filter(|mark| *mark > token) {
-            return Fenced::Stale(Stale { presented: token, highest });
-        }
-        to.mark = Some(token);
-        match self {
-            Change::Advance => {}
-            Change::Put(key, value) => {
-                to.values.insert(key.to_owned(), FencedValue { value: value.to_vec(), token });
-            }
-            Change::Purge => to.values.clear(),
-        }
-        Fenced::Accepted
+fn apply(change: FencedWrite<'_>, token: Token, to: &mut Snapshot) -> Fenced {
+    if let Some(highest) = to.mark.filter(|mark| *mark > token) {
+        return Fenced::Stale(Stale { presented: token, highest });
     }
+    to.mark = Some(token);
+    change.apply(&mut to.values, token);
+    Fenced::Accepted
 }
 
 /// What a majority stores after a round.
@@ -101,7 +87,7 @@ pub(super) async fn floor_of(store: &dyn LeaseBackend) -> Result<Token, BackendE
 
 fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     // why: used before a changed snapshot is sent; after that the caller makes the effect unknown.
-    BackendError::new(kind, Effect::None, NAME, OP, message)
+    BackendError::refusal(kind, NAME, OP, message)
 }
 
 /// The error of a step that changes no mark and no value.
@@ -110,7 +96,7 @@ fn unchanged(cause: BackendError) -> BackendError {
 }
 
 /// Whether a round has failed for a passing reason, and a repetition cannot apply its change twice.
-fn is_repeatable(result: &Result<Committed, BackendError>, change: Option<(Change<'_>, Token)>) -> bool {
+fn is_repeatable(result: &Result<Committed, BackendError>, change: Option<(FencedWrite<'_>, Token)>) -> bool {
     result.as_ref().is_err_and(|e| {
         let is_passing = matches!(e.kind(), ErrorKind::Unavailable | ErrorKind::TokenRegression);
         is_passing && (e.effect() == Effect::None || change.is_none())
@@ -173,8 +159,8 @@ impl Nodes {
         name: &LeaseName,
         round: Option<Token>,
     ) -> Result<Vec<Versioned>, BackendError> {
-        let load_at = |node, _| {
-            let (nodes, name) = (Arc::clone(self), name.clone());
+        let load_at = |nodes: Arc<Self>, node| {
+            let name = name.clone();
             async move {
                 let replica = nodes.replica(node, &name)?;
                 let load = async {
@@ -208,7 +194,7 @@ impl Nodes {
     async fn commit(
         self: &Arc<Self>,
         name: &LeaseName,
-        change: Option<(Change<'_>, Token)>,
+        change: Option<(FencedWrite<'_>, Token)>,
     ) -> Result<Committed, BackendError> {
         // Part of the format: all clients must draw a name's rounds from the same lease.
         let stripe = name.as_str().bytes().fold(0, |hash, byte| (hash * 31 + u32::from(byte)) % STRIPES);
@@ -239,7 +225,7 @@ impl Nodes {
                 committed = self.round(name, round, change).await;
                 if is_repeatable(&committed, change) {
                     let backoff = Duration::from_millis(fastrand::u64(1..=DRAWN_BACKOFF_MS));
-                    self.context.sleep_until(self.context.now() + backoff).await;
+                    self.context.sleep(backoff).await;
                 }
             }
             return committed;
@@ -249,12 +235,12 @@ impl Nodes {
 
     /// The next round of a name if leases cannot number it: a node is sealed, or has promised a drawn round.
     async fn drawn_round(self: &Arc<Self>, name: &LeaseName) -> Result<Option<Token>, BackendError> {
-        let said = self.ask_each(1, |node, store| {
-            let (nodes, name) = (Arc::clone(self), name.clone());
+        let said = self.ask_each(1, |nodes, node| {
+            let name = name.clone();
             async move {
-                let floor = floor_of(&*store).await?;
+                let floor = floor_of(&*nodes.stores[node]).await?;
                 nodes.refuse_outsider(node, floor).await?;
-                Ok((is_seal(floor), nodes.replica(node, &name)?.promised().await?))
+                Ok((floor.is_seal(), nodes.replica(node, &name)?.promised().await?))
             }
         });
         // The caller's own error says more.
@@ -268,7 +254,7 @@ impl Nodes {
         self: &Arc<Self>,
         name: &LeaseName,
         round: Token,
-        change: Option<(Change<'_>, Token)>,
+        change: Option<(FencedWrite<'_>, Token)>,
     ) -> Result<Committed, BackendError> {
         let began = self.context.now();
         let copies = self.load(name, Some(round)).await?;
@@ -278,7 +264,7 @@ impl Nodes {
             return Err(error(ErrorKind::Unavailable, "a later write has overtaken this call: retry"));
         }
         // A refusal is stored too: the mark that causes it may be on a minority so far.
-        let answer = change.map_or(Fenced::Accepted, |(change, token)| change.apply(token, &mut snapshot));
+        let answer = change.map_or(Fenced::Accepted, |(change, token)| apply(change, token, &mut snapshot));
         let bytes: Arc<[u8]> = snapshot.encode().into();
         if bytes.len() > snapshot::BYTES_MAX {
             let message = format!(
@@ -287,8 +273,8 @@ impl Nodes {
             );
             return Err(error(ErrorKind::ConfigInvalid, message));
         }
-        let said = self.ask_each(1, |node, _| {
-            let (nodes, name, bytes) = (Arc::clone(self), name.clone(), Arc::clone(&bytes));
+        let said = self.ask_each(1, |nodes, node| {
+            let (name, bytes) = (name.clone(), Arc::clone(&bytes));
             async move { nodes.as_member(node, nodes.replica(node, &name)?.save(round, &bytes)).await }
         });
         let stored = self.of_majority(OP, Some(name), said.await).and_then(|_| self.refuse_outdated(began));
@@ -300,9 +286,8 @@ impl Nodes {
     /// another one stopped.
     pub(super) async fn restore(self: &Arc<Self>, node: usize, marker: &[u8]) -> Result<(), BackendError> {
         let Some(store) = values_of(&*self.stores[node]) else { return Ok(()) };
-        let said = self.ask_each(1, |other, store| {
-            let nodes = Arc::clone(self);
-            async move { nodes.as_member(other, identity::read(&*store)).await }
+        let said = self.ask_each(1, |nodes, other| async move {
+            nodes.as_member(other, identity::read(&*nodes.stores[other])).await
         });
         for id in BTreeSet::from_iter(self.of_majority(OP, None, said.await)?.concat()) {
             identity::write(&*self.stores[node], &id).await?;
@@ -354,7 +339,7 @@ impl QuorumBackend {
     async fn change(
         &self,
         name: &LeaseName,
-        change: Change<'_>,
+        change: FencedWrite<'_>,
         token: Token,
     ) -> Result<Fenced, BackendError> {
         self.refuse_closed(OP)?;
@@ -375,7 +360,7 @@ impl QuorumBackend {
 #[async_trait]
 impl FencedStore for QuorumBackend {
     async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.change(name, Change::Advance, token).await
+        self.change(name, FencedWrite::Advance, token).await
     }
 
     async fn put(
@@ -386,7 +371,7 @@ impl FencedStore for QuorumBackend {
         token: Token,
     ) -> Result<Fenced, BackendError> {
         refuse_fenced(NAME, key, value)?;
-        self.change(name, Change::Put(key, value), token).await
+        self.change(name, FencedWrite::Put(key, value), token).await
     }
 
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
@@ -398,6 +383,6 @@ impl FencedStore for QuorumBackend {
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.change(name, Change::Purge, token).await
+        self.change(name, FencedWrite::Purge, token).await
     }
 }

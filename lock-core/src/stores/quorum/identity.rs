@@ -11,13 +11,14 @@
 //!
 //! A node whose ids could not be read at connect time is checked before its first response counts.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use super::fenced::values_of;
 use super::nodes::{NAME, Nodes};
 use super::view::reserved;
-use crate::{BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, Token};
+use crate::types::sync::MutexExt;
+use crate::{BackendError, ErrorKind, LeaseBackend, OwnerId, Token};
 
 /// The ids are the keys of this name's fenced values.
 const IDS: &str = "ids";
@@ -69,23 +70,12 @@ fn mismatch(ids: &[Vec<String>]) -> Option<(usize, usize)> {
 }
 
 /// The ids of each node, once they were read and accepted.
-#[derive(Debug)]
-pub(super) struct CheckedIds(Mutex<Vec<Option<Vec<String>>>>);
-
-impl CheckedIds {
-    pub(super) fn new(nodes: usize) -> Self {
-        CheckedIds(Mutex::new(vec![None; nodes]))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Option<Vec<String>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+pub(super) type CheckedIds = Mutex<Vec<Option<Vec<String>>>>;
 
 impl Nodes {
     /// Checks a member's ids, unless that was done.
     pub(super) async fn refuse_stranger(&self, node: usize) -> Result<(), BackendError> {
-        if self.checked_ids.lock()[node].is_some() {
+        if self.checked_ids.locked()[node].is_some() {
             return Ok(());
         }
         let ids = match read(&*self.stores[node]).await {
@@ -102,7 +92,7 @@ impl Nodes {
         &self,
         read: impl Iterator<Item = (usize, Vec<String>)>,
     ) -> Result<(), BackendError> {
-        let mut checked = self.checked_ids.lock();
+        let mut checked = self.checked_ids.locked();
         let mut all = checked.clone();
         read.for_each(|(node, ids)| all[node] = Some(ids));
         let ids: Vec<Vec<String>> = all.iter().cloned().map(Option::unwrap_or_default).collect();
@@ -122,6 +112,6 @@ impl Nodes {
             return Ok(());
         };
         // why: the caller releases what the node has granted.
-        Err(BackendError::new(ErrorKind::ConfigInvalid, Effect::None, NAME, "connect", message))
+        Err(BackendError::refusal(ErrorKind::ConfigInvalid, NAME, "connect", message))
     }
 }

@@ -18,7 +18,7 @@ use super::quarantine::{PATIENCE, Quarantine};
 use super::restart::Restarts;
 use super::view::RESERVED;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, Finding, LeaseBackend,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, ErrorKind, Finding, LeaseBackend,
     LeaseName, OwnerId, Page, ReleaseRequest, Token,
 };
 
@@ -43,9 +43,9 @@ enum Probe {
     Sealed(Token),
 }
 
-fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
+pub(super) fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     // why: names of leases are not touched here.
-    BackendError::new(kind, Effect::None, NAME, "connect", message)
+    BackendError::refusal(kind, NAME, "connect", message)
 }
 
 /// Asks the nodes who they are, and founds the quorum if nobody has and the client has no `pin`. Also returns which nodes do not
@@ -59,7 +59,7 @@ pub(super) async fn join(
 ) -> Result<(Arc<Nodes>, Vec<Finding>), BackendError> {
     let (quarantine, restarts) =
         (Quarantine::new(stores.len(), max_ttl, margin), Restarts::new(stores.len()));
-    let checked_ids = identity::CheckedIds::new(stores.len());
+    let checked_ids = identity::CheckedIds::new(vec![None; stores.len()]);
     let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts, checked_ids });
     let (mut findings, mut has_readmitted) = (Vec::new(), false);
     let mut names = PROBED;
@@ -69,7 +69,7 @@ pub(super) async fn join(
     let mut is_crossed = false;
     for (tried, name) in names.iter().cycle().take(TRIES).enumerate() {
         if tried > 0 && (!is_crossed || tried % names.len() == 0) {
-            nodes.context.sleep_until(nodes.context.now() + PAUSE).await;
+            nodes.context.sleep(PAUSE).await;
         }
         let name: LeaseName = name.parse().map_err(|_| error(ErrorKind::Other, "an illegal name"))?;
         let said = probe(&nodes, &name).await;
@@ -116,10 +116,10 @@ async fn readmit_restarted(nodes: &Arc<Nodes>) -> bool {
 async fn probe(nodes: &Arc<Nodes>, name: &LeaseName) -> Said<Probe> {
     let ttl = nodes.stores.iter().map(|store| store.profile().ttl_min).max().unwrap_or_default();
     let ttl = ttl.max(Duration::from_secs(1));
-    let probe_at = |node, store: Arc<dyn LeaseBackend>| {
+    let probe_at = |nodes: Arc<Nodes>, node: usize| {
         let mut request = AcquireRequest::new(name.clone(), OwnerId::random(), ttl, nodes.context.now());
         request.unaided = true;
-        let nodes = Arc::clone(nodes);
+        let store = Arc::clone(&nodes.stores[node]);
         async move {
             if nodes.has_restarted(node).await? && remembers(floor_of(&*store).await?, MEMBER_EPOCH) {
                 return Err(nodes.restarted());
@@ -191,11 +191,11 @@ fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
 
 /// Refuses nodes that are not those of the pinned quorum, or not of one quorum.
 async fn check_identity(
-    nodes: &Nodes,
+    nodes: &Arc<Nodes>,
     pin: Option<&str>,
     epochs: &[Option<u64>],
 ) -> Result<(), BackendError> {
-    let read = |_, store: Arc<dyn LeaseBackend>| async move { identity::read(&*store).await };
+    let read = |nodes: Arc<Nodes>, node: usize| async move { identity::read(&*nodes.stores[node]).await };
     let has_no_id = |said: &Said<Vec<String>>| said.iter().flatten().flatten().all(Vec::is_empty);
     let said = nodes.ask_until(3, read, has_no_id).await;
     let is_member = |node: usize| epochs[node] >= Some(MEMBER_EPOCH);
@@ -250,7 +250,7 @@ async fn refuse_used(store: &dyn LeaseBackend, node: usize) -> Result<(), Backen
 }
 
 /// Lifts all nodes out of the epoch in which stores begin. May be done by several at once.
-async fn found(nodes: &Nodes, name: &LeaseName) -> Result<(), BackendError> {
+async fn found(nodes: &Arc<Nodes>, name: &LeaseName) -> Result<(), BackendError> {
     let first = Token::from_parts(MEMBER_EPOCH, 0).map_err(|e| error(ErrorKind::Other, e.to_string()))?;
     try_join_all(nodes.stores.iter().enumerate().map(|(node, store)| refuse_used(&**store, node))).await?;
     for node in 0..nodes.stores.len() {

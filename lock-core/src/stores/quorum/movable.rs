@@ -15,14 +15,10 @@ use super::decide::majority;
 use super::nodes::{NAME, Nodes};
 use super::view::RESERVED;
 use crate::migrate::{Movable, NameStream};
-use crate::{BackendError, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Token};
-
-pub(super) fn is_seal(floor: Token) -> bool {
-    floor.native() == Token::NATIVE_MAX
-}
+use crate::{BackendError, ErrorKind, Inspection, LeaseBackend, LeaseName, Token};
 
 pub(super) fn shows_seal(seen: &Inspection) -> bool {
-    seen.token_floor.is_some_and(is_seal)
+    seen.token_floor.is_some_and(Token::is_seal)
 }
 
 /// Whether every majority includes one of `count` nodes.
@@ -55,14 +51,13 @@ impl Nodes {
             "a migration has sealed {sealed} of the {nodes} nodes, and {silent} did not respond: retry, or run `leasehold migrate finish` again"
         );
         // why: the nodes were only read.
-        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, op, message))
+        Err(BackendError::refusal(ErrorKind::Unavailable, NAME, op, message))
     }
 
     /// Every committed register is on a majority, so the union over any majority has them all.
     pub(super) async fn fenced_names(self: &Arc<Self>) -> Result<BTreeSet<LeaseName>, BackendError> {
-        let said = self.ask_each(1, |node, store| {
-            let nodes = Arc::clone(self);
-            async move { nodes.as_member(node, names_on(&*store)).await }
+        let said = self.ask_each(1, |nodes, node| async move {
+            nodes.as_member(node, names_on(&*nodes.stores[node])).await
         });
         Ok(self.of_readers("fenced_names", said.await)?.into_iter().flatten().collect())
     }

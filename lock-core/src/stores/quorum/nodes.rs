@@ -59,7 +59,7 @@ impl<T> Answers<T> {
 
     /// The next answer; none when `until` comes first, or nobody is left to answer.
     pub(super) async fn next_by(&mut self, until: BootTime) -> Option<(usize, T)> {
-        if let Ok(answer) = self.received.try_recv() {
+        if let Some(answer) = self.ready() {
             return Some(answer);
         }
         let next = std::pin::pin!(self.received.recv());
@@ -81,20 +81,20 @@ pub(super) type Said<T> = Vec<Option<Result<T, BackendError>>>;
 impl Nodes {
     /// Asks every node, and waits for a majority of answers that are no errors; then for the others, as long as
     /// `stragglers` of the time until then.
-    pub(super) async fn ask_all<T, F, A>(&self, stragglers: u32, call: F) -> Said<T>
+    pub(super) async fn ask_all<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
     where
         T: Send + 'static,
         F: Fn(Arc<dyn LeaseBackend>) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
-        self.ask_each(stragglers, |_, store| call(store)).await
+        self.ask_each(stragglers, |nodes, node| call(Arc::clone(&nodes.stores[node]))).await
     }
 
     /// As [`Nodes::ask_all`], with each node's place.
-    pub(super) async fn ask_each<T, F, A>(&self, stragglers: u32, call: F) -> Said<T>
+    pub(super) async fn ask_each<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
     where
         T: Send + 'static,
-        F: Fn(usize, Arc<dyn LeaseBackend>) -> A + Send + Sync,
+        F: Fn(Arc<Self>, usize) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
         self.ask_until(stragglers, call, |_| false).await
@@ -102,10 +102,10 @@ impl Nodes {
 
     /// What the nodes have of a name. Slow ones are awaited where the holder's token depends on them.
     pub(super) async fn inspect(self: &Arc<Self>, name: &LeaseName) -> Said<Inspection> {
-        let inspect = |node, store: Arc<dyn LeaseBackend>| {
-            let (nodes, name) = (Arc::clone(self), name.clone());
+        let inspect = |nodes: Arc<Self>, node: usize| {
+            let name = name.clone();
             async move {
-                let seen = store.inspect(&name).await?;
+                let seen = nodes.stores[node].inspect(&name).await?;
                 // A node in quarantine would hide a holder that relies on its lost vote.
                 nodes.refuse_outsider(node, seen.token_floor.unwrap_or(Token::FIRST)).await?;
                 Ok(seen)
@@ -120,19 +120,19 @@ impl Nodes {
 
     /// As [`Nodes::ask_each`], and up to [`DECIDING_AWAITED`] longer while the answers are ambiguous.
     pub(super) async fn ask_until<T, F, A>(
-        &self,
+        self: &Arc<Self>,
         stragglers: u32,
         call: F,
         is_ambiguous: fn(&Said<T>) -> bool,
     ) -> Said<T>
     where
         T: Send + 'static,
-        F: Fn(usize, Arc<dyn LeaseBackend>) -> A + Send + Sync,
+        F: Fn(Arc<Self>, usize) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
         let (send, mut answers) = Answers::new(&self.context);
-        for (node, store) in self.stores.iter().enumerate() {
-            let (send, asked) = (send.clone(), call(node, Arc::clone(store)));
+        for node in 0..self.stores.len() {
+            let (send, asked) = (send.clone(), call(Arc::clone(self), node));
             self.context.io().spawn(async move {
                 // Nobody listens any more when a majority was enough.
                 let _ = send.send((node, asked.await));
@@ -180,7 +180,7 @@ impl Nodes {
     /// As [`Nodes::of_majority`], for a call that changes nothing.
     pub(super) fn of_readers<T>(&self, op: &'static str, said: Said<T>) -> Result<Vec<T>, BackendError> {
         // why: the nodes were only read.
-        let unchanged = |e: BackendError| BackendError::new(e.kind(), Effect::None, NAME, op, e.message());
+        let unchanged = |e: BackendError| BackendError::refusal(e.kind(), NAME, op, e.message());
         self.of_majority(op, None, said).map_err(unchanged)
     }
 
@@ -227,7 +227,7 @@ impl Nodes {
             self.quarantine.max_ttl
         );
         // why: whoever is refused gives the grant back.
-        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "vote", message))
+        Err(BackendError::refusal(ErrorKind::Unavailable, NAME, "vote", message))
     }
 
     /// Refuses the response of a node in quarantine or of another quorum, given a token or floor in that response.
@@ -378,18 +378,18 @@ impl Nodes {
 
     /// Ends a ballot that its holder has left at every node, and waits for a majority.
     pub(super) async fn release(
-        &self,
+        self: &Arc<Self>,
         request: &ReleaseRequest,
         ballot: &Arc<Ballot>,
     ) -> Result<Vec<Released>, BackendError> {
         let mut release = request.clone();
         release.claim.owner = ballot.owner;
         let release = Arc::new(release);
-        let release_at = |_, store: Arc<dyn LeaseBackend>| {
+        let release_at = |nodes: Arc<Self>, node: usize| {
             let (release, ballot) = (Arc::clone(&release), Arc::clone(ballot));
             ballot.sent();
             async move {
-                let released = store.release(&release).await;
+                let released = nodes.stores[node].release(&release).await;
                 if released.is_err() {
                     ballot.unclear();
                 }

@@ -18,21 +18,19 @@
 //! * So many nodes restart that no majority of members is left: see [`Nodes::salvage`].
 //! * Nobody asks this quorum for anything: nobody needs the node, and the record runs out.
 
-use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::future::select;
 use tokio::sync::watch;
 
 use super::Restart;
 use super::decide::{majority, remembers, seed};
 use super::fenced::floor_of;
-use super::movable::is_seal;
 use super::nodes::{MEMBER_EPOCH, NAME, Nodes, Said};
 use super::view::reserved;
+use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, HolderInfo, LeaseBackend,
+    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, HolderInfo, LeaseBackend,
     OwnerId, Token, deadline, events,
 };
 
@@ -82,7 +80,7 @@ impl Quarantine {
 
     /// Whether it is time to look at a node. One at a time does so.
     fn is_due(&self, node: usize, now: BootTime) -> bool {
-        let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next.locked();
         let is_due = next[node] <= now;
         if is_due {
             next[node] = BootTime::MAX;
@@ -91,7 +89,7 @@ impl Quarantine {
     }
 
     fn look_at(&self, node: usize, at: BootTime) {
-        self.next.lock().unwrap_or_else(PoisonError::into_inner)[node] = at;
+        self.next.locked()[node] = at;
     }
 }
 
@@ -118,8 +116,7 @@ impl Nodes {
 
     /// Waits a moment for readmissions that are under way. The next client continues what is left of them.
     pub(super) async fn finish_readmissions(&self) {
-        let finished = pin!(self.quarantine.running.closed());
-        select(finished, self.context.sleep_until(self.context.now() + CLOSE_AWAITS)).await;
+        self.context.timeout(CLOSE_AWAITS, self.quarantine.running.closed()).await;
     }
 
     /// The token and age of a node's record, which is created if it is missing. None if a seal prevents that.
@@ -128,7 +125,7 @@ impl Nodes {
         let seen = store.inspect(&name).await?;
         let seen = if seen.holder().is_some() {
             Contention::new(seen.holder().cloned(), seen.free_in)
-        } else if seen.token_floor.is_some_and(is_seal) {
+        } else if seen.token_floor.is_some_and(Token::is_seal) {
             return Ok(None);
         } else {
             let lasts =
@@ -193,9 +190,8 @@ impl Nodes {
     /// No lease survives the quarantine. But if a majority has lost the same writes, tokens rise by the clocks alone and those
     /// values are lost, as on a single server.
     async fn salvage(self: &Arc<Self>, node: usize) -> Result<Option<Token>, BackendError> {
-        let read = |other, store: Arc<dyn LeaseBackend>| {
-            let nodes = Arc::clone(self);
-            async move { Ok((highest_of(&*store).await?, nodes.restart_of(other).await?.is_some())) }
+        let read = |nodes: Arc<Self>, other: usize| async move {
+            Ok((highest_of(&*nodes.stores[other]).await?, nodes.restart_of(other).await?.is_some()))
         };
         let said = self.ask_until(1, read, |_| true).await;
         let Some(all) = said.into_iter().map(|said| said?.ok()).collect::<Option<Vec<_>>>() else {
@@ -213,7 +209,7 @@ impl Nodes {
     }
 
     /// Repeats a raise that a member has missed, wholly or for some names.
-    async fn catch_up(&self, node: usize, record: Option<Token>) -> Result<(), BackendError> {
+    async fn catch_up(self: &Arc<Self>, node: usize, record: Option<Token>) -> Result<(), BackendError> {
         let floors = self.ask_all(1, |store| async move { floor_of(&*store).await }).await;
         let highest = self.of_readers("raise_floor", floors)?.into_iter().max();
         self.lift(node, record, highest.unwrap_or(Token::FIRST)).await
@@ -221,13 +217,10 @@ impl Nodes {
 
     /// The largest token of each member.
     pub(super) async fn highest(self: &Arc<Self>) -> Said<Option<Token>> {
-        let highest = |node, store: Arc<dyn LeaseBackend>| {
-            let nodes = Arc::clone(self);
-            async move {
-                let highest = highest_of(&*store).await?;
-                nodes.refuse_outsider(node, highest.unwrap_or(Token::FIRST)).await?;
-                Ok(highest)
-            }
+        let highest = |nodes: Arc<Self>, node: usize| async move {
+            let highest = highest_of(&*nodes.stores[node]).await?;
+            nodes.refuse_outsider(node, highest.unwrap_or(Token::FIRST)).await?;
+            Ok(highest)
         };
         self.ask_until(1, highest, |_| true).await
     }
@@ -262,7 +255,7 @@ async fn highest_of(store: &dyn LeaseBackend) -> Result<Option<Token>, BackendEr
 fn unavailable(cause: &str) -> BackendError {
     let message = format!("{cause}; its floor was not raised");
     // why: the raise was not sent, or found no record to compare.
-    BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "raise_floor", message)
+    BackendError::refusal(ErrorKind::Unavailable, NAME, "raise_floor", message)
 }
 
 fn no_member(store: &dyn LeaseBackend) -> BackendError {
@@ -271,7 +264,7 @@ fn no_member(store: &dyn LeaseBackend) -> BackendError {
         store.profile().name
     );
     // why: nobody has been asked.
-    BackendError::new(ErrorKind::Unsupported, Effect::None, NAME, "raise_floor", message)
+    BackendError::refusal(ErrorKind::Unsupported, NAME, "raise_floor", message)
 }
 
 #[cfg(test)]

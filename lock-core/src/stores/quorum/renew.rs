@@ -196,7 +196,7 @@ impl Nodes {
                 match answers.next_by(BootTime::MAX).await {
                     Some((_, Ok(Attempt::Granted(grant)))) => granted = Some(grant.token),
                     Some((_, Ok(Attempt::Held(_)))) if tries < REPAIR_TRIES => {
-                        nodes.context.sleep_until(nodes.context.now() + REPAIR_PAUSE * tries).await;
+                        nodes.context.sleep(REPAIR_PAUSE * tries).await;
                         ask.sent_at = nodes.context.now();
                         if ask.sent_at < ballot.until() && !ballot.is_over() {
                             let send = send.clone();

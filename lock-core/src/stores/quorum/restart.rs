@@ -4,12 +4,13 @@
 //! process was admitted, and a response counts only if that process is still the one that runs. The check costs requests only
 //! after the client has connected to another process ([`Member::generation`](super::Member::generation)).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::Restart;
 use super::nodes::{NAME, Nodes};
-use crate::{BackendError, BootTime, Effect, ErrorKind};
+use crate::types::sync::MutexExt;
+use crate::{BackendError, BootTime, ErrorKind};
 
 /// How often a quarantined node is checked again: another client may have readmitted it.
 const RECHECK_AFTER: Duration = Duration::from_millis(500);
@@ -30,12 +31,8 @@ impl Restarts {
         Restarts(Mutex::new(vec![None; nodes]))
     }
 
-    fn checked(&self) -> MutexGuard<'_, Vec<Option<Checked>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn was_found(&self, node: usize) -> bool {
-        self.checked()[node].is_some_and(|checked| checked.restarted_at.is_some())
+        self.0.locked()[node].is_some_and(|checked| checked.restarted_at.is_some())
     }
 }
 
@@ -46,7 +43,7 @@ impl Nodes {
         let generation = member.generation();
         let restart = member.restart().await?;
         let restarted_at = restart.as_ref().map(|_| self.context.now());
-        self.restarts.checked()[node] = Some(Checked { generation, restarted_at });
+        self.restarts.0.locked()[node] = Some(Checked { generation, restarted_at });
         Ok(restart)
     }
 
@@ -54,7 +51,7 @@ impl Nodes {
     pub(super) async fn has_restarted(&self, node: usize) -> Result<bool, BackendError> {
         let Some(member) = self.stores[node].facets().member else { return Ok(false) };
         let generation = member.generation();
-        let checked = self.restarts.checked()[node].filter(|checked| checked.generation == generation);
+        let checked = self.restarts.0.locked()[node].filter(|checked| checked.generation == generation);
         match checked.map(|checked| checked.restarted_at) {
             Some(None) => Ok(false),
             Some(Some(at)) if self.context.now() < at + RECHECK_AFTER => Ok(true),
@@ -77,14 +74,14 @@ impl Nodes {
             self.quarantine.max_ttl
         );
         // why: the caller releases what the node has granted.
-        BackendError::new(ErrorKind::Unavailable, Effect::None, NAME, "vote", message)
+        BackendError::refusal(ErrorKind::Unavailable, NAME, "vote", message)
     }
 
     pub(super) async fn admit(&self, node: usize, restart: &Restart) -> Result<(), BackendError> {
         if let Some(member) = self.stores[node].facets().member {
             member.admit(restart).await?;
         }
-        self.restarts.checked()[node] = None;
+        self.restarts.0.locked()[node] = None;
         Ok(())
     }
 }

@@ -7,10 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::nodes::NAME;
-use crate::{
-    BackendError, Effect, ErrorKind, FENCED_VALUE_BYTES_MAX, Fenced, FencedStore, FencedValue, LeaseName,
-    Token,
-};
+use crate::kit::fence::high_water_mark;
+use crate::{BackendError, ErrorKind, FENCED_VALUE_BYTES_MAX, FencedStore, FencedValue, LeaseName, Token};
 
 /// Largest encoded snapshot: every write transfers all of it.
 pub(super) const BYTES_MAX: usize = 1024 * 1024;
@@ -85,15 +83,12 @@ fn chunk_key(bank: u8, index: u8) -> String {
 impl Replica<'_> {
     /// Makes the node refuse all earlier rounds.
     pub(super) async fn promise(&self, round: Token) -> Result<(), BackendError> {
-        self.accepted(self.store.advance(self.name, round).await?)
+        self.store.advance(self.name, round).await?.accepted().map_err(|_| self.overtaken())
     }
 
-    /// The latest round that the node has seen: the smallest token is refused with it.
+    /// The latest round that the node has seen.
     pub(super) async fn promised(&self) -> Result<Token, BackendError> {
-        Ok(match self.store.advance(self.name, Token::FIRST).await? {
-            Fenced::Accepted => Token::FIRST,
-            Fenced::Stale(stale) => stale.highest,
-        })
+        high_water_mark(self.store, self.name).await
     }
 
     pub(super) async fn load(&self) -> Result<Versioned, BackendError> {
@@ -129,17 +124,13 @@ impl Replica<'_> {
     }
 
     pub(super) async fn put(&self, key: &str, value: &[u8], round: Token) -> Result<(), BackendError> {
-        self.accepted(self.store.put(self.name, key, value, round).await?)
+        self.store.put(self.name, key, value, round).await?.accepted().map_err(|_| self.overtaken())
     }
 
     async fn head(&self) -> Result<Option<Head>, BackendError> {
         let Some(found) = self.store.get(self.name, HEAD).await? else { return Ok(None) };
         let [FORMAT, bank, further, ref chunk @ ..] = found.value[..] else { return Err(self.corrupt()) };
         Ok(Some(Head { round: found.token, bank, further, chunk: chunk.to_vec() }))
-    }
-
-    fn accepted(&self, answer: Fenced) -> Result<(), BackendError> {
-        if answer == Fenced::Accepted { Ok(()) } else { Err(self.overtaken()) }
     }
 
     fn overtaken(&self) -> BackendError {
@@ -152,6 +143,6 @@ impl Replica<'_> {
 
     fn error(&self, kind: ErrorKind, message: &str) -> BackendError {
         // why: the head was not replaced.
-        BackendError::new(kind, Effect::None, NAME, "fence", message).with_name(self.name)
+        BackendError::refusal(kind, NAME, "fence", message).with_name(self.name)
     }
 }

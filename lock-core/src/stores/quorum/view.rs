@@ -10,8 +10,8 @@ use super::decide::majority;
 use super::movable::shows_seal;
 use super::nodes::{NAME, Said};
 use crate::{
-    BackendError, Contention, Effect, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName, NameError,
-    OwnerId, Released, Token,
+    BackendError, Contention, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName, NameError, OwnerId,
+    Released, Token,
 };
 
 /// Under this key a holder tells who it is, where it goes on under another id.
@@ -27,7 +27,7 @@ pub(super) const RESERVED: &str = "leasehold:quorum/";
 pub(super) fn reserved(what: &str) -> Result<LeaseName, BackendError> {
     let illegal = |e: NameError| {
         // why: nobody has been asked.
-        BackendError::new(ErrorKind::Other, Effect::None, NAME, "name", format!("{what}: {e}"))
+        BackendError::refusal(ErrorKind::Other, NAME, "name", format!("{what}: {e}"))
     };
     LeaseName::new(format!("{RESERVED}{what}")).map_err(illegal)
 }

@@ -88,7 +88,7 @@ impl Migration {
             if suspects.is_empty() {
                 return Ok(());
             }
-            self.context.sleep_until(self.context.now() + pause).await;
+            self.context.sleep(pause).await;
             let looks = futures_util::stream::iter(suspects).map(|name| self.is_stranger(name));
             let strangers: Vec<_> = looks.buffered(CALLS_AT_ONCE).try_collect().await?;
             suspects = strangers.into_iter().flatten().collect();

@@ -6,10 +6,8 @@ use futures_util::TryStreamExt;
 
 use super::{Migration, MigrationError, values};
 use crate::migrate::decide::{Side, Stage};
-use crate::stores::migrate::record::{MigrationRecord, Part, Place, RESERVED, is_exchanged};
-use crate::{
-    AcquireRequest, Attempt, ErrorKind, LeaseBackend, LeaseName, OwnerId, ReleaseRequest, Token, TokenSource,
-};
+use crate::stores::migrate::record::{MigrationRecord, Part, Place, is_exchanged, reserved};
+use crate::{AcquireRequest, Attempt, ErrorKind, LeaseBackend, OwnerId, ReleaseRequest, Token, TokenSource};
 
 /// Time to live of the leases by which a store is tried out.
 const TRIAL_TTL: Duration = Duration::from_secs(5);
@@ -81,7 +79,7 @@ impl Migration {
 
     /// A request for a short lease under a name of the migration's own.
     pub(super) fn trial(&self, store: &dyn LeaseBackend, mark: &str) -> AcquireRequest {
-        let name = LeaseName::new(format!("{RESERVED}:trial:{mark}")).unwrap_or_else(|_| Place::name());
+        let name = reserved(&format!("trial:{mark}"));
         let ttl = TRIAL_TTL.clamp(store.profile().ttl_min, store.profile().ttl_max);
         AcquireRequest::new(name, OwnerId::random(), ttl, self.context.now())
     }
@@ -89,7 +87,7 @@ impl Migration {
     /// Asks both stores for what a migration needs of them and leases do not, so that neither is changed where the
     /// other one refuses.
     pub(super) async fn refuse_missing_rights(&self) -> Result<(), MigrationError> {
-        let trial = LeaseName::new(format!("{RESERVED}:trial:rights")).unwrap_or_else(|_| Place::name());
+        let trial = reserved("trial:rights");
         for side in [Side::Source, Side::Target] {
             // Lower than every floor: only the right is asked for.
             self.admin(side)?.raise_floor(None, Token::FIRST).await?;
@@ -146,7 +144,7 @@ impl Migration {
                 clocks.push(grant.token.native());
             }
         }
-        let trial = LeaseName::new(format!("{RESERVED}:trial")).unwrap_or_else(|_| Place::name());
+        let trial = reserved("trial");
         self.values(Side::Source)?.put(&trial, "trial", mark.as_bytes(), Token::FIRST).await?;
         let seen = self.values(Side::Target)?.get(&trial, "trial").await?;
         if seen.is_some_and(|seen| seen.value == mark.as_bytes()) {

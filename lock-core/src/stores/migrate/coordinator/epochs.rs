@@ -5,7 +5,7 @@ use futures_util::future::try_join;
 use super::{Migration, MigrationError};
 use crate::migrate::decide::{self, Side};
 use crate::stores::migrate::record::Change;
-use crate::{BackendError, Effect, ErrorKind, Token};
+use crate::{BackendError, ErrorKind, Token};
 
 impl Migration {
     /// The epochs of source and target.
@@ -62,5 +62,5 @@ fn no_epoch_left() -> BackendError {
         Token::EPOCH_MAX
     );
     // why: it was refused before anything was sent.
-    BackendError::new(ErrorKind::TokenRegression, Effect::None, "migrate", "epoch", message)
+    BackendError::refusal(ErrorKind::TokenRegression, "migrate", "epoch", message)
 }

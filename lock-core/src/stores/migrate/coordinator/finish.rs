@@ -143,7 +143,7 @@ impl Migration {
     /// Whether a store's floor is a seal. False where the store does not show its floor.
     async fn refuses_grants(&self, side: Side) -> Result<bool, MigrationError> {
         let floor = self.at(side)?.inspect(&Place::name()).await?.token_floor;
-        Ok(floor.is_some_and(|floor| floor.native() == crate::Token::NATIVE_MAX))
+        Ok(floor.is_some_and(crate::Token::is_seal))
     }
 
     async fn refuse_used_source(&self, is_sealed: bool) -> Result<(), MigrationError> {

@@ -23,7 +23,6 @@ use futures_util::future::try_join3;
 
 use super::Movable;
 use super::decide::{self, Goal, Move, Phase, Side, Situation, Stage};
-use super::presence::place;
 use super::record::{Change, MigrationRecord, Place};
 use super::store::SideStore;
 use crate::{BackendContext, BackendError, FencedStore, LeaseAdmin, LeaseBackend, LeaseName, OwnerId};
@@ -164,7 +163,7 @@ impl Migration {
     }
 
     fn place(&self, side: Side) -> Result<Place<'_>, MigrationError> {
-        Ok(place(self.store(side)?, side))
+        Ok(self.store(side)?.place())
     }
 
     /// Takes the next step towards `goal` if that is safe now. A retry is always safe, also after an error.

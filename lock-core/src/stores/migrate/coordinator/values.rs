@@ -21,13 +21,14 @@ use serde::{Deserialize, Serialize};
 
 use super::census::Walk;
 use super::{Migration, MigrationError, Waiting};
+use crate::kit::fence::high_water_mark;
 use crate::migrate::decide::Side;
 use crate::migrate::granted_token;
 use crate::migrate::{Movable, NameStream};
-use crate::stores::migrate::record::{Change, Place, RESERVED};
-use crate::{BackendError, Effect, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, Token};
+use crate::stores::migrate::record::{Change, Place, RESERVED, reserved};
+use crate::{BackendError, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, Token};
 
-/// The key of the last [`Batch`], beside the record; and of the id of the last one that is done, under [`done_name`].
+/// The key of the last [`Batch`], beside the record; and of the id of the last one that is done, under [`DONE`].
 const BATCH: &str = "batch";
 /// Names that are compared at the same time.
 const NAMES_AT_ONCE: usize = 32;
@@ -49,7 +50,7 @@ impl Kept {
                 values.insert(key, (found.value, found.token));
             }
         }
-        Ok(Kept { mark: mark(store, name).await?, values })
+        Ok(Kept { mark: high_water_mark(store, name).await?, values })
     }
 
     /// Whether it has all that `other` has, and nothing else.
@@ -59,14 +60,6 @@ impl Kept {
         };
         self.mark >= other.mark && bytes(self) == bytes(other)
     }
-}
-
-/// The highest token that was seen under a name: the smallest one is refused with it.
-async fn mark(store: &dyn FencedStore, name: &LeaseName) -> Result<Token, BackendError> {
-    Ok(match store.advance(name, Token::FIRST).await? {
-        Fenced::Accepted => Token::FIRST,
-        Fenced::Stale(stale) => stale.highest,
-    })
 }
 
 /// The names whose values move: not those that migrations keep for themselves.
@@ -82,10 +75,8 @@ struct Batch {
     writes: Vec<(String, u64)>,
 }
 
-/// Apart from the record, so that an overtaken coordinator can still write there.
-fn done_name() -> LeaseName {
-    LeaseName::new(format!("{RESERVED}:copied")).unwrap_or_else(|_| Place::name())
-}
+/// A reserved name apart from the record, so that an overtaken coordinator can still write there.
+const DONE: &str = "copied";
 
 /// A name whose values or mark differ between the stores.
 struct Difference {
@@ -162,13 +153,13 @@ impl Migration {
         }
         let message = "the fenced values of this name change faster than they can be copied; the stage is unchanged. Retry when its holder writes less";
         // why: the target's values count only after the switch.
-        let error = BackendError::new(ErrorKind::Unavailable, Effect::None, "migrate", "copy", message);
+        let error = BackendError::refusal(ErrorKind::Unavailable, "migrate", "copy", message);
         Err(names.iter().take(1).fold(error, BackendError::with_name).into())
     }
 
     async fn mark_done(&self, batch: &Batch) -> Result<(), MigrationError> {
         let source = self.values(Side::Source)?;
-        Ok(source.put(&done_name(), BATCH, batch.id.as_bytes(), Token::FIRST).await.map(drop)?)
+        Ok(source.put(&reserved(DONE), BATCH, batch.id.as_bytes(), Token::FIRST).await.map(drop)?)
     }
 
     /// Makes the target reject the writes of a batch that is not done. Returns a lease that prevents this, because its own
@@ -179,7 +170,7 @@ impl Migration {
         let Some(batch) = found.and_then(|found| serde_json::from_slice::<Batch>(&found.value).ok()) else {
             return Ok(None);
         };
-        if source.get(&done_name(), BATCH).await?.is_some_and(|done| done.value == batch.id.as_bytes()) {
+        if source.get(&reserved(DONE), BATCH).await?.is_some_and(|done| done.value == batch.id.as_bytes()) {
             return Ok(None);
         }
         for side in [Side::Source, Side::Target] {
