@@ -64,11 +64,17 @@ pub mod examine;
 mod file;
 mod flag;
 #[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod listen;
+#[cfg(feature = "net")]
 pub mod net;
 mod params;
 mod pauses;
 #[doc(hidden)]
 pub mod per_runtime;
+#[cfg(feature = "net")]
+#[doc(hidden)]
+pub mod queue_waiter;
 #[doc(hidden)]
 pub mod reconnect;
 #[doc(hidden)]
@@ -76,6 +82,7 @@ pub mod records;
 #[doc(hidden)]
 pub mod renewals;
 mod secret;
+mod server_clock;
 mod stamp;
 mod suggest;
 #[doc(hidden)]
@@ -94,6 +101,8 @@ pub use params::boolean;
 pub use params::{Param, Params};
 pub use pauses::Pauses;
 pub use secret::{Secret, WithoutSecret};
+#[doc(hidden)]
+pub use server_clock::ServerClock;
 pub use stamp::Stamp;
 pub use suggest::did_you_mean;
 pub use tls::{TlsConfig, TlsPem};

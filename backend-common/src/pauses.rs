@@ -14,32 +14,35 @@ const RENEWAL_PAUSE_DIVISOR: u32 = 12;
 /// the shortest lease's ttl.
 #[derive(Debug)]
 pub struct Pauses {
+    first: Duration,
     /// In µs.
     longest: AtomicU64,
 }
 
 impl Default for Pauses {
     fn default() -> Self {
-        Pauses { longest: AtomicU64::new(micros(PAUSE_MAX)) }
+        Pauses::between(PAUSE_MIN, PAUSE_MAX)
     }
 }
 
 impl Pauses {
+    /// A backoff that doubles from `first` to `longest`, for at most ten doublings.
+    #[doc(hidden)]
+    pub const fn between(first: Duration, longest: Duration) -> Self {
+        Pauses { first, longest: AtomicU64::new(longest.as_micros() as u64) }
+    }
+
     /// Caps the backoff for leases with this `ttl`, which depend on the connection from now on.
     pub fn hurry(&self, ttl: Duration) {
-        let pause = (ttl / RENEWAL_PAUSE_DIVISOR).max(PAUSE_MIN);
-        self.longest.fetch_min(micros(pause), Ordering::Relaxed);
+        let pause = (ttl / RENEWAL_PAUSE_DIVISOR).max(self.first);
+        self.longest.fetch_min(u64::try_from(pause.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
     /// The backoff after a failure that follows `failures` earlier ones.
     pub fn after(&self, failures: u32) -> Duration {
         let longest = Duration::from_micros(self.longest.load(Ordering::Relaxed));
-        PAUSE_MIN.saturating_mul(1 << failures.min(10)).min(longest)
+        self.first.saturating_mul(1 << failures.min(10)).min(longest)
     }
-}
-
-fn micros(d: Duration) -> u64 {
-    u64::try_from(d.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -60,5 +63,14 @@ mod tests {
         assert!((0..40).all(|failures| pauses.after(failures) <= TTL / 12), "{:?}", pauses.after(39));
         pauses.hurry(Duration::from_millis(100));
         assert_eq!(pauses.after(20), PAUSE_MIN);
+    }
+
+    #[test]
+    fn a_backoff_doubles_between_its_bounds() {
+        let pauses = Pauses::between(Duration::from_millis(250), Duration::from_secs(4));
+        assert_eq!(
+            [0, 1, 4, 5, u32::MAX].map(|n| pauses.after(n).as_millis()),
+            [250, 500, 4_000, 4_000, 4_000]
+        );
     }
 }

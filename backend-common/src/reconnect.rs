@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_core::{BackendContext, BackendError, BootTime};
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, MutexGuard};
 
 use crate::Pauses;
@@ -104,6 +105,24 @@ impl<S> Turn<'_, S> {
             },
         };
     }
+}
+
+/// Runs `open` with the runtime that is to drive a new connection: the caller's if `for_caller`, else the I/O thread's.
+///
+/// `open` returns `None` if its task panicked, which is the only sign of a runtime that was built without I/O. The I/O
+/// thread then takes over, as it does for callers without a runtime, and where a panic would abort the program.
+pub async fn open_on_runtime<T: Send, F: Future<Output = Option<T>> + Send>(
+    context: &BackendContext,
+    for_caller: bool,
+    open: impl Fn(Handle) -> F + Send,
+) -> Option<T> {
+    let own = Handle::try_current().ok().filter(|own| own.id() != context.io().id());
+    if let Some(own) = own.filter(|_| for_caller && cfg!(panic = "unwind"))
+        && let Some(opened) = open(own).await
+    {
+        return Some(opened);
+    }
+    open(context.io().clone()).await
 }
 
 /// A random time between half of `pause` and all of it, so that clients do not retry together.

@@ -53,7 +53,7 @@ impl LeaseAdmin for PostgresBackend {
                 // At most a thousand.
                 query.bind(after.clone()).bind(wanted as i64)
             };
-            let rows = store.run(OP, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+            let rows = store.call(OP, Does::Read, query).await?;
             for row in &rows {
                 match Look::listed(OP, row) {
                     Ok(inspection) => found.push(inspection),
@@ -77,7 +77,7 @@ impl LeaseAdmin for PostgresBackend {
             let query = query.bind(request.token.as_i64()).bind(keep_micros(request.keep_for));
             query.bind(store.channel.clone()).bind(text(&request.by)).bind(text(&request.reason))
         };
-        let answer = store.run(OP, Does::Write, Purpose::Calls, store.give_up(), query).await;
+        let answer = store.call(OP, Does::Write, query).await;
         let rows = answer.map_err(|e| e.with_name(&request.name))?;
         if get::<i64>(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "ended")? > 0 {
             store.evict(OP, &request.name, None).await;
@@ -107,7 +107,7 @@ impl LeaseAdmin for PostgresBackend {
         let Some(row) = rows.first() else {
             // Either there is no floor to raise, or it is in the last epoch.
             let version = || self.store.statements.version.query();
-            let rows = self.store.run(OP, Does::Read, Purpose::Calls, self.store.give_up(), version).await?;
+            let rows = self.store.call(OP, Does::Read, version).await?;
             let has_floor = rows.iter().any(|row| {
                 let pair =
                     || Ok::<_, BackendError>((get::<String>(OP, row, "key")?, get::<i64>(OP, row, "value")?));
@@ -130,7 +130,7 @@ impl LeaseAdmin for PostgresBackend {
     async fn probe(&self) -> Result<(), BackendError> {
         let store = &self.store;
         let query = || store.statements.version.query();
-        store.run("probe", Does::Read, Purpose::Calls, store.give_up(), query).await.map(drop)
+        store.call("probe", Does::Read, query).await.map(drop)
     }
 }
 

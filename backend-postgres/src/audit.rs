@@ -32,7 +32,7 @@ impl AuditLog for PostgresBackend {
             let query = store.statements.history_append.query().bind(name.to_string());
             query.bind(record.to_owned()).bind(i64::from(AUDIT_RECORDS_MAX))
         };
-        store.run("append_history", Does::Write, Purpose::Calls, store.give_up(), query).await.map(drop)
+        store.call("append_history", Does::Write, query).await.map(drop)
     }
 
     async fn records(&self, prefix: &str) -> Result<Vec<String>, BackendError> {
@@ -42,7 +42,7 @@ impl AuditLog for PostgresBackend {
         }
         let store = &self.store;
         let query = || store.statements.history_records.query().bind(prefix.to_owned());
-        let rows = store.run(OP, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+        let rows = store.call(OP, Does::Read, query).await?;
         rows.iter().map(|row| get(OP, row, "record")).collect()
     }
 }

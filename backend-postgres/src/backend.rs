@@ -11,7 +11,7 @@ use leasehold_core::{
 
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::wait::waiter::{PostgresWaiter, Queues};
+use crate::wait::waiter::{self, Queues};
 use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 
 /// Leases in a PostgreSQL database, as rows. Cloning shares the connections.
@@ -91,14 +91,13 @@ impl PostgresBackend {
     #[doc(hidden)]
     pub fn learn_server_time(&self, behind: Duration) {
         let (clock, now) = (&self.store.conn.clock, self.store.now());
-        let server_us = u64::try_from(clock.at(now)).unwrap_or(0);
-        clock.learn(server_us.saturating_sub(behind.as_micros() as u64), now);
+        clock.learn(clock.at(now).saturating_sub(behind.as_micros() as u64), now);
     }
 
     /// How many names are waited for.
     #[doc(hidden)]
     pub fn waited_names(&self) -> usize {
-        self.store.hub.names()
+        self.store.hub.wakeups.names()
     }
 
     /// Collects rows that are free and were granted longer ago than `kept_for`, for tests.
@@ -159,8 +158,7 @@ impl LeaseBackend for PostgresBackend {
         if store.config.pooler == Pooler::Transaction && !store.found_pooler {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }
-        let waiter = PostgresWaiter::new(store, request).await;
-        Ok(Box::new(waiter.map_err(|e| e.with_name(&request.name))?))
+        waiter::start(store, request).await.map_err(|e| e.with_name(&request.name))
     }
 
     fn facets(&self) -> Facets<'_> {

@@ -4,12 +4,12 @@
 //!   before them, neither a pool that is exhausted nor a runtime that is blocked.
 //! * **Calls** have a few connections for each runtime that asks, driven by their callers. When a runtime has gone, so
 //!   have its connections, and another runtime makes its own.
-//! * **Waiters** share one connection that listens ([`crate::wait::hub`]). A client that only waits has no other
+//! * **Waiters** share one connection that listens ([`crate::wait::listener`]). A client that only waits has no other
 //!   ([`crate::wait::room`]).
 //! * **Leases that are session-level locks** have a connection of their own each ([`crate::lease::advisory`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
-//! moment, by the server's clock, at which it may be granted ([`crate::conn::server::ServerClock`]); one that arrives later
+//! moment, by the server's clock, at which it may be granted ([`leasehold_backend_common::ServerClock`]); one that arrives later
 //! is refused there. A release that finds nothing looks again with a lock, behind an acquire that is about to commit.
 //! The core repeats a release after that moment (I7).
 //!
@@ -20,13 +20,14 @@
 //!   transaction of its own.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
-use futures_util::future::{Either, select};
+use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
+use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
 
 use crate::conn::connector::Connector;
@@ -38,7 +39,7 @@ use crate::lease::overdue::{self, Overdue};
 use crate::lease::released::ReleasedNames;
 use crate::lease::sessions::Sessions;
 use crate::statements::{Dialect, Literal, PgQuery, Statement};
-use crate::wait::hub::Hub;
+use crate::wait::calls::ListenerCalls;
 use crate::{Pooler, PostgresConfig};
 
 /// How often a statement is sent that others were faster than.
@@ -89,6 +90,7 @@ pub(crate) struct Store {
     /// Where releases are told.
     pub(crate) channel: String,
     pub(crate) hub: Arc<Hub>,
+    pub(crate) listener_calls: ListenerCalls,
     pub(crate) upkeep: Upkeep,
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
@@ -115,7 +117,8 @@ impl Store {
             entries: Arc::default(),
             sessions: Sessions::new(config.connections_max()),
             channel: format!("leasehold.{}", config.namespace.as_str()),
-            hub: Arc::default(),
+            hub: Hub::new(ERRORS, conn.context.clone(), config.op_timeout, config.password.clone()),
+            listener_calls: ListenerCalls::default(),
             upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
             // Overdue calls always leave one for the next try.
@@ -165,6 +168,16 @@ impl Store {
         }
     }
 
+    /// As [`Store::run`], on a connection for calls and with the usual timeout.
+    pub(crate) async fn call(
+        self: &Arc<Self>,
+        op: &'static str,
+        does: Does,
+        query: impl Fn() -> PgQuery + Send + Sync,
+    ) -> Result<Vec<PgRow>, BackendError> {
+        self.run(op, does, Purpose::Calls, self.give_up(), query).await
+    }
+
     /// Runs one statement, made anew for each try.
     ///
     /// # Cancel safety
@@ -179,7 +192,7 @@ impl Store {
     ) -> Result<Vec<PgRow>, BackendError> {
         if purpose == Purpose::Calls && self.is_lean() && !self.pool().has_idle() {
             self.conn.refuse_closed(op)?;
-            match self.hub.call(&self.conn, op, does, give_up, query()).await {
+            match self.listener_calls.run(&self.conn, op, does, give_up, query()).await {
                 Some(Ok(rows)) => return Ok(rows),
                 Some(Err(failure)) if !failure.retried => {
                     return Err(failure.error.without_secret(self.config.password.as_ref()));
@@ -255,16 +268,11 @@ impl Store {
         // The check must not halve the latency that a call tolerates.
         let give_up = give_up + taken.checked_for;
         let mut asking = Asking { pool: &pool, is_answered: purpose != Purpose::Renewals };
-        let answer = {
-            let acting = std::pin::pin!(async {
-                taken.session().reap(op, &self.conn).await?;
-                act(taken.session()).await
-            });
-            match select(acting, self.context.sleep_until(give_up)).await {
-                Either::Left((answer, _)) => Some(answer),
-                Either::Right(_) => None,
-            }
+        let acting = async {
+            taken.session().reap(op, &self.conn).await?;
+            act(taken.session()).await
         };
+        let answer = self.context.timeout_at(give_up, acting).await;
         asking.is_answered = true;
         match answer {
             Some(Ok(answer)) => {
@@ -286,11 +294,7 @@ impl Store {
                 drop(taken);
                 // Those that lie idle may be as silent: their server hangs, and another one may be the primary by now.
                 self.give_up_idle();
-                // Sleeps end at once when the watchdog has stopped.
-                if self.now() < give_up {
-                    return Err(ERRORS.stopped(op, does));
-                }
-                Err(ERRORS.timed_out(op, does, give_up.since(started)))
+                Err(self.conn.unanswered(op, does, started, give_up))
             }
         }
     }

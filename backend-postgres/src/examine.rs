@@ -8,7 +8,6 @@ use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::conn::login::Purpose;
 use crate::error::{Does, strange};
 use crate::lease::record::get;
 use crate::{Pooler, schema};
@@ -75,8 +74,7 @@ impl Examine for PostgresBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         let store = &self.store;
         let asked = SystemTime::now();
-        let rows =
-            store.run(OP, Does::Read, Purpose::Calls, store.give_up(), || sqlx::query(SETTINGS)).await?;
+        let rows = store.call(OP, Does::Read, || sqlx::query(SETTINGS)).await?;
         let answered = SystemTime::now();
         let row = rows.first().ok_or_else(|| strange(OP, Does::Read))?;
         let settings = Settings {

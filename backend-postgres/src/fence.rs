@@ -239,8 +239,7 @@ impl PostgresBackend {
         presented: Token,
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Fenced, BackendError> {
-        let store = &self.store;
-        let rows = store.run(op, Does::Write, Purpose::Calls, store.give_up(), query).await;
+        let rows = self.store.call(op, Does::Write, query).await;
         self.verdict(op, name, presented, rows).await
     }
 
@@ -273,9 +272,7 @@ impl PostgresBackend {
         name: &LeaseName,
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Vec<PgRow>, BackendError> {
-        let store = &self.store;
-        let rows = store.run(op, Does::Read, Purpose::Calls, store.give_up(), query).await;
-        rows.map_err(|e| e.with_name(name))
+        self.store.call(op, Does::Read, query).await.map_err(|e| e.with_name(name))
     }
 
     /// Refuses a key that PostgreSQL has no room for.

@@ -6,12 +6,14 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use leasehold_core::{BackendContext, BackendError};
 
+use crate::config::PARAMS;
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
+use crate::conn::tls::Tunnel;
 use crate::core::Store;
 use crate::error::behind_pooler;
 use crate::lease::upkeep;
-use crate::{Mode, Pooler, PostgresConfig, Secret};
+use crate::{ConfigError, Host, Mode, Pooler, PostgresConfig, Secret};
 
 /// How long closing waits for calls, logins, the listener and TLS relays to end in order.
 const CLOSE_LIMIT: Duration = Duration::from_millis(250);
@@ -25,7 +27,9 @@ impl Store {
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
         config.validate()?;
-        crate::sys::refuse_unsupported(&config)?;
+        if !crate::sys::HAS_UNIX_SOCKETS {
+            refuse_unix_sockets(&config)?;
+        }
         if config.password.is_none() {
             // The client would take it from there by itself, and errors are searched for the one that is known here.
             config.password = std::env::var("PGPASSWORD").ok().map(Secret::new);
@@ -54,16 +58,11 @@ impl Store {
             let ensuring = std::pin::pin!(crate::schema::ensure("connect", &store, purpose, give_up));
             // Side by side, so that it costs no round trip. A lease then survives a server that fills up. If this
             // fails, it is tried again after the first grant.
-            let renewals = std::pin::pin!(async {
-                if let Ok(taken) = store.renewals.take("connect", &store.conn, give_up).await {
-                    taken.put_back();
-                }
-            });
+            let renewals = std::pin::pin!(store.renewals.warm_up(&store.conn, give_up));
             match select(ensuring, renewals).await {
                 Either::Left((ensured, renewals)) => {
                     ensured?;
-                    select(renewals, store.context.sleep_until(store.now() + store.config.op_timeout / 2))
-                        .await;
+                    store.context.timeout(store.config.op_timeout / 2, renewals).await;
                 }
                 Either::Right(((), ensuring)) => ensuring.await?,
             }
@@ -83,19 +82,30 @@ impl Store {
         let pools = self.all_pools();
         pools.iter().for_each(|pool| pool.close());
         self.forget_pools();
-        select(std::pin::pin!(self.conn.unused()), self.context.sleep_until(self.now() + CLOSE_LIMIT)).await;
+        self.context.timeout(CLOSE_LIMIT, self.conn.unused()).await;
         pools.iter().for_each(|pool| pool.abort_logins());
         self.conn.abandoned.add_unanswered();
         if !self.conn.abandoned.all().is_empty() {
             let conn = Arc::clone(&self.conn);
             // A login ends them.
-            let reaping = self
-                .context
-                .io()
-                .spawn(async move { drop(Session::open("close", &conn, Purpose::Calls).await) });
-            let task = reaping.abort_handle();
-            select(reaping, self.context.sleep_until(self.now() + REAP_LIMIT)).await;
+            let reaping = async move { drop(Session::open("close", &conn, Purpose::Calls).await) };
+            let mut task = self.context.io().spawn(reaping);
+            self.context.timeout(REAP_LIMIT, &mut task).await;
             task.abort();
         }
     }
+}
+
+/// Refuses a configuration that needs a Unix socket, to the server or for the TLS relay.
+fn refuse_unix_sockets(config: &PostgresConfig) -> Result<(), ConfigError> {
+    if config.hosts.iter().any(|host| matches!(host, Host::Unix { .. })) {
+        return Err(PARAMS
+            .place("Unix sockets are not supported on Windows: write postgres://USER@HOST:5432/DATABASE"));
+    }
+    if config.hosts.iter().any(|host| Tunnel::of(config, host).is_some()) {
+        return Err(PARAMS.contradiction(
+            "tls_ca, sslrootcert, PGSSLROOTCERT and tls_server_name are not supported for PostgreSQL on Windows: add the authority to the system's certificate store, and use sslmode=verify-full with the host name of the certificate",
+        ));
+    }
+    Ok(())
 }

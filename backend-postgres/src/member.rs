@@ -4,7 +4,6 @@ use leasehold_core::quorum::Member;
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::conn::login::Purpose;
 use crate::error::Does;
 use crate::lease::record::get;
 use crate::statements::Literal;
@@ -15,7 +14,7 @@ impl Member for PostgresBackend {
         const OP: &str = "highest_token";
         let store = &self.store;
         let query = || store.statements.highest.query();
-        let rows = store.run(OP, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+        let rows = store.call(OP, Does::Read, query).await?;
         let highest = rows.first().map(|row| get::<Option<i64>>(OP, row, "highest")).transpose()?.flatten();
         Ok(highest.and_then(|token| Token::new(u64::try_from(token).ok()?).ok()))
     }

@@ -5,7 +5,6 @@ use leasehold_core::quorum::Member as _;
 use leasehold_core::{BackendError, Page, Token, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::conn::login::Purpose;
 use crate::error::Does;
 use crate::lease::record::get;
 
@@ -21,7 +20,7 @@ impl Movable for PostgresBackend {
         paged_names(move |after| async move {
             let query =
                 || store.statements.fence_names.query().bind(after.clone()).bind(Page::LIMIT_MAX as i64);
-            let rows = store.run(OP, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+            let rows = store.call(OP, Does::Read, query).await?;
             rows.iter().map(|row| get(OP, row, "name")).collect()
         })
     }

@@ -99,7 +99,7 @@ pub(crate) async fn may_write_history(
     store: &Arc<Store>,
 ) -> Result<Option<bool>, BackendError> {
     let query = || store.statements.history_found.query();
-    let rows = store.run(op, Does::Read, Purpose::Calls, store.give_up(), query).await?;
+    let rows = store.call(op, Does::Read, query).await?;
     rows.first().map(|row| get(op, row, "writable")).transpose()
 }
 

@@ -17,6 +17,7 @@ const ENTRY_MS_MAX: &str = "10000";
 /// Row locks are not granted in order.
 const GATE: &str =
     "(SELECT pg_advisory_xact_lock('leasehold.meta'::regclass::oid::int, hashtext($1))) AS gate";
+const ROW: &str = include_str!("sql/row.sql");
 
 /// A statement, ready to be bound and sent.
 pub(crate) type PgQuery = Query<'static, Postgres, PgArguments>;
@@ -86,7 +87,7 @@ pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
         .replace('\u{0}', ".")
 }
 
-/// Expands what the statements say about the queue. Without one, the lines that end in `-- queue` are dropped and the
+/// Expands the placeholders of statements. Without a queue, the lines that end in `-- queue` are dropped and the
 /// column reads as NULL.
 fn with_queue(sql: &str, has_queue: bool) -> String {
     let is_next = |row: &str| {
@@ -98,6 +99,8 @@ fn with_queue(sql: &str, has_queue: bool) -> String {
     let lines: Vec<&str> = sql.lines().filter(|line| has_queue || !line.ends_with("-- queue")).collect();
     let text = lines
         .join("\n")
+        .replace("{row l}", ROW.trim_end())
+        .replace("{row s}", &ROW.trim_end().replace("l.", "s."))
         .replace("{is_next l}", &is_next("l"))
         .replace("{is_next s}", &is_next("s"))
         .replace("{is_live e}", "e BETWEEN {now_ms}::text AND ({now_ms} + {entry_ms_max})::text")

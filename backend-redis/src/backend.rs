@@ -1,26 +1,16 @@
-//! Leases on a Redis server: what is asked of the store, and in which order.
+//! Leases on a Redis server: the backend, and which server each call goes to.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::{Either, join_all, select};
-use futures_util::stream::FuturesUnordered;
-use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Durability, Facets, Inspection, LeaseBackend,
-    LeaseName, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue as _,
-    Waiter, async_trait,
-};
+use leasehold_core::{BackendContext, BackendError, Durability, LeaseName, Profile, Token, WaitMode};
 use redis::{Cmd, Value};
 
-use crate::cluster::{All, Cluster, Pending};
+use crate::cluster::{All, Cluster};
 use crate::conn::connector::Purpose;
 use crate::core::{Counters, Request, Store};
-use crate::error::{Does, strange, timed_out};
+use crate::error::Does;
 use crate::lease::record::Snapshot;
-use crate::lease::resharding::is_migrating;
-use crate::wait::waiter::{Queues, RedisWaiter};
 use crate::{RedisConfig, SCHEME};
 
 /// How often a call follows a name of a cluster that moves. One move is usual, and another one a coincidence.
@@ -28,9 +18,6 @@ pub(crate) const MOVES_MAX: u32 = 3;
 /// How often a call is repeated while the keys of its name are being migrated, and the first pause. The pauses double.
 pub(crate) const MIGRATION_TRIES: u32 = 5;
 pub(crate) const MIGRATION_PAUSE: Duration = Duration::from_millis(5);
-/// A batch is answered when this part of the shortest ttl has passed and one node has answered: what others owe is
-/// unknown then. The core gives a batch a sixth, and a node that hangs must not cost the leases of the others.
-const OTHERS_AWAITED: u32 = 9;
 
 /// Makes a call at the server that has a slot, and again where that has moved to.
 macro_rules! at {
@@ -50,11 +37,7 @@ macro_rules! at {
                     if $crate::lease::resharding::is_migrating(&error)
                         && tries < $crate::backend::MIGRATION_TRIES =>
                 {
-                    let store = &$backend.store;
-                    store
-                        .context
-                        .sleep_until(store.now() + $crate::backend::MIGRATION_PAUSE * (1 << tries))
-                        .await;
+                    $backend.store.context.sleep($crate::backend::MIGRATION_PAUSE * (1 << tries)).await;
                     tries += 1;
                 }
                 Err(error) if $backend.has_moved(slot, &error) && moves < $crate::backend::MOVES_MAX => {
@@ -138,7 +121,7 @@ impl RedisBackend {
     /// How many channels are subscribed to.
     #[doc(hidden)]
     pub fn channels(&self) -> usize {
-        self.store.hub.channels()
+        self.store.hub.topics()
     }
 
     /// The server that has a slot.
@@ -187,9 +170,7 @@ impl RedisBackend {
         slot: u16,
         request: &Request,
     ) -> Result<Value, BackendError> {
-        at!(self, op, slot, server => {
-            server.run(op, Does::Write, Purpose::Calls, request, server.now() + server.config.op_timeout)
-        })
+        at!(self, op, slot, server => server.run(op, Does::Write, Purpose::Calls, request, server.give_up()))
     }
 
     /// Sends a plain command that reads.
@@ -209,152 +190,6 @@ impl RedisBackend {
         names: &[&LeaseName],
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
-        at!(self, op, slot, server => {
-            server.look(op, Purpose::Calls, names, server.now() + server.config.op_timeout)
-        })
-    }
-
-    /// Renews a lease whose slot is being migrated, on the node that has its key.
-    async fn renew_migrating(&self, slot: u16, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
-        let answer = at!(self, "renew", slot, server => server.renew_one(renewal));
-        answer.map_err(|e| e.with_name(&renewal.claim.name))
-    }
-
-    /// One script for each slot, all at once.
-    async fn renew_by_slot(
-        &self,
-        cluster: &Arc<Cluster>,
-        renewals: &[Renewal],
-    ) -> Vec<Result<RenewAnswer, BackendError>> {
-        let began = self.store.now();
-        let mut slots: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
-        for (at, renewal) in renewals.iter().enumerate() {
-            slots.entry(self.slot(&renewal.claim.name)).or_default().push(at);
-        }
-        let asked = slots.into_iter().map(|(slot, places)| async move {
-            let batch: Vec<Renewal> = places.iter().map(|at| renewals[*at].clone()).collect();
-            let answers = renew_in(cluster, slot, &batch).await;
-            let answers = batch.iter().zip(answers).map(|(renewal, answer)| async move {
-                match answer {
-                    Err(error) if is_migrating(&error) => Box::pin(self.renew_migrating(slot, renewal)).await,
-                    answer => answer,
-                }
-            });
-            let answers = join_all(answers).await;
-            places.into_iter().zip(answers).collect::<Vec<_>>()
-        });
-        let mut asked: FuturesUnordered<_> = asked.collect();
-        let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
-        let mut limit = self.store.context.sleep_until(began + shortest / OTHERS_AWAITED);
-        let mut answers: Vec<_> = renewals.iter().map(|_| None).collect();
-        let mut next = asked.next().await;
-        while let Some(answered) = next {
-            for (at, answer) in answered {
-                answers[at] = Some(answer);
-            }
-            next = match select(asked.next(), &mut limit).await {
-                Either::Left((next, _)) => next,
-                Either::Right(_) => None,
-            };
-        }
-        let late = timed_out("renew", Does::Write, self.store.now().since(began));
-        let late = |renewal: &Renewal| Err(late.clone().with_name(&renewal.claim.name));
-        renewals
-            .iter()
-            .zip(answers)
-            .map(|(renewal, answer)| answer.unwrap_or_else(|| late(renewal)))
-            .collect()
-    }
-}
-
-/// Renews names of one slot, and again where that has moved to.
-async fn renew_in(
-    cluster: &Arc<Cluster>,
-    slot: u16,
-    renewals: &[Renewal],
-) -> Vec<Result<RenewAnswer, BackendError>> {
-    let mut moves = 0;
-    loop {
-        let mut pending = Pending { cluster, slot, is_over: false };
-        let answers = match cluster.store("renew", slot).await {
-            Ok(server) => server.renew_all(renewals).await,
-            Err(e) => renewals.iter().map(|r| Err(e.clone().with_name(&r.claim.name))).collect(),
-        };
-        pending.is_over = true;
-        // One script carried them all.
-        let has_moved = matches!(answers.first(), Some(Err(e)) if cluster.has_moved(slot, e));
-        if !has_moved || moves == MOVES_MAX {
-            return answers;
-        }
-        moves += 1;
-    }
-}
-
-#[async_trait]
-impl LeaseBackend for RedisBackend {
-    fn profile(&self) -> &Profile {
-        if self.store.is_replicated() { &Self::PROFILE_REPLICATED } else { &Self::PROFILE }
-    }
-
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        Self::PROFILE.refuse(request)?;
-        // Also for the time that it takes to find the server.
-        let (slot, began) = (self.slot(&request.name), self.store.now());
-        let attempt = at!(self, "acquire", slot, server => server.attempt(request, began));
-        if let Ok(Attempt::Granted(_)) = attempt {
-            self.store.entries.take(&request.owner);
-        }
-        attempt.map_err(|e| e.with_name(&request.name))
-    }
-
-    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        match &self.cluster {
-            _ if renewals.is_empty() => Vec::new(),
-            None => self.store.renew_all(renewals).await,
-            Some(cluster) => self.renew_by_slot(cluster, renewals).await,
-        }
-    }
-
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        let name = &request.claim.name;
-        if self.store.entries.take(&request.claim.owner) {
-            // An entry that stays expires.
-            let _ = Queues(self.clone()).leave(&request.claim).await;
-        }
-        let released = at!(self, "release", self.slot(name), server => server.release(request));
-        released.map_err(|e| e.with_name(name))
-    }
-
-    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        const OP: &str = "inspect";
-        let (namespace, mut seen) = self.look(OP, &[name]).await?;
-        let seen = seen.pop().ok_or_else(|| strange(OP, Does::Read))??;
-        Ok(seen.inspection(name.clone(), namespace))
-    }
-
-    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        Self::PROFILE.refuse(request)?;
-        Ok(Box::new(RedisWaiter::new(self, request).await.map_err(|e| e.with_name(&request.name))?))
-    }
-
-    fn facets(&self) -> Facets<'_> {
-        let mut facets = Facets::default();
-        facets.admin = Some(self);
-        facets.fenced = Some(self);
-        facets.examine = Some(self);
-        facets.movable = Some(self);
-        // What a quorum asks of a node is one step of one server.
-        if self.cluster.is_none() {
-            facets.member = Some(self);
-        }
-        facets
-    }
-
-    async fn close(&self) {
-        self.store.entries.flush(&self.store.context).await;
-        self.store.close();
-        if let Some(cluster) = &self.cluster {
-            cluster.close();
-        }
+        at!(self, op, slot, server => server.look(op, Purpose::Calls, names, server.give_up()))
     }
 }

@@ -17,7 +17,7 @@ mod node;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -26,10 +26,11 @@ use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
+use parking_lot::Mutex;
 
 use self::node::Endpoint;
 use crate::config::Node;
-use crate::conn::guides::{Told, newest};
+use crate::conn::guides::{Told, gather, newest};
 use crate::conn::wire::Wire;
 use crate::core::{Store, code};
 use crate::error::{Does, closed, refused, strange};
@@ -131,15 +132,7 @@ impl Cluster {
     }
 
     fn places(&self) -> Arc<Places> {
-        Arc::clone(&self.places.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    fn doubted(&self) -> MutexGuard<'_, BTreeSet<u16>> {
-        self.doubted.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn stores(&self) -> MutexGuard<'_, Option<Stores>> {
-        self.stores.lock().unwrap_or_else(PoisonError::into_inner)
+        Arc::clone(&self.places.lock())
     }
 
     /// The primary that has a slot.
@@ -149,7 +142,7 @@ impl Cluster {
         slot: u16,
     ) -> Result<Arc<Store>, BackendError> {
         let owner = self.places().owner(slot);
-        let is_doubted = owner == NOBODY || self.doubted().contains(&owner);
+        let is_doubted = owner == NOBODY || self.doubted.lock().contains(&owner);
         if is_doubted {
             self.look(op).await?;
         }
@@ -177,7 +170,7 @@ impl Cluster {
 
     /// As [`Store::drop_idle_connections`], on all nodes.
     pub(crate) fn drop_idle_connections(&self) {
-        self.stores().iter().flat_map(HashMap::values).for_each(|store| store.drop_idle_connections());
+        self.stores.lock().iter().flat_map(HashMap::values).for_each(|store| store.drop_idle_connections());
     }
 
     /// All primaries, as far as it is known. None may be missing: it has names of its own.
@@ -185,7 +178,7 @@ impl Cluster {
         self: &Arc<Self>,
         op: &'static str,
     ) -> Result<Vec<Arc<Store>>, BackendError> {
-        let is_doubted = self.places().owners.contains(&NOBODY) || !self.doubted().is_empty();
+        let is_doubted = self.places().owners.contains(&NOBODY) || !self.doubted.lock().is_empty();
         if is_doubted {
             self.look(op).await?;
         }
@@ -214,7 +207,7 @@ impl Cluster {
         node: &Node,
         is_importing: bool,
     ) -> Result<Arc<Store>, BackendError> {
-        let mut stores = self.stores();
+        let mut stores = self.stores.lock();
         let stores = stores.as_mut().ok_or_else(|| closed(op))?;
         let key = (node.clone(), is_importing);
         if let Some(store) = stores.get(&key) {
@@ -226,7 +219,7 @@ impl Cluster {
     }
 
     fn way_to(&self, node: &Node) -> Result<Transport, ConfigError> {
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ways = self.ways.lock();
         if let Some(way) = ways.get(node) {
             return Ok(way.clone());
         }
@@ -247,7 +240,7 @@ impl Cluster {
     /// Asks who has a slot before the next call for its node.
     fn doubt(&self, slot: u16) {
         let owner = self.places().owner(slot);
-        self.doubted().insert(owner);
+        self.doubted.lock().insert(owner);
     }
 
     /// Asks for the places. Whoever comes while that is under way waits for the same answer.
@@ -281,9 +274,9 @@ impl Cluster {
             Err(error) => (Places::clone(known), Err(error)),
         };
         let places = Arc::new(places);
-        *self.places.lock().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&places);
+        *self.places.lock() = Arc::clone(&places);
         if outcome.is_ok() {
-            self.doubted().clear();
+            self.doubted.lock().clear();
             self.forget_others(&places);
         }
         outcome
@@ -298,21 +291,22 @@ impl Cluster {
             ways.iter().map(|(node, way)| ask(op, node, way, &self.config)).collect();
         let is_first = known.owners.is_empty();
         let limit = if is_first { self.config.connect_timeout } else { self.config.op_timeout };
-        newest(op, &self.context, limit, ways.len(), asked).await.map_err(of_attempt)
+        let answers = gather(&self.context, limit, ways.len(), asked).await;
+        answers.and_then(|answers| newest(op, answers)).map_err(of_attempt)
     }
 
     /// Lets go what belongs to nodes that have gone, and to migrations, which may be over.
     fn forget_others(&self, places: &Places) {
-        if let Some(stores) = self.stores().as_mut() {
+        if let Some(stores) = self.stores.lock().as_mut() {
             stores.retain(|(node, is_importing), _| !is_importing && places.nodes.contains(node));
         }
-        let mut ways = self.ways.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ways = self.ways.lock();
         ways.retain(|node, _| places.nodes.contains(node) || self.named.contains(node));
     }
 
     /// Ends all connections.
     pub(crate) fn close(&self) {
-        let stores = self.stores().take();
+        let stores = self.stores.lock().take();
         stores.iter().flat_map(HashMap::values).for_each(|store| store.close());
     }
 }

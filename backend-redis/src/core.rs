@@ -5,13 +5,13 @@
 //! * **Calls** have one connection for each runtime that asks, driven by that runtime: an answer wakes nobody but
 //!   its caller. When a runtime has gone, so has its connection, and another runtime makes its own. Beyond
 //!   [`per_runtime::RUNTIMES_MAX`] runtimes they share one connection, driven by the I/O thread.
-//! * **Waiters** subscribe on the connection of renewals ([`crate::wait::hub`]). A backend that only waits sends its attempts
+//! * **Waiters** subscribe on the connection of renewals ([`crate::wait::listener`]). A backend that only waits sends its attempts
 //!   there too, and keeps no other connection: so it is never granted a lease without a connection to renew it on.
 //!
 //! A store is one server. A cluster is as many of them as it has primaries ([`crate::cluster`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
-//! moment, by the server's clock, at which it may be granted ([`crate::conn::server::ServerClock`]). One that arrives
+//! moment, by the server's clock, at which it may be granted ([`leasehold_backend_common::ServerClock`]). One that arrives
 //! later is refused there. The core repeats a release after that moment (I7).
 //!
 //! What can go wrong, and where it is handled:
@@ -27,6 +27,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
 use redis::{Cmd, Value};
@@ -38,11 +39,10 @@ use crate::conn::reports::Reports;
 use crate::conn::sentinel::Follower;
 use crate::conn::server::{Look, setting};
 use crate::conn::wire::{Unanswered, Wire};
-use crate::error::{Does, code_and_detail, cut_off, few_replicas, native, stopped, strange, timed_out};
+use crate::error::{Does, ERRORS, code_and_detail, few_replicas, native, strange};
 use crate::keys::Keys;
 use crate::lease::record::{is_refusal, millis};
 use crate::lease::scripts::Script;
-use crate::wait::hub::Hub;
 
 /// How long replicas have to acknowledge what was written. The server answers nothing else on that connection
 /// meanwhile: less than the silence after which it is given up.
@@ -111,7 +111,8 @@ impl Store {
 
     /// Connects to nobody yet. Reads certificates and keys.
     pub(crate) fn new(config: RedisConfig, context: BackendContext) -> Result<Arc<Self>, BackendError> {
-        let (config, hub) = (Arc::new(config), Arc::<Hub>::default());
+        let hub = Hub::new(ERRORS, context.clone(), config.op_timeout, config.password.clone());
+        let config = Arc::new(config);
         let conn = Connector::new(Arc::clone(&config), context.clone(), Arc::downgrade(&hub.wakeups))?;
         Ok(Arc::new(Store {
             conn: Arc::new(conn),
@@ -119,9 +120,9 @@ impl Store {
             epoch: AtomicU32::new(0),
             hub,
             entries: Arc::default(),
-            renewals: Link::new(),
+            renewals: Link::default(),
             calls: PerRuntime::default(),
-            shared: Arc::new(Link::new()),
+            shared: Arc::default(),
             is_replicated: AtomicBool::new(false),
             holds_until: AtomicU64::new(0),
             next_drop: AtomicU64::new(0),
@@ -160,6 +161,11 @@ impl Store {
         self.context.now()
     }
 
+    /// When a call that begins now times out.
+    pub(crate) fn give_up(&self) -> BootTime {
+        self.now() + self.config.op_timeout
+    }
+
     /// Whether neither a restart nor a failover forgets what was told, as far as that could be seen when connecting.
     pub(crate) fn is_replicated(&self) -> bool {
         self.is_replicated.load(Ordering::Relaxed)
@@ -187,7 +193,7 @@ impl Store {
     fn link(&self) -> (Arc<Link>, Purpose) {
         let create = |evicted: Option<Arc<Link>>| {
             self.past_connects.fetch_add(evicted.map_or(0, |link| link.tries()), Ordering::Relaxed);
-            Arc::new(Link::new())
+            Arc::default()
         };
         // A connection ends with its runtime.
         let is_unused = |link: &Arc<Link>| link.open_wire().is_none();
@@ -373,7 +379,7 @@ impl Store {
         if self.config.wait_replicas == 0 {
             return Ok(());
         }
-        let give_up = self.now() + self.config.op_timeout;
+        let give_up = self.give_up();
         let wire = self.wire(op, Purpose::Calls, give_up).await?;
         // What is waited for is all that was done before the last command of a connection, whoever asked for it.
         let settled = match self.ask(op, Does::Write, &wire, &redis::cmd("PING"), give_up, "").await {
@@ -390,7 +396,7 @@ impl Store {
         does: Does,
         command: &Cmd,
     ) -> Result<Value, BackendError> {
-        let give_up = self.now() + self.config.op_timeout;
+        let give_up = self.give_up();
         let wire = self.wire(op, Purpose::Calls, give_up).await?;
         let answer = self.ask(op, does, &wire, command, give_up, "").await;
         answer.without_secret(self.config.password.as_ref())
@@ -433,10 +439,9 @@ impl Store {
                 Err(error)
             }
             Ok(value) => Ok(value),
-            Err(Unanswered::Broken(_)) if self.conn.is_closed() => Err(cut_off(op, does)),
+            Err(Unanswered::Broken(_)) if self.conn.is_closed() => Err(ERRORS.cut_off(op, does)),
             Err(Unanswered::Broken(e)) => Err(native(op, does, source, e)),
-            Err(Unanswered::Stopped) => Err(stopped(op, does)),
-            Err(Unanswered::TimedOut { after }) => Err(timed_out(op, does, after)),
+            Err(unanswered) => Err(unanswered.into_error(op, does)),
         }
     }
 

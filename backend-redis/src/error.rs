@@ -13,7 +13,7 @@ use redis::RedisError;
 use crate::SCHEME;
 
 /// What all stores say in the same words.
-const ERRORS: Errors = Errors::new(SCHEME);
+pub(crate) const ERRORS: Errors = Errors::new(SCHEME);
 
 /// How much of a server's own words is repeated, in characters.
 const SAID_MAX: usize = 240;
@@ -337,16 +337,6 @@ pub(crate) fn strange(op: &'static str, does: Does) -> BackendError {
 /// The backend or its watchdog was closed.
 pub(crate) fn closed(op: &'static str) -> BackendError {
     ERRORS.closed(op)
-}
-
-/// The backend was closed while an answer was waited for.
-pub(crate) fn cut_off(op: &'static str, does: Does) -> BackendError {
-    ERRORS.cut_off(op, does)
-}
-
-/// The watchdog stopped while an answer was waited for.
-pub(crate) fn stopped(op: &'static str, does: Does) -> BackendError {
-    ERRORS.stopped(op, does)
 }
 
 /// Refused before anything was sent, or after a look that changed nothing.

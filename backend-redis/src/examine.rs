@@ -3,7 +3,6 @@
 //! The checks use a separate connection. They skip what connecting already rejects (a replica, a server that
 //! evicts).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -14,10 +13,10 @@ use redis::{Cmd, Value};
 
 use crate::backend::RedisBackend;
 use crate::conn::connector::Purpose;
-use crate::conn::server::{Look, setting};
-use crate::conn::wire::{Unanswered, Wire, micros};
+use crate::conn::server::{Look, info_field, setting};
+use crate::conn::wire::{Wire, micros};
 use crate::core::Store;
-use crate::error::{Does, native, stopped, timed_out};
+use crate::error::Does;
 use crate::lease::scripts;
 use crate::rights::failed_calls;
 
@@ -169,15 +168,11 @@ impl RedisBackend {
     /// The answer, or none where the server refuses to tell.
     async fn told(&self, wire: &Wire, command: Cmd) -> Result<Option<Value>, BackendError> {
         let store = &self.store;
-        let give_up = store.now() + store.config.op_timeout;
-        match wire.call(&command, give_up, &store.context).await {
-            Ok(answer) => Ok(answer.extract_error().ok()),
-            Err(Unanswered::Broken(e)) => {
-                Err(native(OP, Does::Read, "", e).without_secret(store.config.password.as_ref()))
-            }
-            Err(Unanswered::Stopped) => Err(stopped(OP, Does::Read)),
-            Err(Unanswered::TimedOut { after }) => Err(timed_out(OP, Does::Read, after)),
-        }
+        let answer = wire.call(&command, store.give_up(), &store.context).await;
+        let answer = answer
+            .map_err(|e| e.into_error(OP, Does::Read))
+            .without_secret(store.config.password.as_ref())?;
+        Ok(answer.extract_error().ok())
     }
 }
 
@@ -187,12 +182,7 @@ fn evicts(policy: &str) -> Option<Finding> {
 
 /// What `INFO` and two settings show, where so many replicas are waited for, and so many are known to Sentinels.
 fn judge(info: &str, save: Option<String>, fsync: Option<String>, waited: u32, watched: u32) -> Vec<Finding> {
-    let info: HashMap<&str, &str> = info
-        .lines()
-        .filter_map(|line| line.split_once(':'))
-        .map(|(name, value)| (name, value.trim()))
-        .collect();
-    let text = |name: &str| info.get(name).copied().unwrap_or_default();
+    let text = |name: &str| info_field(info, name).unwrap_or_default();
     let number = |name: &str| text(name).parse::<u64>().unwrap_or(0);
     let mut found = Vec::from_iter(evicts(text("maxmemory_policy")));
     let appends = text("aof_enabled") == "1";

@@ -17,9 +17,9 @@ use leasehold_core::{BackendError, BootTime, ErrorKind};
 use redis::{Cmd, Value};
 
 use crate::conn::server::Look;
-use crate::conn::wire::{Unanswered, Wire};
+use crate::conn::wire::Wire;
 use crate::core::Store;
-use crate::error::{Does, native, refused, stopped, timed_out};
+use crate::error::{Does, native, refused};
 use crate::lease::scripts;
 use crate::{Protocol, RedisConfig};
 
@@ -106,13 +106,8 @@ impl Store {
         missing: &mut BTreeSet<String>,
         give_up: BootTime,
     ) -> Result<Option<Value>, BackendError> {
-        let answer = match wire.call(command, give_up, &self.context).await {
-            Ok(answer) => answer.extract_error(),
-            Err(Unanswered::Broken(e)) => Err(e),
-            Err(Unanswered::Stopped) => return Err(stopped(OP, Does::Read)),
-            Err(Unanswered::TimedOut { after }) => return Err(timed_out(OP, Does::Read, after)),
-        };
-        match answer {
+        let answer = wire.call(command, give_up, &self.context).await;
+        match answer.map_err(|e| e.into_error(OP, Does::Read))?.extract_error() {
             Ok(answer) => Ok(Some(answer)),
             Err(e) if e.code() == Some("NOPERM") => {
                 missing.insert(lacking(e.detail().unwrap_or_default(), right).to_owned());

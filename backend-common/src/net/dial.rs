@@ -4,16 +4,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt as _, StreamExt as _};
-use leasehold_core::BackendContext;
+use leasehold_core::{BackendContext, BootTime};
 use tokio::net::{TcpStream, lookup_host};
 
-use super::UNKNOWN_HOST;
+use super::trouble::UNKNOWN_HOST;
 
 /// How long a host may be silent before the next one is tried beside it, as RFC 8305 recommends.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+pub const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// Further hosts of a server, and the clock that times them.
 #[derive(Clone)]
@@ -33,25 +32,33 @@ pub(super) async fn first<'a, T: Send, F: Future<Output = io::Result<T>> + Send>
     connect: impl Fn(&'a str) -> F + Send + Sync,
 ) -> io::Result<T> {
     let Some(Fallbacks { hosts, context }) = fallbacks else { return connect(host).await };
-    let dial = |host, is_preferred: bool| connect(host).map(move |result| (result, is_preferred));
-    let (mut rest, mut error) = (hosts.iter(), None);
-    let mut dialling = FuturesUnordered::from_iter([dial(host, true)]);
+    let attempts = (0..=hosts.len()).map(|at| connect(if at == 0 { host } else { &hosts[at - 1] }));
+    staggered(context, attempts).await.map(|(_, stream)| stream).map_err(|errors| {
+        errors.into_iter().find(|(at, _)| *at == 0).map_or_else(|| UNKNOWN_HOST.into(), |(_, error)| error)
+    })
+}
+
+/// Returns the first of `attempts` that succeeds, with its index. The next one starts as soon as one fails, or after
+/// [`NEXT_AFTER`] of silence. Earlier ones keep running.
+///
+/// # Errors
+/// All errors with their indexes, in the order in which they occurred.
+pub async fn staggered<T: Send, E: Send, F: Future<Output = Result<T, E>> + Send>(
+    context: &BackendContext,
+    attempts: impl Iterator<Item = F> + Send,
+) -> Result<(usize, T), Vec<(usize, E)>> {
+    let (mut attempts, mut running, mut errors) = (attempts.enumerate(), FuturesUnordered::new(), Vec::new());
     loop {
-        let ended = match rest.len() {
-            0 => dialling.next().await,
-            _ => match select(dialling.next(), context.sleep_until(context.now() + NEXT_AFTER)).await {
-                Either::Left((ended, _)) => ended,
-                Either::Right(_) => None,
-            },
-        };
-        match ended {
-            Some((Ok(stream), _)) => return Ok(stream),
-            Some((Err(failed), true)) => error = Some(failed),
-            _ => {}
+        let mut next_at = BootTime::MAX;
+        if let Some((at, attempt)) = attempts.next() {
+            running.push(async move { (at, attempt.await) });
+            next_at = context.now() + NEXT_AFTER;
         }
-        dialling.extend(rest.next().map(|host| dial(host.as_str(), false)));
-        if let Some(error) = error.take_if(|_| dialling.is_empty()) {
-            return Err(error);
+        match context.timeout_at(next_at, running.next()).await {
+            Some(Some((at, Ok(output)))) => return Ok((at, output)),
+            Some(Some((at, Err(error)))) => errors.push((at, error)),
+            Some(None) => return Err(errors),
+            None => {}
         }
     }
 }

@@ -9,22 +9,24 @@ mod stream;
 mod sys;
 mod tls;
 mod trouble;
+mod verifier;
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use leasehold_core::{BackendContext, BackendError};
+use leasehold_core::{BackendContext, BackendError, Effect};
 use tokio_rustls::rustls::pki_types::ServerName;
 
+#[doc(hidden)]
+pub use dial::{NEXT_AFTER, staggered};
 pub use stream::Stream;
-pub use trouble::tls_trouble;
+pub use trouble::{Schemes, tls_trouble};
+#[doc(hidden)]
+pub use verifier::Verifier;
 
 use crate::{ConfigError, Params, TlsConfig};
-
-/// What a look-up that finds no address ends with: the system's own error has no kind.
-const UNKNOWN_HOST: io::ErrorKind = io::ErrorKind::AddrNotAvailable;
 
 /// How to make streams to one server: its address and the TLS settings. Cheap to clone.
 #[derive(Clone)]
@@ -33,15 +35,6 @@ pub struct Transport {
     schemes: Schemes,
     target: Target,
     tls: Option<(Arc<tls::Reloading>, ServerName<'static>)>,
-}
-
-/// The beginnings of a store's URLs, for advice: `redis://` and `rediss://`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Schemes {
-    /// Without TLS.
-    pub plain: &'static str,
-    /// With TLS.
-    pub tls: &'static str,
 }
 
 #[derive(Clone)]
@@ -115,6 +108,15 @@ impl Transport {
     /// Dropped, it closes what it opened. Nothing but the handshake was sent.
     pub async fn connect(&self, op: &'static str) -> Result<Stream, BackendError> {
         self.open().await.map_err(|error| self.trouble(op, error))
+    }
+
+    /// What `error` means that came while a connection was made: kind, and what to do. Its effect is
+    /// [`Effect::None`]: nothing but the handshake was sent.
+    pub fn trouble(&self, op: &'static str, error: io::Error) -> BackendError {
+        let (kind, message) = tls_trouble(&error, self.schemes)
+            .unwrap_or_else(|| trouble::io_trouble(error.kind(), self.is_encrypted(), self.schemes));
+        // why: nothing but the handshake was sent.
+        BackendError::new(kind, Effect::None, self.store, op, message).with_source(error)
     }
 
     async fn open(&self) -> io::Result<Stream> {

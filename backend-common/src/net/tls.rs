@@ -3,15 +3,14 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
-use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::certificate;
+use super::verifier::{Verifier, system_roots};
 use crate::{ConfigError, Params, Stamp, TlsConfig, TlsPem};
 
 /// A client configuration that follows its files.
@@ -87,24 +86,13 @@ impl TlsConfig {
         aliases: &[ServerName<'static>],
     ) -> Result<Arc<ClientConfig>, ConfigError> {
         let pem = self.pem(params)?;
-        let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|_| params.contradiction("this build offers no version of TLS"))?;
-        let builder = if self.insecure {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(TrustAnybody(provider)))
-        } else if aliases.is_empty() {
-            builder.with_root_certificates(roots(pem.ca.as_deref(), params)?)
-        } else {
-            let roots = Arc::new(roots(pem.ca.as_deref(), params)?);
-            let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
-            let verifier = verifier.map_err(|_| {
-                params.contradiction("no certificate authority is trusted: give one with tls_ca")
-            })?;
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AnyName { verifier, aliases: aliases.to_vec() }))
+        let verifier = match self.insecure {
+            true => Some(Verifier::insecure()),
+            false => Verifier::new(roots(pem.ca.as_deref(), params)?, aliases),
         };
+        let untrusting = "this system trusts no certificate authority: give one with tls_ca";
+        let builder = verifier.ok_or_else(|| params.contradiction(untrusting))?.into_builder();
+        let builder = builder.map_err(|_| params.contradiction("this build offers no version of TLS"))?;
         let config = match identity(&pem, params)? {
             Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))),
             None => builder.with_no_client_auth(),
@@ -142,24 +130,11 @@ fn identity(pem: &TlsPem, params: &Params) -> Result<Option<CertifiedKey>, Confi
 
 /// Whom to trust: the authorities of `tls_ca` alone, or else the system's.
 fn roots(ca: Option<&[u8]>, params: &Params) -> Result<RootCertStore, ConfigError> {
+    let Some(pem) = ca else { return Ok(system_roots()) };
     let mut roots = RootCertStore::empty();
-    match ca {
-        Some(pem) => {
-            for certificate in certificates(params, "tls_ca", pem)? {
-                roots.add(certificate).map_err(|_| {
-                    params.bad_value("tls_ca", "a file with certificates of authorities in PEM")
-                })?;
-            }
-        }
-        None => {
-            // One that cannot be read is one not trusted: only an empty list is an error.
-            let (_added, _ignored) =
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    if roots.is_empty() {
-        let why = "this system trusts no certificate authority: give one with tls_ca";
-        return Err(params.contradiction(why));
+    for certificate in certificates(params, "tls_ca", pem)? {
+        let refused = |_| params.bad_value("tls_ca", "a file with certificates of authorities in PEM");
+        roots.add(certificate).map_err(refused)?;
     }
     Ok(roots)
 }
@@ -173,87 +148,5 @@ fn certificates(
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
         _ => Err(params.bad_value(name, "a file with certificates in PEM")),
-    }
-}
-
-/// `tls_insecure`: any certificate will do; signatures are still checked.
-#[derive(Debug)]
-struct TrustAnybody(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for TrustAnybody {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-/// Full verification, against the server's name or one of its aliases.
-#[derive(Debug)]
-struct AnyName {
-    verifier: Arc<WebPkiServerVerifier>,
-    aliases: Vec<ServerName<'static>>,
-}
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        cert: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let verify = |name: &ServerName<'_>| self.verifier.verify_server_cert(cert, chain, name, ocsp, now);
-        verify(name).or_else(|error| self.aliases.iter().find_map(|alias| verify(alias).ok()).ok_or(error))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, cert, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, cert, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
     }
 }

@@ -3,23 +3,24 @@
 use std::error::Error as StdError;
 use std::io;
 
-use leasehold_core::{BackendError, Effect, ErrorKind};
+use leasehold_core::ErrorKind;
 use tokio_rustls::rustls::{AlertDescription, Error};
 
-use super::{Schemes, Transport, UNKNOWN_HOST, certificate, sys};
+use super::{certificate, sys};
 
-impl Transport {
-    /// What `error` means that came while a connection was made: kind, and what to do. Its effect is
-    /// [`Effect::None`]: nothing but the handshake was sent.
-    pub fn trouble(&self, op: &'static str, error: io::Error) -> BackendError {
-        let (kind, message) = tls_trouble(&error, self.schemes)
-            .unwrap_or_else(|| io_trouble(error.kind(), self.is_encrypted(), self.schemes));
-        // why: nothing but the handshake was sent.
-        BackendError::new(kind, Effect::None, self.store, op, message).with_source(error)
-    }
+/// What a look-up that finds no address ends with: the system's own error has no kind.
+pub(super) const UNKNOWN_HOST: io::ErrorKind = io::ErrorKind::AddrNotAvailable;
+
+/// The beginnings of a store's URLs, for advice: `redis://` and `rediss://`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Schemes {
+    /// Without TLS.
+    pub plain: &'static str,
+    /// With TLS.
+    pub tls: &'static str,
 }
 
-fn io_trouble(kind: io::ErrorKind, encrypted: bool, schemes: Schemes) -> (ErrorKind, String) {
+pub(super) fn io_trouble(kind: io::ErrorKind, encrypted: bool, schemes: Schemes) -> (ErrorKind, String) {
     let Schemes { plain, tls } = schemes;
     let message = match kind {
         io::ErrorKind::ConnectionRefused => {

@@ -5,7 +5,9 @@
 //! login ends them.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// More are not remembered.
 const REMEMBERED_MAX: usize = 1_024;
@@ -28,28 +30,24 @@ struct Processes {
 }
 
 impl Abandoned {
-    fn processes(&self) -> MutexGuard<'_, Processes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn all(&self) -> Vec<Process> {
-        self.processes().abandoned.clone()
+        self.0.lock().abandoned.clone()
     }
 
     /// Call it once the server has answered the request to end them: a caller that is cancelled must leave them here.
     pub(crate) fn forget(&self, ended: &[Process]) {
-        self.processes().abandoned.retain(|process| !ended.contains(process));
+        self.0.lock().abandoned.retain(|process| !ended.contains(process));
     }
 
     /// Abandons the writes that are under way.
     pub(crate) fn add_unanswered(&self) {
-        let Processes { writing, abandoned } = &mut *self.processes();
+        let Processes { writing, abandoned } = &mut *self.0.lock();
         abandoned.extend(writing.drain());
     }
 
     /// Notes the start of a write.
     pub(crate) fn in_flight(&self, process: Process) -> InFlight<'_> {
-        self.processes().writing.insert(process);
+        self.0.lock().writing.insert(process);
         InFlight { of: self, process, is_answered: false }
     }
 }
@@ -69,7 +67,7 @@ impl InFlight<'_> {
 
 impl Drop for InFlight<'_> {
     fn drop(&mut self) {
-        let mut all = self.of.processes();
+        let mut all = self.of.0.lock();
         if all.writing.remove(&self.process) && !self.is_answered && all.abandoned.len() < REMEMBERED_MAX {
             all.abandoned.push(self.process);
         }

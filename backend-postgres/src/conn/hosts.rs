@@ -7,18 +7,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::net::{NEXT_AFTER, staggered};
 use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, ErrorKind};
 
 use crate::conn::connector::Connector;
 use crate::error::{ERRORS, connecting};
 use crate::{Host, PostgresConfig};
-
-/// How long a silent host delays the next one.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// How long all hosts together may take.
 pub(crate) fn limit(config: &PostgresConfig) -> Duration {
@@ -30,53 +26,32 @@ pub(crate) fn limit(config: &PostgresConfig) -> Duration {
 ///
 /// # Errors
 /// What is said of a primary that is there, else why the last one is none.
-pub(crate) async fn first_primary<'a, T, F>(
+pub(crate) async fn first_primary<'a, T: Send, F>(
     op: &'static str,
     conn: &'a Connector,
-    ask: impl Fn(&'a Host) -> F,
+    ask: impl Fn(&'a Host) -> F + Sync,
 ) -> Result<T, BackendError>
 where
-    F: Future<Output = Result<T, BackendError>>,
+    F: Future<Output = Result<T, BackendError>> + Send,
 {
     let hosts = &conn.config.hosts;
     let first = conn.primary.load(Ordering::Relaxed);
-    let mut rest = (0..hosts.len()).map(|n| (first + n) % hosts.len());
-    let mut asked = FuturesUnordered::new();
-    let mut trouble: Option<BackendError> = None;
-    loop {
-        if let Some(at) = rest.next() {
-            let limit = conn.context.sleep_until(conn.now() + conn.config.connect_timeout);
-            let asking = ask(&hosts[at]);
-            asked.push(async move {
-                match select(std::pin::pin!(asking), limit).await {
-                    Either::Left((found, _)) => (at, found),
-                    Either::Right(_) => {
-                        let silent = sqlx::Error::Io(std::io::ErrorKind::TimedOut.into());
-                        (at, Err(connecting(op, false, silent)))
-                    }
-                }
-            });
-        }
-        let found = if rest.len() > 0 {
-            match select(asked.next(), conn.context.sleep_until(conn.now() + NEXT_AFTER)).await {
-                Either::Left((found, _)) => found,
-                Either::Right(_) => continue,
-            }
-        } else {
-            asked.next().await
-        };
-        match found {
-            Some((at, Ok(found))) => {
-                conn.primary.store(at, Ordering::Relaxed);
-                return Ok(found);
-            }
-            Some((_, Err(e))) => {
-                let e = of_attempt(e.without_secret(conn.config.password.as_ref()));
-                if trouble.is_none() || e.kind() != ErrorKind::Unavailable {
-                    trouble = Some(e);
-                }
-            }
-            None => return Err(trouble.unwrap_or_else(|| ERRORS.closed(op))),
-        }
-    }
+    let attempts = (first..first + hosts.len()).map(|at| {
+        // Boxed, because a login is a large future and each wrapper would hold a copy.
+        let asking =
+            conn.context.timeout(conn.config.connect_timeout, Box::pin(ask(&hosts[at % hosts.len()])));
+        let silent = move || Err(connecting(op, false, sqlx::Error::Io(std::io::ErrorKind::TimedOut.into())));
+        async move { asking.await.unwrap_or_else(silent) }
+    });
+    let (tried, found) = staggered(&conn.context, attempts).await.map_err(|errors| {
+        let errors = errors.into_iter().map(|(_, error)| error);
+        let error =
+            errors.reduce(|kept, next| if next.kind() == ErrorKind::Unavailable { kept } else { next });
+        error.map_or_else(
+            || ERRORS.closed(op),
+            |e| of_attempt(e.without_secret(conn.config.password.as_ref())),
+        )
+    })?;
+    conn.primary.store((first + tried) % hosts.len(), Ordering::Relaxed);
+    Ok(found)
 }

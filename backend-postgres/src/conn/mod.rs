@@ -7,4 +7,5 @@ pub(crate) mod login;
 pub(crate) mod pool;
 pub(crate) mod server;
 pub(crate) mod session;
+pub(crate) mod settings;
 pub(crate) mod tls;

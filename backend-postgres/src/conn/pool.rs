@@ -17,13 +17,14 @@
 //! takes the idle ones along ([`Asking`]), and no pause is longer than the core's.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::reconnect::Reconnect;
+use leasehold_backend_common::reconnect::{Reconnect, open_on_runtime};
 use leasehold_core::{BackendError, BootTime, events};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::AbortHandle;
@@ -93,10 +94,6 @@ impl Pool {
         })
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// How often a connection was tried.
     pub(crate) fn tries(&self) -> u64 {
         self.reconnect.tries()
@@ -108,11 +105,11 @@ impl Pool {
     }
 
     pub(crate) fn has_idle(&self) -> bool {
-        !self.idle().sessions.is_empty()
+        !self.idle.lock().sessions.is_empty()
     }
 
     pub(crate) fn close_idle(&self) {
-        let idle = std::mem::take(&mut self.idle().sessions);
+        let idle = std::mem::take(&mut self.idle.lock().sessions);
         drop(idle);
     }
 
@@ -126,7 +123,7 @@ impl Pool {
     pub(crate) fn give_up_idle(&self) {
         self.was_lost.store(self.tries() > 0, Ordering::Relaxed);
         let given_up = {
-            let mut idle = self.idle();
+            let mut idle = self.idle.lock();
             idle.generation += 1;
             std::mem::take(&mut idle.sessions)
         };
@@ -136,13 +133,13 @@ impl Pool {
     /// Closes the idle connections, and the others when they come back.
     pub(crate) fn close(&self) {
         self.room.close();
-        self.idle().is_closed = true;
+        self.idle.lock().is_closed = true;
         self.close_idle();
     }
 
     /// Ends the logins that go on without their callers.
     pub(crate) fn abort_logins(&self) {
-        let left = std::mem::take(&mut self.idle().left);
+        let left = std::mem::take(&mut self.idle.lock().left);
         left.iter().for_each(AbortHandle::abort);
     }
 
@@ -161,19 +158,12 @@ impl Pool {
         }
         let waiting = async {
             let room = Arc::clone(&self.room).acquire_owned().await.map_err(|_| ERRORS.closed(op))?;
-            let (session, generation) = self.take_idle();
-            match session {
-                Some(session) => Ok(Taken {
-                    pool: Arc::clone(self),
-                    session,
-                    generation,
-                    checked_for: Duration::ZERO,
-                    _room: room,
-                }),
-                None => self.make(op, conn, room).await,
+            match self.take_idle() {
+                (Some(session), generation) => Ok(self.taken(session, generation, room)),
+                (None, _) => self.make(op, conn, room).await,
             }
         };
-        self.within(op, conn, give_up, waiting).await
+        within(op, conn, give_up, waiting).await
     }
 
     /// The same without waiting for others: none when all are in use.
@@ -189,18 +179,19 @@ impl Pool {
             let began = (since.elapsed() >= CHECK_AFTER).then(Instant::now);
             if began.is_none() || self.check(op, conn, give_up, &mut session).await? {
                 let checked_for = began.map_or(Duration::ZERO, |began| began.elapsed());
-                return Ok(Some(Taken {
-                    pool: Arc::clone(self),
-                    session,
-                    generation,
-                    checked_for,
-                    _room: room,
-                }));
+                return Ok(Some(Taken { checked_for, ..self.taken(session, generation, room) }));
             }
             // The others have been idle for longer.
             self.close_idle();
         }
-        self.within(op, conn, give_up, self.make(op, conn, room)).await.map(Some)
+        within(op, conn, give_up, self.make(op, conn, room)).await.map(Some)
+    }
+
+    /// Opens a connection unless one is idle. A failure is left to the next call, which tries again and reports it.
+    pub(crate) async fn warm_up(self: &Arc<Self>, conn: &Arc<Connector>, give_up: BootTime) {
+        if let Ok(taken) = self.take("connect", conn, give_up).await {
+            taken.put_back();
+        }
     }
 
     /// Whether an idle connection is still open.
@@ -212,14 +203,9 @@ impl Pool {
         session: &mut Session,
     ) -> Result<bool, BackendError> {
         let (limit, mut asking) = (give_up.since(conn.now()), Asking { pool: self, is_answered: false });
-        match select(std::pin::pin!(session.is_open()), conn.context.sleep_until(give_up)).await {
-            Either::Left((is_open, _)) => {
-                asking.is_answered = true;
-                Ok(is_open)
-            }
-            Either::Right(_) if conn.now() < give_up => Err(ERRORS.closed(op)),
-            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Read, limit)),
-        }
+        let is_open = conn.context.timeout_at(give_up, session.is_open()).await;
+        asking.is_answered = is_open.is_some();
+        is_open.ok_or_else(|| expired(op, conn, give_up, ERRORS.timed_out(op, Does::Read, limit)))
     }
 
     /// A connection that was put back while the caller waited.
@@ -229,7 +215,7 @@ impl Pool {
     }
 
     fn pop_idle(&self) -> (Option<(Session, Instant)>, u64) {
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         let session = idle.sessions.pop();
         idle.unused = idle.unused.min(idle.sessions.len());
         (session, idle.generation)
@@ -239,7 +225,7 @@ impl Pool {
     ///
     /// Closing them as they come back would cost each burst of leases its logins again.
     pub(crate) fn trim(&self) -> bool {
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         let surplus = idle.sessions.len().saturating_sub(IDLE_KEPT);
         let unused = idle.unused.min(surplus);
         let closed: Vec<_> = idle.sessions.drain(..unused).collect();
@@ -250,23 +236,9 @@ impl Pool {
 
     /// Lays a whole connection to those that are idle, unless they were given up since it was made.
     fn put(&self, session: Session, generation: u64) {
-        let mut idle = self.idle();
+        let mut idle = self.idle.lock();
         if idle.generation == generation && !idle.is_closed && idle.sessions.len() < self.idle_max {
             idle.sessions.push((session, Instant::now()));
-        }
-    }
-
-    async fn within(
-        &self,
-        op: &'static str,
-        conn: &Connector,
-        give_up: BootTime,
-        taken: impl Future<Output = Result<Taken, BackendError>>,
-    ) -> Result<Taken, BackendError> {
-        match select(std::pin::pin!(taken), conn.context.sleep_until(give_up)).await {
-            Either::Left((taken, _)) => taken,
-            Either::Right(_) if conn.now() < give_up => Err(ERRORS.closed(op)),
-            Either::Right(_) => Err(unconnected(op)),
         }
     }
 
@@ -281,13 +253,7 @@ impl Pool {
         // Another caller may have put one back meanwhile.
         let (session, generation) = self.take_idle();
         if let Some(session) = session {
-            return Ok(Taken {
-                pool: Arc::clone(self),
-                session,
-                generation,
-                checked_for: Duration::ZERO,
-                _room: room,
-            });
+            return Ok(self.taken(session, generation, room));
         }
         turn.begin(&conn.context, || ERRORS.closed(op)).await?;
         let opened = if self.purpose == Purpose::Lock && !turn.is_failing() {
@@ -301,7 +267,11 @@ impl Pool {
         turn.finish(&opened, conn.now());
         let (session, generation) = opened?;
         conn.refuse_closed(op)?;
-        Ok(Taken { pool: Arc::clone(self), session, generation, checked_for: Duration::ZERO, _room: room })
+        Ok(self.taken(session, generation, room))
+    }
+
+    fn taken(self: &Arc<Self>, session: Session, generation: u64, room: OwnedSemaphorePermit) -> Taken {
+        Taken { pool: Arc::clone(self), session, generation, checked_for: Duration::ZERO, _room: room }
     }
 
     /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals and
@@ -313,34 +283,22 @@ impl Pool {
         conn: &Arc<Connector>,
         generation: u64,
     ) -> Result<(Session, u64), BackendError> {
-        let io = conn.context.io();
-        let opened = match (self.purpose, Handle::try_current()) {
-            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
-            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
-                match self.open_on(&own, op, conn, generation).await {
-                    // A runtime that was built without I/O: the watchdog's has it.
-                    Err(Unopened::Panicked) => self.open_on(io, op, conn, generation).await,
-                    opened => opened,
-                }
-            }
-            _ => self.open_on(io, op, conn, generation).await,
-        };
-        opened.map_err(|unopened| match unopened {
-            Unopened::Failed(error) => error,
-            Unopened::Panicked => ERRORS.closed(op),
-        })
+        let open = |runtime| self.open_on(runtime, op, conn, generation);
+        let opened = open_on_runtime(&conn.context, self.purpose == Purpose::Calls, open).await;
+        opened.unwrap_or_else(|| Err(ERRORS.closed(op)))
     }
 
+    /// None if the task panicked.
     async fn open_on(
         self: &Arc<Self>,
-        handle: &Handle,
+        runtime: Handle,
         op: &'static str,
         conn: &Arc<Connector>,
         generation: u64,
-    ) -> Result<(Session, u64), Unopened> {
+    ) -> Option<Result<(Session, u64), BackendError>> {
         let (pool, opener) = (Arc::clone(self), Arc::clone(conn));
         let (tell, mut told) = oneshot::channel();
-        let task = handle.spawn(async move {
+        let task = runtime.spawn(async move {
             let opened = Session::open(op, &opener, pool.purpose).await;
             let is_reconnect = opened.is_ok() && pool.was_lost.swap(false, Ordering::Relaxed);
             // Its caller has gone.
@@ -355,33 +313,42 @@ impl Pool {
         let _login = PendingLogin { pool: self, task: task.abort_handle() };
         // A runtime that nobody drives opens nothing, and keeps no time.
         let limit = conn.now() + crate::conn::hosts::limit(&conn.config);
-        let mut over = conn.context.sleep_until(limit);
         loop {
             let arrived = std::pin::pin!(self.arrived.notified());
-            match select(&mut told, select(arrived, &mut over)).await {
-                Either::Left((Ok(opened), _)) => {
-                    return opened.map(|session| (session, generation)).map_err(Unopened::Failed);
+            match conn.context.timeout_at(limit, select(&mut told, arrived)).await {
+                Some(Either::Left((Ok(opened), _))) => {
+                    return Some(opened.map(|session| (session, generation)));
                 }
                 // It ended without a word.
-                Either::Left((Err(_), _)) => break,
-                Either::Right((Either::Left(_), _)) => {
+                Some(Either::Left((Err(_), _))) => break,
+                Some(Either::Right(_)) => {
                     if let (Some(session), generation) = self.take_idle() {
-                        return Ok((session, generation));
+                        return Some(Ok((session, generation)));
                     }
                 }
-                // Sleeps end at once when the watchdog has stopped.
-                Either::Right((Either::Right(_), _)) if conn.now() < limit => {
-                    return Err(Unopened::Failed(ERRORS.closed(op)));
-                }
-                Either::Right((Either::Right(_), _)) => return Err(Unopened::Failed(unconnected(op))),
+                None => return Some(Err(expired(op, conn, limit, unconnected(op)))),
             }
         }
-        match task.await {
-            Err(e) if e.is_panic() => Err(Unopened::Panicked),
-            // The runtime has gone.
-            _ => Err(Unopened::Failed(ERRORS.closed(op))),
-        }
+        // Without a panic, the runtime has gone.
+        (!task.await.is_err_and(|e| e.is_panic())).then(|| Err(ERRORS.closed(op)))
     }
+}
+
+async fn within(
+    op: &'static str,
+    conn: &Connector,
+    give_up: BootTime,
+    taking: impl Future<Output = Result<Taken, BackendError>>,
+) -> Result<Taken, BackendError> {
+    conn.context
+        .timeout_at(give_up, taking)
+        .await
+        .ok_or_else(|| expired(op, conn, give_up, unconnected(op)))?
+}
+
+/// `timed_out`, unless the wait ended early because the watchdog has stopped.
+fn expired(op: &'static str, conn: &Connector, give_up: BootTime, timed_out: BackendError) -> BackendError {
+    if conn.now() < give_up { ERRORS.closed(op) } else { timed_out }
 }
 
 impl Taken {
@@ -395,13 +362,6 @@ impl Taken {
     }
 }
 
-/// Why there is no connection.
-enum Unopened {
-    Failed(BackendError),
-    /// The task that opened it panicked.
-    Panicked,
-}
-
 /// A connection that is being opened. Dropped, it is left to whoever comes next.
 struct PendingLogin<'a> {
     pool: &'a Pool,
@@ -411,7 +371,7 @@ struct PendingLogin<'a> {
 impl Drop for PendingLogin<'_> {
     fn drop(&mut self) {
         let oldest = {
-            let mut idle = self.pool.idle();
+            let mut idle = self.pool.idle.lock();
             idle.left.retain(|task| !task.is_finished());
             idle.left.push_back(self.task.clone());
             if idle.is_closed || idle.left.len() > LEFT_MAX { idle.left.pop_front() } else { None }

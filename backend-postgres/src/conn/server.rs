@@ -1,8 +1,6 @@
 //! What the server is: looked at when a connection is made, before anything is asked on it.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-
-use leasehold_core::{BackendError, BootTime, ErrorKind};
+use leasehold_core::{BackendError, ErrorKind};
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 
@@ -81,36 +79,6 @@ impl Server {
     }
 }
 
-/// The server's wall clock, as its answers tell it.
-///
-/// Each answer with a time gives `server time − boot clock when it came`: never more than the truth while the
-/// server's clock runs on. It only serves to date the last moment at which an attempt may still be granted; no
-/// deadline of a holder is made of it (I3).
-#[derive(Debug, Default)]
-pub(crate) struct ServerClock {
-    offset_us: AtomicI64,
-    is_known: AtomicBool,
-}
-
-impl ServerClock {
-    /// Learns from a time that came just now.
-    pub(crate) fn learn(&self, server_us: u64, now: BootTime) {
-        let server = i64::try_from(server_us).unwrap_or(i64::MAX);
-        let boot = i64::try_from(now.as_micros()).unwrap_or(0);
-        self.offset_us.store(server.saturating_sub(boot), Ordering::Relaxed);
-        self.is_known.store(true, Ordering::Release);
-    }
-
-    /// The server's time at `at`, in µs since 1970: its latest sign of life, before the first the far future.
-    pub(crate) fn at(&self, at: BootTime) -> i64 {
-        if !self.is_known.load(Ordering::Acquire) {
-            return i64::MAX;
-        }
-        let boot = i64::try_from(at.as_micros()).unwrap_or(i64::MAX);
-        self.offset_us.load(Ordering::Relaxed).saturating_add(boot)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -135,15 +103,5 @@ mod tests {
         }
         let pooled = Server { session: String::new(), ..good() };
         assert!(pooled.judge("connect", Pooler::Transaction, "s").is_ok());
-    }
-
-    #[test]
-    fn the_last_moment_is_never_later_than_the_truth() {
-        let clock = ServerClock::default();
-        let at = |ms: u64| BootTime::from_nanos(ms * 1_000_000);
-        assert_eq!(clock.at(at(5)), i64::MAX);
-        // Sent at 1,000 s by the server's clock, and 30 ms under way.
-        clock.learn(1_000_000_000, at(130));
-        assert_eq!(clock.at(at(300)), 1_000_170_000);
     }
 }

@@ -15,8 +15,9 @@ use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 use crate::conn::abandoned::{Abandoned, InFlight, Process};
 use crate::conn::connector::{Connector, InUse};
 use crate::conn::hosts::first_primary;
-use crate::conn::login::{Purpose, log_in, set_up};
+use crate::conn::login::{Purpose, log_in};
 use crate::conn::server::Server;
+use crate::conn::settings::set_up;
 use crate::error::{Does, Spoiled, connecting, is_locked, is_retried, native, spoils, strange};
 use crate::statements::{Literal, PgQuery};
 use crate::{Host, Pooler, SslMode};
@@ -75,6 +76,11 @@ impl Failure {
     /// Of a statement outside an explicit transaction.
     pub(crate) fn of(op: &'static str, does: Does, error: sqlx::Error) -> Self {
         Failure { spoiled: spoils(&error), retried: is_retried(&error), error: native(op, does, error) }
+    }
+
+    /// Of a statement that may still be running.
+    pub(crate) fn unanswered(error: BackendError) -> Self {
+        Failure { error, spoiled: Spoiled::ThisOne, retried: false }
     }
 }
 
@@ -200,8 +206,7 @@ impl Session {
         in_flight.into_iter().for_each(InFlight::answered);
         ran.map_err(|error| Failure {
             spoiled: spoils(&error).max(Spoiled::ThisOne),
-            retried: is_retried(&error),
-            error: native(op, does, error),
+            ..Failure::of(op, does, error)
         })
     }
 

@@ -10,19 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::net::Verifier;
 use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::client::{WebPkiServerVerifier, verify_server_name};
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use tokio_rustls::rustls::server::ParsedCertificate;
-use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use crate::conn::connector::InUse;
 use crate::sys::RelayListener;
@@ -86,20 +81,11 @@ impl<'a> Tunnel<'a> {
 
     /// Reads the files for each connection, so that rotated certificates are used.
     fn client_config(&self) -> Result<ClientConfig, sqlx::Error> {
-        let provider = Arc::new(ring::default_provider());
-        let given = self.ca.as_deref().map(certificates).transpose()?.unwrap_or_default();
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(match self.ca {
-            Some(_) => given.clone(),
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        let chain = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
-        let (chain, checks_name) = (chain.build().map_err(unusable)?, self.mode == SslMode::VerifyFull);
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(unusable)?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier { chain, given, checks_name }));
+        let ca = self.ca.as_deref().map(certificates).transpose()?;
+        let verifier = Verifier::like_libpq(ca, self.mode == SslMode::VerifyFull);
+        let verifier =
+            verifier.ok_or_else(|| sqlx::Error::Tls("no certificate authority is trusted".into()))?;
+        let builder = verifier.into_builder().map_err(unusable)?;
         let tls = &self.config.tls;
         let cert = tls.cert.clone().or_else(|| variable("PGSSLCERT"));
         match (cert, tls.key.clone().or_else(|| variable("PGSSLKEY"))) {
@@ -166,66 +152,6 @@ async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
         // In TLS 1.3 the server refuses a client certificate after the handshake, and only the copy hears why.
         Err(sqlx::Error::Io(local)) => Err(copying.await.ok().and_then(Result::err).unwrap_or(local).into()),
         connected => connected,
-    }
-}
-
-/// Verifies as libpq does: the chain always, the name with `sslmode=verify-full`.
-#[derive(Debug)]
-struct Verifier {
-    chain: Arc<WebPkiServerVerifier>,
-    /// The certificates in the authority's file.
-    given: Vec<CertificateDer<'static>>,
-    checks_name: bool,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        cert: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        use CertificateError::{NotValidForName, NotValidForNameContext, Other};
-        match self.chain.verify_server_cert(cert, intermediates, name, ocsp, now) {
-            // The name is checked after the chain.
-            Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }))
-                if !self.checks_name => {}
-            // `openssl req -x509` marks a self-signed certificate as an authority, which webpki refuses for a server,
-            // after it has checked the dates. The user trusts exactly this certificate.
-            Err(Error::InvalidCertificate(Other(why)))
-                if self.given.contains(cert) && format!("{why:?}").contains("CaUsedAsEndEntity") =>
-            {
-                if self.checks_name {
-                    verify_server_name(&ParsedCertificate::try_from(cert)?, name)?;
-                }
-            }
-            verdict => return verdict,
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, cert, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, cert, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
     }
 }
 

@@ -26,7 +26,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::join_all;
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseName, LostCause, OwnerId,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token,
@@ -36,8 +36,8 @@ use sqlx::postgres::PgRow;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, strange};
-use crate::lease::calls::{Tried, acquire_query, micros, or_zero, release_query};
-use crate::lease::record::{Look, get};
+use crate::lease::calls::{Tried, acquire_query, release_query};
+use crate::lease::record::{Look, get, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::lease::renew::{Renewed, waiting_query};
 use crate::lease::sessions::Seat;
@@ -232,8 +232,7 @@ impl Store {
         renewal: Renewal,
         give_up: BootTime,
     ) -> Result<Option<RenewAnswer>, BackendError> {
-        let turn = std::pin::pin!(seat.session.lock());
-        let Either::Left((mut session, _)) = select(turn, self.context.sleep_until(give_up)).await else {
+        let Some(mut session) = self.context.timeout_at(give_up, seat.session.lock()).await else {
             let message = "the previous renewal is still in progress";
             return Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Timeout, message));
         };
@@ -364,6 +363,6 @@ impl Store {
         let owner = owner.map(|owner| owner.as_bytes().to_vec());
         let query = || self.statements.lock_evict.query().bind(name.as_str().to_owned()).bind(owner.clone());
         // Where this fails, the session is closed by its holder's next renewal, or cut off by the server.
-        let _ = self.run(op, Does::Write, Purpose::Calls, self.give_up(), query).await;
+        let _ = self.call(op, Does::Write, query).await;
     }
 }

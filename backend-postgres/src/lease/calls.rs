@@ -13,7 +13,7 @@ use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, bad_floor, strange};
-use crate::lease::record::{Look, get};
+use crate::lease::record::{Look, get, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
@@ -29,19 +29,9 @@ const LOCK_RACES_MAX: u32 = 4;
 /// The pause before a lock is tried again that has no holder yet.
 const LOCKED_PAUSE: Duration = Duration::from_millis(10);
 
-/// Whole microseconds, rounded up.
-pub(crate) fn micros(d: Duration) -> i64 {
-    i64::try_from(d.as_nanos().div_ceil(1_000)).unwrap_or(i64::MAX)
-}
-
 /// How long a name stays taken after its release, in microseconds: zero for not at all.
 pub(crate) fn keep_micros(keep_for: Duration) -> i64 {
     micros(keep_for.min(KEEP_MAX))
-}
-
-/// A token, or zero for none.
-pub(crate) fn or_zero(token: Option<Token>) -> i64 {
-    token.map_or(0, Token::as_i64)
 }
 
 /// An attempt's statement, with what all of them need.
@@ -115,7 +105,7 @@ impl Store {
                     }
                     // The first time the name has its row now. Then whoever has the lock is about to commit, if he does.
                     if is_lock && raced > 1 {
-                        self.context.sleep_until(self.now() + LOCKED_PAUSE).await;
+                        self.context.sleep(LOCKED_PAUSE).await;
                     }
                 }
             }
@@ -128,7 +118,7 @@ impl Store {
         request: &AcquireRequest,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
-        let not_after = self.conn.clock.at(give_up);
+        let not_after = i64::try_from(self.conn.clock.at(give_up)).unwrap_or(i64::MAX);
         match self.config.mode {
             Mode::Rows => {
                 if let Some(hint) = self.released.take(&request.name, self.now()) {

@@ -8,21 +8,16 @@
 //! earlier answer carries its own anchor, so it promises no more than if its caller had waited for it.
 
 use std::collections::HashMap;
-use std::future::pending;
-use std::pin::pin;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, poll_immediate, select};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use leasehold_core::{BackendError, BootTime, LeaseName, OwnerId, RenewAnswer, Renewal};
+use leasehold_core::{BackendContext, BackendError, BootTime, LeaseName, OwnerId, RenewAnswer, Renewal};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-
-use crate::Mode;
-use crate::core::Store;
-use crate::lease::renew::Call;
 
 /// Overdue calls that may occupy a connection for renewals: the oldest, in case the server is slow, and the newest, in
 /// case the oldest one's connection is dead.
@@ -30,7 +25,15 @@ pub(crate) const POOLED_MAX: usize = 2;
 /// An answer serves a try that starts this much later: it may arrive in the watchdog's pause between two tries.
 const FRESH_FOR: Duration = Duration::from_millis(250);
 
-type Answers = Vec<Result<RenewAnswer, BackendError>>;
+pub(crate) type Answers = Vec<Result<RenewAnswer, BackendError>>;
+
+/// One call of [`LeaseBackend::renew`](leasehold_core::LeaseBackend::renew).
+pub(crate) struct Call {
+    pub(crate) renewals: Vec<Renewal>,
+    pub(crate) give_up: BootTime,
+    /// Whether it has had a connection.
+    pub(crate) is_sent: AtomicBool,
+}
 
 /// The overdue calls of a backend, oldest first.
 #[derive(Default)]
@@ -68,12 +71,8 @@ impl Entry {
 }
 
 impl Overdue {
-    fn entries(&self) -> MutexGuard<'_, Vec<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn prune(&self, mut change: impl FnMut(&mut Entry)) {
-        self.entries().retain_mut(|entry| {
+        self.0.lock().retain_mut(|entry| {
             change(entry);
             !entry.leases.is_empty()
         });
@@ -86,11 +85,37 @@ impl Overdue {
 
     /// Cancels all calls.
     pub(crate) fn clear(&self) {
-        self.entries().clear();
+        self.0.lock().clear();
+    }
+
+    /// Keeps a call running whose caller has gone. If it `is_pooled`, it may replace the newest one.
+    pub(crate) fn adopt(
+        &self,
+        context: &BackendContext,
+        call: Arc<Call>,
+        future: BoxFuture<'static, Answers>,
+        is_pooled: bool,
+    ) {
+        let (clock, (tell, done)) = (context.clone(), watch::channel(None));
+        let task = context.io().spawn(async move {
+            let answers = future.await;
+            tell.send_replace(Some((answers, clock.now())));
+        });
+        let leases = call.renewals.iter().map(key).zip(0..).collect();
+        let mut entries = self.0.lock();
+        let running = || entries.iter().enumerate().filter(|(_, entry)| !entry.task.is_finished());
+        if let Some((newest, _)) = running().nth(POOLED_MAX - 1).filter(|_| is_pooled) {
+            entries.remove(newest);
+        }
+        entries.push(Entry { call, leases, done, task: task.abort_handle() });
     }
 
     /// The answers of the first overdue call that renews all of `renewals`; none if no call does.
-    fn answers(&self, renewals: &[Renewal], now: BootTime) -> impl Future<Output = Option<Answers>> + use<> {
+    pub(crate) fn answers(
+        &self,
+        renewals: &[Renewal],
+        now: BootTime,
+    ) -> impl Future<Output = Option<Answers>> + use<> {
         let mut calls = FuturesUnordered::new();
         self.prune(|entry| {
             if entry.done.borrow().as_ref().is_some_and(|(_, at)| now.since(*at) > FRESH_FOR) {
@@ -114,7 +139,7 @@ impl Overdue {
     }
 
     /// Forgets the calls that cannot improve on these answers.
-    fn supersede(&self, renewals: &[Renewal], answers: &Answers) {
+    pub(crate) fn supersede(&self, renewals: &[Renewal], answers: &Answers) {
         self.prune(|entry| {
             entry.forget_if(renewals, |own, at| match &answers[at] {
                 Ok(RenewAnswer::Renewed { anchor, .. }) => own.sent_at <= *anchor,
@@ -135,85 +160,4 @@ async fn renewed(
     let answer =
         |at: usize| matches!(answers[at], Ok(RenewAnswer::Renewed { .. })).then(|| answers[at].clone());
     places.into_iter().map(answer).collect()
-}
-
-/// A call that its caller drives. If it is dropped after it was sent, it becomes overdue.
-struct Running<'a> {
-    store: &'a Store,
-    call: Arc<Call>,
-    future: Option<BoxFuture<'static, Answers>>,
-    /// An earlier call answered in its place.
-    is_overtaken: bool,
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        let (store, call) = (self.store, Arc::clone(&self.call));
-        let Some(future) = self.future.take().filter(|_| call.is_sent.load(Ordering::Relaxed)) else {
-            return;
-        };
-        let is_pooled = store.config.mode == Mode::Rows;
-        if is_pooled && !self.is_overtaken {
-            store.renewals.went_silent();
-        }
-        let (context, (tell, done)) = (store.context.clone(), watch::channel(None));
-        let task = store.context.io().spawn(async move {
-            let answers = future.await;
-            tell.send_replace(Some((answers, context.now())));
-        });
-        let leases = call.renewals.iter().map(key).zip(0..).collect();
-        let mut entries = store.overdue.entries();
-        let running = || entries.iter().enumerate().filter(|(_, entry)| !entry.task.is_finished());
-        if let Some((newest, _)) = running().nth(POOLED_MAX - 1).filter(|_| is_pooled) {
-            entries.remove(newest);
-        }
-        entries.push(Entry { call, leases, done, task: task.abort_handle() });
-    }
-}
-
-impl Store {
-    /// Renews a batch.
-    pub(crate) async fn renew_all(self: &Arc<Self>, renewals: &[Renewal]) -> Answers {
-        let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
-        self.renewals.reconnect.pauses.hurry(shortest);
-        self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
-        let answers = self.first_answers(renewals, self.now() + self.config.op_timeout.min(shortest)).await;
-        self.overdue.supersede(renewals, &answers);
-        answers
-    }
-
-    async fn first_answers(self: &Arc<Self>, renewals: &[Renewal], give_up: BootTime) -> Answers {
-        let has_sessions = self.config.mode == Mode::Advisory
-            && renewals.iter().all(|renewal| self.sessions.held(renewal.claim.owner).is_some());
-        let mut earlier = pin!(self.overdue.answers(renewals, self.now()));
-        // On a lease's own session, another statement would only queue behind the overdue one.
-        let known =
-            if has_sessions { Some((&mut earlier).await) } else { poll_immediate(&mut earlier).await };
-        let is_pending = match known {
-            Some(Some(answers)) => return answers,
-            known => known.is_none(),
-        };
-        let earlier = pin!(async {
-            if is_pending && let Some(answers) = earlier.await { answers } else { pending().await }
-        });
-        let call = Arc::new(Call { renewals: renewals.to_vec(), give_up, is_sent: has_sessions.into() });
-        let mut running = Running { store: self, call: Arc::clone(&call), future: None, is_overtaken: false };
-        let store = Arc::clone(self);
-        let future = running.future.insert(Box::pin(async move {
-            match store.config.mode {
-                Mode::Rows => store.renew_rows(&call).await,
-                Mode::Advisory => store.renew_locks("renew", &call.renewals).await,
-            }
-        }));
-        match select(future, earlier).await {
-            Either::Left((answers, _)) => {
-                running.future = None;
-                answers
-            }
-            Either::Right((answers, _)) => {
-                running.is_overtaken = true;
-                answers
-            }
-        }
-    }
 }

@@ -17,6 +17,16 @@ use crate::error::{Does, bad_floor, corrupt, native};
 /// Layout of a row.
 const FORMAT: i16 = 1;
 
+/// Whole microseconds, rounded up.
+pub(crate) fn micros(d: Duration) -> i64 {
+    i64::try_from(d.as_nanos().div_ceil(1_000)).unwrap_or(i64::MAX)
+}
+
+/// A token, or zero for none.
+pub(crate) fn or_zero(token: Option<Token>) -> i64 {
+    token.map_or(0, Token::as_i64)
+}
+
 /// One name as a statement found it.
 #[derive(Clone, Debug)]
 pub(crate) struct Look {

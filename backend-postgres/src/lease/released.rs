@@ -4,10 +4,10 @@
 //! statement, which writes nothing. For a while after a refusal, this client's own release is no reason for a guess.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 
 use leasehold_backend_common::Contended;
 use leasehold_core::{BootTime, LeaseName};
+use parking_lot::Mutex;
 
 /// Names that are remembered; above it all are forgotten.
 const NAMES_MAX: usize = 1024;
@@ -27,7 +27,7 @@ pub(crate) struct ReleasedNames {
 
 impl ReleasedNames {
     pub(crate) fn add(&self, name: &LeaseName, hint: Hint) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() >= NAMES_MAX {
             names.clear();
         }
@@ -41,7 +41,7 @@ impl ReleasedNames {
 
     /// Why the name is probably free. Each hint is returned once.
     pub(crate) fn take(&self, name: &LeaseName, now: BootTime) -> Option<Hint> {
-        let hint = self.names.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let hint = self.names.lock().remove(name);
         hint.filter(|hint| *hint == Hint::Notified || !self.contended.is_met(name, now))
     }
 }

@@ -1,18 +1,22 @@
-//! Renewals of leases in rows.
+//! Renewals: a call that races the overdue ones, and the statements for leases in rows.
 
 use std::collections::VecDeque;
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, Either, poll_immediate, select};
 use leasehold_core::{BackendError, BootTime, ErrorKind, RenewAnswer, Renewal};
 use sqlx::postgres::PgRow;
 
+use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, is_disk_full, is_exhausted, is_lock_timeout, strange};
-use crate::lease::calls::{micros, or_zero};
-use crate::lease::record::{Look, get};
+use crate::lease::overdue::{Answers, Call};
+use crate::lease::record::{Look, get, micros, or_zero};
 use crate::statements::{PgQuery, Statement};
 
 const OP: &str = "renew";
@@ -20,14 +24,6 @@ const OP: &str = "renew";
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The least that one of many locked rows is waited for.
 const LOCK_WAIT_MIN: Duration = Duration::from_millis(10);
-
-/// One call of [`LeaseBackend::renew`](leasehold_core::LeaseBackend::renew).
-pub(crate) struct Call {
-    pub(crate) renewals: Vec<Renewal>,
-    pub(crate) give_up: BootTime,
-    /// Whether it has had a connection.
-    pub(crate) is_sent: AtomicBool,
-}
 
 /// A batch's statement.
 pub(crate) fn renew_query(statement: &Statement, renewals: &[&Renewal]) -> PgQuery {
@@ -43,14 +39,82 @@ pub(crate) fn waiting_query(statement: &Statement, renewal: &Renewal, wait: Dura
     renew_query(statement, &[renewal]).bind(wait.max(LOCK_WAIT_MIN).as_millis().to_string())
 }
 
+/// A call that its caller drives. If it is dropped after it was sent, it becomes overdue.
+struct Running<'a> {
+    store: &'a Store,
+    call: Arc<Call>,
+    future: Option<BoxFuture<'static, Answers>>,
+    /// An earlier call answered in its place.
+    is_overtaken: bool,
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let (store, call) = (self.store, Arc::clone(&self.call));
+        let Some(future) = self.future.take().filter(|_| call.is_sent.load(Ordering::Relaxed)) else {
+            return;
+        };
+        let is_pooled = store.config.mode == Mode::Rows;
+        if is_pooled && !self.is_overtaken {
+            store.renewals.went_silent();
+        }
+        store.overdue.adopt(&store.context, call, future, is_pooled);
+    }
+}
+
 impl Store {
+    /// Renews a batch.
+    pub(crate) async fn renew_all(self: &Arc<Self>, renewals: &[Renewal]) -> Answers {
+        let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
+        self.renewals.reconnect.pauses.hurry(shortest);
+        self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
+        let answers = self.first_answers(renewals, self.now() + self.config.op_timeout.min(shortest)).await;
+        self.overdue.supersede(renewals, &answers);
+        answers
+    }
+
+    async fn first_answers(self: &Arc<Self>, renewals: &[Renewal], give_up: BootTime) -> Answers {
+        let has_sessions = self.config.mode == Mode::Advisory
+            && renewals.iter().all(|renewal| self.sessions.held(renewal.claim.owner).is_some());
+        let mut earlier = pin!(self.overdue.answers(renewals, self.now()));
+        // On a lease's own session, another statement would only queue behind the overdue one.
+        let known =
+            if has_sessions { Some((&mut earlier).await) } else { poll_immediate(&mut earlier).await };
+        let is_pending = match known {
+            Some(Some(answers)) => return answers,
+            known => known.is_none(),
+        };
+        let earlier = pin!(async {
+            if is_pending && let Some(answers) = earlier.await { answers } else { pending().await }
+        });
+        let call = Arc::new(Call { renewals: renewals.to_vec(), give_up, is_sent: has_sessions.into() });
+        let mut running = Running { store: self, call: Arc::clone(&call), future: None, is_overtaken: false };
+        let store = Arc::clone(self);
+        let future = running.future.insert(Box::pin(async move {
+            match store.config.mode {
+                Mode::Rows => store.renew_rows(&call).await,
+                Mode::Advisory => store.renew_locks("renew", &call.renewals).await,
+            }
+        }));
+        match select(future, earlier).await {
+            Either::Left((answers, _)) => {
+                running.future = None;
+                answers
+            }
+            Either::Right((answers, _)) => {
+                running.is_overtaken = true;
+                answers
+            }
+        }
+    }
+
     /// How long a call waits for locked rows: at most half of the time that the watchdog gives a try.
     pub(crate) fn lock_wait(&self, ttl: Duration) -> Duration {
         LOCK_WAIT_MAX.min(ttl / 12).min(self.config.op_timeout / 2)
     }
 
     /// Renews the rows that are not locked in one statement, and then waits for each of the others.
-    pub(crate) async fn renew_rows(self: &Arc<Self>, call: &Call) -> Vec<Result<RenewAnswer, BackendError>> {
+    async fn renew_rows(self: &Arc<Self>, call: &Call) -> Vec<Result<RenewAnswer, BackendError>> {
         let renewals: Vec<&Renewal> = call.renewals.iter().collect();
         let mut answers = self.renew_some(&renewals, call).await;
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();

@@ -35,14 +35,10 @@ impl Store {
     ) -> Result<T, BackendError> {
         let started = self.now();
         let mut detaching = Detaching { call: None, io: self.context.io() };
-        match select(detaching.call.insert(Box::pin(call)), self.context.sleep_until(give_up)).await {
-            Either::Left((done, _)) => {
-                detaching.call = None;
-                done
-            }
-            Either::Right(_) if self.now() < give_up => Err(ERRORS.stopped(op, Does::Write)),
-            Either::Right(_) => Err(ERRORS.timed_out(op, Does::Write, give_up.since(started))),
-        }
+        let done = self.context.timeout_at(give_up, detaching.call.insert(Box::pin(call))).await;
+        let done = done.ok_or_else(|| self.conn.unanswered(op, Does::Write, started, give_up))?;
+        detaching.call = None;
+        done
     }
 
     /// The same in a task of its own, for a session that has a lease: a caller that is blocked must not keep it from renewals.
@@ -73,10 +69,10 @@ impl Store {
         let failure = {
             let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
             let wanted = std::pin::pin!(seat.wanted.notified());
-            match select(running, select(self.context.sleep_until(end), wanted)).await {
-                Either::Left((Ok(rows), _)) => return Ok(Some(rows)),
-                Either::Left((Err(failure), _)) => Some(failure),
-                Either::Right(_) => None,
+            match self.context.timeout_at(end, select(running, wanted)).await {
+                Some(Either::Left((Ok(rows), _))) => return Ok(Some(rows)),
+                Some(Either::Left((Err(failure), _))) => Some(failure),
+                _ => None,
             }
         };
         let Some(failure) = failure else {

@@ -10,11 +10,11 @@
 //! * Two attempts of one owner open a session each: the second one is given up ([`Sessions::seat`]).
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use futures_util::future::{Either, select};
 use leasehold_backend_common::Flag;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, OwnerId};
+use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, Notify};
 
 use crate::conn::connector::Connector;
@@ -71,12 +71,8 @@ impl Sessions {
         Sessions { free, most, state: Mutex::default(), is_looked_after: Flag::default() }
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn held(&self, owner: OwnerId) -> Option<Arc<Seat>> {
-        self.state().held.get(&owner).cloned()
+        self.state.lock().held.get(&owner).cloned()
     }
 
     /// The owners of leases on whose sessions nothing is under way, and the server's processes for them.
@@ -86,18 +82,18 @@ impl Sessions {
             let held = session.as_mut().filter(|held| held.has_lease)?;
             Some((*owner, held.taken.session().process.pid))
         };
-        self.state().held.iter().filter_map(lease).collect()
+        self.state.lock().held.iter().filter_map(lease).collect()
     }
 
     /// Whether any has not ended, whatever it is used for.
     pub(crate) fn are_used(&self) -> bool {
         let is_used = |seat: &Arc<Seat>| seat.session.try_lock().map_or(true, |session| session.is_some());
-        self.state().held.values().any(is_used)
+        self.state.lock().held.values().any(is_used)
     }
 
     /// Forgets a session, which ends with the last call that uses it.
     pub(crate) fn forget(&self, owner: OwnerId, seat: &Arc<Seat>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         // Not one that took its place.
         let is_same = state.held.get(&owner).is_some_and(|held| Arc::ptr_eq(held, seat));
         let gone = if is_same { state.held.remove(&owner) } else { None };
@@ -131,7 +127,7 @@ impl Sessions {
         let pid = held.taken.session().process.pid;
         let seat =
             Arc::new(Seat { session: tokio::sync::Mutex::new(Some(held)), wanted: Notify::new(), pid });
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(ERRORS.closed(op));
         }
@@ -145,7 +141,7 @@ impl Sessions {
     /// Ends them all. Grants stay in their rows until their time is over.
     pub(crate) fn close(&self) {
         let ended = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.is_closed = true;
             std::mem::take(&mut state.held)
         };
@@ -160,14 +156,12 @@ impl Seat {
         context: &BackendContext,
         until: BootTime,
     ) -> MutexGuard<'_, Option<Held>> {
-        match select(std::pin::pin!(self.session.lock()), context.sleep_until(until)).await {
-            Either::Left((session, _)) => session,
-            Either::Right(_) => {
-                self.wanted.notify_one();
-                let mut session = self.session.lock().await;
-                *session = None;
-                session
-            }
+        if let Some(session) = context.timeout_at(until, self.session.lock()).await {
+            return session;
         }
+        self.wanted.notify_one();
+        let mut session = self.session.lock().await;
+        *session = None;
+        session
     }
 }

@@ -9,18 +9,16 @@
 //! A short process never gets that far. So where the table is large, closing makes one pass by chance, the more likely
 //! the larger the table is.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::BackendError;
 
 use crate::Mode;
-use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::lease::calls::micros;
-use crate::lease::record::get;
+use crate::lease::record::{get, micros};
 
 /// One pass for so many grants.
 const EVERY: u32 = 256;
@@ -59,10 +57,10 @@ pub(crate) fn after_grant(store: &Arc<Store>) {
 
 /// One window. Whether there are more names behind it.
 pub(crate) async fn pass(store: &Arc<Store>, kept_for: Duration) -> Result<bool, BackendError> {
-    let after = store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let after = store.upkeep.after.lock().clone();
     let (_, last) = collect_window(store, after, kept_for).await?;
     let goes_on = last.is_some();
-    *store.upkeep.after.lock().unwrap_or_else(PoisonError::into_inner) = last.unwrap_or_default();
+    *store.upkeep.after.lock() = last.unwrap_or_default();
     Ok(goes_on)
 }
 
@@ -88,7 +86,7 @@ async fn collect_window(
         Mode::Advisory => &store.statements.lock_collect,
     };
     let query = || statement.query().bind(after.clone()).bind(WINDOW).bind(micros(kept_for));
-    let rows = store.run(OP, Does::Write, Purpose::Calls, store.give_up(), query).await?;
+    let rows = store.call(OP, Does::Write, query).await?;
     let row = rows.first().ok_or_else(|| strange(OP, Does::Write))?;
     Ok((get::<i64>(OP, row, "deleted")?.unsigned_abs(), get(OP, row, "last")?))
 }

@@ -60,11 +60,7 @@ SELECT g.token AS granted,
        s.name IS NOT NULL AS present,
        NOT {is_next s} AS queued,
        coalesce(s.expires_at > clock_timestamp(), false) AS live,
-       s.name, s.format, s.owner, s.token, s.info,
-       CASE WHEN isfinite(s.expires_at) THEN
-           LEAST(extract(epoch FROM s.expires_at - clock_timestamp()) * 1000000, 9000000000000000000)::bigint
-       END AS remaining_us,
-       (extract(epoch FROM s.acquired_at) * 1000)::bigint AS acquired_ms,
+       {row s},
        NULL::bytea AS revoked_owner, NULL::text AS revoked_by, NULL::text AS revoked_reason
   FROM (SELECT 1) AS one
   LEFT JOIN granted AS g ON true

@@ -5,11 +5,7 @@
 SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
        true AS present,
        l.expires_at > clock_timestamp() AS live,
-       l.name, l.format, l.owner, l.token, l.info,
-       CASE WHEN isfinite(l.expires_at) THEN
-           LEAST(extract(epoch FROM l.expires_at - clock_timestamp()) * 1000000, 9000000000000000000)::bigint
-       END AS remaining_us,
-       (extract(epoch FROM l.acquired_at) * 1000)::bigint AS acquired_ms,
+       {row l},
        (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting, -- queue
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM leasehold.leases AS l

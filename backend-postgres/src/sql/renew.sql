@@ -39,11 +39,7 @@ SELECT w.nr IN (SELECT r.nr FROM renewed AS r) AS renewed,
        0::bigint AS floor,
        l.name IS NOT NULL AS present,
        coalesce(l.expires_at > clock_timestamp(), false) AS live,
-       l.name, l.format, l.owner, l.token, l.info,
-       CASE WHEN isfinite(l.expires_at) THEN
-           LEAST(extract(epoch FROM l.expires_at - clock_timestamp()) * 1000000, 9000000000000000000)::bigint
-       END AS remaining_us,
-       (extract(epoch FROM l.acquired_at) * 1000)::bigint AS acquired_ms,
+       {row l},
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM wanted AS w
   LEFT JOIN leasehold.leases AS l ON l.name = w.name

@@ -6,6 +6,8 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(crate) use unix::{RelayListener, refuse_unsupported};
+pub(crate) use unix::RelayListener;
 #[cfg(windows)]
-pub(crate) use windows::{RelayListener, refuse_unsupported};
+pub(crate) use windows::RelayListener;
+
+pub(crate) const HAS_UNIX_SOCKETS: bool = cfg!(unix);

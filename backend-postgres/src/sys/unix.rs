@@ -3,10 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use leasehold_backend_common::ConfigError;
 use tokio::net::{UnixListener, UnixStream};
-
-use crate::PostgresConfig;
 
 #[cfg(target_os = "linux")]
 type Directory = std::path::PathBuf;
@@ -50,8 +47,4 @@ impl RelayListener {
             }
         }
     }
-}
-
-pub(crate) fn refuse_unsupported(_: &PostgresConfig) -> Result<(), ConfigError> {
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Waiting for a name that is held.
 
-pub(crate) mod hub;
+pub(crate) mod calls;
 pub(crate) mod listener;
 pub(crate) mod room;
 pub(crate) mod waiter;

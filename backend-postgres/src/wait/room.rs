@@ -1,12 +1,13 @@
 //! The connection budget: whether a waiter may keep a connection, and when a client opens and closes the others.
 //!
 //! A client that holds no lease closes its idle connections when it starts to wait, and sends its attempts over the
-//! listener ([`crate::wait::hub`]). After a grant it opens the connections for calls and renewals again, in the background.
+//! listener ([`crate::wait::calls`]). After a grant it opens the connections for calls and renewals again, in the background.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leasehold_backend_common::listen::ALL_KEYS;
 use leasehold_core::{BackendError, ErrorKind};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
@@ -46,7 +47,6 @@ impl Store {
 
     /// Opens the connections that a holder needs, before it needs them.
     pub(crate) fn warm_up(self: &Arc<Self>) {
-        const OP: &str = "connect";
         if !self.is_lean() && !self.renewals.is_empty() {
             return;
         }
@@ -57,18 +57,14 @@ impl Store {
             let Some(store) = store.upgrade() else { return };
             // A failure is left to the first renewal or call, which tries again and reports it.
             let give_up = store.now() + crate::conn::hosts::limit(&store.config);
-            if let Ok(taken) = store.renewals.take(OP, &store.conn, give_up).await {
-                taken.put_back();
-            }
+            store.renewals.warm_up(&store.conn, give_up).await;
             drop(raised);
             if store.is_lean() && store.config.mode == Mode::Rows {
                 // Weak: the caller's runtime may never run this.
                 let store = Arc::downgrade(&store);
                 caller.spawn(async move {
                     let Some(store) = store.upgrade() else { return };
-                    if let Ok(taken) = store.pool().take(OP, &store.conn, store.give_up()).await {
-                        taken.put_back();
-                    }
+                    store.pool().warm_up(&store.conn, store.give_up()).await;
                     store.budget.is_lean.store(false, Ordering::Relaxed);
                 });
             } else {
@@ -83,7 +79,7 @@ impl Store {
         if self.config.pooler != Pooler::None {
             return Ok(false);
         }
-        if self.hub.is_up() {
+        if self.hub.is_subscribed(ALL_KEYS) {
             return Ok(!self.hub.is_crowded());
         }
         let query = || self.statements.room.query();

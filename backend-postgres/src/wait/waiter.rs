@@ -9,10 +9,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::Pauses;
+use leasehold_backend_common::listen::{ALL_KEYS, OP};
+use leasehold_backend_common::queue_waiter::{self, Place, Policy, until_expiry};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Claim, Contention, PollWaiter, QueueEntry, WaitQueue, Waiter,
-    async_trait,
+    AcquireRequest, BackendError, BootTime, Claim, Contention, PollWaiter, WaitQueue, Waiter, async_trait,
 };
 
 use crate::Pooler;
@@ -22,15 +24,10 @@ use crate::error::{Does, is_full};
 use crate::lease::record::get;
 use crate::lease::released::Hint;
 use crate::statements::{PgQuery, Statement};
-use crate::wait::hub::Subscription;
-use crate::wait::listener;
+use crate::wait::listener::Connection;
 
-const OP: &str = "waiter";
-/// A row runs out within the microsecond after its end.
-const EXPIRY_STEP: Duration = Duration::from_millis(1);
-/// The first and the longest pause between two attempts that each cost a login.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(4);
+/// Between two attempts that each cost a login.
+static BACKOFF: Pauses = Pauses::between(Duration::from_millis(250), Duration::from_secs(4));
 /// Behind a pooler, a wait polls on its connection for so long before it gives that up.
 const POOLED_FOR: Duration = Duration::from_secs(1);
 
@@ -46,7 +43,7 @@ impl WaitQueue for Queues {
     async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
         let store = &self.0;
         let query = || query(&store.statements.join, claim).bind(ttl.as_millis() as i64);
-        let rows = store.run(OP, Does::Write, Purpose::Calls, store.give_up(), query).await?;
+        let rows = store.call(OP, Does::Write, query).await?;
         let blocked_ms: i64 = rows.first().map_or(Ok(0), |row| get(OP, row, "blocked_ms"))?;
         Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))
     }
@@ -63,103 +60,76 @@ impl WaitQueue for Queues {
     }
 }
 
-#[derive(Debug)]
-pub(crate) struct PostgresWaiter {
-    store: Arc<Store>,
-    request: AcquireRequest,
-    /// None while it polls.
-    queued: Option<(QueueEntry, Subscription)>,
-    poll: PollWaiter,
-    began: BootTime,
-    backoff: Duration,
-    was_notified: bool,
-}
-
-impl PostgresWaiter {
-    pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
-        Ok(PostgresWaiter {
-            queued: enqueue(store, request).await?,
-            store: Arc::clone(store),
-            request: request.clone(),
-            poll: PollWaiter::new(store.context.clone()),
-            began: store.now(),
-            backoff: BACKOFF_MIN,
-            was_notified: false,
-        })
-    }
-
-    async fn back_off(&mut self, seen: &Contention) {
-        let store = &self.store;
-        if store.config.pooler != Pooler::None && store.now() < self.began + POOLED_FOR {
-            return self.poll.wait(seen).await;
-        }
-        store.shed();
-        let pause = jittered(self.backoff);
-        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
-        let pause = seen.remaining.map_or(pause, |left| pause.min(left.saturating_add(EXPIRY_STEP)));
-        store.context.sleep_until(store.now() + pause).await;
-    }
-}
-
-/// Subscribes and joins the queue. None if the server has no room for a listener.
-async fn enqueue(
+/// Subscribes and joins the queue, unless the server has no room for a listener.
+pub(crate) async fn start(
     store: &Arc<Store>,
     request: &AcquireRequest,
-) -> Result<Option<(QueueEntry, Subscription)>, BackendError> {
-    let joining = async {
+) -> Result<Box<dyn Waiter>, BackendError> {
+    let (store, request, pooled) =
+        (Arc::clone(store), request.clone(), PollWaiter::new(store.context.clone()));
+    queue_waiter::start(Waiting { began: store.now(), store, request, pooled, polls: 0 }).await
+}
+
+#[derive(Debug)]
+struct Waiting {
+    store: Arc<Store>,
+    request: AcquireRequest,
+    began: BootTime,
+    /// The polls during [`POOLED_FOR`].
+    pooled: PollWaiter,
+    /// How many polls have followed [`BACKOFF`].
+    polls: u32,
+}
+
+impl Waiting {
+    async fn enqueue(&self, place: &mut Place) -> Result<bool, BackendError> {
+        let Waiting { store, request, .. } = self;
         if !store.has_room().await? {
-            return Ok(None);
+            return Ok(false);
         }
         store.shed();
-        let subscription =
-            listener::join(store, request.name.as_str(), &request.owner, store.give_up()).await?;
+        let subscribing =
+            store.hub.subscribe::<Connection>(store, ALL_KEYS, request.name.as_str(), &request.owner);
+        let subscription = subscribing.await?;
         let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
-        Ok(Some((entry, subscription)))
-    };
-    match joining.await {
-        Err(error) if is_full(&error) => Ok(None),
-        joined => joined,
+        *place = Place { entry: Some(entry), subscription: Some(subscription) };
+        Ok(true)
     }
 }
 
 #[async_trait]
-impl Waiter for PostgresWaiter {
-    async fn wait(&mut self, seen: &Contention) {
-        self.was_notified = false;
-        if self.queued.is_none() {
-            self.queued = enqueue(&self.store, &self.request).await.unwrap_or_default();
-            if self.queued.is_some() {
-                // A release since the last attempt was not heard.
-                return;
-            }
-        } else if self.store.hub.is_crowded() {
-            self.leave().await;
-            self.queued = None;
-        }
-        let Some((entry, subscription)) = &mut self.queued else { return self.back_off(seen).await };
-        // An attempt may have opened a connection of its own.
-        self.store.shed();
-        self.was_notified = entry.wait(seen, subscription.wakeup.woken()).await;
-        if self.was_notified && self.store.statements.has_queue() {
-            self.store.released.add(&self.request.name, Hint::Notified);
-        }
-    }
-
-    fn is_blocked(&self) -> bool {
-        self.queued.as_ref().is_some_and(|(entry, _)| entry.is_blocked())
-    }
-
-    fn is_first(&self) -> bool {
-        self.queued.as_ref().is_some_and(|(entry, _)| entry.is_first())
-    }
-
-    fn lag(&self) -> Option<Duration> {
-        self.was_notified.then_some(Duration::ZERO)
-    }
-
-    async fn leave(&mut self) {
-        if let Some((entry, _)) = &mut self.queued {
+impl Policy for Waiting {
+    async fn update(&mut self, place: &mut Place) -> Result<bool, BackendError> {
+        let Some(entry) = &mut place.entry else {
+            return self
+                .enqueue(place)
+                .await
+                .or_else(|error| if is_full(&error) { Ok(false) } else { Err(error) });
+        };
+        if self.store.hub.is_crowded() {
             entry.leave().await;
+            *place = Place::default();
+        }
+        Ok(false)
+    }
+
+    fn close_idle(&self) {
+        self.store.shed();
+    }
+
+    async fn poll(&mut self, seen: &Contention) {
+        if self.store.config.pooler != Pooler::None && self.store.now() < self.began + POOLED_FOR {
+            return self.pooled.wait(seen).await;
+        }
+        self.close_idle();
+        let pause = jittered(BACKOFF.after(self.polls));
+        self.polls = self.polls.saturating_add(1);
+        self.store.context.sleep(until_expiry(seen).map_or(pause, |left| left.min(pause))).await;
+    }
+
+    fn notified(&self) {
+        if self.store.statements.has_queue() {
+            self.store.released.add(&self.request.name, Hint::Notified);
         }
     }
 }

@@ -11,7 +11,7 @@ use redis::Value;
 
 use super::Reach;
 use crate::backend::RedisBackend;
-use crate::conn::server::setting;
+use crate::conn::server::{info_field, setting};
 use crate::core::Request;
 use crate::error::{Does, strange};
 use crate::keys::What;
@@ -23,13 +23,9 @@ const OP: &str = "restart";
 /// Follows the `run_id` of a process that syncs every write.
 const DURABLE: &str = " durable";
 
-fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
-}
-
 /// A promoted replica lacks the last writes of its primary, whatever its uptime and persistence are.
 fn was_promoted(info: &str) -> bool {
-    field(info, "second_repl_offset").is_some_and(|offset| offset != "-1")
+    info_field(info, "second_repl_offset").is_some_and(|offset| offset != "-1")
 }
 
 impl RedisBackend {
@@ -44,7 +40,7 @@ impl RedisBackend {
 
     /// False where the login may not read the configuration.
     async fn is_durable(&self, info: &str) -> bool {
-        if field(info, "aof_enabled") != Some("1") || was_promoted(info) {
+        if info_field(info, "aof_enabled") != Some("1") || was_promoted(info) {
             return false;
         }
         let fsync = self.read(OP, 0, redis::cmd("CONFIG").arg("GET").arg("appendfsync")).await;
@@ -106,7 +102,7 @@ impl Member for RedisBackend {
         let admitted: Option<String> =
             redis::from_redis_value(admitted).map_err(|_| strange(OP, Does::Read))?;
         let info = self.info().await?;
-        let Some(run_id) = field(&info, "run_id") else { return Ok(None) };
+        let Some(run_id) = info_field(&info, "run_id") else { return Ok(None) };
         if admitted.as_ref().is_some_and(|admitted| admitted.trim_end_matches(DURABLE) == run_id) {
             return Ok(None);
         }
@@ -114,7 +110,7 @@ impl Member for RedisBackend {
         if admitted.is_none_or(|admitted| is_durable && admitted.ends_with(DURABLE)) {
             return self.write_admitted(run_id, is_durable).await.map(|()| None);
         }
-        let seconds = field(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse::<u64>().ok());
+        let seconds = info_field(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse::<u64>().ok());
         // The server subtracts whole seconds, which can add almost one.
         let uptime =
             seconds.filter(|_| !was_promoted(&info)).map(|s| Duration::from_secs(s.saturating_sub(1)));
@@ -123,7 +119,7 @@ impl Member for RedisBackend {
 
     async fn admit(&self, restart: &Restart) -> Result<(), BackendError> {
         let info = self.info().await?;
-        if field(&info, "run_id") != Some(&restart.process) {
+        if info_field(&info, "run_id") != Some(&restart.process) {
             return Ok(());
         }
         self.write_admitted(&restart.process, self.is_durable(&info).await).await

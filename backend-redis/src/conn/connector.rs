@@ -3,15 +3,16 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use futures_util::future::{Either, select};
-use leasehold_backend_common::WithoutSecret as _;
 use leasehold_backend_common::net::Transport;
-use leasehold_backend_common::reconnect::of_attempt;
+use leasehold_backend_common::reconnect::{of_attempt, open_on_runtime};
+use leasehold_backend_common::{ServerClock, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
 
 use crate::RedisConfig;
 use crate::conn::sentinel::Sentinels;
-use crate::conn::server::{Generation, Look, ServerClock, Watched};
+use crate::conn::server::{Generation, Look, Watched};
 use crate::conn::wire::Wire;
 use crate::error::closed;
 
@@ -114,35 +115,23 @@ impl Connector {
         purpose: Purpose,
         look: Look,
     ) -> Result<Wire, BackendError> {
-        let io = self.context.io();
         let limit = self.now() + self.config.connect_timeout;
-        match (purpose, tokio::runtime::Handle::try_current()) {
-            // Only a panic tells that a runtime has no I/O: not where that would abort the program.
-            (Purpose::Calls, Ok(own)) if own.id() != io.id() && cfg!(panic = "unwind") => {
-                match self.open_on(&own, op, purpose, look, limit).await {
-                    // A runtime that was built without I/O: the watchdog's has it.
-                    Err(Unopened::Panicked) => self.open_on(io, op, purpose, look, limit).await,
-                    opened => opened,
-                }
-            }
-            _ => self.open_on(io, op, purpose, look, limit).await,
-        }
-        .map_err(|unopened| match unopened {
-            Unopened::Failed(error) => of_attempt(error.without_secret(self.config.password.as_ref())),
-            Unopened::Panicked => closed(op),
-        })
+        let open = |runtime| self.open_on(runtime, op, purpose, look, limit);
+        let opened = open_on_runtime(&self.context, purpose == Purpose::Calls, open).await;
+        opened.ok_or_else(|| closed(op))?.without_secret(self.config.password.as_ref()).map_err(of_attempt)
     }
 
+    /// None if the task panicked.
     async fn open_on(
         self: &Arc<Self>,
-        handle: &tokio::runtime::Handle,
+        runtime: Handle,
         op: &'static str,
         purpose: Purpose,
         look: Look,
         limit: BootTime,
-    ) -> Result<Wire, Unopened> {
+    ) -> Option<Result<Wire, BackendError>> {
         let conn = Arc::clone(self);
-        let opening = handle.spawn(async move {
+        let opening = async move {
             let (way, watched) = conn.way(op).await?;
             let subscribes = purpose == Purpose::Renewals && !conn.config.forbids_resp3;
             let wakeups = subscribes.then(|| Weak::clone(&conn.wakeups));
@@ -154,36 +143,18 @@ impl Connector {
             wire.watched = watched;
             conn.generation.connected_to(&wire.server.run_id);
             Ok(wire)
-        });
-        let stop = Aborted(opening.abort_handle());
-        let opened = match select(opening, self.context.sleep_until(limit)).await {
-            Either::Left((Ok(opened), _)) => opened.map_err(Unopened::Failed),
-            Either::Left((Err(e), _)) if e.is_panic() => Err(Unopened::Panicked),
-            // The runtime has gone; or the watchdog, and its sleeps end at once.
-            Either::Left((Err(_), _)) => Err(Unopened::Failed(closed(op))),
-            Either::Right(_) if self.now() < limit => Err(Unopened::Failed(closed(op))),
-            Either::Right(_) => {
-                let timed_out = std::io::ErrorKind::TimedOut.into();
-                Err(Unopened::Failed(self.transport.trouble(op, timed_out)))
-            }
         };
-        drop(stop);
-        opened
-    }
-}
-
-/// Why there is no connection.
-enum Unopened {
-    Failed(BackendError),
-    /// The task that opened it panicked.
-    Panicked,
-}
-
-/// Ends a task when nobody waits for it any more.
-struct Aborted(tokio::task::AbortHandle);
-
-impl Drop for Aborted {
-    fn drop(&mut self) {
-        self.0.abort();
+        // Dropping the set aborts the task.
+        let mut task = JoinSet::new();
+        task.spawn_on(opening, &runtime);
+        Some(match self.context.timeout_at(limit, task.join_next()).await.flatten() {
+            Some(Ok(opened)) => opened,
+            Some(Err(e)) if e.is_panic() => return None,
+            None if self.now() >= limit => {
+                Err(self.transport.trouble(op, std::io::ErrorKind::TimedOut.into()))
+            }
+            // The runtime has gone; or the watchdog, and its sleeps end at once.
+            _ => Err(closed(op)),
+        })
     }
 }

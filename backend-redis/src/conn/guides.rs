@@ -5,15 +5,13 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::future::{Either, select};
-use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt as _};
 use leasehold_core::{BackendContext, BackendError, ErrorKind};
 
 use crate::error::refused;
 
 /// Once one has answered, the others have so long: one that hangs is not waited for by every connection.
-pub(crate) const OTHERS_AWAITED: Duration = Duration::from_millis(500);
+const OTHERS_AWAITED: Duration = Duration::from_millis(500);
 
 /// One answer.
 #[derive(Debug)]
@@ -23,35 +21,34 @@ pub(crate) struct Told<T> {
     pub(crate) what: T,
 }
 
-/// What those tell who have heard of the latest change. `enough` answers are waited for, and `limit` for the first.
-pub(crate) async fn newest<T>(
-    op: &'static str,
+/// Collects up to `enough` answers. Waits for `limit` until the first one, and for [`OTHERS_AWAITED`] after it.
+///
+/// # Errors
+/// The last error, if nobody answered. If nobody failed either, the list is empty.
+pub(crate) async fn gather<T>(
     context: &BackendContext,
     limit: Duration,
     enough: usize,
-    mut asked: FuturesUnordered<impl Future<Output = Result<Told<T>, BackendError>>>,
-) -> Result<T, BackendError> {
-    let (mut answers, mut newest, mut trouble) = (0, None::<Told<T>>, None);
-    let mut patience = context.sleep_until(context.now() + limit);
-    while answers < enough {
-        let next = match select(asked.next(), &mut patience).await {
-            Either::Left((next, _)) => next,
-            Either::Right(_) => break,
-        };
-        match next {
-            Some(Ok(told)) => {
-                if answers == 0 {
-                    patience = context.sleep_until(context.now() + OTHERS_AWAITED);
+    mut asked: impl Stream<Item = Result<T, BackendError>> + Unpin,
+) -> Result<Vec<T>, BackendError> {
+    let (mut answers, mut trouble, mut give_up) = (Vec::new(), None, context.now() + limit);
+    while answers.len() < enough {
+        match context.timeout_at(give_up, asked.next()).await.flatten() {
+            Some(Ok(answer)) => {
+                if answers.is_empty() {
+                    give_up = context.now() + OTHERS_AWAITED;
                 }
-                answers += 1;
-                if newest.as_ref().is_none_or(|known| told.epoch > known.epoch) {
-                    newest = Some(told);
-                }
+                answers.push(answer);
             }
             Some(Err(error)) => trouble = Some(error),
             None => break,
         }
     }
-    let silence = || refused(op, ErrorKind::Unavailable, "no Sentinel or cluster seed node responds");
-    newest.map(|told| told.what).ok_or_else(|| trouble.unwrap_or_else(silence))
+    trouble.filter(|_| answers.is_empty()).map_or(Ok(answers), Err)
+}
+
+/// The first of the answers with the largest epoch.
+pub(crate) fn newest<T>(op: &'static str, answers: Vec<Told<T>>) -> Result<T, BackendError> {
+    let newest = answers.into_iter().rev().max_by_key(|told| told.epoch).map(|told| told.what);
+    newest.ok_or_else(|| refused(op, ErrorKind::Unavailable, "no Sentinel or cluster seed node responds"))
 }

@@ -8,11 +8,12 @@
 //! takes several round trips, perhaps longer than a renewal waits: it goes on without its caller.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::reconnect::Reconnect;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::SCHEME;
@@ -21,7 +22,7 @@ use crate::conn::wire::Wire;
 use crate::error::{closed, refused};
 
 /// A place for one connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Link {
     current: Mutex<Option<Arc<Wire>>>,
     pub(crate) reconnect: Reconnect<Handshake>,
@@ -63,25 +64,19 @@ impl Purpose {
 }
 
 impl Link {
-    pub(crate) fn new() -> Self {
-        Link { current: Mutex::default(), reconnect: Reconnect::default() }
-    }
-
     pub(crate) fn put(&self, wire: Option<Arc<Wire>>) {
-        let replaced =
-            std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), wire);
+        let replaced = std::mem::replace(&mut *self.current.lock(), wire);
         drop(replaced);
     }
 
     /// The connection, if it is open.
     pub(crate) fn open_wire(&self) -> Option<Arc<Wire>> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        current.as_ref().filter(|wire| wire.is_open()).cloned()
+        self.current.lock().as_ref().filter(|wire| wire.is_open()).cloned()
     }
 
     /// Whether it has a connection, open or broken.
     pub(crate) fn was_connected(&self) -> bool {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.current.lock().is_some()
     }
 
     /// Ends the connection.
@@ -129,14 +124,14 @@ impl Link {
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
         let revived = pin!(revived(silent, &conn.context));
-        match select(select(made, revived), conn.context.sleep_until(give_up)).await {
-            Either::Left((Either::Left((made, _)), _)) => made,
-            Either::Left((Either::Right((wire, made)), _)) => {
+        match conn.context.timeout_at(give_up, select(made, revived)).await {
+            Some(Either::Left((made, _))) => made,
+            Some(Either::Right((wire, made))) => {
                 drop(made);
                 self.drop_handshake();
                 Ok(wire)
             }
-            Either::Right(_) => Err(refused(
+            None => Err(refused(
                 op,
                 ErrorKind::Unavailable,
                 "connecting to the server timed out. Check that it is running and reachable; on a slow link raise connect_timeout and op_timeout in the URL",

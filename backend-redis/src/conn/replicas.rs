@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use leasehold_core::BootTime;
 use redis::Value;
 
-use crate::conn::server::Watched;
+use crate::conn::server::{Watched, info_field, info_fields};
 
 /// A primary's answer to `INFO replication`.
 #[derive(Debug, Default)]
@@ -46,12 +46,10 @@ impl Replication {
     /// None if the server is not a primary.
     pub(crate) fn read(info: Value) -> Option<Self> {
         let info: String = redis::from_redis_value(info).ok()?;
-        let fields = || info.lines().filter_map(|line| line.split_once(':'));
-        let field = |wanted: &str| fields().find(|(name, _)| *name == wanted).map(|(_, value)| value);
-        field("role").filter(|role| *role == "master")?;
-        let replicas = fields().filter(|(name, _)| name.starts_with("slave"));
+        info_field(&info, "role").filter(|role| *role == "master")?;
+        let replicas = info_fields(&info).filter(|(name, _)| name.starts_with("slave"));
         Some(Replication {
-            offset: field("master_repl_offset")?.parse().ok()?,
+            offset: info_field(&info, "master_repl_offset")?.parse().ok()?,
             replicas: replicas.filter_map(|(_, line)| Replica::read(line)).collect(),
         })
     }

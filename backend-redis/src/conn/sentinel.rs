@@ -9,19 +9,22 @@
 //!    Sentinels *after* it ([`crate::confirm`]).
 
 use std::collections::HashMap;
-use std::pin::pin;
+use std::future::ready;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::{Either, join_all, select, select_all};
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::{ConfigError, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::conn::guides::OTHERS_AWAITED;
+use crate::conn::guides::gather;
 use crate::conn::replicas::{Progress, Replication};
 use crate::conn::reports::{Report, Reports};
 use crate::conn::server::Watched;
@@ -97,12 +100,8 @@ impl Sentinel {
         context: &BackendContext,
     ) -> Option<Result<Report, BackendError>> {
         let mut state = self.state.subscribe();
-        let served =
-            pin!(async { state.wait_for(|state| state.served >= demand).await.ok()?.answer.clone() });
-        match select(served, context.sleep_until(give_up)).await {
-            Either::Left((answer, _)) => answer,
-            Either::Right(_) => None,
-        }
+        let served = state.wait_for(|state| state.served >= demand);
+        context.timeout_at(give_up, served).await?.ok()?.answer.clone()
     }
 
     fn has_failed(&self) -> bool {
@@ -157,44 +156,23 @@ impl Sentinels {
         context: &BackendContext,
     ) -> Result<(Transport, Watched), BackendError> {
         let give_up = context.now() + config.connect_timeout;
-        let mut asked: Vec<_> =
-            self.all.iter().map(|one| Box::pin(one.answer(one.demand(), give_up, context))).collect();
-        let (mut reports, mut trouble) = (Vec::new(), None);
-        let mut patience = context.sleep_until(give_up);
-        // A failover was agreed on by a majority.
-        while !asked.is_empty() && reports.len() < self.majority() {
-            let Either::Left(((answer, _, rest), _)) = select(select_all(asked), &mut patience).await else {
-                break;
-            };
-            asked = rest;
-            match answer {
-                Some(Ok(report)) => {
-                    if reports.is_empty() {
-                        patience = context.sleep_until(context.now() + OTHERS_AWAITED);
-                    }
-                    reports.push(report);
-                }
-                Some(Err(error)) => trouble = Some(error),
-                None => {}
-            }
-        }
+        let asked: FuturesUnordered<_> =
+            self.all.iter().map(|one| one.answer(one.demand(), give_up, context)).collect();
         let silence = || refused(op, ErrorKind::Unavailable, "no Sentinel answers: are they reachable?");
-        if reports.is_empty() {
-            return Err(trouble.unwrap_or_else(silence));
+        // A failover was agreed on by a majority.
+        let majority = self.all.len() / 2 + 1;
+        if gather(context, config.connect_timeout, majority, asked.filter_map(ready)).await?.is_empty() {
+            return Err(silence());
         }
         // A forced failover needs no majority: at first only its leader knows of it.
         let watched = self.latest().primary().cloned().ok_or_else(silence)?;
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if let Some((_, way)) = last.as_ref().filter(|(known, _)| *known == watched.address) {
             return Ok((way.clone(), watched));
         }
         let way = config.transport_to(&watched.address.0, watched.address.1)?;
         *last = Some((watched.address.clone(), way.clone()));
         Ok((way, watched))
-    }
-
-    fn majority(&self) -> usize {
-        self.all.len() / 2 + 1
     }
 
     /// What each Sentinel answered last.
@@ -234,8 +212,7 @@ impl Sentinels {
         now: BootTime,
     ) -> BootTime {
         let all_heard = self.all.iter().map(|one| one.state.borrow().heard_at).min().unwrap_or(now);
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        progress.missing_since(primary, seen, offset, (all_heard, now))
+        self.progress.lock().missing_since(primary, seen, offset, (all_heard, now))
     }
 
     /// Whether the primary has not refused `WAIT` so far.
@@ -247,23 +224,19 @@ impl Sentinels {
         self.is_wait_forbidden.store(true, Ordering::Relaxed);
     }
 
-    fn polls(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.polls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts the tasks that ask.
     pub(crate) fn start(&self, config: &RedisConfig, context: &BackendContext, follower: Weak<dyn Follower>) {
         let config = config.for_sentinels();
         for sentinel in &self.all {
             let (primary, follower) = (self.primary.clone(), Weak::clone(&follower));
             let polling = poll(follower, Arc::clone(sentinel), primary, config.clone(), context.clone());
-            self.polls().spawn_on(polling, context.io());
+            self.polls.lock().spawn_on(polling, context.io());
         }
     }
 
     /// Ends the tasks, and fails the calls that wait for them.
     pub(crate) fn close(&self) {
-        self.polls().abort_all();
+        self.polls.lock().abort_all();
         for sentinel in &self.all {
             let answer = Some(Err(closed(OP)));
             sentinel.state.send_replace(State { served: u64::MAX, answer, ..State::default() });
@@ -285,8 +258,7 @@ async fn poll(
     let (mut heard_at, mut may_list) = (BootTime::ZERO, true);
     loop {
         let due = context.now() + pause;
-        let demanded = pin!(sentinel.demanded.notified());
-        let is_due = matches!(select(demanded, context.sleep_until(due)).await, Either::Right(_));
+        let is_due = context.timeout_at(due, sentinel.demanded.notified()).await.is_none();
         // Sleeps end at once when the watchdog has stopped.
         if is_due && context.now() < due {
             return;
@@ -310,9 +282,9 @@ async fn poll(
             kept = Some(wire);
             Ok(told)
         });
-        let told = match select(asked, context.sleep_until(context.now() + config.connect_timeout)).await {
-            Either::Left((told, _)) => told.without_secret(config.password.as_ref()),
-            Either::Right(_) => Err(sentinel.way.trouble(OP, std::io::ErrorKind::TimedOut.into())),
+        let told = match context.timeout(config.connect_timeout, asked).await {
+            Some(told) => told.without_secret(config.password.as_ref()),
+            None => Err(sentinel.way.trouble(OP, std::io::ErrorKind::TimedOut.into())),
         };
         let answer = told.map_err(with_login_advice).map(|told: Report| {
             (highest_epoch, heard_at) = (highest_epoch.max(told.primary.epoch), asked_at);

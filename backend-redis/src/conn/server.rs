@@ -1,11 +1,10 @@
 //! What the server is: looked at when a connection is made, before anything is asked on it.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 
+use leasehold_backend_common::ServerClock;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
+use parking_lot::Mutex;
 use redis::Value;
 
 use crate::error::refused;
@@ -64,9 +63,7 @@ impl Server {
     /// Reads the answer to `INFO`.
     pub(crate) fn read(info: &str) -> Self {
         let mut server = Server::default();
-        for line in info.lines() {
-            let Some((field, value)) = line.split_once(':') else { continue };
-            let value = value.trim();
+        for (field, value) in info_fields(info) {
             match field {
                 "redis_version" => server.version = value.to_owned(),
                 "redis_mode" | "server_mode" => server.mode = value.to_owned(),
@@ -170,44 +167,18 @@ impl Server {
     }
 }
 
-/// The server's wall clock, as its answers tell it.
-///
-/// Each answer with a time gives `server time − boot clock when it came`: never more than the truth while the
-/// server's clock runs on. It only serves to date the last moment at which an attempt may still be granted; no
-/// deadline of a holder is made of it (I3).
-#[derive(Debug, Default)]
-pub(crate) struct ServerClock {
-    offset_us: AtomicI64,
-    is_known: AtomicBool,
+/// The 16 digits of the last moment, by the server's clock, at which a request may be granted.
+pub(crate) fn not_after(clock: &ServerClock, give_up: BootTime) -> String {
+    format!("{:016}", clock.at(give_up).min(9_999_999_999_999_999))
 }
 
-impl ServerClock {
-    /// Learns from a time that came just now.
-    pub(crate) fn learn(&self, server_us: u64, now: BootTime) {
-        let server = i64::try_from(server_us).unwrap_or(i64::MAX);
-        let boot = i64::try_from(now.as_micros()).unwrap_or(0);
-        self.offset_us.store(server.saturating_sub(boot), Ordering::Relaxed);
-        self.is_known.store(true, Ordering::Release);
-    }
+/// The fields of an answer to `INFO`.
+pub(crate) fn info_fields(info: &str) -> impl Iterator<Item = (&str, &str)> {
+    info.lines().filter_map(|line| line.split_once(':')).map(|(name, value)| (name, value.trim()))
+}
 
-    /// Whether the server has told its time.
-    pub(crate) fn is_known(&self) -> bool {
-        self.is_known.load(Ordering::Acquire)
-    }
-
-    /// The server's time at `at`, in µs since 1970: its latest sign of life, before the first the far future.
-    pub(crate) fn at(&self, at: BootTime) -> u64 {
-        if !self.is_known() {
-            return u64::MAX;
-        }
-        let boot = i64::try_from(at.as_micros()).unwrap_or(i64::MAX);
-        u64::try_from(self.offset_us.load(Ordering::Relaxed).saturating_add(boot)).unwrap_or(0)
-    }
-
-    /// The 16 digits of the last moment at which a request of `sent_at` may be granted.
-    pub(crate) fn not_after(&self, sent_at: BootTime, limit: Duration) -> String {
-        format!("{:016}", self.at(sent_at + limit).min(9_999_999_999_999_999))
-    }
+pub(crate) fn info_field<'a>(info: &'a str, wanted: &str) -> Option<&'a str> {
+    info_fields(info).find(|(name, _)| *name == wanted).map(|(_, value)| value)
 }
 
 /// The value in an answer to `CONFIG GET` of one setting.
@@ -225,14 +196,14 @@ pub(crate) struct Generation(Mutex<(u64, String)>);
 
 impl Generation {
     pub(crate) fn connected_to(&self, run_id: &str) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         if last.1 != run_id {
             *last = (last.0 + 1, run_id.to_owned());
         }
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).0
+        self.0.lock().0
     }
 }
 
@@ -279,10 +250,10 @@ mod tests {
     fn the_last_moment_is_never_later_than_the_truth() {
         let clock = ServerClock::default();
         let at = |ms: u64| BootTime::from_nanos(ms * 1_000_000);
-        assert_eq!(clock.not_after(at(5), Duration::ZERO), "9999999999999999");
+        assert_eq!(not_after(&clock, at(5)), "9999999999999999");
         // Sent at 1,000 s by the server's clock, and 30 ms under way.
         clock.learn(1_000_000_000, at(130));
-        assert_eq!(clock.not_after(at(200), Duration::from_millis(100)), "0000001000170000");
+        assert_eq!(not_after(&clock, at(300)), "0000001000170000");
         assert_eq!(clock.at(at(0)), 999_870_000);
     }
 }

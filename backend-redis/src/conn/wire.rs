@@ -6,14 +6,14 @@
 //! vain adds up. Renewals have no time for that ([`Wire::is_doubted`]).
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use leasehold_backend_common::Secret;
 use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
+use leasehold_backend_common::{Secret, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 use redis::aio::{MultiplexedConnection, SendError};
 use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::config::SCHEMES;
-use crate::conn::server::{Look, Server, ServerClock, Watched, setting};
-use crate::error::{self, Does, login_refused, naming_maxclients, native};
+use crate::conn::server::{Look, Server, Watched, setting};
+use crate::error::{self, Does, ERRORS, login_refused, naming_maxclients, native};
 use crate::{Protocol, RedisConfig};
 
 /// How long a connection may be silent, while answers are waited for, before a call that is given up closes it.
@@ -62,6 +62,16 @@ pub(crate) enum Unanswered {
     TimedOut { after: Duration },
     /// The watchdog has stopped, and its clock with it.
     Stopped,
+}
+
+impl Unanswered {
+    pub(crate) fn into_error(self, op: &'static str, does: Does) -> BackendError {
+        match self {
+            Unanswered::Broken(e) => native(op, does, "", e),
+            Unanswered::TimedOut { after } => ERRORS.timed_out(op, does, after),
+            Unanswered::Stopped => ERRORS.stopped(op, does),
+        }
+    }
 }
 
 impl Wire {
@@ -293,17 +303,7 @@ impl Wire {
     ) -> Result<Value, Unanswered> {
         let sent_at = context.now();
         let mut counted = Counted::new(self, context, sent_at);
-        let mut call = pin!(call);
-        // The sleep is made only when the first poll brought no answer.
-        let mut sleep = None;
-        let answer = poll_fn(|cx| {
-            if let Poll::Ready(answer) = call.as_mut().poll(cx) {
-                return Poll::Ready(Some(answer));
-            }
-            let sleep = sleep.get_or_insert_with(|| context.sleep_until(give_up));
-            Pin::new(sleep).poll(cx).map(|()| None)
-        })
-        .await;
+        let answer = context.timeout_at(give_up, call).await;
         let now = context.now();
         match answer {
             Some(Ok(value)) => {

@@ -12,6 +12,7 @@ use redis::Value;
 
 use crate::SCHEME;
 use crate::conn::connector::Purpose;
+use crate::conn::server::not_after;
 use crate::core::{Request, Store};
 use crate::error::{Does, refused, strange, unconfirmed_answer};
 use crate::keys::What;
@@ -69,7 +70,7 @@ impl Store {
                 .arg(keys.key(What::Queue))
                 .arg(&record)
                 .arg(millis(request.store_ttl))
-                .arg(self.conn.clock.not_after(give_up, Duration::ZERO));
+                .arg(not_after(&self.conn.clock, give_up));
             // What an ordinary grant does without: every argument costs the server time.
             let epoch = if request.unaided { 0 } else { self.epoch.load(Ordering::Relaxed) };
             let (has_floor, is_long) = (request.token_floor.is_some(), request.store_ttl > LONG_TTL);
@@ -214,12 +215,12 @@ impl Store {
         self: &Arc<Self>,
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
-        let give_up = self.now() + self.config.op_timeout;
+        let give_up = self.give_up();
         let mut answer = self.release_once(request, give_up).await;
         let Some(first) = answer.as_ref().err().and_then(unconfirmed_answer) else { return answer };
         while answer.as_ref().is_err_and(BackendError::is_retryable) && self.now() + FAILOVER_PAUSE < give_up
         {
-            self.context.sleep_until(self.now() + FAILOVER_PAUSE).await;
+            self.context.sleep(FAILOVER_PAUSE).await;
             answer = Box::pin(self.release_once(request, give_up)).await;
         }
         match answer {

@@ -1,5 +1,6 @@
 //! The lease protocol: records, grants, renewals and releases.
 
+mod backend;
 pub(crate) mod calls;
 #[cfg(leasehold_mutants)]
 pub(crate) mod planted;

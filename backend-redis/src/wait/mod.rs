@@ -1,5 +1,4 @@
 //! Waiting for a name that is held.
 
-pub(crate) mod hub;
 pub(crate) mod listener;
 pub(crate) mod waiter;

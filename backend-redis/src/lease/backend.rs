@@ -1,0 +1,165 @@
+//! [`LeaseBackend`] for a Redis server or cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, LeaseName, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, WaitQueue as _, Waiter, async_trait,
+};
+
+use crate::backend::{MOVES_MAX, RedisBackend, at};
+use crate::cluster::{Cluster, Pending};
+use crate::error::{Does, strange, timed_out};
+use crate::lease::resharding::is_migrating;
+use crate::wait::waiter::{self, Queues};
+
+/// A batch is answered when this part of the shortest ttl has passed and one node has answered: what others owe is
+/// unknown then. The core gives a batch a sixth, and a node that hangs must not cost the leases of the others.
+const OTHERS_AWAITED: u32 = 9;
+
+impl RedisBackend {
+    /// Renews a lease whose slot is being migrated, on the node that has its key.
+    async fn renew_migrating(&self, slot: u16, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
+        let answer = at!(self, "renew", slot, server => server.renew_one(renewal));
+        answer.map_err(|e| e.with_name(&renewal.claim.name))
+    }
+
+    /// One script for each slot, all at once.
+    async fn renew_by_slot(
+        &self,
+        cluster: &Arc<Cluster>,
+        renewals: &[Renewal],
+    ) -> Vec<Result<RenewAnswer, BackendError>> {
+        let began = self.store.now();
+        let mut slots: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
+        for (at, renewal) in renewals.iter().enumerate() {
+            slots.entry(self.slot(&renewal.claim.name)).or_default().push(at);
+        }
+        let asked = slots.into_iter().map(|(slot, places)| async move {
+            let batch: Vec<Renewal> = places.iter().map(|at| renewals[*at].clone()).collect();
+            let answers = renew_in(cluster, slot, &batch).await;
+            let answers = batch.iter().zip(answers).map(|(renewal, answer)| async move {
+                match answer {
+                    Err(error) if is_migrating(&error) => Box::pin(self.renew_migrating(slot, renewal)).await,
+                    answer => answer,
+                }
+            });
+            let answers = join_all(answers).await;
+            places.into_iter().zip(answers).collect::<Vec<_>>()
+        });
+        let mut asked: FuturesUnordered<_> = asked.collect();
+        let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
+        let limit = began + shortest / OTHERS_AWAITED;
+        let mut answers: Vec<_> = renewals.iter().map(|_| None).collect();
+        let mut next = asked.next().await;
+        while let Some(answered) = next {
+            for (at, answer) in answered {
+                answers[at] = Some(answer);
+            }
+            next = self.store.context.timeout_at(limit, asked.next()).await.flatten();
+        }
+        let late = timed_out("renew", Does::Write, self.store.now().since(began));
+        let late = |renewal: &Renewal| Err(late.clone().with_name(&renewal.claim.name));
+        renewals
+            .iter()
+            .zip(answers)
+            .map(|(renewal, answer)| answer.unwrap_or_else(|| late(renewal)))
+            .collect()
+    }
+}
+
+/// Renews names of one slot, and again where that has moved to.
+async fn renew_in(
+    cluster: &Arc<Cluster>,
+    slot: u16,
+    renewals: &[Renewal],
+) -> Vec<Result<RenewAnswer, BackendError>> {
+    let mut moves = 0;
+    loop {
+        let mut pending = Pending { cluster, slot, is_over: false };
+        let answers = match cluster.store("renew", slot).await {
+            Ok(server) => server.renew_all(renewals).await,
+            Err(e) => renewals.iter().map(|r| Err(e.clone().with_name(&r.claim.name))).collect(),
+        };
+        pending.is_over = true;
+        // One script carried them all.
+        let has_moved = matches!(answers.first(), Some(Err(e)) if cluster.has_moved(slot, e));
+        if !has_moved || moves == MOVES_MAX {
+            return answers;
+        }
+        moves += 1;
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for RedisBackend {
+    fn profile(&self) -> &Profile {
+        if self.store.is_replicated() { &Self::PROFILE_REPLICATED } else { &Self::PROFILE }
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        Self::PROFILE.refuse(request)?;
+        // Also for the time that it takes to find the server.
+        let (slot, began) = (self.slot(&request.name), self.store.now());
+        let attempt = at!(self, "acquire", slot, server => server.attempt(request, began));
+        if let Ok(Attempt::Granted(_)) = attempt {
+            self.store.entries.take(&request.owner);
+        }
+        attempt.map_err(|e| e.with_name(&request.name))
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        match &self.cluster {
+            _ if renewals.is_empty() => Vec::new(),
+            None => self.store.renew_all(renewals).await,
+            Some(cluster) => self.renew_by_slot(cluster, renewals).await,
+        }
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        let name = &request.claim.name;
+        if self.store.entries.take(&request.claim.owner) {
+            // An entry that stays expires.
+            let _ = Queues(self.clone()).leave(&request.claim).await;
+        }
+        let released = at!(self, "release", self.slot(name), server => server.release(request));
+        released.map_err(|e| e.with_name(name))
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        const OP: &str = "inspect";
+        let (namespace, mut seen) = self.look(OP, &[name]).await?;
+        let seen = seen.pop().ok_or_else(|| strange(OP, Does::Read))??;
+        Ok(seen.inspection(name.clone(), namespace))
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        Self::PROFILE.refuse(request)?;
+        waiter::start(self, request).await.map_err(|e| e.with_name(&request.name))
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        let mut facets = Facets::default();
+        facets.admin = Some(self);
+        facets.fenced = Some(self);
+        facets.examine = Some(self);
+        facets.movable = Some(self);
+        // What a quorum asks of a node is one step of one server.
+        if self.cluster.is_none() {
+            facets.member = Some(self);
+        }
+        facets
+    }
+
+    async fn close(&self) {
+        self.store.entries.flush(&self.store.context).await;
+        self.store.close();
+        if let Some(cluster) = &self.cluster {
+            cluster.close();
+        }
+    }
+}
