@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold::{
-    BackendContext, BackendError, BootTime, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease,
-    Inspection, LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token, Watchdog,
+    BackendContext, BootTime, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease, Inspection,
+    LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token,
 };
 use serde_json::{Value, json};
 
@@ -17,7 +17,7 @@ use crate::args::{
 use crate::config::{Store, Surroundings};
 use crate::connect::Patience;
 use crate::duration::show;
-use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
 use crate::show::{Columns, card, describe, held, inspection_json, name_line, table, to_json_text, who};
 
@@ -25,15 +25,7 @@ use crate::show::{Columns, card, describe, held, inspection_json, name_line, tab
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// Runs one of these commands.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, command: Command) -> Ending {
-    let done = with_client(store, op_timeout, command);
-    done.unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
-}
-
-fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> Result<Ending, Failure> {
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, command: Command) -> Result<Ending, Failure> {
     if let Command::Fence(FenceArgs { name, token, quiet, replace: Some(path) }) = &command {
         return replace(path, name, token.map_or_else(token_of_job, Ok)?, *quiet);
     }
@@ -49,10 +41,8 @@ fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> R
         // Making the tables is what was asked for, whatever the URL allows other commands.
         store.url = store.url.with_param("schema", "auto");
     }
-    let runtime = crate::connect::runtime()?;
-    let result = runtime.block_on(async {
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        let client = crate::connect::client(&store, &watchdog, op_timeout, Patience::None).await?;
+    crate::connect::block_on(async |watchdog| {
+        let client = crate::connect::client(&store, watchdog, op_timeout, Patience::None).await?;
         let context = watchdog.context();
         let give_up = context.now() + op_timeout;
         let asking = async {
@@ -62,18 +52,13 @@ fn with_client(store: Option<&str>, op_timeout: Duration, command: Command) -> R
             }
             Ok(ending)
         };
-        let answer = tokio::select! {
-            answer = asking => answer,
-            () = context.sleep_until(give_up) => Err(Failure::new(
-                Exit::Unavailable,
-                format_args!("{} did not respond within {}", store.url, show(op_timeout)),
-            )),
-        };
-        crate::connect::finish(&client, &watchdog, Duration::from_millis(500)).await;
+        let answer = context.timeout_at(give_up, asking).await.unwrap_or_else(|| {
+            let after = show(op_timeout);
+            Err(Failure::new(Exit::Unavailable, format_args!("{} did not respond within {after}", store.url)))
+        });
+        crate::connect::finish(&client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
         answer
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
 /// A command whose arguments are complete.
@@ -166,10 +151,6 @@ pub(crate) fn token_of_job() -> Result<Token, Failure> {
         .map_err(|e| Failure::usage(format_args!("LEASEHOLD_TOKEN: {e}")))
 }
 
-fn failed(error: BackendError) -> Failure {
-    Failure::new(of_kind(error.kind()), error)
-}
-
 pub(crate) fn admin(client: &LeaseClient) -> Result<&dyn LeaseAdmin, Failure> {
     client.backend().facets().admin.ok_or_else(|| {
         Failure::config(format_args!("{} stores have no admin operations", client.profile().name))
@@ -192,7 +173,7 @@ async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> 
                 trouble.push(e.to_string());
                 break;
             }
-            piece => piece.map_err(failed)?,
+            piece => piece?,
         };
         let full = piece.len() >= page.limit;
         found.extend(piece);
@@ -231,7 +212,7 @@ async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> 
 }
 
 async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
-    let inspection = client.inspect(&args.name).await.map_err(failed)?;
+    let inspection = client.inspect(&args.name).await?;
     // A user who may read leases but not fenced values can still inspect the name.
     let permits = client.inspect_permits(&args.name).await.unwrap_or_else(|e| {
         write_line(&format!("leasehold: semaphore permits are not shown: {e}"));
@@ -260,7 +241,7 @@ fn is_taken(inspection: &Inspection) -> bool {
 async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
     let admin = admin(client)?;
     let name = &args.name;
-    let inspection = client.inspect(name).await.map_err(failed)?;
+    let inspection = client.inspect(name).await?;
     let token = match (&args.token, &args.holder) {
         (Some(token), _) => *token,
         (None, holder) => {
@@ -283,7 +264,7 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
     let now = leasehold::Clock::now(&leasehold::SystemClock);
     let mut request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), now);
     request.keep_for = args.keep_for;
-    match admin.force_release(&request).await.map_err(failed)? {
+    match admin.force_release(&request).await? {
         Released::Released => {
             let kept = match args.keep_for {
                 Duration::ZERO => "it is free now".to_owned(),
@@ -322,7 +303,7 @@ pub(crate) fn is_held_with(inspection: &leasehold::Inspection, token: Token) -> 
 }
 
 async fn check(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
-    let inspection = client.inspect(name).await.map_err(failed)?;
+    let inspection = client.inspect(name).await?;
     if is_held_with(&inspection, token) {
         // After the store's answer, which may have taken long.
         if crate::run::deadline::has_passed(token) {
@@ -356,12 +337,12 @@ async fn fence(
     let answer = loop {
         match fenced.advance(name, token).await {
             Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
-                context.sleep_until(context.now() + RETRY_AFTER).await;
+                context.sleep(RETRY_AFTER).await;
             }
             answer => break answer,
         }
     };
-    match answer.map_err(failed)? {
+    match answer? {
         Fenced::Accepted => Ok(Exit::Ok.into()),
         Fenced::Stale(e) => {
             crate::trail::refused(name, &e, name.as_str());
@@ -398,7 +379,7 @@ fn stale(quiet: bool, message: std::fmt::Arguments<'_>) -> Result<Ending, Failur
 async fn raise_epoch(client: &LeaseClient, store: &Store, above: Option<Token>) -> Result<Ending, Failure> {
     // Clients of this URL have been granted tokens in that epoch, whatever the store remembers.
     let min_epoch = Token::from_parts(store.url.min_epoch().map_err(Failure::config)?, 0).ok();
-    let epoch = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch)).await.map_err(failed)?;
+    let epoch = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch)).await?;
     let exceeded = match above {
         Some(token) => format!("{token} and every token that the store remembers"),
         None => "every token that the store remembers; after a restore, use --above".to_owned(),
@@ -411,7 +392,7 @@ async fn raise_epoch(client: &LeaseClient, store: &Store, above: Option<Token>) 
 }
 
 async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
-    match admin(client)?.collect_garbage().await.map_err(failed)? {
+    match admin(client)?.collect_garbage().await? {
         0 => print("Nothing to remove.\n"),
         removed => {
             print(format!("Records of free names removed: {removed}. Later tokens are larger than theirs.\n"))
@@ -420,7 +401,7 @@ async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
 }
 
 async fn init(client: &LeaseClient) -> Result<Ending, Failure> {
-    admin(client)?.prepare().await.map_err(failed)?;
+    admin(client)?.prepare().await?;
     print(format!("The {} store is ready.\n", client.profile().name))
 }
 

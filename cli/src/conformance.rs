@@ -38,14 +38,11 @@ const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
 const LINK_LIMIT: Duration = Duration::from_secs(5);
 
 /// Judges the store.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &ConformanceArgs) -> Ending {
-    judge(store, op_timeout, args).unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
-}
-
-fn judge(store: Option<&str>, op_timeout: Duration, args: &ConformanceArgs) -> Result<Ending, Failure> {
+pub(crate) fn run(
+    store: Option<&str>,
+    op_timeout: Duration,
+    args: &ConformanceArgs,
+) -> Result<Ending, Failure> {
     let cases = Suite::chosen(&args.filter);
     if cases.is_empty() {
         return Err(Failure::usage(format_args!(
@@ -89,15 +86,11 @@ fn write_junit(path: Option<&Path>, xml: &str) -> Result<(), Failure> {
 
 /// Connects once, in the program's own way: its errors have codes.
 fn reach(store: &config::Store, op_timeout: Duration) -> Result<(), Failure> {
-    let runtime = crate::connect::runtime()?;
-    let reached = runtime.block_on(async {
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        let client = crate::connect::client(store, &watchdog, op_timeout, Patience::None).await?;
-        crate::connect::finish(&client, &watchdog, Duration::from_millis(500)).await;
+    crate::connect::block_on(async |watchdog| {
+        let client = crate::connect::client(store, watchdog, op_timeout, Patience::None).await?;
+        crate::connect::finish(&client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
         Ok(())
-    });
-    runtime.shutdown_background();
-    reached
+    })
 }
 
 /// A server that a proxy can stand in front of.

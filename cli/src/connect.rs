@@ -6,8 +6,7 @@ use std::time::Duration;
 use leasehold::{BackendContext, ConnectError, LeaseBackend, LeaseClient, Registry, StoreUrl, Watchdog};
 
 use crate::config::{Store, Surroundings};
-use crate::exit::{Ending, Exit, Failure, of_kind};
-use crate::run::report::write_line;
+use crate::exit::{Exit, Failure, of_kind};
 
 /// Set by [`crate::main`].
 pub(crate) static REGISTRY: OnceLock<Registry> = OnceLock::new();
@@ -26,47 +25,35 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
              exhausted (ulimit -n, ulimit -u)")))
 }
 
-/// The future's output, unless the time is over first.
-pub(crate) async fn within<F: Future>(watchdog: &Watchdog, limit: Duration, future: F) -> Option<F::Output> {
-    let context = watchdog.context();
-    tokio::select! {
-        output = future => Some(output),
-        () = context.sleep_until(context.now() + limit) => None,
-    }
+/// Runs `work` with a new runtime and watchdog. A call that still hangs in a store afterwards does not delay the exit.
+pub(crate) fn block_on<T>(work: impl AsyncFnOnce(&Watchdog) -> Result<T, Failure>) -> Result<T, Failure> {
+    let runtime = runtime()?;
+    let result = runtime.block_on(async { work(&watchdog()?).await });
+    runtime.shutdown_background();
+    result
 }
 
-/// A whole command that may take as long as it likes: connects to the chosen store, does `work`, closes the store,
-/// and says what has failed.
-pub(crate) fn session(
-    store: Option<&str>,
-    op_timeout: Duration,
-    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
-) -> Ending {
-    connected(store, op_timeout, work).unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
+pub(crate) fn watchdog() -> Result<Watchdog, Failure> {
+    Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))
 }
 
-/// As [`session`], for a caller that goes on with the result.
-pub(crate) fn connected<T>(
+/// Connects to the chosen store, does `work` without a timeout, and closes the store.
+pub(crate) fn session<T>(
     store: Option<&str>,
     op_timeout: Duration,
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let store = Surroundings::of_process().store(store)?;
-    let runtime = runtime()?;
-    let result = runtime.block_on(async {
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        let client = client(&store, &watchdog, op_timeout, Patience::None).await?;
+    block_on(async |watchdog| {
+        let client = client(&store, watchdog, op_timeout, Patience::None).await?;
         let answer = work(&client, &watchdog.context()).await;
-        finish(&client, &watchdog, Duration::from_millis(500)).await;
+        finish(&client, watchdog, CLEAN_UP_LIMIT).await;
         answer
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
+/// How long a command other than `run` waits for clean-ups at its end.
+pub(crate) const CLEAN_UP_LIMIT: Duration = Duration::from_millis(500);
 /// Time for closing after cleanups have used up theirs. PostgreSQL then ends server processes that still wait for a standby.
 const CLOSE_LIMIT: Duration = Duration::from_millis(700);
 
@@ -75,7 +62,7 @@ const CLOSE_LIMIT: Duration = Duration::from_millis(700);
 pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Duration) -> bool {
     let context = watchdog.context();
     let until = context.now() + limit;
-    let left = within(watchdog, limit + CLOSE_LIMIT, client.shutdown(limit)).await;
+    let left = context.timeout(limit + CLOSE_LIMIT, client.shutdown(limit)).await;
     // Closing cuts off the cleanups that are left, so a later end proves nothing.
     left == Some(0) && context.now() < until
 }
@@ -128,7 +115,7 @@ pub(crate) async fn backend(
         patience == Patience::Retry || !(e.is_refused_connection() || e.is_connection_limit())
     });
     // The last error says more than the silence since.
-    within(watchdog, limit, connecting).await.or_else(|| last.map(|e| Err(e.into())))
+    watchdog.context().timeout(limit, connecting).await.or_else(|| last.map(|e| Err(e.into())))
 }
 
 /// The longest of these timeouts that the URL sets: the program's own limit must not cut it short. The store refuses a

@@ -211,6 +211,18 @@ impl Failure {
     pub(crate) fn config(message: impl fmt::Display) -> Self {
         Self::new(Exit::Config, message)
     }
+
+    /// Prints the message on stderr.
+    pub(crate) fn report(self) -> Ending {
+        crate::run::report::write_line(&format!("leasehold: {}", self.message));
+        self.ending
+    }
+}
+
+impl From<leasehold::BackendError> for Failure {
+    fn from(error: leasehold::BackendError) -> Self {
+        Self::of_store(&error, &error)
+    }
 }
 
 /// The code for a backend's kind of trouble.

@@ -68,7 +68,7 @@ mod watch;
 use std::process::ExitCode;
 
 use args::{Cli, Command};
-use exit::{Ending, Exit};
+use exit::{Ending, Exit, Failure};
 use leasehold::Registry;
 
 /// Runs the program on this process's arguments, with the stores of `registry`, and returns its exit code.
@@ -91,7 +91,7 @@ pub fn main(registry: Registry) -> ExitCode {
     };
     // A panic is a fault of ours and has its code; the guardian ends the command when we are gone.
     let ending = std::panic::catch_unwind(|| match usage::parse(words) {
-        Ok(cli) => dispatch(cli, behind),
+        Ok(cli) => dispatch(cli, behind).unwrap_or_else(Failure::report),
         Err(e) => usage::report(&e),
     })
     .unwrap_or(Ending::Own(Exit::Internal));
@@ -101,16 +101,16 @@ pub fn main(registry: Registry) -> ExitCode {
     ExitCode::from(ending.code())
 }
 
-fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
+fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Failure> {
     if let Some(file) = cli.config {
         config::CONFIG_FLAG.get_or_init(|| file);
     }
     let store = cli.store.as_deref();
     match cli.command {
-        Command::Run(args) => run::run(store, cli.op_timeout, *args, behind),
+        Command::Run(args) => Ok(run::run(store, cli.op_timeout, *args, behind)),
         Command::Elect(args) => {
             let args = args::RunArgs { is_election: true, metrics_election: true, ..*args };
-            run::run(store, cli.op_timeout, args, behind)
+            Ok(run::run(store, cli.op_timeout, args, behind))
         }
         Command::Conformance(args) => conformance::run(store, cli.op_timeout, &args),
         Command::Migrate(args) => migrate::run(store, cli.op_timeout, &args),
@@ -124,17 +124,14 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Ending {
         Command::Timeline(args) => trail::timeline(store, cli.op_timeout, &args),
         Command::Periods(args) => period::show(store, cli.op_timeout, &args),
         Command::ResetPeriods(args) => period::reset(store, cli.op_timeout, &args),
-        Command::Completions { shell } => help::completions(shell),
-        Command::Man { dir } => help::man(dir.as_deref()),
+        Command::Completions { shell } => Ok(help::completions(shell)),
+        Command::Man { dir } => Ok(help::man(dir.as_deref())),
         Command::Explain { word } => match explain::explain(&word) {
-            Some(text) => admin::print_line(text.trim_end()),
-            None => {
-                run::report::write_line(&format!(
-                    "leasehold: {:?} is no exit code, no name of one and no id of `leasehold doctor`",
-                    usage::redacted(&word)
-                ));
-                Exit::Usage.into()
-            }
+            Some(text) => Ok(admin::print_line(text.trim_end())),
+            None => Err(Failure::usage(format_args!(
+                "{:?} is no exit code, no name of one and no id of `leasehold doctor`",
+                usage::redacted(&word)
+            ))),
         },
         command => admin::run(store, cli.op_timeout, command),
     }

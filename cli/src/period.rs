@@ -80,7 +80,7 @@ pub(crate) fn option(schedule: &Schedule) -> String {
     }
 }
 
-pub(crate) fn show(store: Option<&str>, op_timeout: Duration, args: &PeriodsArgs) -> Ending {
+pub(crate) fn show(store: Option<&str>, op_timeout: Duration, args: &PeriodsArgs) -> Result<Ending, Failure> {
     session(store, op_timeout, async |client, _| {
         let finished = client.lock(&args.name).finished_periods().await.map_err(failed)?;
         print(match &*finished {
@@ -91,7 +91,7 @@ pub(crate) fn show(store: Option<&str>, op_timeout: Duration, args: &PeriodsArgs
     })
 }
 
-pub(crate) fn reset(store: Option<&str>, op_timeout: Duration, args: &ResetArgs) -> Ending {
+pub(crate) fn reset(store: Option<&str>, op_timeout: Duration, args: &ResetArgs) -> Result<Ending, Failure> {
     session(store, op_timeout, async |client, _| {
         let (name, profile) = (&args.of.name, client.profile());
         let ttl = RESET_TTL.max(profile.ttl_min).min(profile.ttl_max);

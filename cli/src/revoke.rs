@@ -3,24 +3,19 @@
 use std::time::Duration;
 
 use leasehold::{
-    BackendContext, BackendError, LeaseClient, PendingRevoke, Released, RevokeError, RevokeRequest,
-    RevokeStanding,
+    BackendContext, LeaseClient, PendingRevoke, Released, RevokeError, RevokeRequest, RevokeStanding,
 };
 
 use crate::admin::print;
 use crate::args::RevokeArgs;
 use crate::connect::session;
 use crate::duration::show;
-use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
 use crate::show::who;
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &RevokeArgs) -> Ending {
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &RevokeArgs) -> Result<Ending, Failure> {
     session(store, op_timeout, async |client, context| revoke(client, context, args).await)
-}
-
-fn failed(error: BackendError) -> Failure {
-    Failure::new(of_kind(error.kind()), error)
 }
 
 async fn revoke(
@@ -29,7 +24,7 @@ async fn revoke(
     args: &RevokeArgs,
 ) -> Result<Ending, Failure> {
     let name = &args.name;
-    let holder = client.inspect(name).await.map_err(failed)?.holder().map(|holder| holder.token);
+    let holder = client.inspect(name).await?.holder().map(|holder| holder.token);
     let Some(token) = args.token.or(holder) else {
         return print(format!("Nobody holds {name:?}: nothing to do.\n"));
     };
@@ -47,17 +42,17 @@ async fn revoke(
             ));
             client.untold_revoke(request)
         }
-        Err(RevokeError::Backend(e)) => return Err(failed(e)),
+        Err(RevokeError::Backend(e)) => return Err(e.into()),
         Err(e @ RevokeError::BadText) => return Err(Failure::usage(e)),
         Err(e) => return Err(Failure::new(Exit::Lost, e)),
     };
-    let mut standing = pending.wait().await.map_err(failed)?;
+    let mut standing = pending.wait().await?;
     if let RevokeStanding::Refused { why } = &standing {
         write_line(&format!("leasehold: the holder refuses: {why}"));
         if args.force {
             // It may change its mind: the time is its own.
             context.sleep_until(pending.until()).await;
-            standing = pending.look().await.map_err(failed)?;
+            standing = pending.look().await?;
         }
     }
     match standing {
@@ -84,7 +79,7 @@ async fn force(pending: &PendingRevoke, args: &RevokeArgs) -> Result<Ending, Fai
         Some(keep_for) => pending.force(keep_for).await.map(|released| (released, keep_for)),
         None => pending.force_until_deadline().await,
     };
-    let kept = match forced.map_err(failed)? {
+    let kept = match forced? {
         (Released::Released, Duration::ZERO) => {
             "The name is free now, so the next holder can overlap with it unless the resource checks tokens"
                 .to_owned()

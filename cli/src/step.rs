@@ -15,7 +15,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use leasehold::{LeaseClient, StepError, StepLog, Token, Watchdog};
+use leasehold::{LeaseClient, StepError, StepLog, Token};
 use sha2::{Digest, Sha256};
 
 use crate::admin::{print, token_of_job};
@@ -31,15 +31,7 @@ use crate::text::quoted;
 pub(crate) const JOB_VAR: &str = "LEASEHOLD_JOB";
 
 /// Runs the command.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Ending {
-    let done = step(store, op_timeout, args);
-    done.unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
-}
-
-fn step(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<Ending, Failure> {
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<Ending, Failure> {
     let token = args.token.map_or_else(token_of_job, Ok)?;
     // The lease of a permit has another name, so the store would only report that this one is not held.
     if std::env::var("LEASEHOLD_NAME").is_ok_and(|held| held.starts_with(&format!("{}#permit-", args.name))) {
@@ -55,10 +47,10 @@ fn step(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<En
     })?;
     let store = Surroundings::of_process().store(store)?;
     let runtime = crate::connect::runtime()?;
-    let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
+    let watchdog = crate::connect::watchdog()?;
     let client = runtime.block_on(crate::connect::client(&store, &watchdog, op_timeout, Patience::Retry))?;
     let opened = runtime.block_on(async {
-        let inspection = client.inspect(&args.name).await.map_err(|e| Failure::new(of_kind(e.kind()), e))?;
+        let inspection = client.inspect(&args.name).await?;
         if !crate::admin::is_held_with(&inspection, token) {
             let now = held(&inspection);
             let message = format!(

@@ -13,25 +13,16 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use leasehold::{LeaseClient, Notice, Rule, Supervisor};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::connect::session;
-use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
 use crate::show::{holder_json, millis, rfc3339, who};
-use crate::watch::write;
-
-/// How notices are written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Output {
-    /// Plain text
-    Text,
-    /// One JSON object per line
-    Json,
-}
+use crate::watch::{Output, write};
 
 #[derive(Debug, Args)]
 pub(crate) struct SuperviseArgs {
@@ -46,14 +37,13 @@ pub(crate) struct SuperviseArgs {
     output: Output,
 }
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &SuperviseArgs) -> Ending {
-    let (rules, every) = match read(&args.rules) {
-        Ok(read) => read,
-        Err(why) => {
-            write_line(&format!("leasehold: {}: {why}", args.rules.display()));
-            return Exit::Config.into();
-        }
-    };
+pub(crate) fn run(
+    store: Option<&str>,
+    op_timeout: Duration,
+    args: &SuperviseArgs,
+) -> Result<Ending, Failure> {
+    let (rules, every) =
+        read(&args.rules).map_err(|why| Failure::config(format_args!("{}: {why}", args.rules.display())))?;
     session(store, op_timeout, async |client, _| watch(client, rules, every, args).await)
 }
 
@@ -82,7 +72,7 @@ async fn watch(
                     return Ok(Exit::Ok.into());
                 }
             }
-            Err(e) if !has_looked => return Err(Failure::new(of_kind(e.kind()), e)),
+            Err(e) if !has_looked => return Err(e.into()),
             Err(e) => {
                 if !std::mem::replace(&mut is_away, true) {
                     write_line(&format!("leasehold: supervision is paused until the store responds: {e}"));

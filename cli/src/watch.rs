@@ -14,13 +14,13 @@ use serde_json::json;
 
 use crate::connect::session;
 use crate::duration::parse_positive;
-use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
 use crate::show::{holder_json, millis, rfc3339};
 
-/// How changes are written.
+/// How a stream of events is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Output {
+pub(crate) enum Output {
     /// Plain text
     Text,
     /// One JSON object per line
@@ -40,7 +40,7 @@ pub(crate) struct WatchArgs {
     output: Output,
 }
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &WatchArgs) -> Ending {
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &WatchArgs) -> Result<Ending, Failure> {
     session(store, op_timeout, async |client, context| follow(client, context, args).await)
 }
 
@@ -67,7 +67,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &WatchArgs
                 }
                 before = Some(now);
             }
-            Err(e) if before.is_none() => return Err(Failure::new(of_kind(e.kind()), e)),
+            Err(e) if before.is_none() => return Err(e.into()),
             Err(e) => {
                 if !std::mem::replace(&mut is_away, true) {
                     write_line(&format!(
@@ -76,7 +76,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &WatchArgs
                 }
             }
         }
-        context.sleep_until(context.now() + args.every).await;
+        context.sleep(args.every).await;
     }
 }
 

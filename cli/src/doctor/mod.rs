@@ -24,10 +24,9 @@ use serde_json::{Value, json};
 use crate::admin::print;
 use crate::args::DoctorArgs;
 use crate::config::{Store, Surroundings};
-use crate::connect::{Patience, backend, within};
+use crate::connect::{Patience, backend};
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
-use crate::run::report::write_line;
 use crate::show::{millis, to_json_text};
 use trips::Trips;
 
@@ -43,11 +42,8 @@ struct Examination {
 }
 
 /// Examines the store.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Ending {
-    examined(store, op_timeout, args).and_then(|report| report.told(args)).unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Result<Ending, Failure> {
+    examined(store, op_timeout, args)?.told(args)
 }
 
 fn examined(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Result<Examination, Failure> {
@@ -60,20 +56,17 @@ fn examined(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Res
         }
     };
     report.store = Some(store.url.to_string());
-    let runtime = crate::connect::runtime()?;
-    let done = runtime.block_on(async {
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        match connected(&store, &watchdog, op_timeout).await {
+    crate::connect::block_on(async |watchdog| {
+        match connected(&store, watchdog, op_timeout).await {
             Ok(client) => {
-                report.look(&client, &watchdog, op_timeout, args.ttl).await;
-                crate::connect::finish(&client, &watchdog, Duration::from_millis(500)).await;
+                report.look(&client, watchdog, op_timeout, args.ttl).await;
+                crate::connect::finish(&client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
             }
             Err(finding) => report.findings.push(finding),
         }
         Ok(())
-    });
-    runtime.shutdown_background();
-    done.map(|()| report)
+    })?;
+    Ok(report)
 }
 
 async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {
@@ -121,7 +114,7 @@ impl Examination {
         self.promises = leasehold_conformance::words(&**backend);
         let facets = backend.facets();
         if let Some(examine) = facets.examine {
-            match within(watchdog, op_timeout, examine.examine()).await {
+            match watchdog.context().timeout(op_timeout, examine.examine()).await {
                 Some(Ok(found)) => self.findings.extend(found),
                 Some(Err(e)) => self.findings.push(failed(&e)),
                 None => self.findings.push(silent("examine", op_timeout)),
@@ -142,7 +135,8 @@ impl Examination {
         if let Some(admin) = facets.admin {
             let mut page = Page::first();
             page.limit = 1;
-            if let Some(Err(e)) = within(watchdog, op_timeout, admin.list(trips::PREFIX, &page)).await
+            if let Some(Err(e)) =
+                watchdog.context().timeout(op_timeout, admin.list(trips::PREFIX, &page)).await
                 && e.kind() == ErrorKind::PermissionDenied
             {
                 self.findings.push(known::LIST.found(e.to_string()));

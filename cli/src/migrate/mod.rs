@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::migrate::{Goal, Migration, MigrationError, Moved, Stage};
-use leasehold::{BackendContext, LeaseClient, Watchdog};
+use leasehold::{BackendContext, LeaseClient};
 use serde_json::json;
 
 use args::Job;
@@ -25,14 +25,7 @@ use view::View;
 /// Pause before a step that has to wait is tried again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &MigrateArgs) -> Ending {
-    moved(store, op_timeout, args).unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
-}
-
-fn moved(store: Option<&str>, op_timeout: Duration, args: &MigrateArgs) -> Result<Ending, Failure> {
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &MigrateArgs) -> Result<Ending, Failure> {
     let job = args.job()?;
     let stores = Stores::chosen(store, args)?;
     if stores.id.is_none() && !matches!(job, Job::Plan | Job::Prepare { .. } | Job::Status) {
@@ -40,18 +33,14 @@ fn moved(store: Option<&str>, op_timeout: Duration, args: &MigrateArgs) -> Resul
             "leasehold: warning: without a migration id, a mistyped store can go unnoticed. Use the URL that `leasehold migrate prepare` prints",
         );
     }
-    let runtime = crate::connect::runtime()?;
-    let result = runtime.block_on(async {
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
-        let clients = stores.connect(job, &watchdog, op_timeout).await?;
+    crate::connect::block_on(async |watchdog| {
+        let clients = stores.connect(job, watchdog, op_timeout).await?;
         let answer = act(args, job, &stores, &clients, watchdog.context()).await;
         for client in clients.iter().flatten() {
-            crate::connect::finish(client, &watchdog, Duration::from_millis(500)).await;
+            crate::connect::finish(client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
         }
         answer
-    });
-    runtime.shutdown_background();
-    result
+    })
 }
 
 fn migration_of(
@@ -178,7 +167,7 @@ async fn go(
             // It was away for a moment, or somebody else goes on too.
             Err(MigrationError::Store(e)) if args.auto && e.is_retryable() => {
                 view.say(&format!("{e}; retrying"));
-                context.sleep_until(context.now() + PAUSE).await;
+                context.sleep(PAUSE).await;
                 continue;
             }
             Err(e) => return Err(failed(e)),
@@ -196,7 +185,7 @@ async fn go(
             if !view.is_live() {
                 view.say(&waiting_text(&waiting));
             }
-            context.sleep_until(context.now() + PAUSE).await;
+            context.sleep(PAUSE).await;
         }
     }
     Ok(())

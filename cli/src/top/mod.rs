@@ -11,7 +11,7 @@ use leasehold::{BackendContext, HolderView, Inspection, LeaseClient, LeaseName, 
 
 use crate::connect::session;
 use crate::duration::{is_endless, parse_positive, show};
-use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure};
 use crate::show::{aligned, millis, rfc3339};
 use crate::text::{plain, plain_lines, shortened, width};
 use crate::watch::write;
@@ -27,7 +27,7 @@ pub(crate) struct TopArgs {
     every: Duration,
 }
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &TopArgs) -> Ending {
+pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &TopArgs) -> Result<Ending, Failure> {
     session(store, op_timeout, async |client, context| {
         let Some(keys) = std::io::stdout().is_terminal().then(Keys::open).flatten() else {
             return follow(client, context, args).await;
@@ -58,7 +58,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
             // What was seen last, and that it is old.
             Err(e) => match &last {
                 Some(last) => format!("the store does not respond: {}\n{last}", plain_lines(&e.to_string())),
-                None => return Err(Failure::new(of_kind(e.kind()), e)),
+                None => return Err(e.into()),
             },
         };
         if !is_terminal {
@@ -68,7 +68,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
         if !write(&frame(&text, size))? {
             return Ok(Exit::Ok.into());
         }
-        context.sleep_until(context.now() + args.every).await;
+        context.sleep(args.every).await;
     }
 }
 

@@ -12,13 +12,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use leasehold::history::{AuditRecord, Event, Hold, read_matching, read_store};
-use leasehold::{BackendError, LeaseClient, LeaseName};
+use leasehold::{LeaseClient, LeaseName};
 use serde_json::{Value, json};
 
 use crate::admin::print;
 use crate::args::name;
 use crate::duration::{parse_positive, show};
-use crate::exit::{Ending, Failure, of_kind};
+use crate::exit::{Ending, Failure};
 use crate::run::report::write_line;
 use crate::show::{aligned, millis, rfc3339, to_json_text};
 
@@ -74,7 +74,7 @@ impl Files {
         for place in places {
             records.extend(match place {
                 Place::File(file) => of_file(&file, wanted)?,
-                Place::Auto => crate::connect::connected(store, op_timeout, async |client, _| {
+                Place::Auto => crate::connect::session(store, op_timeout, async |client, _| {
                     of_store(client, prefix, wanted).await
                 })?,
             });
@@ -96,7 +96,7 @@ async fn of_store(
     prefix: &str,
     wanted: impl Fn(&LeaseName) -> bool,
 ) -> Result<Vec<AuditRecord>, Failure> {
-    let found = read_store(client, prefix).await.map_err(failed)?;
+    let found = read_store(client, prefix).await?;
     let records = match found {
         Some(found) => {
             let mut records = readable("the store's history", found);
@@ -114,10 +114,6 @@ async fn of_store(
         ));
     }
     Ok(records)
-}
-
-fn failed(error: BackendError) -> Failure {
-    Failure::new(of_kind(error.kind()), error)
 }
 
 fn readable(
@@ -145,40 +141,33 @@ fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
 }
 
 /// `leasehold history`.
-pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs) -> Ending {
-    told(args.files.records(store, op_timeout, args.name.as_str(), |name| *name == args.name).and_then(
-        |records| {
-            let holds = checked_holds(&records, store, op_timeout);
-            if args.json {
-                print(to_json_text(&object(&args.name, &records, &holds)))
-            } else {
-                print(table(&records, &holds))
-            }
-        },
-    ))
+pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs) -> Result<Ending, Failure> {
+    let records = args.files.records(store, op_timeout, args.name.as_str(), |name| *name == args.name)?;
+    let holds = checked_holds(&records, store, op_timeout);
+    print(if args.json {
+        to_json_text(&object(&args.name, &records, &holds))
+    } else {
+        table(&records, &holds)
+    })
 }
 
 /// `leasehold timeline`.
-pub(crate) fn timeline(store: Option<&str>, op_timeout: Duration, args: &TimelineArgs) -> Ending {
-    told(args.files.records(store, op_timeout, &args.prefix, |_| true).and_then(|records| {
-        let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
-        let last = args.last.map(|last| (now.saturating_sub(millis(last)), now));
-        let holds = checked_holds(&records, store, op_timeout);
-        print(draw::svg(&records, &holds, last.or_else(|| up_to(now, &records, &holds))))
-    }))
+pub(crate) fn timeline(
+    store: Option<&str>,
+    op_timeout: Duration,
+    args: &TimelineArgs,
+) -> Result<Ending, Failure> {
+    let records = args.files.records(store, op_timeout, &args.prefix, |_| true)?;
+    let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+    let last = args.last.map(|last| (now.saturating_sub(millis(last)), now));
+    let holds = checked_holds(&records, store, op_timeout);
+    print(draw::svg(&records, &holds, last.or_else(|| up_to(now, &records, &holds))))
 }
 
 /// From the first record up to now, if a lease is still held.
 fn up_to(now: u64, records: &[AuditRecord], holds: &[Hold]) -> Option<(u64, u64)> {
     let is_held = holds.iter().any(|hold| hold.until_ms().is_none());
     is_held.then_some((records.first()?.unix_ms, now.max(records.last()?.unix_ms)))
-}
-
-fn told(done: Result<Ending, Failure>) -> Ending {
-    done.unwrap_or_else(|failure| {
-        write_line(&format!("leasehold: {}", failure.message));
-        failure.ending
-    })
 }
 
 /// How a hold ended, in a word or a few.

@@ -14,9 +14,9 @@ pub(super) fn checked_holds(records: &[AuditRecord], store: Option<&str>, op_tim
         return holds;
     }
     open.iter_mut().for_each(|hold| hold.taken_over_ms = Some(hold.since_ms));
-    let checked = crate::connect::connected(store, op_timeout, async |client, _| {
+    let checked = crate::connect::session(store, op_timeout, async |client, _| {
         for hold in open {
-            let seen = client.inspect(&hold.lease).await.map_err(super::failed)?;
+            let seen = client.inspect(&hold.lease).await?;
             // A migration can renumber a lease, and a quorum can show another owner ID.
             if seen
                 .holders

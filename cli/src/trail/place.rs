@@ -7,7 +7,7 @@ use leasehold::history::History;
 use leasehold::{LeaseClient, LeaseName, Stale};
 
 use crate::config::Surroundings;
-use crate::exit::{Exit, Failure, of_kind};
+use crate::exit::{Failure, of_kind};
 
 /// The variable that names the place.
 pub(crate) const HISTORY_VAR: &str = "LEASEHOLD_HISTORY";
@@ -87,8 +87,9 @@ pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
             let history = Place::Auto.open(client).await?;
             history.refused(name, stale, site);
             history.flush(FLUSH_LIMIT).await;
-            Ok(Exit::Ok.into())
+            Ok(())
         })
+        .map_err(Failure::report)
     };
     match Place::chosen(None) {
         // A session starts a runtime, and the caller may be inside one.

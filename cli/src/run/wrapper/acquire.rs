@@ -60,7 +60,7 @@ impl Wrapper<'_> {
                 );
             }
             // A store that is silent now is told by the acquire, which has its own patience.
-            crate::connect::within(watchdog, self.op_timeout / 4, client.handshake()).await;
+            watchdog.context().timeout(self.op_timeout / 4, client.handshake()).await;
             Ok(client)
         };
         let connected = self.unless_interrupted(connecting).await;

@@ -126,7 +126,7 @@ impl Wrapper<'_> {
         let is_limited = || lease.limit().is_some_and(|(end, _)| end < context.now() + least);
         while lease.ensure(least).is_err() && lease.check().is_ok() && !is_limited() {
             self.refuse_if_interrupted()?;
-            context.sleep_until(context.now() + RENEWAL_POLL).await;
+            context.sleep(RENEWAL_POLL).await;
         }
         Ok(())
     }

@@ -82,7 +82,7 @@ pub(super) struct Wrapper<'a> {
 impl Wrapper<'_> {
     pub(super) async fn run(&self, store: &Store, settings: Settings) -> Result<Ending, Failure> {
         mode::check(self.args)?;
-        let watchdog = Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))?;
+        let watchdog = crate::connect::watchdog()?;
         #[cfg(feature = "otel")]
         if let Some(otel) = &self.observers.otel {
             otel.watch(watchdog.clone());

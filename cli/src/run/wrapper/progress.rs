@@ -120,7 +120,7 @@ impl Progress {
         let Some((signs, every)) = &self.signs else { return std::future::pending().await };
         let mut before = None;
         loop {
-            let look = context.sleep_until(context.now() + poll_interval(*every));
+            let look = context.sleep(poll_interval(*every));
             let goes_on = match signs {
                 Signs::File(path) => {
                     look.await;
@@ -154,7 +154,7 @@ impl Progress {
                 // The lease is lost, or this store or login has no fenced values.
                 Err(_) => break,
             }
-            context.sleep_until(context.now() + (*every / 10).clamp(PUBLISH_MIN, PUBLISH_MAX)).await;
+            context.sleep((*every / 10).clamp(PUBLISH_MIN, PUBLISH_MAX)).await;
         }
         std::future::pending().await
     }
@@ -245,7 +245,7 @@ impl Wrapper<'_> {
                 Ok(Err(e)) => format!("could not be run ({e})"),
                 Err(e) => format!("could not be waited for ({e})"),
             },
-            () = context.sleep_until(context.now() + OVERRUN_LIMIT) => {
+            () = context.sleep(OVERRUN_LIMIT) => {
                 "is still running after a minute".to_owned()
             }
         };
