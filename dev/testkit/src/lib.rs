@@ -33,6 +33,7 @@ pub mod etcd;
 pub mod events;
 mod hog;
 pub mod late;
+mod launch;
 pub mod network;
 mod nobody;
 mod poll;

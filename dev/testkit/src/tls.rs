@@ -56,6 +56,14 @@ enum Validity {
     Past,
 }
 
+/// A server's certificates, and whether it requires one from its clients.
+#[derive(Clone, Debug)]
+pub(crate) struct ServerTls {
+    pub(crate) pki: Pki,
+    pub(crate) server: Identity,
+    pub(crate) wants_client: bool,
+}
+
 impl Pki {
     /// Makes keys and certificates.
     ///

@@ -1,11 +1,10 @@
 //! etcd's own proxy: it ends the clients' connections, and makes its own to the servers.
 
-use std::fs::File;
 use std::net::{SocketAddr, TcpStream};
-use std::process::Stdio;
 use std::time::Duration;
 
 use super::{EtcdServer, StartError};
+use crate::launch::spawn_logged;
 use crate::{Port, Proc, Scratch, eventually};
 
 /// It listens as soon as it runs.
@@ -32,19 +31,14 @@ impl GrpcProxy {
         let failed = |source| StartError::Program { program: program.into(), source };
         let port = Port::pick().map_err(StartError::NoPort)?;
         let dir = Scratch::in_memory();
-        let log = File::create(dir.join("proxy.log")).map_err(failed)?;
-        let again = log.try_clone().map_err(failed)?;
-        let proc = Proc::spawn_tied(program, |command| {
+        let proc = spawn_logged(program, &dir.join("proxy.log"), |command| {
             command
                 .args(["grpc-proxy", "start"])
                 .arg(format!("--endpoints={}", server.addr()))
                 .arg(format!("--listen-addr={}", port.addr()))
                 .arg("--data-dir")
                 .arg(dir.join("data"))
-                .current_dir(dir.path())
-                .stdin(Stdio::null())
-                .stdout(log)
-                .stderr(again);
+                .current_dir(dir.path());
         })
         .map_err(failed)?;
         eventually(START_WITHIN, "the proxy listens", || TcpStream::connect(port.addr()).ok());

@@ -1,15 +1,16 @@
 //! The running server.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{EtcdOptions, StartError};
-use crate::{Port, Proc, Scratch, listeners, listens};
+use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::{Port, Proc, Scratch};
 
 /// A start takes a second; a machine whose processors are all busy needs its time.
 const START_WITHIN: Duration = Duration::from_secs(30);
@@ -21,8 +22,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// How long a member may take to say whether it leads; one that is frozen says nothing.
 const LEADER_WITHIN: Duration = Duration::from_millis(500);
-/// How much of the log an error shows.
-const LOG_LINES_SHOWN: usize = 12;
 
 /// A server that was started for a test. Dropped, it is killed and its directory removed.
 #[derive(Debug)]
@@ -95,14 +94,8 @@ impl EtcdServer {
     pub(super) fn begin(&self) -> Result<(), StartError> {
         let program = &self.options.program;
         let failed = |source| StartError::Program { program: program.clone(), source };
-        let log =
-            File::options().create(true).append(true).open(self.dir.join("etcd.log")).map_err(failed)?;
-        let again = log.try_clone().map_err(failed)?;
-        let proc = Proc::spawn_tied(program, |command| {
-            self.set_up(command);
-            command.stdin(Stdio::null()).stdout(log).stderr(again);
-        })
-        .map_err(failed)?;
+        let log = self.dir.join("etcd.log");
+        let proc = spawn_logged(program, &log, |command| self.set_up(command)).map_err(failed)?;
         *self.lock() = Some(proc);
         Ok(())
     }
@@ -117,26 +110,11 @@ impl EtcdServer {
     }
 
     fn ready(&self) -> Result<(), StartError> {
-        let started = Instant::now();
-        loop {
-            let mut slot = self.lock();
-            let Some(proc) = slot.as_mut() else {
-                return Err(StartError::NoPort(io::ErrorKind::NotFound.into()));
-            };
-            let pid = proc.pid();
-            if let Ok(Some(status)) = proc.try_wait() {
-                return Err(StartError::Ended { status, log: self.last_words() });
-            }
-            drop(slot);
-            match self.is_healthy() {
-                Ok(()) => return self.prove_ours(pid),
-                Err(e) if started.elapsed() >= START_WITHIN => {
-                    let (waited, last) = (START_WITHIN, e.to_string());
-                    return Err(StartError::NotReady { waited, last, log: self.last_words() });
-                }
-                Err(_) => std::thread::sleep(LOOK_EVERY),
-            }
-        }
+        let pid = self.pid().ok_or_else(|| StartError::NoPort(io::ErrorKind::NotFound.into()))?;
+        let exited = || self.lock().as_mut()?.try_wait().ok()?;
+        poll_ready((START_WITHIN, LOOK_EVERY), || self.log(), exited, || self.is_healthy())?;
+        check_port(pid, self.clients.number())?;
+        check_port(pid, self.health.number())
     }
 
     fn set_up(&self, command: &mut Command) {
@@ -226,22 +204,6 @@ impl EtcdServer {
         let mut answer = String::new();
         stream.read_to_string(&mut answer)?;
         Ok(answer)
-    }
-
-    fn prove_ours(&self, pid: i32) -> Result<(), StartError> {
-        for port in [self.clients.number(), self.health.number()] {
-            if !listens(pid, port) {
-                let found = format!("processes {:?}", listeners(port));
-                return Err(StartError::NotOurs { port, pid, found });
-            }
-        }
-        Ok(())
-    }
-
-    fn last_words(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
     }
 
     /// What it has logged so far.

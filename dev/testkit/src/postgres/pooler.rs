@@ -1,13 +1,13 @@
 //! PgBouncer in transaction mode, between clients and a server.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::template::User;
 use super::{PostgresServer, StartError};
+use crate::launch::{poll_ready, spawn_logged};
 use crate::scratch::set_mode;
 use crate::{Port, Proc, Scratch, listens};
 
@@ -50,29 +50,25 @@ impl PgBouncer {
                 users.display()
             );
             fs::write(&config, text)?;
-            Ok::<_, io::Error>((config, File::create(dir.join("pgbouncer.log"))?))
+            Ok::<_, io::Error>(config)
         };
-        let (config, log) = write().map_err(failed)?;
-        let again = log.try_clone().map_err(failed)?;
-        let mut proc = Proc::spawn_tied("setpriv", |command| {
+        let config = write().map_err(failed)?;
+        let mut proc = spawn_logged("setpriv", &dir.join("pgbouncer.log"), |command| {
             command.args(user.arguments()).args(["--pdeathsig", "KILL", "--", PROGRAM]).arg(&config);
-            command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(again);
+            command.current_dir("/");
         })
         .map_err(failed)?;
-        let started = Instant::now();
-        loop {
-            if let Ok(Some(status)) = proc.try_wait() {
-                return Err(StartError::Ended { status, log: dir.read("pgbouncer.log") });
-            }
-            if listens(proc.pid(), port.number()) {
-                return Ok(PgBouncer { proc, _dir: dir, port });
-            }
-            if started.elapsed() >= START_WITHIN {
-                let (waited, last) = (START_WITHIN, "it does not listen".to_owned());
-                return Err(StartError::NotReady { waited, last, log: dir.read("pgbouncer.log") });
-            }
-            std::thread::sleep(LOOK_EVERY);
-        }
+        let pid = proc.pid();
+        let probe = || {
+            listens(pid, port.number()).then_some(()).ok_or_else(|| io::Error::other("it does not listen"))
+        };
+        poll_ready(
+            (START_WITHIN, LOOK_EVERY),
+            || dir.read("pgbouncer.log"),
+            || proc.try_wait().ok()?,
+            probe,
+        )?;
+        Ok(PgBouncer { proc, _dir: dir, port })
     }
 
     /// Its process.

@@ -1,19 +1,20 @@
 //! The running server.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 
 use super::template::{User, copy, copy_primary, program};
 use super::{PostgresOptions, StartError};
+use crate::launch::{check_port, poll_ready, spawn_logged};
 use crate::scratch::set_mode;
-use crate::{Port, Proc, Process, Scratch, Stat, children_of, eventually, listeners, listens};
+use crate::{Port, Proc, Process, Scratch, Stat, children_of, eventually};
 
 /// A start takes a tenth of a second; a machine whose processors are all busy needs its time.
 const START_WITHIN: Duration = Duration::from_secs(60);
@@ -25,8 +26,6 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// How long one statement of the harness may take.
 const ANSWER_WITHIN: &str = "10s";
-/// How much of the log an error shows.
-const LOG_LINES_SHOWN: usize = 15;
 /// Looks for children that were forked while the others were stopped: a stopped parent forks no more.
 const FREEZE_ROUNDS: u32 = 3;
 
@@ -129,29 +128,22 @@ impl PostgresServer {
         self.copy_certificates().map_err(failed)?;
         let _ = fs::remove_file(self.data().join("postmaster.pid"));
         let log = self.dir.join("postgres.log");
-        let log = File::options().create(true).append(true).open(log).map_err(failed)?;
-        let again = log.try_clone().map_err(failed)?;
         // The kernel forgets whom a process is tied to when it becomes another user: it is told once more.
-        let mut proc = Proc::spawn_tied("setpriv", |command| {
+        let mut proc = spawn_logged("setpriv", &log, |command| {
             command.args(self.user.arguments()).args(["--pdeathsig", "KILL", "--"]).arg(&program);
             self.set_up(command);
-            command.current_dir("/").stdin(Stdio::null()).stdout(log).stderr(again);
+            command.current_dir("/");
         })
         .map_err(failed)?;
-        let started = Instant::now();
-        loop {
-            if let Ok(Some(status)) = proc.try_wait() {
-                return Err(StartError::Ended { status, log: self.last_words() });
-            }
-            match self.is_ready(proc.pid()) {
-                Ok(()) => return self.prove_ours(proc.pid()).map(|()| proc),
-                Err(e) if started.elapsed() >= START_WITHIN => {
-                    let (waited, last) = (START_WITHIN, e.to_string());
-                    return Err(StartError::NotReady { waited, last, log: self.last_words() });
-                }
-                Err(_) => std::thread::sleep(LOOK_EVERY),
-            }
-        }
+        let pid = proc.pid();
+        poll_ready(
+            (START_WITHIN, LOOK_EVERY),
+            || self.log(),
+            || proc.try_wait().ok()?,
+            || self.is_ready(pid),
+        )?;
+        check_port(pid, self.port.number())?;
+        Ok(proc)
     }
 
     fn set_up(&self, command: &mut Command) {
@@ -183,20 +175,6 @@ impl PostgresServer {
             Some(&("ready" | "standby")) => Ok(()),
             other => Err(io::Error::other(format!("postmaster.pid says {other:?}"))),
         }
-    }
-
-    fn prove_ours(&self, pid: i32) -> Result<(), StartError> {
-        let port = self.port.number();
-        if listens(pid, port) {
-            return Ok(());
-        }
-        Err(StartError::NotOurs { port, pid, found: format!("processes {:?}", listeners(port)) })
-    }
-
-    fn last_words(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
     }
 
     /// What it has logged so far, over all its starts.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustix::process::Signal;
@@ -14,8 +14,9 @@ use rustix::process::Signal;
 use super::info::parse_info;
 use super::options::Place;
 use super::{Connection, Persistence, RedisOptions, Reply, StartError};
+use crate::launch::{check_port, poll_ready};
 use crate::tree::states_of_threads;
-use crate::{Port, Proc, Process, Scratch, children_of, eventually, listeners, listens, stat_of};
+use crate::{Port, Proc, Process, Scratch, children_of, eventually, stat_of};
 
 /// A start takes 20 ms; a machine whose processors are all busy needs its time.
 pub(super) const START_WITHIN: Duration = Duration::from_secs(20);
@@ -25,8 +26,6 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(10);
 const PORT_TRIES_MAX: u32 = 10;
 /// Between two looks whether it is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// How much of the log an error shows.
-const LOG_LINES_SHOWN: usize = 12;
 
 /// What a restarted server finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,25 +127,15 @@ impl RedisServer {
             }
         })
         .map_err(failed)?;
-        let run_id = self.wait_ready(&mut proc)?;
+        let pid = proc.pid();
+        let run_id = poll_ready(
+            (START_WITHIN, LOOK_EVERY),
+            || self.log(),
+            || proc.try_wait().ok()?,
+            || self.look(pid),
+        )?;
+        self.prove_ours(pid, &run_id)?;
         Ok(State { proc: Some(proc), run_id })
-    }
-
-    fn wait_ready(&self, proc: &mut Proc) -> Result<String, StartError> {
-        let started = Instant::now();
-        loop {
-            if let Ok(Some(status)) = proc.try_wait() {
-                return Err(StartError::Ended { status, log: self.last_words() });
-            }
-            match self.look(proc.pid()) {
-                Ok(run_id) => return self.prove_ours(proc.pid(), &run_id).map(|()| run_id),
-                Err(e) if started.elapsed() >= START_WITHIN => {
-                    let (waited, last) = (START_WITHIN, e.to_string());
-                    return Err(StartError::NotReady { waited, last, log: self.last_words() });
-                }
-                Err(_) => std::thread::sleep(LOOK_EVERY),
-            }
-        }
     }
 
     /// Asks by the socket in the own directory; an error as long as it is not ready.
@@ -169,9 +158,7 @@ impl RedisServer {
     fn prove_ours(&self, pid: i32, run_id: &str) -> Result<(), StartError> {
         let port = self.port.number();
         let not_ours = |found: String| StartError::NotOurs { port, pid, found };
-        if !listens(pid, port) {
-            return Err(not_ours(format!("processes {:?}", listeners(port))));
-        }
+        check_port(pid, port)?;
         if self.options.speaks_tls() {
             return Ok(());
         }
@@ -362,12 +349,6 @@ impl RedisServer {
 
     fn data(&self) -> PathBuf {
         self.dir.join("data")
-    }
-
-    fn last_words(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines.get(lines.len().saturating_sub(LOG_LINES_SHOWN)..).unwrap_or_default().join("\n")
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

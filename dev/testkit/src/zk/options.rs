@@ -16,16 +16,7 @@ pub struct ZkOptions {
     pub(super) lines: Vec<String>,
     pub(super) on_disk: bool,
     #[cfg(feature = "tls")]
-    pub(super) tls: Option<Tls>,
-}
-
-/// Certificates, and which of them the server wants.
-#[cfg(feature = "tls")]
-#[derive(Clone, Debug)]
-pub(super) struct Tls {
-    pub(super) pki: crate::tls::Pki,
-    pub(super) server: crate::tls::Identity,
-    pub(super) wants_client: bool,
+    pub(super) tls: Option<crate::tls::ServerTls>,
 }
 
 impl ZkOptions {
@@ -92,7 +83,7 @@ impl ZkOptions {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn tls(mut self, pki: &crate::tls::Pki, server: &crate::tls::Identity, wants_client: bool) -> Self {
-        self.tls = Some(Tls { pki: pki.clone(), server: server.clone(), wants_client });
+        self.tls = Some(crate::tls::ServerTls { pki: pki.clone(), server: server.clone(), wants_client });
         self
     }
 

@@ -2,16 +2,17 @@
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::{StartError, ZkOptions};
-use crate::{Port, Proc, Scratch, listeners, listens};
+use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::{Port, Proc, Scratch};
 
 /// A start takes one to three seconds; a machine whose processors are all busy needs its time.
 const START_WITHIN: Duration = Duration::from_secs(60);
@@ -21,8 +22,6 @@ const SETTLE_WITHIN: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long one question of the harness may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// How much of the log an error shows.
-const LOG_LINES_SHOWN: usize = 12;
 /// Where Debian has the archives. The first names most of what it needs itself; not the last one, without which no
 /// encrypted connection is taken.
 const ARCHIVES: &str =
@@ -103,13 +102,7 @@ impl ZkServer {
     /// Starts the program.
     pub(super) fn launch(&self) -> Result<(), StartError> {
         self.configure().map_err(Self::program_failed)?;
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.dir.join("zookeeper.log"))
-            .map_err(Self::program_failed)?;
-        let again = log.try_clone().map_err(Self::program_failed)?;
-        let proc = Proc::spawn_tied("java", |command| {
+        let proc = spawn_logged("java", &self.dir.join("zookeeper.log"), |command| {
             command
                 .args(["-Xmx96m", "-Xms16m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
                 .args(["-XX:-UsePerfData", "-Xshare:auto"])
@@ -120,10 +113,7 @@ impl ZkServer {
                 .arg("-cp")
                 .arg(class_path())
                 .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
-                .arg(self.dir.join("zoo.cfg"))
-                .stdin(Stdio::null())
-                .stdout(log)
-                .stderr(again);
+                .arg(self.dir.join("zoo.cfg"));
         })
         .map_err(Self::program_failed)?;
         *self.lock() = Some(proc);
@@ -176,7 +166,7 @@ impl ZkServer {
 
     /// Key and certificate in one file, as the server wants them.
     #[cfg(feature = "tls")]
-    fn write_stores(&self, tls: &super::options::Tls) -> io::Result<()> {
+    fn write_stores(&self, tls: &crate::tls::ServerTls) -> io::Result<()> {
         let both = [fs::read(&tls.server.key)?, fs::read(&tls.server.cert)?].concat();
         let file = self.dir.join("key.pem");
         fs::write(&file, both)?;
@@ -188,37 +178,17 @@ impl ZkServer {
     /// # Errors
     /// See [`StartError`].
     pub fn wait_ready(&self) -> Result<(), StartError> {
-        let started = Instant::now();
-        loop {
-            let ended = self.lock().as_mut().and_then(|proc| proc.try_wait().ok().flatten());
-            if let Some(status) = ended {
-                *self.lock() = None;
-                return Err(StartError::Ended { status, log: self.last_words() });
-            }
-            match self.mode() {
-                Ok(_) => return self.prove_ours(),
-                Err(e) if started.elapsed() >= START_WITHIN => {
-                    let (waited, last) = (START_WITHIN, e.to_string());
-                    return Err(StartError::NotReady { waited, last, log: self.last_words() });
-                }
-                Err(_) => std::thread::sleep(LOOK_EVERY),
-            }
-        }
-    }
-
-    fn prove_ours(&self) -> Result<(), StartError> {
+        let exited = || {
+            let mut proc = self.lock();
+            let status = proc.as_mut()?.try_wait().ok()??;
+            *proc = None;
+            Some(status)
+        };
+        poll_ready((START_WITHIN, LOOK_EVERY), || self.log(), exited, || self.mode())?;
         let pid = self.pid().unwrap_or(0);
-        #[allow(unused_mut)] // one more with TLS
-        let mut ports = vec![self.clients.number()];
         #[cfg(feature = "tls")]
-        ports.extend(self.secure.iter().map(Port::number));
-        for port in ports {
-            if !listens(pid, port) {
-                let found = format!("processes {:?}", listeners(port));
-                return Err(StartError::NotOurs { port, pid, found });
-            }
-        }
-        Ok(())
+        self.secure.iter().try_for_each(|port| check_port(pid, port.number()))?;
+        check_port(pid, self.clients.number())
     }
 
     /// Asks it one of its four-letter questions.
@@ -253,12 +223,6 @@ impl ZkServer {
         let answer = self.ask("mntr").expect("the server answers");
         let value = answer.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('\t'));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {key} in:\n{answer}"))
-    }
-
-    fn last_words(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
     }
 
     /// What it has logged so far.
