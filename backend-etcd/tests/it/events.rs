@@ -18,5 +18,5 @@ async fn a_connection_that_is_made_anew_is_told() {
     // Some milliseconds; a busy machine is slower.
     let (told, _) = until("it is told", Duration::from_secs(15), async || told.all().pop()).await;
     assert!(told.contains("reconnected") && told.contains("etcd"), "{told}");
-    renew(&fixture.backend, &held).await;
+    anchor(&renew(&fixture.backend, &held).await);
 }

@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{
-    Attempt, BootTime, Clock, Effect, ErrorKind, LeaseAdmin, LeaseBackend, SystemClock, Watchdog,
-};
+use leasehold_core::{Attempt, Clock, Effect, ErrorKind, LeaseAdmin, LeaseBackend, SystemClock, Watchdog};
 use leasehold_etcd::{Endpoint, EtcdBackend};
 use leasehold_testkit::etcd::{EtcdOptions, EtcdServer, GrpcProxy};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
 
+use crate::clock_ahead::Ahead;
 use crate::scenarios::{self, SOON};
 use crate::support::*;
 
@@ -157,28 +156,6 @@ async fn an_endpoint_that_was_silent_at_connect_is_compared_later() {
 }
 
 const YEAR: Duration = Duration::from_secs(366 * 24 * 3600);
-
-/// The boot clock of this machine, and a wall clock that is ahead.
-#[derive(Debug)]
-struct Ahead(Duration);
-
-impl Clock for Ahead {
-    fn now(&self) -> BootTime {
-        SystemClock.now()
-    }
-
-    fn awake(&self) -> BootTime {
-        SystemClock.awake()
-    }
-
-    fn unix_micros(&self) -> u64 {
-        SystemClock.unix_micros() + u64::try_from(self.0.as_micros()).expect("fits")
-    }
-
-    fn alarm(&self) -> std::io::Result<Arc<dyn leasehold_core::Alarm>> {
-        SystemClock.alarm()
-    }
-}
 
 /// A wall clock that is far ahead writes nothing that others could not read, and grants nothing; a bit ahead, it lifts
 /// the base and tokens go on rising for all. An operator says when such a clock is right.

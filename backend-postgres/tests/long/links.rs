@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use leasehold_core::quorum::Member;
 use leasehold_core::{
-    Attempt, Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, ReleaseRequest, Released, RenewAnswer,
+    Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, ReleaseRequest, Released, RenewAnswer,
     Settings, TryAcquire,
 };
 use leasehold_postgres::{Host, Mode};
 use leasehold_testkit::postgres::PostgresOptions;
-use leasehold_testkit::proxy::{Action, Direction, Ending, Peer, Proxy, When};
+use leasehold_testkit::proxy::{Action, Direction, Ending, Peer, When};
 
+use crate::shared;
 use crate::support::*;
 
 /// All connections for calls are in use, by statements that wait: renewals go on.
@@ -67,34 +68,9 @@ async fn a_client_that_stalls_while_it_raises_the_floor_blocks_no_renewal() {
 /// B14, I7: a delayed acquire that arrives after its client gave up is refused by the server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_acquire_leaves_nothing_behind() {
-    const LIMIT: Duration = Duration::from_millis(400);
-    let fixture = Fixture::with(PostgresOptions::new(), |config| config.op_timeout = LIMIT).await;
-    let rival = fixture.rival().await;
-    let client =
-        LeaseClient::with_operation_timeout(Arc::new(fixture.backend.clone()), &fixture.watchdog, LIMIT);
-    for delay in [LIMIT / 8, LIMIT * 2, LIMIT * 4] {
-        let text = format!("n{}", delay.as_millis());
-        // Prepared on every connection, so that one message is one attempt.
-        let warm = grant(&fixture.backend, "warm", TTL).await;
-        release(&fixture.backend, &warm).await;
-        let late = fixture.proxy.once(When::request().containing(&text), Action::Delay(delay));
-        let started = std::time::Instant::now();
-        let tried = client.try_acquire(&name(&text), &Settings::new()).await;
-        let took = started.elapsed();
-        assert_eq!(late.hits(), 1, "the danger was there");
-        if delay < LIMIT {
-            assert!(matches!(tried, Ok(TryAcquire::Granted(_))), "{tried:?}");
-            continue;
-        }
-        assert!(tried.is_err(), "{tried:?}");
-        assert!(took < LIMIT + SOON, "it took {took:?}");
-        // When the request has arrived, and for a while after, the name is free.
-        tokio::time::sleep((delay + LIMIT).saturating_sub(started.elapsed())).await;
-        let owner = fixture.field(&text, "owner");
-        assert_eq!(owner, "", "delayed by {delay:?}");
-        let free = grant(&rival, &text, TTL).await;
-        release(&rival, &free).await;
-    }
+    let fixture = Fixture::with(PostgresOptions::new(), |config| config.op_timeout = shared::LIMIT).await;
+    let acquire_of = |text: &str| When::request().containing(text);
+    shared::delayed_acquire(&fixture, SOON, acquire_of, |text| fixture.field(text, "owner").is_empty()).await;
 }
 
 /// An acquire that waits for a lock until its caller has gone is not granted afterwards, and its release comes behind it.
@@ -180,23 +156,8 @@ async fn a_release_waits_for_its_own_acquire() {
 /// B14: the reply is lost, the client gives up, and the name is free again within the operation timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_replies_leave_nothing_behind() {
-    const LIMIT: Duration = Duration::from_millis(400);
-    let fixture = Fixture::with(PostgresOptions::new(), |config| config.op_timeout = LIMIT).await;
-    let rival = fixture.rival().await;
-    let client =
-        LeaseClient::with_operation_timeout(Arc::new(fixture.backend.clone()), &fixture.watchdog, LIMIT);
-    let warm = grant(&fixture.backend, "warm", TTL).await;
-    release(&fixture.backend, &warm).await;
-    fixture.proxy.block(Direction::ToClient);
-    let tried = client.try_acquire(&name("n"), &Settings::new()).await;
-    assert!(tried.is_err(), "{tried:?}");
-    assert_ne!(fixture.field("n", "token"), "", "the danger was there: it was granted");
-    fixture.proxy.heal();
-    let (_, took) = until("the name is free", TTL, async || {
-        matches!(attempt(&rival, &request("n", TTL)).await, Attempt::Granted(_)).then_some(())
-    })
-    .await;
-    assert!(took < LIMIT * 2 + SOON, "{took:?}");
+    let fixture = Fixture::with(PostgresOptions::new(), |config| config.op_timeout = shared::LIMIT).await;
+    shared::lost_replies(&fixture, SOON, || !fixture.field("n", "token").is_empty()).await;
 }
 
 /// Every call of a backend ends within its time limit when the link swallows everything, and it recovers.
@@ -219,41 +180,7 @@ async fn a_silent_link_ends_every_call_and_is_made_anew() {
 /// being opened. What a black hole has held back arrives when it is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_went_silent_costs_no_short_lease() {
-    // All are there before the first lease is: a server's start blocks whoever looks after the others.
-    let [standing, opening, hole] = [Fixture::new().await, Fixture::new().await, Fixture::new().await];
-    tokio::join!(
-        outlives("dead while it stands", &standing, |link| _ = link.half_open(Peer::Server)),
-        outlives("dead while it is opened", &opening, |link| {
-            link.once(When::request().containing("leasehold renewals"), Action::Lose(Ending::Hang));
-            link.cut();
-        }),
-        outlives("opened in a black hole", &hole, |link| {
-            link.black_hole();
-            link.reset();
-        }),
-    );
-}
-
-/// A lease is held for two ttls more after `fault` has met one of its connections.
-async fn outlives(what: &str, fixture: &Fixture, fault: fn(&Proxy)) {
-    const SHORT: Duration = Duration::from_secs(3);
-    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
-    let tried = client.try_acquire(&name("n"), &Settings::new().ttl(SHORT)).await;
-    let Ok(TryAcquire::Granted(lease)) = tried else { panic!("{what}: {tried:?}") };
-    fault(&fixture.proxy);
-    // The first renewal comes after a third of the ttl.
-    until(what, SHORT, async || {
-        let counts = fixture.proxy.counts();
-        (counts.half_open + counts.hung + counts.to_server.lost > 0).then_some(())
-    })
-    .await;
-    fixture.proxy.heal();
-    let end = now() + SHORT * 2;
-    until(what, SHORT * 3, async || {
-        lease.check().expect(what);
-        (now() >= end).then_some(())
-    })
-    .await;
+    shared::silent_connections("leasehold renewals").await;
 }
 
 /// The core gives a renewal up long before its lease is over. Then there is no time for another connection that is as
@@ -369,28 +296,7 @@ async fn reconnects_are_bounded() {
     let held = grant(&fixture.backend, "n", TTL).await;
     let waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("listening");
     let before = fixture.backend.counters();
-    fixture.proxy.refuse();
-    fixture.proxy.cut();
-    let until = std::time::Instant::now() + WAIT;
-    let callers: Vec<_> = (0..40)
-        .map(|n| {
-            let (backend, held) = (fixture.backend.clone(), held.clone());
-            tokio::spawn(async move {
-                let mut failures = 0;
-                while std::time::Instant::now() < until {
-                    failures += u32::from(match n % 2 {
-                        0 => try_renew(&backend, &held).await.is_err(),
-                        _ => try_attempt(&backend, &request("m", TTL)).await.is_err(),
-                    });
-                }
-                failures
-            })
-        })
-        .collect();
-    let mut failures = 0;
-    for caller in callers {
-        failures += caller.await.expect("no panic");
-    }
+    let failures = shared::calls_during_an_outage(&fixture, &held, WAIT).await;
     let after = fixture.backend.counters();
     let connects = after.connects - before.connects;
     let listens = after.listener_connects - before.listener_connects;
@@ -400,81 +306,16 @@ async fn reconnects_are_bounded() {
     assert!((4..=30).contains(&connects), "{connects} tries to connect in {WAIT:?}");
     assert!((2..=15).contains(&listens), "{listens} tries to listen in {WAIT:?}");
     fixture.proxy.heal();
-    let (answer, took) =
-        self::until("renewed", TTL, async || try_renew(&fixture.backend, &held).await.ok()).await;
+    let (answer, took) = until("renewed", TTL, async || try_renew(&fixture.backend, &held).await.ok()).await;
     assert!(matches!(answer, RenewAnswer::Renewed { .. }), "{answer:?}");
     assert!(took < SOON, "back after {took:?}");
     drop(waiter);
 }
 
-/// A user's runtime may come and go: its connections go with it, and the next one makes its own.
-#[test]
-fn runtimes_come_and_go() {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let first = runtime();
-    let fixture = first.block_on(Fixture::new());
-    let held = first.block_on(grant(&fixture.backend, "n", TTL));
-    // The first runtime is there, and nobody drives it.
-    let second = runtime();
-    second.block_on(async {
-        assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }))
-    });
-    second.block_on(refusal(&fixture.backend, "n", TTL));
-    drop(second);
-    drop(first);
-    for _ in 0..20 {
-        let next = runtime();
-        next.block_on(refusal(&fixture.backend, "n", TTL));
-    }
-    runtime().block_on(release(&fixture.backend, &held));
-    let open: usize = fixture.proxy.connections();
-    assert!(open <= 12, "{open} connections are left");
-}
-
-/// A runtime that was built without I/O and timers takes leases all the same.
-#[test]
-fn a_bare_runtime_takes_leases() {
-    let fixture = tokio::runtime::Runtime::new().expect("a runtime").block_on(Fixture::new());
-    let bare = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    bare.block_on(async {
-        let held = grant(&fixture.backend, "n", TTL).await;
-        assert!(matches!(release(&fixture.backend, &held).await, Released::Released));
-        assert!(fixture.backend.waiter(&request("n", TTL)).await.is_ok());
-    });
-}
-
 /// B90: whenever the caller goes away, nothing is left: another client gets the name within the operation timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_attempts_leave_nothing_behind() {
-    let fixture = Fixture::new().await;
-    let rival = fixture.rival().await;
-    let client = LeaseClient::with_backend(Arc::new(fixture.backend.clone()), &fixture.watchdog);
-    fixture.proxy.latency(Direction::ToClient, Duration::from_millis(4), Duration::ZERO);
-    let (mut round, mut dropped, mut granted) = (0_u32, 0_u32, 0_u32);
-    // How long an attempt takes is the machine's affair: sixty rounds more are cut off later than those before.
-    while round < 60 || (dropped.min(granted) < 5 && round < 1_200) {
-        let text = format!("n{round}");
-        let tried = tokio::time::timeout(
-            Duration::from_micros(400) * (round % 60) * (round / 60 + 1),
-            client.try_acquire(&name(&text), &Settings::new().ttl(TTL * 2)),
-        )
-        .await;
-        match tried {
-            Err(_) => dropped += 1,
-            Ok(tried) => {
-                granted += 1;
-                drop(tried.expect("granted"));
-            }
-        }
-        let (_, took) = until("the name is free", TTL, async || {
-            matches!(attempt(&rival, &request(&text, TTL)).await, Attempt::Granted(_)).then_some(())
-        })
-        .await;
-        assert!(took < SOON, "round {round}: {took:?}");
-        round += 1;
-    }
-    println!("{dropped} dropped, {granted} granted");
-    assert!(dropped >= 5 && granted >= 5, "the danger was there: {dropped} dropped, {granted} granted");
+    shared::dropped_attempts(Duration::from_micros(400), 5).await;
 }
 
 /// The first of several hosts takes connections and says nothing, as one does that hangs: the primary is found all the same,

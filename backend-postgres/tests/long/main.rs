@@ -1,5 +1,7 @@
 //! Slow tests, run by `cargo xtask test --full` and `--all-setups`.
 
+#[path = "../../../dev/testkit/shared/redis_postgres.rs"]
+mod shared;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, Effect, ErrorKind, ForceRelease, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, Page,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, Wait,
+    Attempt, Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, Page, RenewAnswer, Renewal,
+    Settings, Token, Wait,
 };
 use leasehold_postgres::{Namespace, PostgresBackend, PostgresConfig};
 use leasehold_testkit::postgres::PostgresOptions;
 
+use crate::shared;
 use crate::support::*;
 
 /// A refused attempt costs no transaction that writes; an acquire, a release and a batch of renewals are one statement.
@@ -227,31 +228,8 @@ async fn used_names_are_collected() {
 #[tokio::test]
 async fn the_same_owner_gets_the_same_token_and_a_fresh_end() {
     let fixture = Fixture::new().await;
-    let left =
-        || fixture.field("n", "extract(epoch FROM expires_at - clock_timestamp())::int").parse::<i64>();
-    let mut mine = request("n", TTL);
-    let first = granted(&fixture.backend, &mine).await;
-    mine.store_ttl = TTL * 2;
-    assert_eq!(granted(&fixture.backend, &mine).await.token, first.token);
-    assert!(left().expect("a number") > 31);
-    mine.store_ttl = TTL;
-    mine.token_floor = Some(first.token);
-    let floored = granted(&fixture.backend, &mine).await;
-    assert!(floored.token > first.token, "a floor at the token asks for a larger one");
-    assert_eq!(
-        granted(&fixture.backend, &mine).await.token,
-        floored.token,
-        "a floor below it asks for nothing"
-    );
-    // A raised floor binds the next holder, and leaves this one its token.
-    let raised = token(floored.token.get() + 1_000_000_000);
-    fixture.backend.raise_floor(Some(&name("n")), raised).await.expect("raised");
-    mine.token_floor = None;
-    assert_eq!(granted(&fixture.backend, &mine).await.token, floored.token);
-    let seen = fixture.backend.inspect(&name("n")).await.expect("inspect");
-    assert_eq!((seen.holder().map(|h| h.token), seen.token_floor), (Some(floored.token), Some(raised)));
-    release(&fixture.backend, &floored).await;
-    assert!(grant(&fixture.backend, "n", TTL).await.token > raised);
+    let left = || fixture.field("n", "extract(epoch FROM expires_at - clock_timestamp())::int");
+    shared::same_owner(&fixture, || left().parse::<i64>().expect("a number") > 31).await;
 }
 
 /// B09, B10: a renewal or release that comes too late changes nothing of anybody's.
@@ -259,47 +237,14 @@ async fn the_same_owner_gets_the_same_token_and_a_fresh_end() {
 async fn late_renewals_and_releases_touch_nobody() {
     let fixture = Fixture::new().await;
     let row = || fixture.field("n", "(owner, token, expires_at, acquired_at, info, waited)");
-    let first = grant(&fixture.backend, "n", Duration::from_millis(100)).await;
     let gone = || fixture.field("n", "expires_at <= clock_timestamp()") == "t";
-    until("it runs out", SOON, async || gone().then_some(())).await;
-    let before = row();
-    let answer = renew(&fixture.backend, &first).await;
-    assert!(matches!(answer, RenewAnswer::Lost(LostCause::ExpiredInStore)), "{answer:?}");
-    assert_eq!(row(), before, "revived");
-
-    let second = grant(&fixture.rival().await, "n", TTL).await;
-    let before = row();
-    let RenewAnswer::Lost(LostCause::Taken { by }) = renew(&fixture.backend, &first).await else {
-        panic!("not told that it was taken")
-    };
-    assert_eq!(by.token, second.token);
-    let released = release(&fixture.backend, &first).await;
-    assert!(
-        matches!(&released, Released::NotHeld { by: Some(by) } if by.token == second.token),
-        "{released:?}"
-    );
-    assert_eq!(row(), before);
+    shared::late_calls(&fixture, gone, row).await;
 }
 
 /// A kept name is freed by its time, or by force with the token that `inspect` shows.
 #[tokio::test]
 async fn kept_names_have_no_owner_and_an_end() {
-    let fixture = Fixture::new().await;
-    let held = grant(&fixture.backend, "n", TTL).await;
-    let mut kept = ReleaseRequest::new(held.claim(), now());
-    kept.keep_for = TTL;
-    assert!(matches!(fixture.backend.release(&kept).await, Ok(Released::Released)));
-    assert!(matches!(fixture.backend.release(&kept).await, Ok(Released::AlreadyReleased)));
-    let seen = refusal(&fixture.backend, "n", TTL).await;
-    assert!(seen.holder.is_none() && seen.remaining > Some(TTL / 2), "{seen:?}");
-    let floor = fixture.backend.inspect(&name("n")).await.expect("inspect").token_floor.expect("a floor");
-    assert_eq!(floor, held.token);
-    let force = |token| ForceRelease::new(name("n"), token, "an operator", "a test", now());
-    let wrong = fixture.backend.force_release(&force(token(7))).await.expect("answered");
-    assert!(matches!(wrong, Released::NotHeld { by: None }), "{wrong:?}");
-    let right = fixture.backend.force_release(&force(floor)).await.expect("answered");
-    assert!(matches!(right, Released::Released), "{right:?}");
-    assert!(grant(&fixture.backend, "n", TTL).await.token > floor);
+    shared::kept_name(&Fixture::new().await, async |_| {}).await;
 }
 
 /// A row that somebody's transaction has locked is skipped: its renewal is unknown, and the others are done.

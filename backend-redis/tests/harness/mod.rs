@@ -39,163 +39,6 @@ fn suite_rights() -> String {
     format!("{} ~lh:scratch*:* &lh:scratch*:*", least_rights())
 }
 
-/// Client certificate and login.
-fn log_in(config: &mut RedisConfig, pki: &Pki) {
-    let client = pki.client();
-    (config.tls.ca, config.tls.cert, config.tls.key) = (Some(pki.ca()), Some(client.cert), Some(client.key));
-    (config.user, config.password) = (Some(USER.to_owned()), Some(Secret::new(PASSWORD)));
-}
-
-/// A shared server, and how to reach it.
-pub struct Place {
-    server: RedisServer,
-    proxy: Option<Proxy>,
-    pki: Option<Pki>,
-}
-
-static PLAIN: LazyLock<Result<Place, String>> = LazyLock::new(|| {
-    let server = RedisServer::plain().map_err(|e| e.to_string())?;
-    let proxy = Proxy::start(server.addr(), Framing::Resp).map_err(|e| e.to_string())?;
-    Ok(Place { server, proxy: Some(proxy), pki: None })
-});
-
-static TLS: LazyLock<Result<Place, String>> = LazyLock::new(|| {
-    let pki = Pki::new().map_err(|e| e.to_string())?;
-    let server = RedisOptions::new()
-        .tls(&pki, &pki.server(), ClientAuth::Required)
-        .user(USER, PASSWORD, suite_rights())
-        .start()
-        .map_err(|e| e.to_string())?;
-    Ok(Place { server, proxy: None, pki: Some(pki) })
-});
-
-/// One of the servers.
-pub struct Redis {
-    name: &'static str,
-    place: &'static LazyLock<Result<Place, String>>,
-    namespace: String,
-}
-
-/// The plain one.
-pub fn plain() -> Redis {
-    Redis { name: "redis", place: &PLAIN, namespace: NAMESPACE.to_owned() }
-}
-
-/// The one with TLS and an access list.
-pub fn tls() -> Redis {
-    Redis { name: "redis-tls", place: &TLS, namespace: NAMESPACE.to_owned() }
-}
-
-impl Redis {
-    fn place(&self) -> Result<&'static Place, String> {
-        self.place.as_ref().map_err(Clone::clone)
-    }
-
-    fn config(&self) -> RedisConfig {
-        let place = self.place().expect("looked at before");
-        self.config_at(place.proxy.as_ref().map_or(place.server.port(), Proxy::port))
-    }
-
-    fn config_at(&self, port: u16) -> RedisConfig {
-        let place = self.place().expect("looked at before");
-        let host = "127.0.0.1".to_owned();
-        let mut config = RedisConfig::new(match &place.pki {
-            Some(_) => Address::Tls { host, port },
-            None => Address::Tcp { host, port },
-        });
-        // The suite connects eight at a time, on a machine that may be busy.
-        config.connect_timeout = Duration::from_secs(20);
-        if let Some(pki) = &place.pki {
-            log_in(&mut config, pki);
-        }
-        config.namespace = self.namespace.parse().expect("legal");
-        config
-    }
-}
-
-#[async_trait]
-impl Harness for Redis {
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn is_required(&self) -> bool {
-        true
-    }
-
-    fn unavailable(&self) -> Option<String> {
-        self.place()
-            .err()
-            .map(|why| format!("no Redis server could be started ({why}): apt-get install redis-server"))
-    }
-
-    async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        Ok(Arc::new(RedisBackend::connect(self.config(), context).await?))
-    }
-
-    fn fault(&self) -> Option<&dyn FaultInjector> {
-        Some(self)
-    }
-
-    fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
-        Ok(self)
-    }
-
-    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
-        Ok(Box::new(Redis { namespace: namespace.to_owned(), ..*self }))
-    }
-}
-
-#[async_trait]
-impl OverTcp for Redis {
-    fn server(&self) -> SocketAddr {
-        self.place().expect("looked at before").server.addr()
-    }
-
-    async fn connect_at(
-        &self,
-        context: BackendContext,
-        addr: SocketAddr,
-    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        Ok(Arc::new(RedisBackend::connect(self.config_at(addr.port()), context).await?))
-    }
-}
-
-#[async_trait]
-impl FaultInjector for Redis {
-    fn offers(&self, fault: Fault) -> Result<(), &'static str> {
-        match fault {
-            Fault::LoseRecord | Fault::CorruptRecord => Ok(()),
-            Fault::LoseNextReply if self.place().is_ok_and(|place| place.proxy.is_some()) => Ok(()),
-            Fault::LoseNextReply => Err("which reply it is cannot be read on an encrypted connection"),
-            _ => Err("nobody wrote it yet"),
-        }
-    }
-
-    async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
-        let place = self.place()?;
-        if fault != Fault::LoseNextReply {
-            return spoil(&place.server, &self.namespace, fault, name);
-        }
-        let proxy = place.proxy.as_ref().ok_or("no proxy")?;
-        let tag = format!("{{{}}}", name.percent_encoded());
-        let calls = When::reply_to_request().containing("EVALSHA").containing(tag);
-        let _rule = proxy.once(calls, Action::Lose(Ending::Reset));
-        Ok(())
-    }
-}
-
-/// Takes the record of a name away, or puts something else there.
-fn spoil(server: &RedisServer, namespace: &str, fault: Fault, name: &LeaseName) -> Result<(), String> {
-    let key = format!("lh:{namespace}:{{{}}}:l", name.percent_encoded());
-    match fault {
-        Fault::LoseRecord => drop(server.must(["DEL", &key])),
-        Fault::CorruptRecord => drop(server.must(["SET", &key, "{\"owner\":1}"])),
-        _ => return Err("nobody wrote it yet".to_owned()),
-    }
-    Ok(())
-}
-
 /// Longer than a busy machine is silent: what a failover does has tests of its own.
 const NEVER_DOWN: Duration = Duration::from_secs(30);
 
@@ -216,142 +59,112 @@ fn replicated(more_rights: &str) -> RedisOptions {
     options.config("masterauth", PEERS).persistence(Persistence::AppendAlways)
 }
 
-static WATCHED: LazyLock<Result<RedisSentinels, String>> = LazyLock::new(|| {
-    let sentinel = secured(rights_in(include_str!("../../../dev/setups/redis/sentinel.acl")));
-    RedisSentinels::start_with(&replicated(""), &sentinel, 1, NEVER_DOWN).map_err(|e| e.to_string())
+/// The servers of one deployment, which all cases share.
+#[allow(clippy::large_enum_variant)] // one value for each static
+enum Servers {
+    Plain(RedisServer, Proxy),
+    Tls(RedisServer),
+    /// Nobody replaces the first primary.
+    Watched(RedisSentinels),
+    Cluster(RedisCluster),
+}
+
+type Started = LazyLock<Result<Servers, String>>;
+
+static PLAIN: Started = LazyLock::new(|| {
+    let server = RedisServer::plain().map_err(|e| e.to_string())?;
+    let proxy = Proxy::start(server.addr(), Framing::Resp).map_err(|e| e.to_string())?;
+    Ok(Servers::Plain(server, proxy))
 });
 
-/// The primary that Sentinels tell, whose replica has each grant before it is told.
-pub struct Watched {
+static TLS: Started = LazyLock::new(|| {
+    let options = RedisOptions::new().tls(&PKI, &PKI.server(), ClientAuth::Required);
+    options.user(USER, PASSWORD, suite_rights()).start().map(Servers::Tls).map_err(|e| e.to_string())
+});
+
+static WATCHED: Started = LazyLock::new(|| {
+    let sentinel = secured(rights_in(include_str!("../../../dev/setups/redis/sentinel.acl")));
+    let started = RedisSentinels::start_with(&replicated(""), &sentinel, 1, NEVER_DOWN);
+    started.map(Servers::Watched).map_err(|e| e.to_string())
+});
+
+static CLUSTER: Started = LazyLock::new(|| {
+    let started = RedisCluster::start(&replicated("+cluster|nodes"), 3, NEVER_DOWN);
+    started.map(Servers::Cluster).map_err(|e| e.to_string())
+});
+
+/// One namespace of a deployment.
+pub struct Redis {
+    name: &'static str,
+    started: &'static Started,
     namespace: String,
 }
 
-/// The one that Sentinels watch.
-pub fn watched() -> Watched {
-    Watched { namespace: NAMESPACE.to_owned() }
+/// The plain server.
+pub fn plain() -> Redis {
+    Redis { name: "redis", started: &PLAIN, namespace: NAMESPACE.to_owned() }
 }
 
-impl Watched {
-    fn servers(&self) -> Result<&'static RedisSentinels, String> {
-        WATCHED.as_ref().map_err(Clone::clone)
-    }
-
-    /// The first primary: nobody replaces it.
-    fn primary(&self) -> &'static RedisServer {
-        &self.servers().expect("looked at before").servers()[0]
-    }
+/// The server with TLS and an access list.
+pub fn tls() -> Redis {
+    Redis { name: "redis-tls", started: &TLS, ..plain() }
 }
 
-/// A client that waits for the one replica that each primary has.
-async fn connect_waiting(
-    context: BackendContext,
-    namespace: &str,
-    address: Address,
-) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-    let mut config = RedisConfig::new(address);
-    config.connect_timeout = Duration::from_secs(20);
-    config.namespace = namespace.parse().expect("legal");
-    config.wait_replicas = 1;
-    log_in(&mut config, &PKI);
-    Ok(Arc::new(RedisBackend::connect(config, context).await?))
+/// The primary that Sentinels watch. Its replica acknowledges each grant.
+pub fn watched() -> Redis {
+    Redis { name: "redis-sentinel", started: &WATCHED, ..plain() }
 }
 
-#[async_trait]
-impl Harness for Watched {
-    fn name(&self) -> &'static str {
-        "redis-sentinel"
-    }
-
-    fn is_required(&self) -> bool {
-        true
-    }
-
-    fn unavailable(&self) -> Option<String> {
-        let why = self.servers().err()?;
-        Some(format!("no Redis servers could be started ({why}): apt-get install redis-server"))
-    }
-
-    async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        let addrs = self.servers().expect("looked at before").addrs();
-        let sentinels = addrs.iter().map(|addr| (addr.ip().to_string(), addr.port())).collect();
-        let primary = RedisSentinels::NAME.to_owned();
-        connect_waiting(context, &self.namespace, Address::Sentinel { sentinels, primary, encrypted: true })
-            .await
-    }
-
-    fn fault(&self) -> Option<&dyn FaultInjector> {
-        Some(self)
-    }
-
-    fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
-        Ok(self)
-    }
-
-    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
-        Ok(Box::new(Watched { namespace: namespace.to_owned() }))
-    }
+/// Three primaries, whose replicas acknowledge each grant.
+pub fn clustered() -> Redis {
+    Redis { name: "redis-cluster", started: &CLUSTER, ..plain() }
 }
 
-/// Straight to the primary: Sentinels know of no proxy.
-#[async_trait]
-impl OverTcp for Watched {
-    fn server(&self) -> SocketAddr {
-        self.primary().addr()
+impl Redis {
+    fn servers(&self) -> &'static Servers {
+        self.started.as_ref().expect("checked by `unavailable`")
     }
 
-    async fn connect_at(
+    /// The primary that has the keys with this hash tag.
+    fn primary(&self, tag: &str) -> &'static RedisServer {
+        match self.servers() {
+            Servers::Plain(server, _) | Servers::Tls(server) => server,
+            Servers::Watched(sentinels) => &sentinels.servers()[0],
+            Servers::Cluster(cluster) => cluster.primary_of(tag),
+        }
+    }
+
+    async fn connect_to(
         &self,
         context: BackendContext,
-        addr: SocketAddr,
+        address: Address,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        connect_waiting(
-            context,
-            &self.namespace,
-            Address::Tls { host: addr.ip().to_string(), port: addr.port() },
-        )
-        .await
-    }
-}
-
-#[async_trait]
-impl FaultInjector for Watched {
-    fn offers(&self, fault: Fault) -> Result<(), &'static str> {
-        match fault {
-            Fault::LoseRecord | Fault::CorruptRecord => Ok(()),
-            Fault::LoseNextReply => Err("Sentinels know of no proxy that could lose it"),
-            _ => Err("nobody wrote it yet"),
+        let mut config = RedisConfig::new(address);
+        // The suite connects eight at a time, on a machine that may be busy.
+        config.connect_timeout = Duration::from_secs(20);
+        config.namespace = self.namespace.parse().expect("legal");
+        if !matches!(self.servers(), Servers::Plain(..)) {
+            let client = PKI.client();
+            (config.tls.ca, config.tls.cert, config.tls.key) =
+                (Some(PKI.ca()), Some(client.cert), Some(client.key));
+            (config.user, config.password) = (Some(USER.to_owned()), Some(Secret::new(PASSWORD)));
         }
-    }
-
-    async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
-        spoil(self.primary(), &self.namespace, fault, name)
+        if matches!(self.servers(), Servers::Watched(_) | Servers::Cluster(_)) {
+            // Each primary has one.
+            config.wait_replicas = 1;
+        }
+        Ok(Arc::new(RedisBackend::connect(config, context).await?))
     }
 }
 
-static CLUSTER: LazyLock<Result<RedisCluster, String>> = LazyLock::new(|| {
-    RedisCluster::start(&replicated("+cluster|nodes"), 3, NEVER_DOWN).map_err(|e| e.to_string())
-});
-
-/// Three primaries, whose replicas have each grant before it is told.
-pub struct Clustered {
-    namespace: String,
-}
-
-/// The cluster.
-pub fn clustered() -> Clustered {
-    Clustered { namespace: NAMESPACE.to_owned() }
-}
-
-impl Clustered {
-    fn cluster(&self) -> Result<&'static RedisCluster, String> {
-        CLUSTER.as_ref().map_err(Clone::clone)
-    }
+fn host_and_port(addr: &SocketAddr) -> (String, u16) {
+    (addr.ip().to_string(), addr.port())
 }
 
 #[async_trait]
-impl Harness for Clustered {
+impl Harness for Redis {
     fn name(&self) -> &'static str {
-        "redis-cluster"
+        self.name
     }
 
     fn is_required(&self) -> bool {
@@ -359,22 +172,31 @@ impl Harness for Clustered {
     }
 
     fn unavailable(&self) -> Option<String> {
-        let why = self.cluster().err()?;
-        Some(format!("no Redis cluster could be started ({why}): apt-get install redis-server"))
+        let why = self.started.as_ref().err()?;
+        Some(format!("no Redis server could be started ({why}): apt-get install redis-server"))
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        // One of them is enough to find the others.
-        let addr = self.cluster().expect("looked at before").addrs()[0];
-        let nodes = vec![(addr.ip().to_string(), addr.port())];
-        let backend =
-            connect_waiting(context, &self.namespace, Address::Cluster { nodes, encrypted: true }).await?;
-        // One name on each primary. The first call to a node includes a handshake, for which a call with the shortest ttl
-        // has no time while eight cases start at once.
-        for name in ["a", "b", "c"] {
-            backend.inspect(&name.parse().expect("legal")).await?;
+        match self.servers() {
+            Servers::Plain(_, proxy) => self.connect_at(context, proxy.addr()).await,
+            Servers::Tls(server) => self.connect_at(context, server.addr()).await,
+            Servers::Watched(watched) => {
+                let sentinels = watched.addrs().iter().map(host_and_port).collect();
+                let primary = RedisSentinels::NAME.to_owned();
+                self.connect_to(context, Address::Sentinel { sentinels, primary, encrypted: true }).await
+            }
+            Servers::Cluster(cluster) => {
+                // One of them is enough to find the others.
+                let nodes = vec![host_and_port(&cluster.addrs()[0])];
+                let backend = self.connect_to(context, Address::Cluster { nodes, encrypted: true }).await?;
+                // One name on each primary. The first call to a node includes a handshake, for which a call with the
+                // shortest ttl has no time while eight cases start at once.
+                for name in ["a", "b", "c"] {
+                    backend.inspect(&name.parse().expect("legal")).await?;
+                }
+                Ok(backend)
+            }
         }
-        Ok(backend)
     }
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
@@ -382,7 +204,12 @@ impl Harness for Clustered {
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
-        Err("nodes tell each other's own addresses")
+        // Without starting the servers.
+        if std::ptr::eq(self.started, &CLUSTER) {
+            Err("nodes tell each other's own addresses")
+        } else {
+            Ok(self)
+        }
     }
 
     fn spans_hosts(&self) -> bool {
@@ -390,22 +217,58 @@ impl Harness for Clustered {
     }
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
-        Ok(Box::new(Clustered { namespace: namespace.to_owned() }))
+        Ok(Box::new(Redis { namespace: namespace.to_owned(), ..*self }))
+    }
+}
+
+/// Straight to the only primary: Sentinels know of no proxy.
+#[async_trait]
+impl OverTcp for Redis {
+    fn server(&self) -> SocketAddr {
+        self.primary("").addr()
+    }
+
+    async fn connect_at(
+        &self,
+        context: BackendContext,
+        addr: SocketAddr,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let (host, port) = host_and_port(&addr);
+        let address = match self.servers() {
+            Servers::Plain(..) => Address::Tcp { host, port },
+            _ => Address::Tls { host, port },
+        };
+        self.connect_to(context, address).await
     }
 }
 
 #[async_trait]
-impl FaultInjector for Clustered {
+impl FaultInjector for Redis {
     fn offers(&self, fault: Fault) -> Result<(), &'static str> {
         match fault {
             Fault::LoseRecord | Fault::CorruptRecord => Ok(()),
-            Fault::LoseNextReply => Err("nodes know of no proxy that could lose it"),
+            Fault::LoseNextReply => match self.started.as_ref() {
+                Ok(Servers::Plain(..)) => Ok(()),
+                Ok(Servers::Watched(_)) => Err("Sentinels know of no proxy that could lose it"),
+                Ok(Servers::Cluster(_)) => Err("nodes know of no proxy that could lose it"),
+                _ => Err("which reply it is cannot be read on an encrypted connection"),
+            },
             _ => Err("nobody wrote it yet"),
         }
     }
 
     async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
-        let key = format!("{{{}}}", name.percent_encoded());
-        spoil(self.cluster()?.primary_of(&key), &self.namespace, fault, name)
+        let tag = format!("{{{}}}", name.percent_encoded());
+        let key = format!("lh:{}:{tag}:l", self.namespace);
+        match (fault, self.servers()) {
+            (Fault::LoseRecord, _) => drop(self.primary(&tag).must(["DEL", &key])),
+            (Fault::CorruptRecord, _) => drop(self.primary(&tag).must(["SET", &key, "{\"owner\":1}"])),
+            (Fault::LoseNextReply, Servers::Plain(_, proxy)) => {
+                let calls = When::reply_to_request().containing("EVALSHA").containing(tag);
+                let _rule = proxy.once(calls, Action::Lose(Ending::Reset));
+            }
+            _ => return Err("nobody wrote it yet".to_owned()),
+        }
+        Ok(())
     }
 }

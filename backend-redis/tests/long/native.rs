@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, Effect, ErrorKind, ForceRelease, LeaseAdmin, LeaseBackend, LeaseClient,
-    LostCause, Page, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, TryAcquire, Watchdog,
+    AcquireRequest, Attempt, Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, Page,
+    Released, RenewAnswer, Renewal, Settings, Token, TryAcquire, Watchdog,
 };
 use leasehold_redis::RedisBackend;
-use leasehold_testkit::proxy::{Action, Ending, Peer, Proxy, When};
+use leasehold_testkit::proxy::{Action, Peer, When};
 use leasehold_testkit::redis::{Keep, Persistence, RedisOptions};
 
+use crate::shared;
 use crate::support::*;
 
 #[tokio::test]
@@ -175,24 +176,8 @@ async fn every_record_has_an_end_and_an_owner_of_its_own() {
 #[tokio::test]
 async fn late_renewals_and_releases_touch_nobody() {
     let fixture = Fixture::new().await;
-    let first = grant(&fixture.backend, "n", Duration::from_millis(100)).await;
-    until("it runs out", TTL, async || fixture.value(&key("n", 'l')).is_none().then_some(())).await;
-    let answer = renew(&fixture.backend, &first).await;
-    assert!(matches!(answer, RenewAnswer::Lost(LostCause::ExpiredInStore)), "{answer:?}");
-    assert_eq!(fixture.value(&key("n", 'l')), None, "revived");
-
-    let second = grant(&fixture.rival().await, "n", TTL).await;
-    let before = (fixture.value(&key("n", 'l')), fixture.value(&key("n", 'f')));
-    let RenewAnswer::Lost(LostCause::Taken { by }) = renew(&fixture.backend, &first).await else {
-        panic!("not told that it was taken")
-    };
-    assert_eq!(by.token, second.token);
-    let released = release(&fixture.backend, &first).await;
-    assert!(
-        matches!(&released, Released::NotHeld { by: Some(by) } if by.token == second.token),
-        "{released:?}"
-    );
-    assert_eq!((fixture.value(&key("n", 'l')), fixture.value(&key("n", 'f'))), before);
+    let record = || format!("{:?}", ['l', 'f'].map(|what| fixture.value(&key("n", what))));
+    shared::late_calls(&fixture, || fixture.value(&key("n", 'l')).is_none(), record).await;
 }
 
 /// The rule of `Token::next`, in Lua: server clock, epoch, floors and exhaustion, without a lost digit.
@@ -253,29 +238,7 @@ async fn tokens_follow_the_one_rule() {
 #[tokio::test]
 async fn the_same_owner_gets_the_same_token_and_a_fresh_end() {
     let fixture = Fixture::new().await;
-    let mut mine = request("n", TTL);
-    let first = granted(&fixture.backend, &mine).await;
-    mine.store_ttl = TTL * 2;
-    assert_eq!(granted(&fixture.backend, &mine).await.token, first.token);
-    assert!(fixture.pttl(&key("n", 'l')) > 31_000);
-    mine.store_ttl = TTL;
-    mine.token_floor = Some(first.token);
-    let floored = granted(&fixture.backend, &mine).await;
-    assert!(floored.token > first.token, "a floor at the token asks for a larger one");
-    assert_eq!(
-        granted(&fixture.backend, &mine).await.token,
-        floored.token,
-        "a floor below it asks for nothing"
-    );
-    // A raised floor binds the next holder, and leaves this one its token.
-    let raised = Token::new(floored.token.get() + 1_000_000_000).expect("legal");
-    fixture.backend.raise_floor(Some(&name("n")), raised).await.expect("raised");
-    mine.token_floor = None;
-    assert_eq!(granted(&fixture.backend, &mine).await.token, floored.token);
-    let seen = fixture.backend.inspect(&name("n")).await.expect("inspect");
-    assert_eq!((seen.holder().map(|h| h.token), seen.token_floor), (Some(floored.token), Some(raised)));
-    release(&fixture.backend, &floored).await;
-    assert!(grant(&fixture.backend, "n", TTL).await.token > raised);
+    shared::same_owner(&fixture, || fixture.pttl(&key("n", 'l')) > 31_000).await;
 }
 
 /// B01, B02: whatever is deleted, later tokens are larger, and a holder gets its floor back.
@@ -344,23 +307,11 @@ async fn a_used_floor_stays() {
 #[tokio::test]
 async fn kept_names_have_no_owner_and_an_end() {
     let fixture = Fixture::new().await;
-    let held = grant(&fixture.backend, "n", TTL).await;
-    let mut kept = ReleaseRequest::new(held.claim(), now());
-    kept.keep_for = TTL;
-    assert!(matches!(fixture.backend.release(&kept).await, Ok(Released::Released)));
-    assert!(matches!(fixture.backend.release(&kept).await, Ok(Released::AlreadyReleased)));
-    let seen = refusal(&fixture.backend, "n", TTL).await;
-    assert!(seen.holder.is_none() && seen.remaining > Some(TTL / 2), "{seen:?}");
-    let answer = renew(&fixture.backend, &held).await;
-    assert!(matches!(answer, RenewAnswer::Lost(LostCause::ExpiredInStore)), "{answer:?}");
-    let floor = fixture.backend.inspect(&name("n")).await.expect("inspect").token_floor.expect("a floor");
-    assert_eq!(floor, held.token);
-    let force = |token| ForceRelease::new(name("n"), token, "an operator", "a test", now());
-    let wrong = fixture.backend.force_release(&force(token(7))).await.expect("answered");
-    assert!(matches!(wrong, Released::NotHeld { by: None }), "{wrong:?}");
-    let right = fixture.backend.force_release(&force(floor)).await.expect("answered");
-    assert!(matches!(right, Released::Released), "{right:?}");
-    assert!(grant(&fixture.backend, "n", TTL).await.token > floor);
+    shared::kept_name(&fixture, async |held| {
+        let answer = renew(&fixture.backend, held).await;
+        assert!(matches!(answer, RenewAnswer::Lost(LostCause::ExpiredInStore)), "{answer:?}");
+    })
+    .await;
 }
 
 /// Restarts: with its data the server goes on; without them held leases are told that it forgot, and tokens rise.
@@ -387,65 +338,17 @@ async fn a_server_that_forgot_is_told_from_one_that_was_away() {
 /// B14, I7: a delayed acquire that arrives after its client gave up is refused by the server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delayed_acquire_leaves_nothing_behind() {
-    const LIMIT: Duration = Duration::from_millis(400);
-    let fixture = Fixture::with(RedisOptions::new(), |config| config.op_timeout = LIMIT).await;
-    let rival = fixture.rival().await;
-    let client = LeaseClient::with_operation_timeout(
-        std::sync::Arc::new(fixture.backend.clone()),
-        &fixture.watchdog,
-        LIMIT,
-    );
-    // Known to the server, so that one request is one attempt.
-    let warm = grant(&fixture.backend, "warm", TTL).await;
-    release(&fixture.backend, &warm).await;
-    for delay in [LIMIT / 8, LIMIT * 2, LIMIT * 4] {
-        let text = format!("n{}", delay.as_millis());
-        let late = fixture.proxy.once(
-            When::request().containing("EVALSHA").containing(format!("{{{text}}}")),
-            Action::Delay(delay),
-        );
-        let started = std::time::Instant::now();
-        let tried = client.try_acquire(&name(&text), &Settings::new()).await;
-        let took = started.elapsed();
-        assert_eq!(late.hits(), 1, "the danger was there");
-        if delay < LIMIT {
-            assert!(matches!(tried, Ok(TryAcquire::Granted(_))), "{tried:?}");
-            continue;
-        }
-        assert!(tried.is_err(), "{tried:?}");
-        assert!(took < LIMIT + Duration::from_secs(2), "it took {took:?}");
-        // When the request has arrived, and for a while after, the name is free.
-        tokio::time::sleep((delay + LIMIT).saturating_sub(started.elapsed())).await;
-        assert_eq!(fixture.value(&key(&text, 'l')), None, "delayed by {delay:?}");
-        let free = grant(&rival, &text, TTL).await;
-        release(&rival, &free).await;
-    }
+    let fixture = Fixture::with(RedisOptions::new(), |config| config.op_timeout = shared::LIMIT).await;
+    let acquire_of = |text: &str| When::request().containing("EVALSHA").containing(format!("{{{text}}}"));
+    let is_free = |text: &str| fixture.value(&key(text, 'l')).is_none();
+    shared::delayed_acquire(&fixture, Duration::from_secs(2), acquire_of, is_free).await;
 }
 
 /// B14: the reply is lost, the client gives up, and the name is free again within the operation timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_replies_leave_nothing_behind() {
-    const LIMIT: Duration = Duration::from_millis(400);
-    let fixture = Fixture::with(RedisOptions::new(), |config| config.op_timeout = LIMIT).await;
-    let rival = fixture.rival().await;
-    let client = LeaseClient::with_operation_timeout(
-        std::sync::Arc::new(fixture.backend.clone()),
-        &fixture.watchdog,
-        LIMIT,
-    );
-    let warm = grant(&fixture.backend, "warm", TTL).await;
-    release(&fixture.backend, &warm).await;
-    fixture.proxy.block(leasehold_testkit::proxy::Direction::ToClient);
-    let tried = client.try_acquire(&name("n"), &Settings::new()).await;
-    assert!(tried.is_err(), "{tried:?}");
-    assert!(fixture.value(&key("n", 'f')).is_some(), "the danger was there: it was granted");
-    fixture.proxy.heal();
-    let (_, took) = until("the name is free", TTL, async || {
-        matches!(attempt(&rival, &request("n", TTL)).await, Attempt::Granted(_)).then_some(())
-    })
-    .await;
-    // A pause between tries, a new connection, and the call.
-    assert!(took < LIMIT * 2 + Duration::from_secs(2), "{took:?}");
+    let fixture = Fixture::with(RedisOptions::new(), |config| config.op_timeout = shared::LIMIT).await;
+    shared::lost_replies(&fixture, Duration::from_secs(2), || fixture.value(&key("n", 'f')).is_some()).await;
 }
 
 /// A server whose clock was set forward refuses an attempt as late once, and grants it in the same call.
@@ -487,17 +390,7 @@ async fn a_silent_link_ends_every_call_and_is_made_anew() {
 /// being opened. What a black hole has held back arrives when it is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_went_silent_costs_no_short_lease() {
-    tokio::join!(
-        outlives("dead while it stands", |link| _ = link.half_open(Peer::Server)),
-        outlives("dead while it is opened", |link| {
-            link.once(When::request().containing("INFO"), Action::Lose(Ending::Hang));
-            link.cut();
-        }),
-        outlives("opened in a black hole", |link| {
-            link.black_hole();
-            link.reset();
-        }),
-    );
+    shared::silent_connections("INFO").await;
 }
 
 /// One round trip fits into a renewal's time limit. The two of a handshake do not.
@@ -515,29 +408,6 @@ async fn a_handshake_longer_than_a_renewal_costs_no_lease() {
     until("a renewal over a new connection", ttl * 2, async || {
         lease.check().expect("still held");
         (lease.valid_until() > before).then_some(())
-    })
-    .await;
-}
-
-/// A lease is held for two ttls more after `fault` has met one of its connections.
-async fn outlives(what: &str, fault: fn(&Proxy)) {
-    const SHORT: Duration = Duration::from_secs(3);
-    let fixture = Fixture::new().await;
-    let client = LeaseClient::with_backend(std::sync::Arc::new(fixture.backend.clone()), &fixture.watchdog);
-    let granted = client.try_acquire(&name("n"), &Settings::new().ttl(SHORT)).await;
-    let Ok(TryAcquire::Granted(lease)) = granted else { panic!("{what}: {granted:?}") };
-    fault(&fixture.proxy);
-    // The first renewal comes after a third of the ttl.
-    until(what, SHORT, async || {
-        let counts = fixture.proxy.counts();
-        (counts.half_open + counts.hung + counts.to_server.lost > 0).then_some(())
-    })
-    .await;
-    fixture.proxy.heal();
-    let end = now() + SHORT * 2;
-    until(what, SHORT * 3, async || {
-        lease.check().expect(what);
-        (now() >= end).then_some(())
     })
     .await;
 }
@@ -563,28 +433,7 @@ async fn reconnects_are_bounded() {
     let held = grant(&fixture.backend, "n", TTL).await;
     let waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
     let before = fixture.backend.counters();
-    fixture.proxy.refuse();
-    fixture.proxy.cut();
-    let until = std::time::Instant::now() + WAIT;
-    let callers: Vec<_> = (0..40)
-        .map(|n| {
-            let (backend, held) = (fixture.backend.clone(), held.clone());
-            tokio::spawn(async move {
-                let mut failures = 0;
-                while std::time::Instant::now() < until {
-                    failures += u32::from(match n % 2 {
-                        0 => try_renew(&backend, &held).await.is_err(),
-                        _ => try_attempt(&backend, &request("m", TTL)).await.is_err(),
-                    });
-                }
-                failures
-            })
-        })
-        .collect();
-    let mut failures = 0;
-    for caller in callers {
-        failures += caller.await.expect("no panic");
-    }
+    let failures = shared::calls_during_an_outage(&fixture, &held, WAIT).await;
     let after = fixture.backend.counters();
     let (connects, subscriptions) =
         (after.connects - before.connects, after.subscription_connects - before.subscription_connects);
@@ -594,85 +443,16 @@ async fn reconnects_are_bounded() {
     assert!((4..=30).contains(&connects), "{connects} tries to connect in {WAIT:?}");
     assert!((2..=15).contains(&subscriptions), "{subscriptions} tries to subscribe in {WAIT:?}");
     fixture.proxy.heal();
-    let (answer, took) =
-        self::until("renewed", TTL, async || try_renew(&fixture.backend, &held).await.ok()).await;
+    let (answer, took) = until("renewed", TTL, async || try_renew(&fixture.backend, &held).await.ok()).await;
     assert!(matches!(answer, RenewAnswer::Renewed { .. }), "{answer:?}");
     assert!(took < Duration::from_secs(3), "back after {took:?}");
     drop(waiter);
 }
 
-/// A user's runtime may come and go: its connection goes with it, and the next one makes its own.
-#[test]
-fn runtimes_come_and_go() {
-    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let first = runtime();
-    let fixture = first.block_on(Fixture::new());
-    let held = first.block_on(grant(&fixture.backend, "n", TTL));
-    // The first runtime is there, and nobody drives it.
-    let second = runtime();
-    second.block_on(async {
-        assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }))
-    });
-    second.block_on(refusal(&fixture.backend, "n", TTL));
-    drop(second);
-    drop(first);
-    for _ in 0..20 {
-        let next = runtime();
-        next.block_on(refusal(&fixture.backend, "n", TTL));
-    }
-    runtime().block_on(release(&fixture.backend, &held));
-    let open: usize = fixture.proxy.connections();
-    assert!(open <= 12, "{open} connections are left");
-}
-
-/// A runtime that was built without I/O and timers takes leases all the same.
-#[test]
-fn a_bare_runtime_takes_leases() {
-    let fixture = tokio::runtime::Runtime::new().expect("a runtime").block_on(Fixture::new());
-    let bare = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    bare.block_on(async {
-        let held = grant(&fixture.backend, "n", TTL).await;
-        assert!(matches!(release(&fixture.backend, &held).await, Released::Released));
-        assert!(fixture.backend.waiter(&request("n", TTL)).await.is_ok());
-    });
-}
-
 /// B90: whenever the caller goes away, nothing is left: another client gets the name within the operation timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_attempts_leave_nothing_behind() {
-    let fixture = Fixture::new().await;
-    let rival = fixture.rival().await;
-    let client = LeaseClient::with_backend(std::sync::Arc::new(fixture.backend.clone()), &fixture.watchdog);
-    fixture.proxy.latency(
-        leasehold_testkit::proxy::Direction::ToClient,
-        Duration::from_millis(4),
-        Duration::ZERO,
-    );
-    let (mut round, mut dropped, mut granted) = (0_u32, 0_u32, 0_u32);
-    // How long an attempt takes is the machine's affair: sixty rounds more are cut off later than those before.
-    while round < 60 || (dropped.min(granted) < 10 && round < 1_200) {
-        let text = format!("n{round}");
-        let tried = tokio::time::timeout(
-            Duration::from_micros(200) * (round % 60) * (round / 60 + 1),
-            client.try_acquire(&name(&text), &Settings::new().ttl(TTL * 2)),
-        )
-        .await;
-        match tried {
-            Err(_) => dropped += 1,
-            Ok(tried) => {
-                granted += 1;
-                drop(tried.expect("granted"));
-            }
-        }
-        let (_, took) = until("the name is free", TTL, async || {
-            matches!(attempt(&rival, &request(&text, TTL)).await, Attempt::Granted(_)).then_some(())
-        })
-        .await;
-        assert!(took < Duration::from_secs(10), "round {round}: {took:?}");
-        round += 1;
-    }
-    println!("{dropped} dropped, {granted} granted");
-    assert!(dropped >= 10 && granted >= 10, "the danger was there: {dropped} dropped, {granted} granted");
+    shared::dropped_attempts(Duration::from_micros(200), 10).await;
 }
 
 /// Names of all kinds are listed as they are, page by page, beside what leasehold did not write.

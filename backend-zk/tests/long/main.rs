@@ -1,5 +1,7 @@
 //! Slow tests, run by `cargo xtask test --full` and `--all-setups`.
 
+#[path = "../../../dev/testkit/shared/clock_ahead.rs"]
+mod clock_ahead;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use leasehold_core::{
-    BackendError, BootTime, Clock, Effect, ErrorKind, Fenced, FencedStore, LeaseAdmin, LeaseBackend, OwnerId,
+    BackendError, Clock, Effect, ErrorKind, Fenced, FencedStore, LeaseAdmin, LeaseBackend, OwnerId,
     ReleaseRequest, Released, RenewAnswer, Renewal, SystemClock, Watchdog,
 };
 use leasehold_testkit::proxy::Direction;
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::ZkBackend;
 
+use crate::clock_ahead::Ahead;
 use crate::support;
 use crate::support::*;
 
@@ -227,28 +228,6 @@ async fn a_clock_far_ahead_makes_no_base() {
         assert!(next.token > first.token);
         let later = SystemClock.unix_micros() + YEAR.as_micros() as u64;
         assert!(next.token.native() < later, "{years} years: token {}", next.token);
-    }
-}
-
-/// The boot clock of this machine, and a wall clock that is ahead.
-#[derive(Debug)]
-struct Ahead(Duration);
-
-impl Clock for Ahead {
-    fn now(&self) -> BootTime {
-        SystemClock.now()
-    }
-
-    fn awake(&self) -> BootTime {
-        SystemClock.awake()
-    }
-
-    fn unix_micros(&self) -> u64 {
-        SystemClock.unix_micros() + u64::try_from(self.0.as_micros()).expect("fits")
-    }
-
-    fn alarm(&self) -> std::io::Result<Arc<dyn leasehold_core::Alarm>> {
-        SystemClock.alarm()
     }
 }
 
