@@ -1,4 +1,4 @@
-//! Faults that users of etcd have met, by their ids in `docs/field-cases.md`, which are about etcd alone.
+//! Faults that users of etcd have met, by their ids in `dev/evidence/field-cases.md`, which are about etcd alone.
 
 use std::sync::Arc;
 use std::time::Duration;

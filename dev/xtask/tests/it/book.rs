@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::{self, exists, quoted, root, table_rows};
+use crate::support::{self, exists, first_cells, quoted, root, table_rows};
 
 /// Every Markdown file that is under version control, or will be.
 fn pages() -> Vec<PathBuf> {
@@ -120,32 +120,51 @@ fn the_books_code_is_compiled() {
     }
 }
 
-#[test]
-fn every_guarantee_has_a_verdict_and_something_that_shows_it() {
-    let (mut rows, mut found) = (0, Vec::new());
-    let shared = root().join("docs/guarantees");
-    for page in pages().into_iter().filter(|page| page.starts_with(&shared) || page.ends_with("docs.md")) {
-        let text = std::fs::read_to_string(&page).expect("readable");
-        let mut section = text.as_str();
-        if !page.starts_with(&shared) {
-            let (_, rest) = text.split_once("\n# Guarantees\n").expect("a store's page has guarantees");
-            section = rest.split("\n#").next().unwrap_or(rest);
-        }
-        for row in table_rows(section) {
-            // The tables of words and facts have two columns.
-            let [fault, verdict, shown_by] = row[..] else { continue };
-            rows += 1;
-            if !["safe", "unsafe", "refused"].iter().any(|word| verdict.starts_with(word)) {
-                found.push(format!("{fault}: what is {verdict:?}?"));
-            }
-            let names = quoted(shown_by).into_iter().filter(|name| name.contains('/'));
-            let missing: Vec<&str> = names.clone().filter(|name| !exists(name)).collect();
-            if names.count() == 0 || !missing.is_empty() {
-                found.push(format!("{fault}: nothing shows it, or no such name: {missing:?}"));
-            }
+/// Why the guarantees of a page and their section of the evidence do not fit.
+fn unproven(page: &str, evidence: &str) -> Vec<String> {
+    let tables = page.split("\n\n").filter(|table| table.starts_with("| Fault |"));
+    let rows: Vec<Vec<&str>> = tables.flat_map(table_rows).collect();
+    let (faults, proven): (Vec<&str>, _) = (rows.iter().map(|row| row[0]).collect(), first_cells(evidence));
+    let mut found = Vec::new();
+    if faults.is_empty() || faults != proven {
+        found.push(format!("the manual has {faults:?}, and the evidence {proven:?}"));
+    }
+    for row in &rows {
+        if !["safe", "unsafe", "refused"].iter().any(|word| row[1].starts_with(word)) {
+            found.push(format!("{}: what is {:?}?", row[0], row[1]));
         }
     }
-    println!("{rows} guarantees");
-    assert!(rows > 40, "they were found");
-    assert_eq!(found, Vec::<String>::new());
+    for row in table_rows(evidence) {
+        let names = quoted(row[1]).into_iter().filter(|name| name.contains('/'));
+        let missing: Vec<&str> = names.clone().filter(|name| !exists(name)).collect();
+        if names.count() == 0 || !missing.is_empty() {
+            found.push(format!("{}: nothing shows it, or no such name: {missing:?}", row[0]));
+        }
+    }
+    found
+}
+
+#[test]
+fn every_guarantee_has_a_verdict_and_something_that_shows_it() {
+    let evidence = support::read("dev/evidence/guarantees.md");
+    assert!(table_rows(&evidence).len() > 40, "they were found");
+    let folders = ["docs/guarantees", "docs/stores"].map(|folder| root().join(folder));
+    for page in pages().into_iter().filter(|page| folders.iter().any(|folder| page.starts_with(folder))) {
+        let name = page.strip_prefix(root()).expect("below").display().to_string();
+        let section = evidence.split("\n## ").find(|section| section.contains(&format!("(../../{name})")));
+        let found = unproven(&support::read(&page), section.unwrap_or_default());
+        assert_eq!(found, Vec::<String>::new(), "{name}");
+    }
+}
+
+#[test]
+fn a_guarantee_without_a_verdict_or_a_test_is_found() {
+    let table = |rows: &str| format!("| Fault | Outcome |\n|---|---|\n{rows}\n");
+    let count = |page: &str, evidence: &str| unproven(&table(page), &table(evidence)).len();
+    let shown = "| a | `expiry/grant_runs_out_on_time` |";
+    assert_eq!(count("| a | safe |", shown), 0);
+    assert_eq!(count("| a | fine |", shown), 1);
+    assert_eq!(count("| a | safe |\n| b | safe |", shown), 1);
+    assert_eq!(count("| a | safe |", "| a | `expiry/no_such_case` |"), 1);
+    assert_eq!(count("| a | safe |", "| a | obvious |"), 1);
 }

@@ -58,7 +58,7 @@ fn is_here(what: &str) -> Option<bool> {
 
 #[test]
 fn every_fault_that_applies_has_its_row() {
-    let (list, page) = (read("docs/field-cases.txt"), read("docs/field-cases.md"));
+    let (list, page) = (read("dev/evidence/field-cases.txt"), read("dev/evidence/field-cases.md"));
     let collected = collected(&list);
     println!("{} faults collected, {} rows", collected.len(), rows(&page).len());
     // As many as were collected: none may be dropped from the list to make the page fit.
@@ -86,7 +86,7 @@ fn a_missing_row_is_found() {
 
 #[test]
 fn every_name_on_the_page_exists() {
-    let page = read("docs/field-cases.md");
+    let page = read("dev/evidence/field-cases.md");
     let (mut rows, mut names, mut missing) = (0, 0, Vec::new());
     for row in page.lines().filter(|line| line.starts_with("| B")) {
         rows += 1;

@@ -1,6 +1,6 @@
-//! Goal: every line of docs/signals.md names a test that exists.
+//! Goal: every row of docs/signals.md has a test that exists, named in dev/evidence/signals.md.
 
-use crate::support::{exists, quoted, read, root, table_rows};
+use crate::support::{exists, first_cells, quoted, read, root, table_rows};
 
 /// The page's short names: `file::function` in `cli/tests`, `run/file::function` in `cli/src`.
 fn path_of(name: &str) -> Option<String> {
@@ -27,7 +27,8 @@ fn faults(page: &str, exists: impl Fn(&str) -> bool) -> Vec<String> {
 
 #[test]
 fn every_line_about_signals_names_a_test_that_exists() {
-    let page = read("docs/signals.md");
+    let (manual, page) = (read("docs/signals.md"), read("dev/evidence/signals.md"));
+    assert_eq!(first_cells(&page), first_cells(&manual), "the evidence has other rows than the manual");
     assert!(table_rows(&page).len() > 30, "the tables were found");
     for page in [page, read("cli/DESIGN.md")] {
         assert_eq!(faults(&page, exists), Vec::<String>::new());

@@ -44,6 +44,11 @@ pub(crate) fn table_rows(page: &str) -> Vec<Vec<&str>> {
     rows
 }
 
+/// The first cell of each table row.
+pub(crate) fn first_cells(page: &str) -> Vec<&str> {
+    table_rows(page).into_iter().map(|row| row[0]).collect()
+}
+
 /// What stands in backticks.
 pub(crate) fn quoted(text: &str) -> Vec<&str> {
     text.split('`').skip(1).step_by(2).collect()
