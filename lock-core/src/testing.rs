@@ -6,12 +6,13 @@
 //! and make a chosen call fail ([`TestStore::on`]).
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 
 use crate::engine::watchdog::TokioClock;
+use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Clock, Effect, ErrorKind, Facets, Inspection,
     LeaseBackend, LeaseClient, LeaseName, ManualClock, MemoryBackend, Profile, ReleaseRequest, Released,
@@ -85,14 +86,10 @@ struct Lines {
     calls: usize,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Script {
     /// The trouble of this call, if it has one.
     fn next(&self, call: Call) -> Option<Trouble> {
-        let mut lines = locked(&self.0);
+        let mut lines = self.0.locked();
         lines.calls += 1;
         let mut now = None;
         lines.troubles.retain_mut(|(of, before, trouble)| {
@@ -168,7 +165,7 @@ impl TestStore {
             None => Watchdog::with_clock(Arc::new(self.0.clock.clone()))?,
         };
         let client = LeaseClient::new(self.0.memory.shared_with(watchdog.context()), &watchdog);
-        locked(&self.0.watchdogs).push(watchdog);
+        self.0.watchdogs.locked().push(watchdog);
         Ok(client)
     }
 
@@ -179,7 +176,7 @@ impl TestStore {
 
     /// Injects `trouble` into the `nth` call of this kind from now on; 1 is the next call.
     pub fn on(&self, call: Call, nth: usize, trouble: Trouble) -> &Self {
-        locked(&self.0.script.0).troubles.push((call, nth.saturating_sub(1), trouble));
+        self.0.script.0.locked().troubles.push((call, nth.saturating_sub(1), trouble));
         self
     }
 
@@ -192,7 +189,7 @@ impl TestStore {
         let end = self.0.clock.now() + d;
         self.settle().await;
         loop {
-            let wakes = locked(&self.0.watchdogs).iter().map(|w| w.shared().next_wake()).min();
+            let wakes = self.0.watchdogs.locked().iter().map(|w| w.shared().next_wake()).min();
             let next = wakes.unwrap_or(BootTime::MAX).min(end);
             self.0.clock.advance(next.since(self.0.clock.now()));
             self.settle().await;
@@ -217,8 +214,8 @@ impl TestStore {
         const TURNS: usize = 3;
         let mut before = None;
         loop {
-            let watchdogs = locked(&self.0.watchdogs).clone();
-            let mut activity = vec![(0, locked(&self.0.script.0).calls as u64)];
+            let watchdogs = self.0.watchdogs.locked().clone();
+            let mut activity = vec![(0, self.0.script.0.locked().calls as u64)];
             for watchdog in &watchdogs {
                 self.0.clock.settle();
                 let turns = async {

@@ -227,11 +227,8 @@ impl Lease {
         refused?;
         profile.refuse_ttl(ttl.saturating_add(self.cell.plan.lock_delay))?;
         if profile.ttl_change == TtlChange::Refused {
-            // why: refused before anything was sent.
             let message = "this store cannot change the ttl of a held lease; nothing changed";
-            let error =
-                BackendError::new(ErrorKind::Unsupported, Effect::None, profile.name, "set_ttl", message);
-            return Err(error.with_name(self.name()).into());
+            return Err(self.client.unsupported("set_ttl", message).with_name(self.name()).into());
         }
         Settings::refuse_margin(self.stop_margin, ttl)?;
         let _turn = self.changing_ttl.lock().await;

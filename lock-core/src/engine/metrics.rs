@@ -233,8 +233,8 @@ mod off {
 #[cfg(feature = "metrics")]
 mod live {
     use std::collections::BTreeMap;
+    use std::sync::Mutex;
     use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, Ordering};
-    use std::sync::{Mutex, PoisonError};
     use std::time::Duration;
 
     use ::metrics::{
@@ -243,6 +243,7 @@ mod live {
     };
 
     use super::*;
+    use crate::types::sync::MutexExt;
     use crate::{LeaseName, LeaseState};
 
     static HAS_ELECTIONS: AtomicBool = AtomicBool::new(false);
@@ -273,17 +274,13 @@ mod live {
         let transitions = counter!(TRANSITIONS_TOTAL.name, "election" => name.to_string());
         transitions.increment(0);
         // Dropped outside the lock: it is the recorder's.
-        let _replaced = locked_elections().insert(name.clone(), transitions);
+        let _replaced = ELECTIONS.locked().insert(name.clone(), transitions);
         HAS_ELECTIONS.store(true, Ordering::Release);
-    }
-
-    fn locked_elections() -> std::sync::MutexGuard<'static, BTreeMap<LeaseName, Counter>> {
-        ELECTIONS.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The declared elections, none of them led.
     pub(crate) fn elections() -> BTreeMap<LeaseName, bool> {
-        locked_elections().keys().map(|name| (name.clone(), false)).collect()
+        ELECTIONS.locked().keys().map(|name| (name.clone(), false)).collect()
     }
 
     /// The recorder's handles for the leases on stores of one kind: asked for once, since each costs a search.
@@ -309,7 +306,7 @@ mod live {
             if !ENABLED.load(Ordering::Acquire) {
                 return None;
             }
-            let known = || KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+            let known = || KNOWN.locked();
             if let Some(meters) = known().get(backend) {
                 return Some(meters);
             }
@@ -367,7 +364,7 @@ mod live {
         /// An acquire has ended after so long.
         pub(crate) fn acquired(&self, name: &LeaseName, outcome: &'static str, took: Duration) {
             if HAS_ELECTIONS.load(Ordering::Acquire) && outcome == "granted" {
-                let transitions = locked_elections().get(name).cloned();
+                let transitions = ELECTIONS.locked().get(name).cloned();
                 transitions.inspect(|transitions| transitions.increment(1));
             }
             if let Some((total, wait)) = at(&self.acquired, ACQUIRED, outcome) {
@@ -442,7 +439,7 @@ mod live {
         for (name, is_led) in elections {
             gauge!(LEADER.name, "election" => name.to_string()).set(f64::from(*is_led));
         }
-        let known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = KNOWN.locked().clone();
         for (backend, meters) in known {
             gauge!(WAITERS.name, "backend" => backend).set(meters.waiters.load(Ordering::Relaxed) as f64);
             for (metric, bits) in [(CLOCK_OFFSET, &meters.clock_offset), (WATCH_LAG, &meters.watch_lag)] {

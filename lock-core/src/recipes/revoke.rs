@@ -254,12 +254,6 @@ impl LeaseClient {
         self.backend().facets().fenced.ok_or_else(|| self.unsupported("revoke", message))
     }
 
-    /// The error for a recipe whose store lacks the facet that it needs.
-    pub(super) fn unsupported(&self, op: &'static str, message: &str) -> BackendError {
-        // why: nothing was asked of the store.
-        BackendError::refusal(ErrorKind::Unsupported, self.profile().name, op, message)
-    }
-
     /// Changes the value that every holder looks at.
     async fn ring(&self, id: &str) -> Result<(), BackendError> {
         let (notes, bell) = (self.notes()?, bell());

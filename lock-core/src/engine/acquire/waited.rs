@@ -3,9 +3,10 @@
 //! A client that asks for it again at once will most likely wait again. It joins the store's queue before its first
 //! attempt, which saves the refused attempts. A wrong guess costs one queue entry, and is not repeated.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
+use crate::types::sync::MutexExt;
 use crate::{BootTime, LeaseName};
 
 /// After this time, a wait says little about the next acquire.
@@ -15,17 +16,13 @@ const RECENT: Duration = Duration::from_secs(1);
 pub(crate) struct Waited(Mutex<Option<(LeaseName, BootTime)>>);
 
 impl Waited {
-    fn last(&self) -> MutexGuard<'_, Option<(LeaseName, BootTime)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a wait for `name` that ended at `now`.
     pub(super) fn record(&self, name: &LeaseName, now: BootTime) {
-        *self.last() = Some((name.clone(), now));
+        *self.0.locked() = Some((name.clone(), now));
     }
 
     /// Whether the last wait was for `name`, and recent. Each wait answers true once.
     pub(super) fn take(&self, name: &LeaseName, now: BootTime) -> bool {
-        self.last().take_if(|(last, _)| last == name).is_some_and(|(_, at)| now.since(at) < RECENT)
+        self.0.locked().take_if(|(last, _)| last == name).is_some_and(|(_, at)| now.since(at) < RECENT)
     }
 }

@@ -128,12 +128,8 @@ impl LeaseClient {
     /// # Cancel safety
     /// Dropping the future has no side effects.
     pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
-        let Some(admin) = self.0.backend.facets().admin else {
-            let message = "this store has no admin operations, so it cannot list leases";
-            // why: nothing was asked of it.
-            let (kind, effect) = (ErrorKind::Unsupported, Effect::None);
-            return Err(BackendError::new(kind, effect, self.profile().name, "list", message));
-        };
+        let message = "this store has no admin operations, so it cannot list leases";
+        let admin = self.0.backend.facets().admin.ok_or_else(|| self.unsupported("list", message))?;
         let (mut taken, mut page) = (Vec::new(), Page::first());
         loop {
             let piece = admin.list(prefix, &page).await?;
@@ -164,6 +160,11 @@ impl LeaseClient {
 
     pub(crate) fn now(&self) -> BootTime {
         self.0.watchdog.shared().now()
+    }
+
+    pub(crate) fn unsupported(&self, op: &'static str, message: &str) -> BackendError {
+        // why: nothing was asked of the store.
+        BackendError::refusal(ErrorKind::Unsupported, self.profile().name, op, message)
     }
 
     /// Whether it was shut down.

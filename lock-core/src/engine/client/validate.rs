@@ -120,14 +120,7 @@ impl LeaseClient {
             let message = "this store's grants end with their session, so it cannot keep a name after a crash \
                  (lock_delay); nothing was granted. Remove lock_delay, or choose a store with a ttl per \
                  name";
-            // why: refused before anything was sent.
-            return Err(BackendError::new(
-                ErrorKind::Unsupported,
-                Effect::None,
-                profile.name,
-                "acquire",
-                message,
-            ));
+            return Err(self.unsupported("acquire", message));
         }
         profile.refuse_ttl(settings.store_ttl())
     }

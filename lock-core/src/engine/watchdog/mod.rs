@@ -36,7 +36,7 @@ use crate::engine::cell::{Due, LeaseCell};
 use crate::engine::measured::Measured;
 use crate::kit::timers::{Scheduler, Sleep, TimerHandle, Timers};
 use crate::types::rng::SharedJitter;
-use crate::types::sync::{Arc, Mutex, MutexGuard, guarded, lock};
+use crate::types::sync::{Arc, Mutex, MutexExt, MutexGuard, guarded, lock};
 use crate::{Alarm, BackendContext, BootTime, Clock, LeaseBackend, LeaseState, OwnerId, SystemClock};
 
 pub use driven::Driven;
@@ -137,7 +137,7 @@ impl Watchdog {
     /// As [`Watchdog::start`]; a later call tries again.
     pub fn global() -> Result<Self, WatchdogError> {
         static GLOBAL: std::sync::Mutex<Option<Watchdog>> = std::sync::Mutex::new(None);
-        let mut global = GLOBAL.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+        let mut global = GLOBAL.locked();
         match &*global {
             Some(watchdog) => Ok(watchdog.clone()),
             None => Ok(global.insert(Self::start()?).clone()),

@@ -16,7 +16,7 @@
 //! If the last reader dies, the name expires one TTL after its last renewal.
 
 use std::ops::ControlFlow;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -24,6 +24,7 @@ use futures_util::future::join;
 
 use super::names::Names;
 use crate::engine::acquire::readers::{self, Group};
+use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Declared, Effect, ErrorKind,
     Facets, Fenced, FencedStore, Grant, Inspection, LeaseBackend, LeaseClient, LeaseName, LostCause, OwnerId,
@@ -79,10 +80,6 @@ impl Reader {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn unavailable(&self, message: &str) -> BackendError {
         BackendError::new(ErrorKind::Unavailable, Effect::Unknown, self.profile.name, "acquire", message)
     }
@@ -102,7 +99,7 @@ impl Reader {
     }
 
     fn group_request(&self, request: &AcquireRequest) -> AcquireRequest {
-        let owner = self.state().owner;
+        let owner = self.state.locked().owner;
         let holder_info = Group::info(owner, request.store_ttl);
         AcquireRequest { owner, holder_info, is_joint: true, sent_at: self.context.now(), ..request.clone() }
     }
@@ -112,9 +109,9 @@ impl Reader {
             let index = fastrand::u32(..1 << tries.min(SLOT_BITS_MAX));
             let (name, owner) = (self.names.slot("reader", index), OwnerId::random());
             let request = AcquireRequest { name, owner, sent_at: self.context.now(), ..request.clone() };
-            self.state().slot = Some((index, request.claim()));
+            self.state.locked().slot = Some((index, request.claim()));
             if let Attempt::Granted(grant) = self.store.acquire(&request).await? {
-                self.state().slot = Some((index, grant.claim()));
+                self.state.locked().slot = Some((index, grant.claim()));
                 return Ok((index, grant));
             }
         }
@@ -123,7 +120,7 @@ impl Reader {
 
     /// One attempt to start or join a group. It continues if the group ended meanwhile.
     async fn round(&self, request: &AcquireRequest) -> Result<ControlFlow<Attempt>, BackendError> {
-        self.state().group = None;
+        self.state.locked().group = None;
         // The slot comes first, so that no reader can close a group before the reader that started it is counted.
         let (index, slot) = self.take_slot(request).await?;
         let granted = |group: Group, anchor, ttl: Duration| {
@@ -131,13 +128,13 @@ impl Reader {
             ControlFlow::Break(Attempt::Granted(Grant { anchor, ttl, ..Grant::of(request, group.token) }))
         };
         // With an owner ID that was sent before, a duplicate of that request may have started the group earlier.
-        let is_counted = !std::mem::replace(&mut self.state().is_owner_used, true) && index == 0;
+        let is_counted = !std::mem::replace(&mut self.state.locked().is_owner_used, true) && index == 0;
         let seen = match self.store.acquire(&self.group_request(request)).await? {
             Attempt::Held(seen) => seen,
             Attempt::Granted(grant) => {
                 let group = Group { owner: grant.owner, token: grant.token, ttl: request.store_ttl };
-                self.state().group = Some(group);
-                self.state().owner = OwnerId::random();
+                self.state.locked().group = Some(group);
+                self.state.locked().owner = OwnerId::random();
                 if is_counted || self.register(group, index).await? {
                     return Ok(granted(group, grant.anchor, grant.ttl));
                 }
@@ -148,7 +145,7 @@ impl Reader {
             self.release_slot().await?;
             return Ok(ControlFlow::Break(Attempt::Held(seen)));
         };
-        self.state().group = Some(group);
+        self.state.locked().group = Some(group);
         let is_long_enough = group.ttl >= request.store_ttl || mutant!(ReaderJoinsShorterTtl);
         if !is_long_enough || self.is_writer_waiting().await? || !self.register(group, index).await? {
             return self.refused(group, seen).await;
@@ -203,7 +200,7 @@ impl Reader {
     }
 
     async fn renew_both(&self, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
-        let State { slot: Some((_, slot)), group: Some(group), .. } = self.state().clone() else {
+        let State { slot: Some((_, slot)), group: Some(group), .. } = self.state.locked().clone() else {
             return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
         };
         if mutant!(ReaderRenewsOnlyItsSlot) {
@@ -226,7 +223,7 @@ impl Reader {
     }
 
     async fn release_slot(&self) -> Result<Released, BackendError> {
-        let Some((_, claim)) = self.state().slot.clone() else { return Ok(Released::AlreadyReleased) };
+        let Some((_, claim)) = self.state.locked().slot.clone() else { return Ok(Released::AlreadyReleased) };
         self.store.release(&ReleaseRequest::new(claim, self.context.now())).await
     }
 
@@ -252,7 +249,8 @@ impl Reader {
         // This first check only avoids closing a group that is in use. A slot that was requested but not granted may be
         // another reader's.
         let own = self
-            .state()
+            .state
+            .locked()
             .slot
             .as_ref()
             .map(|(index, _)| *index)
@@ -279,7 +277,7 @@ impl Reader {
         // Before the slot is released: from then on, another reader may rightly end the group.
         let holder = self.store.inspect(self.names.name()).await?.holders.into_iter().next();
         let released = self.release_slot().await?;
-        let (known, holding) = (self.state().group, Group::of(holder.as_ref()));
+        let (known, holding) = (self.state.locked().group, Group::of(holder.as_ref()));
         // After an unknown outcome, this reader may have started a group.
         let Some(group) = known.or(holding) else { return Ok(released) };
         if holding.is_none_or(|holding| holding.token != group.token) {
@@ -297,14 +295,14 @@ impl LeaseBackend for Reader {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        if std::mem::replace(&mut self.state().is_unclear, true) {
+        if std::mem::replace(&mut self.state.locked().is_unclear, true) {
             return Err(self.unavailable("an earlier attempt has an unknown outcome"));
         }
         for _ in 0..ROUNDS_MAX {
             // An unknown effect makes the client release, which frees the slot.
             let round = self.round(request).await.map_err(BackendError::with_unknown_effect)?;
             if let ControlFlow::Break(attempt) = round {
-                self.state().is_unclear = false;
+                self.state.locked().is_unclear = false;
                 return Ok(attempt);
             }
         }
@@ -352,7 +350,7 @@ struct ReaderWaiter {
 #[async_trait]
 impl Waiter for ReaderWaiter {
     async fn wait(&mut self, seen: &Contention) {
-        if self.request.owner != self.reader.state().owner {
+        if self.request.owner != self.reader.state.locked().owner {
             self.inner = Box::new(PollWaiter::new(self.reader.context.clone()));
             let request = self.reader.group_request(&self.request);
             if let Ok(inner) = self.reader.store.waiter(&request).await {

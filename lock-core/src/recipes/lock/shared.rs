@@ -13,7 +13,7 @@ use super::names::Names;
 use super::native::NativeReader;
 use crate::engine::acquire::readers::{self, Group};
 use crate::engine::acquire::{Role, Waiting};
-use crate::{BackendError, Declared, Effect, ErrorKind, Lease, LeaseClient, LeaseName, Settings, TryAcquire};
+use crate::{Declared, Lease, LeaseClient, LeaseName, Settings, TryAcquire};
 
 pub(super) async fn acquire(
     waiting: &mut Waiting<'_>,
@@ -47,9 +47,7 @@ fn check_support(client: &LeaseClient, settings: &Settings) -> Result<(), Error>
         client.values_for("a shared lock")?;
         return Ok(());
     };
-    // why: refused before anything was sent.
-    Err(BackendError::new(ErrorKind::Unsupported, Effect::None, client.profile().name, "acquire", message)
-        .into())
+    Err(client.unsupported("acquire", message).into())
 }
 
 async fn join_group(

@@ -9,8 +9,7 @@ impl LeaseClient {
             let message = format!(
                 "{what} needs fenced values, which this store lacks; nothing was written. Use another store"
             );
-            // why: refused before anything was sent.
-            BackendError::new(ErrorKind::Unsupported, Effect::None, self.profile().name, "acquire", message)
+            self.unsupported("acquire", &message)
         })
     }
 
