@@ -159,9 +159,9 @@ impl Hub {
         self.state.lock().topics.len()
     }
 
-    /// Whether any topic has a waiter.
+    /// Whether anyone waits.
     pub fn has_waiters(&self) -> bool {
-        self.state.lock().topics.values().any(|topic| topic.waiters > 0)
+        self.wakeups.names() > 0
     }
 
     /// Whether notifications of `topic` arrive now.
@@ -270,7 +270,7 @@ impl Hub {
                 return self.close();
             }
             if !L::IS_SHARED {
-                self.remove_expired();
+                self.changes();
             }
         }
     }
@@ -288,7 +288,7 @@ impl Hub {
             if let Some(request) = request.take() {
                 listener.serve(&store, request).await?;
             }
-            let (expired, pending) = (self.remove_expired(), self.pending());
+            let (expired, pending) = self.changes();
             for topics in pending.chunks(TOPICS_PER_REQUEST) {
                 listener.subscribe(&store, topics).await?;
                 self.subscribed(topics);
@@ -323,19 +323,16 @@ impl Hub {
         Ok(())
     }
 
-    /// Removes and returns the topics that have lingered long enough.
-    fn remove_expired(&self) -> Vec<String> {
+    /// Removes the topics that have lingered long enough. Returns them, and those to subscribe to. One lock covers both:
+    /// a topic in both lists would end up unsubscribed.
+    fn changes(&self) -> (Vec<String>, Vec<String>) {
         let (now, linger) = (self.context.now(), if self.is_crowded() { Duration::ZERO } else { LINGER });
         let is_expired =
             |_: &String, topic: &mut Topic| topic.waiters == 0 && now.since(topic.last_left) >= linger;
-        self.state.lock().topics.extract_if(is_expired).map(|(name, _)| name).collect()
-    }
-
-    /// The topics to subscribe to.
-    fn pending(&self) -> Vec<String> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        let expired = state.topics.extract_if(is_expired).map(|(name, _)| name).collect();
         let pending = state.topics.iter().filter(|(_, topic)| !topic.is_subscribed && !state.is_closed);
-        pending.map(|(name, _)| name.clone()).collect()
+        (expired, pending.map(|(name, _)| name.clone()).collect())
     }
 
     /// Whether the task has to end. If so, the next subscription starts a new one.
