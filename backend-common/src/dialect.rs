@@ -39,8 +39,10 @@ pub enum Spelling {
 /// What happens when a URL gives one setting under two names. The stores differ, and URLs in use depend on that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
-    /// Different values are an error.
+    /// Different values under two names are an error.
     Refused,
+    /// So are different values under one name, except for this parameter.
+    RefusedExcept(&'static str),
     /// The other client's name overrides the store's own.
     ForeignWins,
     /// The later parameter overrides the earlier.
@@ -150,11 +152,14 @@ impl Dialect {
             let own = self.params.known().iter().find(|own| **own == name);
             let entry = own.map(|own| (*own, Meaning::Alias(own))).or_else(|| self.lookup(name));
             let (known, meaning) = entry.ok_or_else(|| self.params.unknown(name))?;
-            if let (Meaning::Alias(setting) | Meaning::Timeout(setting, _), Conflict::Refused) =
-                (meaning, self.conflict)
+            if let (
+                Meaning::Alias(setting) | Meaning::Timeout(setting, _),
+                Conflict::Refused | Conflict::RefusedExcept(_),
+            ) = (meaning, self.conflict)
             {
-                if given.iter().any(|&(other, spelt, was)| other == setting && spelt != name && was != value)
-                {
+                let may_repeat = !matches!(self.conflict, Conflict::RefusedExcept(free) if free != setting);
+                let differs = |spelt, was| was != value && !(may_repeat && spelt == name);
+                if given.iter().any(|&(other, spelt, was)| other == setting && differs(spelt, was)) {
                     let why =
                         "the store URL gives one setting under two names, with different values: keep one";
                     return Err(self.params.contradiction(why));
@@ -228,7 +233,7 @@ impl Dialect {
 
     fn set_tls(&self, url: &mut Translated, on: bool) -> Result<(), ConfigError> {
         // Even where one parameter may override another, it never switches TLS off.
-        let may_override = on && self.conflict != Conflict::Refused;
+        let may_override = on && matches!(self.conflict, Conflict::ForeignWins | Conflict::LastWins);
         if url.tls.replace(on) == Some(!on) && !may_override {
             return Err(self.params.contradiction(TLS_CONFLICT));
         }
@@ -333,6 +338,11 @@ mod tests {
         let query = "ca_file=foreign&tls_ca=own";
         assert!(matches!(translate(Conflict::Refused, query), Err(ConfigError::Contradiction { .. })));
         assert_eq!(last(Conflict::Refused, "ca_file=a&tls_ca=a").as_deref(), Some("tls_ca=a"));
+        let twice = "tls_ca=a&tls_ca=b";
+        assert!(translate(Conflict::RefusedExcept("db"), twice).is_err());
+        for conflict in [Conflict::Refused, Conflict::RefusedExcept("tls_ca")] {
+            assert_eq!(last(conflict, twice).as_deref(), Some("tls_ca=b"));
+        }
         assert_eq!(last(Conflict::ForeignWins, query).as_deref(), Some("tls_ca=foreign"));
         assert_eq!(last(Conflict::LastWins, query).as_deref(), Some("tls_ca=own"));
     }

@@ -231,7 +231,7 @@ impl PostgresConfig {
         }
     }
 
-    /// Validates the configuration without any I/O.
+    /// Validates the configuration without any I/O. Options that Windows does not support are refused when connecting.
     ///
     /// # Errors
     /// [`ConfigError`].

@@ -10,7 +10,8 @@ use super::{Address, NAMESPACE, PARAMS, Protocol, RedisConfig, SCHEMES};
 const DIALECT: Dialect = Dialect {
     params: PARAMS,
     spelling: Spelling::Loose { prefix: "" },
-    conflict: Conflict::Refused,
+    // `db` overrides the number in the path.
+    conflict: Conflict::RefusedExcept("db"),
     table: TABLE,
 };
 
