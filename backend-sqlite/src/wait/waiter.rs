@@ -183,11 +183,12 @@ impl Watcher {
                 }
             }
             // A release wakes through the spacing too; the commits that follow are in the same look.
-            while self.store.now() < self.next_look.min(end) {
-                if self.store.context.timeout_at(self.next_look.min(end), self.wakeup.woken()).await.is_some()
-                {
-                    return;
-                }
+            let (context, until) = (&self.store.context, self.next_look.min(end));
+            // A sleep ends early once the watchdog has stopped.
+            if context.now() < until
+                && (context.timeout_at(until, self.wakeup.woken()).await.is_some() || context.now() < until)
+            {
+                return;
             }
             // A removed file has no commits any more: the attempt opens its successor.
             let is_over = self.store.now() >= end || !matches!(self.store.same_file("wait"), Ok(Ok(_)));

@@ -89,7 +89,6 @@ pub(crate) async fn timeout_at<F: Future>(
     let (mut future, mut sleep) = (pin!(future), None);
     poll_fn(|cx| match future.as_mut().poll(cx) {
         Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending if at == BootTime::MAX => Poll::Pending,
         Poll::Pending => {
             Pin::new(sleep.get_or_insert_with(|| timers().sleep_until(at))).poll(cx).map(|()| None)
         }

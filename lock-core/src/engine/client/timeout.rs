@@ -8,6 +8,9 @@ use crate::{BackendError, BootTime, Effect, ErrorKind, LeaseClient};
 impl LeaseClient {
     /// The future's output, or none when `until` came first.
     pub(crate) async fn by<F: Future>(&self, until: BootTime, future: F) -> Option<F::Output> {
+        if until == BootTime::MAX {
+            return Some(future.await);
+        }
         timeout_at(|| self.0.watchdog.timers(), until, future).await
     }
 
