@@ -1,21 +1,17 @@
 //! The commands for people who look after leases, and for jobs that look after their own.
 
-use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
 use leasehold::{
-    BackendContext, BootTime, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease, Inspection,
-    LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token,
+    BackendContext, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease, Inspection, LeaseAdmin,
+    LeaseClient, LeaseName, Page, Released, Token,
 };
 use serde_json::{Value, json};
 
-use crate::args::{
-    CheckArgs, Command, EpochCommand, FenceArgs, ForceReleaseArgs, InitArgs, InspectArgs, ListArgs, Output,
-    token,
-};
-use crate::config::{Store, Surroundings};
-use crate::connect::Patience;
+use crate::args::{CheckArgs, FenceArgs, ForceReleaseArgs, InitArgs, InspectArgs, ListArgs, Output, token};
+use crate::config::Store;
+use crate::connect::{Target, with_client};
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
@@ -24,114 +20,25 @@ use crate::show::{Columns, card, describe, held, inspection_json, name_line, tab
 /// Between two attempts to advance a fence.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Runs one of these commands.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, command: Command) -> Result<Ending, Failure> {
-    if let Command::Fence(FenceArgs { name, token, quiet, replace: Some(path) }) = &command {
-        return replace(path, name, token.map_or_else(token_of_job, Ok)?, *quiet);
-    }
-    // What needs no store is refused before one is asked.
-    let question = Question::new(command)?;
-    let mut store = Surroundings::of_process().store(store)?;
-    if let Question::Init(args) = &question
-        && args.print
-    {
-        return print(&crate::schema::text(&store.url, args.role.as_deref())?);
-    }
-    if matches!(question, Question::Init(_)) && store.url.params().iter().any(|(name, _)| name == "schema") {
-        // Making the tables is what was asked for, whatever the URL allows other commands.
-        store.url = store.url.with_param("schema", "auto");
-    }
-    crate::connect::block_on(async |watchdog| {
-        let client = crate::connect::client(&store, watchdog, op_timeout, Patience::None).await?;
-        let context = watchdog.context();
-        let give_up = context.now() + op_timeout;
-        let asking = async {
-            let ending = question.ask(&client, &store, &context, give_up).await?;
-            if matches!(question, Question::Init(_)) {
-                crate::pin::print_pinned_url(&store, &context).await?;
-            }
-            Ok(ending)
-        };
-        let answer = context.timeout_at(give_up, asking).await.unwrap_or_else(|| {
-            let after = show(op_timeout);
-            Err(Failure::new(Exit::Unavailable, format_args!("{} did not respond within {after}", store.url)))
-        });
-        crate::connect::finish(&client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
-        answer
+/// Runs a command on the selected store, and fails if it takes longer than the operation timeout.
+pub(crate) fn ask(
+    target: Target<'_>,
+    work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
+) -> Result<Ending, Failure> {
+    ask_store(&target.resolve()?, target.op_timeout, async |client, _| work(client).await)
+}
+
+fn ask_store(
+    store: &Store,
+    op_timeout: Duration,
+    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
+) -> Result<Ending, Failure> {
+    with_client(store, op_timeout, async |client, context| {
+        context.timeout(op_timeout, work(client, context)).await.ok_or_else(|| {
+            let message = format!("{} did not respond within {}", store.url, show(op_timeout));
+            Failure::new(Exit::Unavailable, message)
+        })?
     })
-}
-
-/// A command whose arguments are complete.
-enum Question {
-    List(ListArgs),
-    Inspect(InspectArgs),
-    ForceRelease(ForceReleaseArgs),
-    Check { name: LeaseName, token: Token, quiet: bool },
-    Fence { name: LeaseName, token: Token, quiet: bool },
-    Init(InitArgs),
-    RaiseEpoch { above: Option<Token> },
-    Gc,
-}
-
-impl Question {
-    fn new(command: Command) -> Result<Self, Failure> {
-        Ok(match command {
-            Command::List(args) => Question::List(args),
-            Command::Inspect(args) => Question::Inspect(args),
-            Command::ForceRelease(args) => Question::ForceRelease(args),
-            Command::Check(CheckArgs { name, token, quiet }) => Question::Check {
-                name: name.map_or_else(name_of_job, Ok)?,
-                token: token.map_or_else(token_of_job, Ok)?,
-                quiet,
-            },
-            Command::Fence(FenceArgs { name, token, quiet, replace: _ }) => {
-                Question::Fence { name, token: token.map_or_else(token_of_job, Ok)?, quiet }
-            }
-            Command::Init(args) => Question::Init(args),
-            Command::Epoch(EpochCommand::Raise { above }) => Question::RaiseEpoch { above },
-            Command::Gc => Question::Gc,
-            Command::Run(_)
-            | Command::Elect(_)
-            | Command::Completions { .. }
-            | Command::Man { .. }
-            | Command::Migrate(_)
-            | Command::Conformance(_)
-            | Command::Doctor(_)
-            | Command::Watch(_)
-            | Command::Revoke(_)
-            | Command::Supervise(_)
-            | Command::Top(_)
-            | Command::History(_)
-            | Command::Timeline(_)
-            | Command::Periods(_)
-            | Command::ResetPeriods(_)
-            | Command::Step(_)
-            | Command::Explain { .. } => {
-                return Err(Failure::new(Exit::Internal, "this command does not use a store"));
-            }
-        })
-    }
-
-    async fn ask(
-        &self,
-        client: &LeaseClient,
-        store: &Store,
-        context: &BackendContext,
-        give_up: BootTime,
-    ) -> Result<Ending, Failure> {
-        match self {
-            Question::List(args) => list(client, args).await,
-            Question::Inspect(args) => inspect(client, args).await,
-            Question::ForceRelease(args) => force_release(client, args).await,
-            Question::Check { name, token, quiet } => check(client, name, *token, *quiet).await,
-            Question::Fence { name, token, quiet } => {
-                fence(client, name, *token, *quiet, context, give_up).await
-            }
-            Question::Init(_) => init(client).await,
-            Question::RaiseEpoch { above } => raise_epoch(client, store, *above).await,
-            Question::Gc => gc(client).await,
-        }
-    }
 }
 
 fn of_job(variable: &str, flag: &str) -> Result<String, Failure> {
@@ -161,7 +68,7 @@ pub(crate) fn admin(client: &LeaseClient) -> Result<&dyn LeaseAdmin, Failure> {
 const UNREADABLE_TOLD_MAX: usize = 8;
 
 /// Shows what can be read, and then fails if that was not all.
-async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> {
+pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> {
     let admin = admin(client)?;
     let mut found = Vec::new();
     let mut trouble = Vec::new();
@@ -211,7 +118,7 @@ async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> 
     Err(Failure::new(Exit::Internal, "the list is incomplete: unreadable records are omitted"))
 }
 
-async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
+pub(crate) async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
     let inspection = client.inspect(&args.name).await?;
     // A user who may read leases but not fenced values can still inspect the name.
     let permits = client.inspect_permits(&args.name).await.unwrap_or_else(|e| {
@@ -238,7 +145,7 @@ fn is_taken(inspection: &Inspection) -> bool {
     inspection.holder().is_some() || inspection.free_in.is_some()
 }
 
-async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
+pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
     let admin = admin(client)?;
     let name = &args.name;
     let inspection = client.inspect(name).await?;
@@ -302,53 +209,63 @@ pub(crate) fn is_held_with(inspection: &leasehold::Inspection, token: Token) -> 
         .any(|holder| [holder.token, leasehold::migrate::granted_token(holder)].contains(&token))
 }
 
-async fn check(client: &LeaseClient, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
-    let inspection = client.inspect(name).await?;
-    if is_held_with(&inspection, token) {
-        // After the store's answer, which may have taken long.
-        if crate::run::deadline::has_passed(token) {
-            return stale(
-                quiet,
-                format_args!(
-                    "the lease {name:?} has ended, although its record has not expired yet. Stop the work"
-                ),
-            );
+pub(crate) fn check(
+    target: Target<'_>,
+    CheckArgs { name, token, quiet }: CheckArgs,
+) -> Result<Ending, Failure> {
+    let (name, token) = (name.map_or_else(name_of_job, Ok)?, token.map_or_else(token_of_job, Ok)?);
+    ask(target, async |client| {
+        let inspection = client.inspect(&name).await?;
+        if is_held_with(&inspection, token) {
+            // After the store's answer, which may have taken long.
+            if crate::run::deadline::has_passed(token) {
+                return stale(
+                    quiet,
+                    format_args!(
+                        "the lease {name:?} has ended, although its record has not expired yet. Stop the work"
+                    ),
+                );
+            }
+            return Ok(Exit::Ok.into());
         }
-        return Ok(Exit::Ok.into());
-    }
-    stale(
-        quiet,
-        format_args!("{name:?} is no longer held with token {token}: {}. Stop the work", held(&inspection)),
-    )
+        stale(
+            quiet,
+            format_args!(
+                "{name:?} is no longer held with token {token}: {}. Stop the work",
+                held(&inspection)
+            ),
+        )
+    })
 }
 
-async fn fence(
-    client: &LeaseClient,
-    name: &LeaseName,
-    token: Token,
-    quiet: bool,
-    context: &BackendContext,
-    give_up: BootTime,
-) -> Result<Ending, Failure> {
-    let fenced = client.backend().facets().fenced.ok_or_else(|| {
-        Failure::config(format_args!("{} stores do not support fences", client.profile().name))
-    })?;
-    // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
-    let answer = loop {
-        match fenced.advance(name, token).await {
-            Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
-                context.sleep(RETRY_AFTER).await;
-            }
-            answer => break answer,
-        }
-    };
-    match answer? {
-        Fenced::Accepted => Ok(Exit::Ok.into()),
-        Fenced::Stale(e) => {
-            crate::trail::refused(name, &e, name.as_str());
-            stale(quiet, format_args!("{name:?}: {e}"))
-        }
+pub(crate) fn fence(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failure> {
+    let (name, quiet) = (&args.name, args.quiet);
+    let token = args.token.map_or_else(token_of_job, Ok)?;
+    if let Some(path) = &args.replace {
+        return replace(path, name, token, quiet);
     }
+    ask_store(&target.resolve()?, target.op_timeout, async |client, context| {
+        let give_up = context.now() + target.op_timeout;
+        let fenced = client.backend().facets().fenced.ok_or_else(|| {
+            Failure::config(format_args!("{} stores do not support fences", client.profile().name))
+        })?;
+        // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
+        let answer = loop {
+            match fenced.advance(name, token).await {
+                Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
+                    context.sleep(RETRY_AFTER).await;
+                }
+                answer => break answer,
+            }
+        };
+        match answer? {
+            Fenced::Accepted => Ok(Exit::Ok.into()),
+            Fenced::Stale(e) => {
+                crate::trail::refused(name, &e, name.as_str());
+                stale(quiet, format_args!("{name:?}: {e}"))
+            }
+        }
+    })
 }
 
 /// Replaces a file by stdin, if its mark lets the token pass.
@@ -376,22 +293,25 @@ fn stale(quiet: bool, message: std::fmt::Arguments<'_>) -> Result<Ending, Failur
     if quiet { Ok(Exit::Lost.into()) } else { Err(Failure::new(Exit::Lost, message)) }
 }
 
-async fn raise_epoch(client: &LeaseClient, store: &Store, above: Option<Token>) -> Result<Ending, Failure> {
-    // Clients of this URL have been granted tokens in that epoch, whatever the store remembers.
-    let min_epoch = Token::from_parts(store.url.min_epoch().map_err(Failure::config)?, 0).ok();
-    let epoch = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch)).await?;
-    let exceeded = match above {
-        Some(token) => format!("{token} and every token that the store remembers"),
-        None => "every token that the store remembers; after a restore, use --above".to_owned(),
-    };
-    print(format!(
-        "Epoch {epoch}: later tokens exceed {exceeded}. Held leases keep their tokens.\n\
+pub(crate) fn raise_epoch(target: Target<'_>, above: Option<Token>) -> Result<Ending, Failure> {
+    let store = target.resolve()?;
+    ask_store(&store, target.op_timeout, async |client, _| {
+        // Clients of this URL have been granted tokens in that epoch, whatever the store remembers.
+        let min_epoch = Token::from_parts(store.url.min_epoch().map_err(Failure::config)?, 0).ok();
+        let epoch = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch)).await?;
+        let exceeded = match above {
+            Some(token) => format!("{token} and every token that the store remembers"),
+            None => "every token that the store remembers; after a restore, use --above".to_owned(),
+        };
+        print(format!(
+            "Epoch {epoch}: later tokens exceed {exceeded}. Held leases keep their tokens.\n\
          So that tokens keep rising after a data loss, {}\n",
-        store.min_epoch_advice(epoch)
-    ))
+            store.min_epoch_advice(epoch)
+        ))
+    })
 }
 
-async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
+pub(crate) async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
     match admin(client)?.collect_garbage().await? {
         0 => print("Nothing to remove.\n"),
         removed => {
@@ -400,20 +320,25 @@ async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
     }
 }
 
-async fn init(client: &LeaseClient) -> Result<Ending, Failure> {
-    admin(client)?.prepare().await?;
-    print(format!("The {} store is ready.\n", client.profile().name))
+pub(crate) fn init(target: Target<'_>, args: &InitArgs) -> Result<Ending, Failure> {
+    let mut store = target.resolve()?;
+    if args.print {
+        return print(&crate::schema::text(&store.url, args.role.as_deref())?);
+    }
+    if store.url.param("schema").is_some() {
+        // Making the tables is what was asked for, whatever the URL allows other commands.
+        store.url = store.url.with_param("schema", "auto");
+    }
+    ask_store(&store, target.op_timeout, async |client, context| {
+        admin(client)?.prepare().await?;
+        print(format!("The {} store is ready.\n", client.profile().name))?;
+        crate::pin::print_pinned_url(&store, context).await
+    })
 }
 
 /// Writes to stdout. A reader that left is no failure.
 pub(crate) fn print(text: impl AsRef<[u8]>) -> Result<Ending, Failure> {
-    let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
-        Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::new(Exit::Internal, format_args!("cannot write to stdout: {e}")))
-        }
-        _ => Ok(Exit::Ok.into()),
-    }
+    crate::watch::write(text).map(|_| Exit::Ok.into())
 }
 
 pub(crate) fn print_line(text: &str) -> Ending {

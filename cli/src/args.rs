@@ -527,7 +527,7 @@ fn address(text: &str) -> Result<SocketAddr, String> {
 }
 
 /// Signals that may be named, in the order of their numbers.
-const SIGNALS: [(&str, Signal); 11] = [
+const SIGNALS: [(&str, Signal); 9] = [
     ("HUP", Signal::HUP),
     ("INT", Signal::INT),
     ("QUIT", Signal::QUIT),
@@ -537,8 +537,6 @@ const SIGNALS: [(&str, Signal); 11] = [
     ("USR2", Signal::USR2),
     ("ALRM", Signal::ALARM),
     ("TERM", Signal::TERM),
-    ("CONT", Signal::CONT),
-    ("TSTP", Signal::TSTP),
 ];
 
 /// The name of a signal, such as SIGTERM, or its number.
@@ -551,15 +549,10 @@ fn signal(text: &str) -> Result<Signal, String> {
     let word = text.to_ascii_uppercase();
     let word = word.strip_prefix("SIG").unwrap_or(&word);
     let number = word.parse::<i32>().ok();
-    let endings = SIGNALS.iter().filter(|(_, signal)| !matches!(*signal, Signal::CONT | Signal::TSTP));
-    endings
-        .clone()
-        .find(|(name, signal)| *name == word || Some(signal.as_raw()) == number)
-        .map(|(_, signal)| *signal)
-        .ok_or_else(|| {
-            let names: Vec<&str> = endings.map(|(name, _)| *name).collect();
-            format!("not a signal that ends a command; use one of {}", names.join(", "))
-        })
+    let found = SIGNALS.iter().find(|(name, signal)| *name == word || Some(signal.as_raw()) == number);
+    found.map(|(_, signal)| *signal).ok_or_else(|| {
+        format!("not a signal that ends a command; use one of {}", SIGNALS.map(|(name, _)| name).join(", "))
+    })
 }
 
 #[cfg(test)]

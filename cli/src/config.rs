@@ -210,10 +210,7 @@ impl Surroundings {
                 )));
             }
             let known: Vec<&str> = config.stores.keys().map(String::as_str).collect();
-            let meant = match did_you_mean(name, known.iter().copied()) {
-                Some(word) => format!(" (did you mean {word:?}?)"),
-                None => String::new(),
-            };
+            let meant = suggestion(name, &known);
             let there = match known.as_slice() {
                 [] => "no configuration file defines any".to_owned(),
                 known => format!("there are {}", known.join(", ")),
@@ -342,11 +339,12 @@ fn store_url(name: &str, store: toml::Value) -> Result<String, String> {
 }
 
 fn unknown_key(key: &str, known: &[&str]) -> String {
-    let meant = match did_you_mean(key, known.iter().copied()) {
-        Some(word) => format!(" (did you mean {word:?}?)"),
-        None => String::new(),
-    };
-    format!("unknown key {:?}{meant}: known are {}", redacted(key), known.join(", "))
+    format!("unknown key {:?}{}: known are {}", redacted(key), suggestion(key, known), known.join(", "))
+}
+
+fn suggestion(word: &str, known: &[&str]) -> String {
+    did_you_mean(word, known.iter().copied())
+        .map_or_else(String::new, |word| format!(" (did you mean {word:?}?)"))
 }
 
 impl Store {
@@ -423,7 +421,7 @@ impl Store {
     }
 }
 
-fn facts_of(url: &StoreUrl) -> Option<StoreFacts> {
+pub(crate) fn facts_of(url: &StoreUrl) -> Option<StoreFacts> {
     leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()))
 }
 

@@ -26,8 +26,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::admin::print;
 use crate::args::ConformanceArgs;
-use crate::config::{self, Surroundings};
-use crate::connect::Patience;
+use crate::connect::{Target, with_client};
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
 use crate::show::millis;
@@ -38,11 +37,7 @@ const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
 const LINK_LIMIT: Duration = Duration::from_secs(5);
 
 /// Judges the store.
-pub(crate) fn run(
-    store: Option<&str>,
-    op_timeout: Duration,
-    args: &ConformanceArgs,
-) -> Result<Ending, Failure> {
+pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, Failure> {
     let cases = Suite::chosen(&args.filter);
     if cases.is_empty() {
         return Err(Failure::usage(format_args!(
@@ -50,8 +45,9 @@ pub(crate) fn run(
             args.filter
         )));
     }
-    let store = Surroundings::of_process().store(store)?;
-    reach(&store, op_timeout)?;
+    let store = target.resolve()?;
+    // An unreachable store fails here, with the exit code of any other command.
+    with_client(&store, target.op_timeout, async |_, _| Ok(()))?;
     // A path that cannot be written should fail before the run, not after it.
     write_junit(args.junit.as_deref(), "")?;
     let interruption = Interruption::watch()?;
@@ -82,15 +78,6 @@ pub(crate) fn run(
 fn write_junit(path: Option<&Path>, xml: &str) -> Result<(), Failure> {
     let Some(path) = path else { return Ok(()) };
     std::fs::write(path, xml).map_err(|e| Failure::usage(format_args!("--junit: cannot write {path:?}: {e}")))
-}
-
-/// Connects once, in the program's own way: its errors have codes.
-fn reach(store: &config::Store, op_timeout: Duration) -> Result<(), Failure> {
-    crate::connect::block_on(async |watchdog| {
-        let client = crate::connect::client(store, watchdog, op_timeout, Patience::None).await?;
-        crate::connect::finish(&client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
-        Ok(())
-    })
 }
 
 /// A server that a proxy can stand in front of.
@@ -194,28 +181,24 @@ impl Results {
         })
     }
 
-    fn line(&self, json: impl FnOnce() -> Value, text: impl FnOnce() -> String) -> Result<(), Failure> {
-        let line = if self.json { json().to_string() } else { text() };
+    fn line(&self, json: &Value, text: String) -> Result<(), Failure> {
+        let line = if self.json { json.to_string() } else { text };
         print(&(line + "\n")).map(drop)
     }
 
     fn begin(&self, url: &StoreUrl, suite: &Suite, cases: &[&'static Case]) -> Result<(), Failure> {
         let (declares, prefix, cases) = (suite.declares(cases), suite.prefix(), cases.len());
         self.line(
-            || {
-                json!({
-                    "event": "store", "store": url.to_string(), "prefix": prefix, "cases": cases,
-                    "declares": declares, "seed": suite.seed().map(|seed| seed.to_string()),
-                })
-            },
-            || {
-                format!(
-                    "{url} declares:\n  {}\n\nrunning {cases} {}, under names that begin with {prefix}/{}",
-                    declares.join("\n  "),
-                    if cases == 1 { "case" } else { "cases" },
-                    suite.seed().map(|seed| format!(" (LEASEHOLD_TEST_SEED={seed})")).unwrap_or_default()
-                )
-            },
+            &json!({
+                "event": "store", "store": url.to_string(), "prefix": prefix, "cases": cases,
+                "declares": declares, "seed": suite.seed().map(|seed| seed.to_string()),
+            }),
+            format!(
+                "{url} declares:\n  {}\n\nrunning {cases} {}, under names that begin with {prefix}/{}",
+                declares.join("\n  "),
+                if cases == 1 { "case" } else { "cases" },
+                suite.seed().map(|seed| format!(" (LEASEHOLD_TEST_SEED={seed})")).unwrap_or_default()
+            ),
         )
     }
 
@@ -228,14 +211,12 @@ impl Results {
             Outcome::Ignored(why) => (format!("ignored ({why})"), "ignored", Some(why)),
         };
         self.line(
-            || {
-                json!({
-                    "event": "case", "case": name, "result": result, "reason": why, "took_ms": took_ms,
-                    "failure": row.failure.map(FailureKind::word), "flaky": row.flaky,
-                    "rule": row.case.rule(), "retries": row.retries,
-                })
-            },
-            || format!("test {name} ... {word}"),
+            &json!({
+                "event": "case", "case": name, "result": result, "reason": why, "took_ms": took_ms,
+                "failure": row.failure.map(FailureKind::word), "flaky": row.flaky,
+                "rule": row.case.rule(), "retries": row.retries,
+            }),
+            format!("test {name} ... {word}"),
         )
     }
 
@@ -251,18 +232,14 @@ impl Results {
         let Cleaned { freed, purged, marks, left, .. } = cleaned;
         let prefix = suite.prefix();
         self.line(
-            || {
-                json!({
-                    "event": "cleaned", "prefix": prefix, "freed": freed, "purged": purged,
-                    "marks": marks, "left": left,
-                })
-            },
-            || {
-                format!(
-                    "\ncleaned up: {freed} names were still taken, {purged} had fenced values; what stays is the \
+            &json!({
+                "event": "cleaned", "prefix": prefix, "freed": freed, "purged": purged,
+                "marks": marks, "left": left,
+            }),
+            format!(
+                "\ncleaned up: {freed} names were still taken, {purged} had fenced values; what stays is the \
                      highest token of {marks} fences, and the token floors that the store keeps"
-                )
-            },
+            ),
         )?;
         let flaky: Vec<_> =
             self.rows.iter().filter_map(|row| Some((row.case.name, row.flaky.as_ref()?))).collect();
@@ -279,27 +256,23 @@ impl Results {
             |it: &Capability| json!({"name": it.name, "coverage": it.coverage.word(), "detail": it.detail});
         let capabilities: Vec<Value> = suite.capabilities(&self.rows).iter().map(capability).collect();
         let took = self.started.elapsed();
+        let word = match ending {
+            Ending::Interrupted(_) => "interrupted",
+            _ if failed > 0 => "FAILED",
+            _ => "ok",
+        };
+        let flaky_count = if flaky > 0 { format!(" {flaky} flaky;") } else { String::new() };
         self.line(
-            || {
-                json!({
-                    "event": "exit", "code": ending.code(), "name": ending.name(), "passed": passed,
-                    "failed": failed, "ignored": ignored, "flaky": flaky, "took_ms": millis(took),
-                    "retries": retries, "capabilities": capabilities,
-                })
-            },
-            || {
-                let word = match ending {
-                    Ending::Interrupted(_) => "interrupted",
-                    _ if failed > 0 => "FAILED",
-                    _ => "ok",
-                };
-                let flaky = if flaky > 0 { format!(" {flaky} flaky;") } else { String::new() };
-                format!(
-                    "test result: {word}. {passed} passed; {failed} failed; {ignored} ignored;{flaky} \
+            &json!({
+                "event": "exit", "code": ending.code(), "name": ending.name(), "passed": passed,
+                "failed": failed, "ignored": ignored, "flaky": flaky, "took_ms": millis(took),
+                "retries": retries, "capabilities": capabilities,
+            }),
+            format!(
+                "test result: {word}. {passed} passed; {failed} failed; {ignored} ignored;{flaky_count} \
                      finished in {:.2}s",
-                    took.as_secs_f64()
-                )
-            },
+                took.as_secs_f64()
+            ),
         )
     }
 }

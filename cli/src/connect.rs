@@ -37,15 +37,36 @@ pub(crate) fn watchdog() -> Result<Watchdog, Failure> {
     Watchdog::start().map_err(|e| Failure::new(Exit::Internal, e))
 }
 
-/// Connects to the chosen store, does `work` without a timeout, and closes the store.
-pub(crate) fn session<T>(
-    store: Option<&str>,
+/// The global options that select a store and limit the calls to it.
+#[derive(Clone, Copy)]
+pub(crate) struct Target<'a> {
+    pub(crate) store: Option<&'a str>,
+    pub(crate) op_timeout: Duration,
+}
+
+impl Target<'_> {
+    /// The store that the flag, the environment or the configuration selects.
+    pub(crate) fn resolve(self) -> Result<Store, Failure> {
+        Surroundings::of_process().store(self.store)
+    }
+
+    /// [`with_client`] for the selected store.
+    pub(crate) fn session<T>(
+        self,
+        work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        with_client(&self.resolve()?, self.op_timeout, work)
+    }
+}
+
+/// Connects to the store, runs `work` without a time limit, and closes the store.
+pub(crate) fn with_client<T>(
+    store: &Store,
     op_timeout: Duration,
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let store = Surroundings::of_process().store(store)?;
     block_on(async |watchdog| {
-        let client = client(&store, watchdog, op_timeout, Patience::None).await?;
+        let client = client(store, watchdog, op_timeout, Patience::None).await?;
         let answer = work(&client, &watchdog.context()).await;
         finish(&client, watchdog, CLEAN_UP_LIMIT).await;
         answer

@@ -8,7 +8,7 @@ const LONGEST: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
 /// Reads a duration.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    let wrong = |why: &str| Err(format!("invalid duration ({why}): write 10, 1.5, 90s, 250ms or 2m"));
+    let wrong = |why: &str| format!("invalid duration ({why}): write 10, 1.5, 90s, 250ms or 2m");
     // humantime reads `M` as months, while most users mean minutes.
     if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
         return Err("the unit M is ambiguous: write 5m for minutes, or 5months".to_owned());
@@ -16,36 +16,24 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     let lower = text.to_ascii_lowercase();
     let trimmed = lower.trim();
     if trimmed.is_empty() {
-        return wrong("it is empty");
+        return Err(wrong("it is empty"));
     }
     if trimmed.starts_with('-') {
-        return wrong("it is negative");
+        return Err(wrong("it is negative"));
     }
-    let duration = if trimmed.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
-        match trimmed.parse::<f64>().map(Duration::try_from_secs_f64) {
-            Ok(Ok(duration)) => duration,
-            Ok(Err(_)) => return wrong("it is too long"),
-            Err(_) => return wrong("that is not a number"),
+    let split = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
+    let (number, word) = trimmed.split_at(split);
+    // "10" and "1.5s": humantime needs a unit, and knows whole numbers only.
+    let unit = if word.is_empty() { Some(1.0) } else { unit(word).filter(|_| number.contains('.')) };
+    let duration = match unit {
+        Some(unit) => {
+            let number: f64 = number.parse().map_err(|_| wrong("that is not a number"))?;
+            Duration::try_from_secs_f64(number * unit).map_err(|_| wrong("it is too long"))?
         }
-    } else {
-        // "1.5s": humantime knows whole numbers only.
-        let split = trimmed.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(trimmed.len());
-        match (trimmed[..split].contains('.'), unit(&trimmed[split..])) {
-            (true, Some(unit)) => match trimmed[..split].parse::<f64>() {
-                Ok(number) => match Duration::try_from_secs_f64(number * unit) {
-                    Ok(duration) => duration,
-                    Err(_) => return wrong("it is too long"),
-                },
-                Err(_) => return wrong("that is not a number"),
-            },
-            _ => match humantime::parse_duration(trimmed) {
-                Ok(duration) => duration,
-                Err(_) => return wrong("unknown unit or number"),
-            },
-        }
+        None => humantime::parse_duration(trimmed).map_err(|_| wrong("unknown unit or number"))?,
     };
     if duration > LONGEST {
-        return wrong("it is too long");
+        return Err(wrong("it is too long"));
     }
     Ok(duration)
 }

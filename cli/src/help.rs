@@ -6,8 +6,7 @@ use clap::Command;
 use clap_complete::Shell;
 
 use crate::admin::print_line;
-use crate::exit::{self, Ending, Exit};
-use crate::run::report::write_line;
+use crate::exit::{self, Ending, Exit, Failure};
 
 /// Headings of the subcommands. clap has headings only for options.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -97,20 +96,14 @@ pub(crate) fn completions(shell: Shell) -> Ending {
 }
 
 /// `leasehold man`.
-pub(crate) fn man(dir: Option<&Path>) -> Ending {
+pub(crate) fn man(dir: Option<&Path>) -> Result<Ending, Failure> {
     let (command, mut page) = (crate::usage::command(), Vec::new());
     let written = match dir {
         Some(dir) => std::fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(command, dir)),
         None => clap_mangen::Man::new(command).render(&mut page),
     };
-    match written {
-        Ok(()) if dir.is_some() => Exit::Ok.into(),
-        Ok(()) => print_line(String::from_utf8_lossy(&page).trim_end()),
-        Err(e) => {
-            write_line(&format!("leasehold: cannot write the man pages: {e}"));
-            Exit::Config.into()
-        }
-    }
+    written.map_err(|e| Failure::config(format_args!("cannot write the man pages: {e}")))?;
+    Ok(if dir.is_some() { Exit::Ok.into() } else { print_line(String::from_utf8_lossy(&page).trim_end()) })
 }
 
 #[cfg(test)]

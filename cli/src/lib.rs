@@ -67,7 +67,8 @@ mod watch;
 
 use std::process::ExitCode;
 
-use args::{Cli, Command};
+use args::{Cli, Command, EpochCommand};
+use connect::Target;
 use exit::{Ending, Exit, Failure};
 use leasehold::Registry;
 
@@ -105,27 +106,31 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Fai
     if let Some(file) = cli.config {
         config::CONFIG_FLAG.get_or_init(|| file);
     }
-    let store = cli.store.as_deref();
+    let target = Target { store: cli.store.as_deref(), op_timeout: cli.op_timeout };
     match cli.command {
-        Command::Run(args) => Ok(run::run(store, cli.op_timeout, *args, behind)),
+        Command::Run(args) => Ok(run::run(target.store, target.op_timeout, *args, behind)),
         Command::Elect(args) => {
             let args = args::RunArgs { is_election: true, metrics_election: true, ..*args };
-            Ok(run::run(store, cli.op_timeout, args, behind))
+            Ok(run::run(target.store, target.op_timeout, args, behind))
         }
-        Command::Conformance(args) => conformance::run(store, cli.op_timeout, &args),
-        Command::Migrate(args) => migrate::run(store, cli.op_timeout, &args),
-        Command::Step(args) => step::run(store, cli.op_timeout, &args),
-        Command::Doctor(args) => doctor::run(store, cli.op_timeout, &args),
-        Command::Watch(args) => watch::run(store, cli.op_timeout, &args),
-        Command::Revoke(args) => revoke::run(store, cli.op_timeout, &args),
-        Command::Supervise(args) => supervise::run(store, cli.op_timeout, &args),
-        Command::Top(args) => top::run(store, cli.op_timeout, &args),
-        Command::History(args) => trail::list(store, cli.op_timeout, &args),
-        Command::Timeline(args) => trail::timeline(store, cli.op_timeout, &args),
-        Command::Periods(args) => period::show(store, cli.op_timeout, &args),
-        Command::ResetPeriods(args) => period::reset(store, cli.op_timeout, &args),
+        Command::Conformance(args) => conformance::run(target, &args),
+        Command::Migrate(args) => migrate::run(target, &args),
+        Command::Step(args) => step::run(target, &args),
+        Command::Doctor(args) => doctor::run(target, &args),
+        Command::Watch(args) => {
+            target.session(async |client, context| watch::run(client, context, &args).await)
+        }
+        Command::Revoke(args) => {
+            target.session(async |client, context| revoke::run(client, context, &args).await)
+        }
+        Command::Supervise(args) => supervise::run(target, &args),
+        Command::Top(args) => top::run(target, &args),
+        Command::History(args) => trail::list(target, &args),
+        Command::Timeline(args) => trail::timeline(target, &args),
+        Command::Periods(args) => period::show(target, &args),
+        Command::ResetPeriods(args) => period::reset(target, &args),
         Command::Completions { shell } => Ok(help::completions(shell)),
-        Command::Man { dir } => Ok(help::man(dir.as_deref())),
+        Command::Man { dir } => help::man(dir.as_deref()),
         Command::Explain { word } => match explain::explain(&word) {
             Some(text) => Ok(admin::print_line(text.trim_end())),
             None => Err(Failure::usage(format_args!(
@@ -133,6 +138,15 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Fai
                 usage::redacted(&word)
             ))),
         },
-        command => admin::run(store, cli.op_timeout, command),
+        Command::List(args) => admin::ask(target, async |client| admin::list(client, &args).await),
+        Command::Inspect(args) => admin::ask(target, async |client| admin::inspect(client, &args).await),
+        Command::ForceRelease(args) => {
+            admin::ask(target, async |client| admin::force_release(client, &args).await)
+        }
+        Command::Gc => admin::ask(target, admin::gc),
+        Command::Check(args) => admin::check(target, args),
+        Command::Fence(args) => admin::fence(target, &args),
+        Command::Init(args) => admin::init(target, &args),
+        Command::Epoch(EpochCommand::Raise { above }) => admin::raise_epoch(target, above),
     }
 }

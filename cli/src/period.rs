@@ -7,7 +7,7 @@ use leasehold::{CalendarUnit, Error, FinishedPeriod, LeaseName, Schedule, Zone};
 use serde_json::{Value, json};
 
 use crate::admin::print;
-use crate::connect::session;
+use crate::connect::Target;
 use crate::exit::{Ending, Exit, Failure};
 use crate::show::{aligned, millis, rfc3339, to_json_text, who};
 use crate::text::quoted;
@@ -80,8 +80,8 @@ pub(crate) fn option(schedule: &Schedule) -> String {
     }
 }
 
-pub(crate) fn show(store: Option<&str>, op_timeout: Duration, args: &PeriodsArgs) -> Result<Ending, Failure> {
-    session(store, op_timeout, async |client, _| {
+pub(crate) fn show(target: Target<'_>, args: &PeriodsArgs) -> Result<Ending, Failure> {
+    target.session(async |client, _| {
         let finished = client.lock(&args.name).finished_periods().await.map_err(failed)?;
         print(match &*finished {
             _ if args.json => document(&args.name, "finished", &finished),
@@ -91,8 +91,8 @@ pub(crate) fn show(store: Option<&str>, op_timeout: Duration, args: &PeriodsArgs
     })
 }
 
-pub(crate) fn reset(store: Option<&str>, op_timeout: Duration, args: &ResetArgs) -> Result<Ending, Failure> {
-    session(store, op_timeout, async |client, _| {
+pub(crate) fn reset(target: Target<'_>, args: &ResetArgs) -> Result<Ending, Failure> {
+    target.session(async |client, _| {
         let (name, profile) = (&args.of.name, client.profile());
         let ttl = RESET_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let lock = client.lock(name).ttl(ttl).label(who()).wait(args.wait);

@@ -4,12 +4,12 @@ use leasehold::BackendContext;
 
 use crate::admin::print;
 use crate::config::Store;
-use crate::exit::{Failure, of_kind};
+use crate::exit::{Ending, Exit, Failure, of_kind};
 
 /// Prints nothing for another store, or for a URL that is pinned already.
-pub(crate) async fn print_pinned_url(store: &Store, context: &BackendContext) -> Result<(), Failure> {
+pub(crate) async fn print_pinned_url(store: &Store, context: &BackendContext) -> Result<Ending, Failure> {
     let id = crate::connect::registry().quorum_id(&store.url, context.clone()).await;
-    let Some(id) = id.map_err(|e| Failure::new(of_kind(e.kind()), e))? else { return Ok(()) };
+    let Some(id) = id.map_err(|e| Failure::new(of_kind(e.kind()), e))? else { return Ok(Exit::Ok.into()) };
     let separator = if store.text.contains('?') { '&' } else { '?' };
     let advice = if store.url.is_public() {
         format!("Give all clients this URL:\n{}{separator}quorum_id={id}", store.text)
@@ -18,5 +18,5 @@ pub(crate) async fn print_pinned_url(store: &Store, context: &BackendContext) ->
             "Its URL may contain a secret, so it is not shown. Append this to it for all clients:\n{separator}quorum_id={id}"
         )
     };
-    print(format!("{advice}\n")).map(drop)
+    print(format!("{advice}\n"))
 }

@@ -8,17 +8,12 @@ use leasehold::{
 
 use crate::admin::print;
 use crate::args::RevokeArgs;
-use crate::connect::session;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
 use crate::show::who;
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &RevokeArgs) -> Result<Ending, Failure> {
-    session(store, op_timeout, async |client, context| revoke(client, context, args).await)
-}
-
-async fn revoke(
+pub(crate) async fn run(
     client: &LeaseClient,
     context: &BackendContext,
     args: &RevokeArgs,

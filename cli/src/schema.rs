@@ -9,8 +9,7 @@ pub(crate) fn text(url: &StoreUrl, role: Option<&str>) -> Result<String, Failure
     #[cfg(feature = "postgres")]
     if leasehold::postgres::SCHEMES.contains(&url.scheme()) {
         use leasehold::postgres::{Namespace, rights_sql, schema_sql};
-        let given = url.params().iter().find(|(name, _)| name == "namespace");
-        let namespace = given.map_or_else(|| Ok(Namespace::default()), |(_, name)| Namespace::new(name));
+        let namespace = url.param("namespace").map_or_else(|| Ok(Namespace::default()), Namespace::new);
         let namespace = namespace.map_err(Failure::config)?;
         let rights = role.map_or_else(String::new, |role| format!("\n{}", rights_sql(&namespace, role)));
         return Ok(schema_sql(&namespace) + &rights);

@@ -13,6 +13,11 @@ pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The wall clock's time since the Unix epoch.
+pub(crate) fn unix_now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
 /// A wall-clock time for people and JSON.
 pub(crate) fn rfc3339(unix_ms: u64) -> String {
     // The formatter panics beyond the year 9999: what a store holds is untrusted.
@@ -106,7 +111,7 @@ pub(crate) fn table(found: &[Inspection], columns: Columns) -> String {
         head.extend(["HOST", "PID"]);
     }
     let mut rows = vec![head.into_iter().map(str::to_owned).collect::<Vec<String>>()];
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now = unix_now();
     let dash = || "-".to_owned();
     for inspection in found {
         let free_in = match inspection.free_in {

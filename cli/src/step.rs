@@ -13,15 +13,13 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use leasehold::{LeaseClient, StepError, StepLog, Token};
 use sha2::{Digest, Sha256};
 
 use crate::admin::{print, token_of_job};
 use crate::args::StepArgs;
-use crate::config::Surroundings;
-use crate::connect::Patience;
+use crate::connect::{Patience, Target};
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::run::report::write_line;
 use crate::show::held;
@@ -31,7 +29,7 @@ use crate::text::quoted;
 pub(crate) const JOB_VAR: &str = "LEASEHOLD_JOB";
 
 /// Runs the command.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &StepArgs) -> Result<Ending, Failure> {
+pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure> {
     let token = args.token.map_or_else(token_of_job, Ok)?;
     // The lease of a permit has another name, so the store would only report that this one is not held.
     if std::env::var("LEASEHOLD_NAME").is_ok_and(|held| held.starts_with(&format!("{}#permit-", args.name))) {
@@ -45,10 +43,11 @@ pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &StepArgs) ->
             "{JOB_VAR} is not set: a step belongs to a job of `leasehold run --steps JOB`. Nothing was run"
         ))
     })?;
-    let store = Surroundings::of_process().store(store)?;
+    let store = target.resolve()?;
     let runtime = crate::connect::runtime()?;
     let watchdog = crate::connect::watchdog()?;
-    let client = runtime.block_on(crate::connect::client(&store, &watchdog, op_timeout, Patience::Retry))?;
+    let client =
+        runtime.block_on(crate::connect::client(&store, &watchdog, target.op_timeout, Patience::Retry))?;
     let opened = runtime.block_on(async {
         let inspection = client.inspect(&args.name).await?;
         if !crate::admin::is_held_with(&inspection, token) {
@@ -97,7 +96,7 @@ pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &StepArgs) ->
         }),
         Err(failure) => Err(failure),
     };
-    runtime.block_on(crate::connect::finish(&client, &watchdog, Duration::from_millis(500)));
+    runtime.block_on(crate::connect::finish(&client, &watchdog, crate::connect::CLEAN_UP_LIMIT));
     runtime.shutdown_background();
     ending
 }

@@ -11,17 +11,17 @@
 //! ```
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use leasehold::{LeaseClient, Notice, Rule, Supervisor};
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::connect::session;
+use crate::connect::Target;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
-use crate::show::{holder_json, millis, rfc3339, who};
+use crate::show::{holder_json, millis, rfc3339, unix_now, who};
 use crate::watch::{Output, write};
 
 #[derive(Debug, Args)]
@@ -37,14 +37,10 @@ pub(crate) struct SuperviseArgs {
     output: Output,
 }
 
-pub(crate) fn run(
-    store: Option<&str>,
-    op_timeout: Duration,
-    args: &SuperviseArgs,
-) -> Result<Ending, Failure> {
-    let (rules, every) =
-        read(&args.rules).map_err(|why| Failure::config(format_args!("{}: {why}", args.rules.display())))?;
-    session(store, op_timeout, async |client, _| watch(client, rules, every, args).await)
+pub(crate) fn run(target: Target<'_>, args: &SuperviseArgs) -> Result<Ending, Failure> {
+    let invalid = |why| Failure::config(format_args!("{}: {why}", args.rules.display()));
+    let (rules, every) = read(&args.rules).map_err(invalid)?;
+    target.session(async |client, _| watch(client, rules, every, args).await)
 }
 
 async fn watch(
@@ -68,7 +64,7 @@ async fn watch(
                     write_line("leasehold: the store responds again");
                 }
                 let text: String = notices.iter().map(|notice| line(notice, args.output)).collect();
-                if !write(&crate::text::plain_lines(&text))? {
+                if !write(&*crate::text::plain_lines(&text))? {
                     return Ok(Exit::Ok.into());
                 }
             }
@@ -83,8 +79,7 @@ async fn watch(
 }
 
 fn line(notice: &Notice, output: Output) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (at, event, detail) = (rfc3339(millis(now)), notice.what.word(), notice.what.detail());
+    let (at, event, detail) = (rfc3339(millis(unix_now())), notice.what.word(), notice.what.detail());
     let Notice { name, holder, .. } = notice;
     if output == Output::Json {
         let line = json!({

@@ -5,20 +5,19 @@
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use leasehold::{BackendContext, BackendError, HolderView, Inspection, LeaseClient, LeaseName};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 
-use crate::connect::session;
 use crate::duration::parse_positive;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
-use crate::show::{holder_json, millis, rfc3339};
+use crate::show::{holder_json, millis, rfc3339, unix_now};
 
-/// How a stream of events is written.
+/// How `watch` and `supervise` write their lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
     /// Plain text
@@ -40,10 +39,6 @@ pub(crate) struct WatchArgs {
     output: Output,
 }
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &WatchArgs) -> Result<Ending, Failure> {
-    session(store, op_timeout, async |client, context| follow(client, context, args).await)
-}
-
 /// What is taken, by name.
 type Taken = BTreeMap<LeaseName, Inspection>;
 
@@ -53,7 +48,11 @@ async fn look(client: &LeaseClient, prefix: &str) -> Result<Taken, BackendError>
 }
 
 /// Looks again and again. A store that does not answer for a while is waited for; the first look must succeed.
-async fn follow(client: &LeaseClient, context: &BackendContext, args: &WatchArgs) -> Result<Ending, Failure> {
+pub(crate) async fn run(
+    client: &LeaseClient,
+    context: &BackendContext,
+    args: &WatchArgs,
+) -> Result<Ending, Failure> {
     let mut before: Option<Taken> = None;
     let mut is_away = false;
     loop {
@@ -125,15 +124,15 @@ fn changes<'a>(before: Option<&'a Taken>, now: &'a Taken) -> Vec<Change<'a>> {
 
 /// Writes the changes. Whether anybody reads them.
 fn tell(changes: &[Change<'_>], output: Output) -> Result<bool, Failure> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let text: String = changes.iter().map(|change| line(change, &rfc3339(millis(now)), output)).collect();
-    write(&crate::text::plain_lines(&text))
+    let at = rfc3339(millis(unix_now()));
+    let text: String = changes.iter().map(|change| line(change, &at, output)).collect();
+    write(&*crate::text::plain_lines(&text))
 }
 
 /// Writes to stdout, maybe nothing. Whether anybody reads it.
-pub(crate) fn write(text: &str) -> Result<bool, Failure> {
+pub(crate) fn write(text: impl AsRef<[u8]>) -> Result<bool, Failure> {
     let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+    match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
         Ok(()) => {
             // Only what is written fails without a reader, and there may be nothing to tell for a long time.
             let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };

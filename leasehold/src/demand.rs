@@ -104,10 +104,9 @@ impl FromStr for Demand {
 
 /// Takes the demands out of a URL: the store does not know the parameter.
 pub(crate) fn taken(url: StoreUrl) -> Result<(StoreUrl, Vec<Demand>), ConnectError> {
-    let given = url.params().iter().find(|(name, _)| name == PARAM).map(|(_, value)| value.clone());
-    let demands =
-        given.iter().flat_map(|value| value.split(',')).map(str::parse).collect::<Result<_, _>>()?;
-    Ok((if given.is_some() { url.without_param(PARAM) } else { url }, demands))
+    let words = url.param(PARAM).into_iter().flat_map(|value| value.split(','));
+    let demands = words.map(str::parse).collect::<Result<_, _>>()?;
+    Ok((url.without_param(PARAM), demands))
 }
 
 /// Refuses a store that does not meet all demands.

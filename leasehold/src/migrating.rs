@@ -7,7 +7,7 @@ use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBacke
 
 use crate::error::ConnectError;
 use crate::stores::refuse_unknown;
-use crate::{Connecting, Registry, StoreUrl, UrlError};
+use crate::{Registry, StoreUrl, UrlError};
 
 /// The scheme. It belongs to no store: its parameters name two of them.
 pub(crate) const SCHEME: &str = "migrate";
@@ -87,11 +87,6 @@ fn invalid(message: impl std::fmt::Display) -> BackendError {
     BackendError::new(ErrorKind::ConfigInvalid, Effect::None, SCHEME, "connect", message.to_string())
 }
 
-/// Boxed, because the registry calls this module in turn.
-fn connecting(registry: Registry, url: StoreUrl, context: BackendContext) -> Connecting {
-    Box::pin(async move { registry.connect_in(url, context).await })
-}
-
 /// Connects to the stores that the migration's stage needs.
 pub(crate) async fn connect(
     registry: &Registry,
@@ -112,7 +107,7 @@ pub(crate) async fn connect(
                 if is_paired && url.scheme() == "sqlite" && url.file_path().is_ok_and(|file| !file.exists()) {
                     return Err(invalid(format_args!("{url} does not exist")));
                 }
-                connecting(registry, url, context).await.map_err(|error| match error {
+                registry.connecting(url, context).await.map_err(|error| match error {
                     ConnectError::Backend(error) => error,
                     error => invalid(wrong_url.get_or_init(|| error)),
                 })

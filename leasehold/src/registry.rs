@@ -58,9 +58,7 @@ pub struct RegistryBuilder {
 
 impl Default for Registry {
     fn default() -> Self {
-        let mut builder = RegistryBuilder::default();
-        stores::register(&mut builder);
-        Registry { factories: Arc::new(builder.factories), demands: Vec::new() }
+        Registry { factories: Arc::new(Registry::builder().factories), demands: Vec::new() }
     }
 }
 
@@ -177,7 +175,7 @@ impl Registry {
             if elapsed + pause >= limit {
                 return Err(error.into());
             }
-            context.sleep_until(context.now() + pause).await;
+            context.sleep(pause).await;
         }
     }
 
@@ -206,6 +204,11 @@ impl Registry {
             return Err(unmet);
         }
         Ok(epoch::at_least(min_epoch, backend).await?)
+    }
+
+    /// [`Registry::connect_in`] for the parts of a quorum or a migration. Boxed, because that call is recursive.
+    pub(crate) fn connecting(self, url: StoreUrl, context: BackendContext) -> Connecting {
+        Box::pin(async move { self.connect_in(url, context).await })
     }
 
     fn unknown(&self, url: &StoreUrl) -> ConnectError {

@@ -194,10 +194,7 @@ impl StoreUrl {
         if rest.contains('#') {
             return Err(UrlError::Fragment);
         }
-        let (rest, query) = match rest.split_once('?') {
-            Some((rest, query)) => (rest, Some(query)),
-            None => (rest, None),
-        };
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = match rest.strip_prefix("//") {
             Some(rest) => {
                 let end = rest.find('/').unwrap_or(rest.len());
@@ -205,12 +202,10 @@ impl StoreUrl {
             }
             None => (None, rest.to_owned()),
         };
-        let params = match query {
-            Some(query) if scheme == "migrate" && query.starts_with("id=") => migration_parameters(query)?,
-            query => query.map_or(Ok(Vec::new()), parameters)?,
-        };
+        let is_migration = scheme == "migrate" && query.starts_with("id=");
+        let params = if is_migration { migration_parameters(query)? } else { parameters(query)? };
         let url = StoreUrl { scheme, authority, path, params };
-        url.refuse_misplaced(query.unwrap_or(""))?;
+        url.refuse_misplaced(query)?;
         Ok(url)
     }
 

@@ -18,7 +18,6 @@ use leasehold_core::{
 };
 
 use crate::error::ConnectError;
-use crate::registry::Connecting;
 use crate::stores::refuse_unknown;
 use crate::{Registry, StoreUrl, UrlError};
 
@@ -104,11 +103,8 @@ async fn quorum(
         return Err(error);
     }
     let Some(profile) = places.iter().find_map(|place| Some(place.store.get()?.profile().clone())) else {
-        return Err(places.iter().find_map(|place| place.why()).unwrap_or_else(|| {
-            // why: nobody has been asked for a lease.
-            BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, "connect", "no node responds")
-                .into()
-        }));
+        let why = places.iter().find_map(|place| place.why());
+        return Err(why.unwrap_or_else(|| connect_error(ErrorKind::Unavailable, "no node responds").into()));
     };
     let refusal = refusals(&places).next();
     let stores = places.into_iter().map(|place| match place.store.get() {
@@ -137,9 +133,7 @@ fn refusals(places: &[Arc<Place>]) -> impl Iterator<Item = ConnectError> {
             None
         }
         ConnectError::Backend(error) => {
-            let message = format!("node {node}: {error}");
-            // why: nobody has been asked for a lease.
-            Some(BackendError::new(error.kind(), Effect::None, SCHEME, "connect", message).into())
+            Some(connect_error(error.kind(), &format!("node {node}: {error}")).into())
         }
         error => Some(error),
     })
@@ -184,30 +178,27 @@ fn nodes(url: &StoreUrl) -> Result<Vec<StoreUrl>, ConnectError> {
 
 /// Refuses nodes whose URLs show that they fail together, or that they serve different namespaces.
 fn refuse_mismatched(urls: &[StoreUrl]) -> Result<(), BackendError> {
-    let namespace = |url: &StoreUrl| url.params().iter().find(|(name, _)| name == "namespace").cloned();
     let server = |url: &StoreUrl| url.hosts().ok().filter(|hosts| !hosts.is_empty());
     for (second, url) in urls.iter().enumerate() {
         let alike = urls[..second].iter().enumerate().filter(|(_, other)| other.scheme() == url.scheme());
         for (first, other) in alike {
             let why = if server(url).is_some() && server(url) == server(other) {
                 "are one store, or on one server, and would fail together: give each node its own server"
-            } else if namespace(url) != namespace(other) {
+            } else if url.param("namespace") != other.param("namespace") {
                 "have different namespaces: give all nodes the same one"
             } else {
                 continue;
             };
             let message = format!("nodes {} and {} {why}", first + 1, second + 1);
-            // why: no node has been contacted.
-            return Err(BackendError::new(
-                ErrorKind::ConfigInvalid,
-                Effect::None,
-                SCHEME,
-                "connect",
-                message,
-            ));
+            return Err(connect_error(ErrorKind::ConfigInvalid, &message));
         }
     }
     Ok(())
+}
+
+fn connect_error(kind: ErrorKind, message: &str) -> BackendError {
+    // why: nobody has been asked for a lease.
+    BackendError::new(kind, Effect::None, SCHEME, "connect", message.to_owned())
 }
 
 /// Where a node will be.
@@ -233,10 +224,6 @@ fn may_be_repaired(error: &ConnectError) -> bool {
     matches!(error, ConnectError::Backend(_))
 }
 
-fn connecting(registry: Registry, url: StoreUrl, context: BackendContext) -> Connecting {
-    Box::pin(async move { registry.connect_in(url, context).await })
-}
-
 /// Tries until the node is there, or nobody wants it any more.
 async fn keep_trying(
     registry: Registry,
@@ -246,7 +233,7 @@ async fn keep_trying(
     tell: tokio::sync::mpsc::Sender<()>,
 ) {
     loop {
-        let tried = connecting(registry.clone(), url.clone(), context.clone()).await;
+        let tried = registry.clone().connecting(url.clone(), context.clone()).await;
         let Some(place) = place.upgrade().filter(|place| !place.is_closed.load(Ordering::Acquire)) else {
             if let Ok(store) = tried {
                 store.close().await;

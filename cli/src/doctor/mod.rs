@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 
 use crate::admin::print;
 use crate::args::DoctorArgs;
-use crate::config::{Store, Surroundings};
-use crate::connect::{Patience, backend};
+use crate::config::Store;
+use crate::connect::{Patience, Target, backend, block_on};
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::show::{millis, to_json_text};
@@ -42,31 +42,27 @@ struct Examination {
 }
 
 /// Examines the store.
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Result<Ending, Failure> {
-    examined(store, op_timeout, args)?.told(args)
-}
-
-fn examined(store: Option<&str>, op_timeout: Duration, args: &DoctorArgs) -> Result<Examination, Failure> {
+pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failure> {
     let mut report = Examination::default();
-    let store = match Surroundings::of_process().store(store) {
+    let store = match target.resolve() {
         Ok(store) => store,
         Err(failure) => {
             report.findings.push(known::CONFIG.found(failure.message));
-            return Ok(report);
+            return report.told(args);
         }
     };
     report.store = Some(store.url.to_string());
-    crate::connect::block_on(async |watchdog| {
-        match connected(&store, watchdog, op_timeout).await {
+    block_on(async |watchdog| {
+        match connected(&store, watchdog, target.op_timeout).await {
             Ok(client) => {
-                report.look(&client, watchdog, op_timeout, args.ttl).await;
+                report.look(&client, watchdog, target.op_timeout, args.ttl).await;
                 crate::connect::finish(&client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
             }
             Err(finding) => report.findings.push(finding),
         }
         Ok(())
     })?;
-    Ok(report)
+    report.told(args)
 }
 
 async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {

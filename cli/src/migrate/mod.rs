@@ -16,6 +16,7 @@ use args::Job;
 pub(crate) use args::MigrateArgs;
 
 use crate::args::Output;
+use crate::connect::{Target, block_on};
 use crate::exit::{Ending, Exit, Failure, of_kind};
 use crate::run::report::write_line;
 use report::{plan_json, plan_text, status_json, status_text, told, waiting_text};
@@ -25,16 +26,16 @@ use view::View;
 /// Pause before a step that has to wait is tried again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &MigrateArgs) -> Result<Ending, Failure> {
+pub(crate) fn run(target: Target<'_>, args: &MigrateArgs) -> Result<Ending, Failure> {
     let job = args.job()?;
-    let stores = Stores::chosen(store, args)?;
+    let stores = Stores::chosen(target.store, args)?;
     if stores.id.is_none() && !matches!(job, Job::Plan | Job::Prepare { .. } | Job::Status) {
         write_line(
             "leasehold: warning: without a migration id, a mistyped store can go unnoticed. Use the URL that `leasehold migrate prepare` prints",
         );
     }
-    crate::connect::block_on(async |watchdog| {
-        let clients = stores.connect(job, watchdog, op_timeout).await?;
+    block_on(async |watchdog| {
+        let clients = stores.connect(job, watchdog, target.op_timeout).await?;
         let answer = act(args, job, &stores, &clients, watchdog.context()).await;
         for client in clients.iter().flatten() {
             crate::connect::finish(client, watchdog, crate::connect::CLEAN_UP_LIMIT).await;
@@ -71,7 +72,7 @@ async fn act(
     let (goal, until) = match job {
         Job::Plan => {
             let plan = migration.plan().await.map_err(failed)?;
-            return told(args.output, &plan_text, &plan_json, &plan);
+            return Ok(told(args.output, &plan_text(&plan), &plan_json(&plan)));
         }
         Job::Prepare { allow_unused_source } => {
             let id = migration.prepare(allow_unused_source).await.map_err(failed)?;
@@ -79,7 +80,7 @@ async fn act(
             write_line(
                 "leasehold: the stores are paired. Give this URL to all clients, then run `leasehold migrate start --store URL`",
             );
-            return told(args.output, &String::clone, &|url| json!({ "id": id, "url": url }), &url);
+            return Ok(told(args.output, &url, &json!({ "id": id, "url": url })));
         }
         Job::Status => return status(args, stores, &migration).await,
         Job::GiveUpSource(longest_ttl) => {
@@ -207,5 +208,5 @@ fn failed(error: MigrationError) -> Failure {
 async fn status(args: &MigrateArgs, stores: &Stores, migration: &Migration) -> Result<Ending, Failure> {
     let status = migration.status().await.map_err(failed)?;
     let plain = if status.is_final { &stores.to } else { &stores.from };
-    told(args.output, &|status| status_text(status, plain), &|status| status_json(status, plain), &status)
+    Ok(told(args.output, &status_text(&status, plain), &status_json(&status, plain)))
 }

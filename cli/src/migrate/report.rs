@@ -7,19 +7,14 @@ use crate::admin::print_line;
 use crate::args::Output;
 use crate::config::Store;
 use crate::duration::show;
-use crate::exit::{Ending, Failure};
+use crate::exit::Ending;
 use crate::show::millis;
 
-pub(super) fn told<T>(
-    output: Output,
-    text: &dyn Fn(&T) -> String,
-    json: &dyn Fn(&T) -> Value,
-    what: &T,
-) -> Result<Ending, Failure> {
-    Ok(print_line(&match output {
-        Output::Json => crate::show::to_json_text(&json(what)),
-        Output::Table | Output::Wide => text(what),
-    }))
+pub(super) fn told(output: Output, text: &str, json: &Value) -> Ending {
+    match output {
+        Output::Json => print_line(&crate::show::to_json_text(json)),
+        Output::Table | Output::Wide => print_line(text),
+    }
 }
 
 pub(super) fn waiting_text(waiting: &Waiting) -> String {

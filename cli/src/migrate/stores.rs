@@ -119,12 +119,11 @@ impl Stores {
     /// Stands in for a target whose file or tables do not exist yet.
     fn empty_target(&self, watchdog: &Watchdog) -> Option<LeaseClient> {
         let url = &self.to.url;
-        let profile =
-            match leasehold::stores().into_iter().find(|facts| facts.schemes.contains(&url.scheme()))? {
-                #[cfg(feature = "postgres")]
-                _ if url.param("mode") == Some("advisory") => leasehold::postgres::PostgresBackend::ADVISORY,
-                facts => facts.profile,
-            };
+        let profile = match crate::config::facts_of(url)? {
+            #[cfg(feature = "postgres")]
+            _ if url.param("mode") == Some("advisory") => leasehold::postgres::PostgresBackend::ADVISORY,
+            facts => facts.profile,
+        };
         Some(LeaseClient::with_backend(
             Arc::new(MemoryBackend::declaring(profile, watchdog.context())),
             watchdog,

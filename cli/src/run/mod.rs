@@ -84,7 +84,7 @@ fn told(failure: Failure, reporter: Reporter) -> Ending {
     let (code, name) = (failure.ending.code(), failure.ending.name());
     if failure.ending == Exit::Ok.into() {
         let fields = json!({ "message": failure.message });
-        reporter.say(Weight::Warning, "skipped", fields, format_args!("{}", failure.message));
+        reporter.say(Weight::Warning, "skipped", fields, &failure.message);
         return failure.ending;
     }
     // Busy is an answer and an interruption was asked for: -q is not told.
@@ -96,7 +96,7 @@ fn told(failure: Failure, reporter: Reporter) -> Ending {
         weight,
         "error",
         json!({ "code": code, "name": name, "message": failure.message }),
-        format_args!("{}", failure.message),
+        &failure.message,
     );
     failure.ending
 }
@@ -133,12 +133,7 @@ fn run_or_fail(
         );
     })?;
     if let Some(warning) = crate::usage::name_warning(&args.name) {
-        reporter.say(
-            Weight::Warning,
-            "odd_name",
-            json!({ "message": warning }),
-            format_args!("warning: {warning}"),
-        );
+        reporter.warn("odd_name", json!({ "message": warning }), &warning);
     }
     let runtime = crate::connect::runtime()?;
     let ending = runtime.block_on(async {

@@ -5,13 +5,13 @@
 
 use std::fmt;
 use std::io::{IsTerminal, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use leasehold::{Contention, LeaseName, LeaseState, LostCause};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Map, Value, json};
 
 use crate::duration::show;
+use crate::show::{millis, unix_now};
 
 /// How long a line waits for stderr.
 const PATIENCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
@@ -44,10 +44,9 @@ impl Reporter {
     }
 
     /// Says one thing: `event` and `fields` to machines, `line` to people.
-    pub(crate) fn say(&self, weight: Weight, event: &str, fields: Value, line: fmt::Arguments<'_>) {
+    pub(crate) fn say(&self, weight: Weight, event: &str, fields: Value, line: impl fmt::Display) {
         if self.json {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-            let at = crate::show::rfc3339(crate::show::millis(now));
+            let at = crate::show::rfc3339(millis(unix_now()));
             let mut object =
                 Map::from_iter([("event".to_owned(), json!(event)), ("at".to_owned(), json!(at))]);
             if let Value::Object(fields) = fields {
@@ -57,6 +56,11 @@ impl Reporter {
         } else if self.wants(weight) {
             write_line(&format!("leasehold: {line}"));
         }
+    }
+
+    /// A warning: its line of text starts with "warning: ".
+    pub(crate) fn warn(&self, event: &str, fields: Value, what: impl fmt::Display) {
+        self.say(Weight::Warning, event, fields, format_args!("warning: {what}"));
     }
 
     fn wants(&self, weight: Weight) -> bool {
@@ -73,7 +77,7 @@ impl Reporter {
         let fields = json!({
             "lease": name.as_str(),
             "holder": seen.holder.as_ref().map(crate::show::holder_json),
-            "remaining_ms": seen.remaining.map(crate::show::millis),
+            "remaining_ms": seen.remaining.map(millis),
         });
         if is_held_around_us(name, seen) {
             self.say(

@@ -26,12 +26,7 @@ pub(crate) fn run(
     );
     let ending = Ending::from(Exit::Config);
     let fields = json!({ "code": ending.code(), "name": ending.name(), "message": message });
-    Reporter::new(args.quiet, false, args.json).say(
-        Weight::Error,
-        "error",
-        fields,
-        format_args!("{message}"),
-    );
+    Reporter::new(args.quiet, false, args.json).say(Weight::Error, "error", fields, &message);
     ending
 }
 

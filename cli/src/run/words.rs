@@ -39,12 +39,11 @@ impl JobReporter<'_> {
             .lease
             .renewal_error()
             .map_or_else(|| "the store did not respond".to_owned(), |e| e.to_string());
-        self.reporter.say(
-            Weight::Warning,
+        self.reporter.warn(
             "at_risk",
             json!({ "lease": name.as_str(), "remaining_ms": crate::show::millis(remaining), "error": error }),
             format_args!(
-                "warning: the lease {name:?} could not be renewed; it is lost in {} unless a renewal succeeds ({error})",
+                "the lease {name:?} could not be renewed; it is lost in {} unless a renewal succeeds ({error})",
                 show(remaining)
             ),
         );
@@ -52,11 +51,10 @@ impl JobReporter<'_> {
 
     pub(crate) fn near_limit(self, state: &LeaseState, remaining: Duration) {
         let name = self.lease.name();
-        self.reporter.say(
-            Weight::Warning,
+        self.reporter.warn(
             "near_limit",
             json!({ "lease": name.as_str(), "remaining_ms": crate::show::millis(remaining) }),
-            format_args!("warning: the lease {name:?} is {state}, in {}", show(remaining)),
+            format_args!("the lease {name:?} is {state}, in {}", show(remaining)),
         );
     }
 
@@ -188,7 +186,7 @@ impl JobReporter<'_> {
             Weight::Error,
             "front_gone",
             json!({}),
-            format_args!("the leasehold process that the shell started was killed: the command is killed"),
+            "the leasehold process that the shell started was killed: the command is killed",
         );
     }
 

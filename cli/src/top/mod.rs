@@ -4,15 +4,15 @@ mod keys;
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use leasehold::{BackendContext, HolderView, Inspection, LeaseClient, LeaseName, Token};
 
-use crate::connect::session;
+use crate::connect::Target;
 use crate::duration::{is_endless, parse_positive, show};
 use crate::exit::{Ending, Exit, Failure};
-use crate::show::{aligned, millis, rfc3339};
+use crate::show::{aligned, millis, rfc3339, unix_now};
 use crate::text::{plain, plain_lines, shortened, width};
 use crate::watch::write;
 use keys::Keys;
@@ -27,8 +27,8 @@ pub(crate) struct TopArgs {
     every: Duration,
 }
 
-pub(crate) fn run(store: Option<&str>, op_timeout: Duration, args: &TopArgs) -> Result<Ending, Failure> {
-    session(store, op_timeout, async |client, context| {
+pub(crate) fn run(target: Target<'_>, args: &TopArgs) -> Result<Ending, Failure> {
+    target.session(async |client, context| {
         let Some(keys) = std::io::stdout().is_terminal().then(Keys::open).flatten() else {
             return follow(client, context, args).await;
         };
@@ -65,7 +65,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
             write(&text)?;
             return Ok(Exit::Ok.into());
         }
-        if !write(&frame(&text, size))? {
+        if !write(frame(&text, size))? {
             return Ok(Exit::Ok.into());
         }
         context.sleep(args.every).await;
@@ -127,7 +127,7 @@ impl Health {
 /// A line that tells how many there are of each, and the table.
 fn page(seen: &mut Sights, taken: &[Inspection], store: &str, columns: Option<usize>) -> String {
     let mut rows: Vec<(Health, &Inspection, Option<&HolderView>)> = Vec::new();
-    let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let clock = unix_now();
     let mut now = Sights::new();
     for name in taken {
         if name.holders.is_empty() {

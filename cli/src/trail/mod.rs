@@ -8,7 +8,7 @@ mod open;
 mod place;
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use clap::Args;
 use leasehold::history::{AuditRecord, Event, Hold, read_matching, read_store};
@@ -17,10 +17,11 @@ use serde_json::{Value, json};
 
 use crate::admin::print;
 use crate::args::name;
+use crate::connect::Target;
 use crate::duration::{parse_positive, show};
 use crate::exit::{Ending, Failure};
 use crate::run::report::write_line;
-use crate::show::{aligned, millis, rfc3339, to_json_text};
+use crate::show::{aligned, millis, rfc3339, to_json_text, unix_now};
 
 use open::{checked_holds, known_until};
 pub(crate) use place::{FLUSH_LIMIT, HISTORY_VAR, Place, refused};
@@ -60,8 +61,7 @@ impl Files {
     /// The records of the names that start with `prefix` and are `wanted`, oldest first.
     fn records(
         &self,
-        store: Option<&str>,
-        op_timeout: Duration,
+        target: Target<'_>,
         prefix: &str,
         wanted: impl Fn(&LeaseName) -> bool,
     ) -> Result<Vec<AuditRecord>, Failure> {
@@ -74,9 +74,7 @@ impl Files {
         for place in places {
             records.extend(match place {
                 Place::File(file) => of_file(&file, wanted)?,
-                Place::Auto => crate::connect::session(store, op_timeout, async |client, _| {
-                    of_store(client, prefix, wanted).await
-                })?,
+                Place::Auto => target.session(async |client, _| of_store(client, prefix, wanted).await)?,
             });
         }
         records.retain(|record| wanted(&record.lease));
@@ -141,9 +139,9 @@ fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
 }
 
 /// `leasehold history`.
-pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs) -> Result<Ending, Failure> {
-    let records = args.files.records(store, op_timeout, args.name.as_str(), |name| *name == args.name)?;
-    let holds = checked_holds(&records, store, op_timeout);
+pub(crate) fn list(target: Target<'_>, args: &HistoryArgs) -> Result<Ending, Failure> {
+    let records = args.files.records(target, args.name.as_str(), |name| *name == args.name)?;
+    let holds = checked_holds(&records, target);
     print(if args.json {
         to_json_text(&object(&args.name, &records, &holds))
     } else {
@@ -152,15 +150,11 @@ pub(crate) fn list(store: Option<&str>, op_timeout: Duration, args: &HistoryArgs
 }
 
 /// `leasehold timeline`.
-pub(crate) fn timeline(
-    store: Option<&str>,
-    op_timeout: Duration,
-    args: &TimelineArgs,
-) -> Result<Ending, Failure> {
-    let records = args.files.records(store, op_timeout, &args.prefix, |_| true)?;
-    let now = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default());
+pub(crate) fn timeline(target: Target<'_>, args: &TimelineArgs) -> Result<Ending, Failure> {
+    let records = args.files.records(target, &args.prefix, |_| true)?;
+    let now = millis(unix_now());
     let last = args.last.map(|last| (now.saturating_sub(millis(last)), now));
-    let holds = checked_holds(&records, store, op_timeout);
+    let holds = checked_holds(&records, target);
     print(draw::svg(&records, &holds, last.or_else(|| up_to(now, &records, &holds))))
 }
 

@@ -1,20 +1,19 @@
 //! Holds with no recorded end. A killed holder writes none, so only the store can tell which are still held.
 
-use std::time::Duration;
-
 use leasehold::history::{AuditRecord, Hold, holds};
 
+use crate::connect::Target;
 use crate::run::report::write_line;
 
 /// The holds of `records`. One that has no end, and that the store does not confirm, ends where it begins.
-pub(super) fn checked_holds(records: &[AuditRecord], store: Option<&str>, op_timeout: Duration) -> Vec<Hold> {
+pub(super) fn checked_holds(records: &[AuditRecord], target: Target<'_>) -> Vec<Hold> {
     let mut holds = holds(records);
     let mut open: Vec<&mut Hold> = holds.iter_mut().filter(|hold| hold.until_ms().is_none()).collect();
     if open.is_empty() {
         return holds;
     }
     open.iter_mut().for_each(|hold| hold.taken_over_ms = Some(hold.since_ms));
-    let checked = crate::connect::session(store, op_timeout, async |client, _| {
+    let checked = target.session(async |client, _| {
         for hold in open {
             let seen = client.inspect(&hold.lease).await?;
             // A migration can renumber a lease, and a quorum can show another owner ID.

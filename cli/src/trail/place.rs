@@ -7,6 +7,7 @@ use leasehold::history::History;
 use leasehold::{LeaseClient, LeaseName, Stale};
 
 use crate::config::Surroundings;
+use crate::connect::Target;
 use crate::exit::{Failure, of_kind};
 
 /// The variable that names the place.
@@ -83,13 +84,14 @@ pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
     let name = job.as_ref().unwrap_or(guarded);
     // The store of the job's lease, not `--store`: that one names the resource.
     let in_store = || {
-        crate::connect::session(None, FLUSH_LIMIT, async |client, _| {
+        let target = Target { store: None, op_timeout: FLUSH_LIMIT };
+        let recorded = target.session(async |client, _| {
             let history = Place::Auto.open(client).await?;
             history.refused(name, stale, site);
             history.flush(FLUSH_LIMIT).await;
             Ok(())
-        })
-        .map_err(Failure::report)
+        });
+        recorded.map_err(Failure::report)
     };
     match Place::chosen(None) {
         // A session starts a runtime, and the caller may be inside one.

@@ -33,7 +33,6 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 const CONNECTIONS_MAX: usize = 32;
 
 /// The figures of this process. Without a flag that asks for them there are none, and nothing is measured.
-#[derive(Debug)]
 pub(crate) struct Figures {
     page: Arc<Page>,
     textfile: Option<PathBuf>,
@@ -51,12 +50,6 @@ impl Page {
         self.watchdog.publish_metrics();
         let label = |value: &str| format!("election=\"{}\"", sanitize_label_value(value));
         self.recorder.render().replace(&label(&self.name), &label(&literal(&self.name)))
-    }
-}
-
-impl std::fmt::Debug for Page {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Page").finish_non_exhaustive()
     }
 }
 

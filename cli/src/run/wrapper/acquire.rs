@@ -52,12 +52,7 @@ impl Wrapper<'_> {
             let client = crate::connect::client(store, watchdog, self.op_timeout, patience).await?;
             for found in client.backend().facets().examine.iter().flat_map(|store| store.found_at_connect()) {
                 let fields = json!({ "lease": self.args.name.as_str(), "message": found.detail });
-                self.reporter.say(
-                    Weight::Warning,
-                    "warning",
-                    fields,
-                    format_args!("warning: {}", found.detail),
-                );
+                self.reporter.warn("warning", fields, &found.detail);
             }
             // A store that is silent now is told by the acquire, which has its own patience.
             watchdog.context().timeout(self.op_timeout / 4, client.handshake()).await;
@@ -89,13 +84,10 @@ impl Wrapper<'_> {
             )));
         }
         if store.url.scheme() == "memory" {
-            self.reporter.say(
-                Weight::Warning,
+            self.reporter.warn(
                 "warning",
                 json!({ "lease": self.args.name.as_str(), "message": "memory excludes no other program" }),
-                format_args!(
-                    "warning: a memory:// store is private to this process: it excludes no other program"
-                ),
+                "a memory:// store is private to this process: it excludes no other program",
             );
         }
         Ok(())
@@ -145,12 +137,11 @@ impl Wrapper<'_> {
         );
         let plan = lease.plan();
         if !plan.has_room() {
-            self.reporter.say(
-                Weight::Warning,
+            self.reporter.warn(
                 "slow_store",
                 json!({ "lease": lease.name().as_str(), "round_trip_ms": crate::show::millis(plan.round_trip) }),
                 format_args!(
-                    "warning: the store takes up to {} to respond: a ttl of {} leaves no time to retry a \
+                    "the store takes up to {} to respond: a ttl of {} leaves no time to retry a \
                      failed renewal. Use a longer --ttl",
                     show(plan.round_trip),
                     show(lease.ttl())

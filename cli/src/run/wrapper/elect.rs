@@ -63,12 +63,7 @@ impl Wrapper<'_> {
             }
             let name = &self.args.name;
             let line = format!("no longer the leader of {name:?}; campaigning again");
-            self.reporter.say(
-                Weight::Progress,
-                "campaign",
-                json!({ "lease": name.as_str() }),
-                format_args!("{line}"),
-            );
+            self.reporter.say(Weight::Progress, "campaign", json!({ "lease": name.as_str() }), &line);
             let mut waited = Duration::ZERO;
             lease = self.acquired(client, watchdog, settings, &mut waited).await?;
             self.observers.flush().await;

@@ -1,7 +1,7 @@
 //! The command: its words, its environment, and its start below a guardian.
 
 use std::ffi::OsString;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use leasehold::{BackendContext, Lease, Watchdog};
 use rustix::io::Errno;
@@ -18,6 +18,7 @@ use crate::run::guardian::NEVER;
 use crate::run::protocol::{Instruction, Report};
 use crate::run::report::in_words;
 use crate::run::words::JobReporter;
+use crate::show::{millis, unix_now};
 
 /// A guardian is started in milliseconds; a machine that takes longer than this runs nothing in time.
 const WAKE_LIMIT: Duration = Duration::from_secs(30);
@@ -133,15 +134,14 @@ impl Wrapper<'_> {
 
     /// What the command learns about its lease.
     fn environment(&self, lease: &Lease, store: &Store) -> Vec<(&'static str, Option<String>)> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut environment = vec![
             ("LEASEHOLD_HELD", Some("1".to_owned())),
             ("LEASEHOLD_NAME", Some(lease.name().to_string())),
             ("LEASEHOLD_TOKEN", Some(lease.token().to_string())),
             ("LEASEHOLD_OWNER", Some(lease.fingerprint())),
             ("LEASEHOLD_BACKEND", Some(store.url.scheme().to_owned())),
-            ("LEASEHOLD_TTL_MS", Some(crate::show::millis(lease.ttl()).to_string())),
-            ("LEASEHOLD_DEADLINE_UNIX_MS", Some(crate::show::millis(now + lease.remaining()).to_string())),
+            ("LEASEHOLD_TTL_MS", Some(millis(lease.ttl()).to_string())),
+            ("LEASEHOLD_DEADLINE_UNIX_MS", Some(millis(unix_now() + lease.remaining()).to_string())),
         ];
         let span = self.period().and_then(|period| period.unix_ms.as_ref());
         // Not those of a run around this one.

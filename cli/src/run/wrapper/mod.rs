@@ -93,26 +93,24 @@ impl Wrapper<'_> {
         }
         let ending = self.run_watched(&watchdog, store, settings).await;
         if let Some(Err(e)) = figures.map(|figures| figures.write()) {
-            self.reporter.say(
-                Weight::Warning,
+            self.reporter.warn(
                 "metrics",
                 json!({ "error": e.to_string() }),
-                format_args!("warning: the final metrics could not be written: {e}"),
+                format_args!("the final metrics could not be written: {e}"),
             );
         }
         #[cfg(feature = "otel")]
         if let Some(otel) = &self.observers.otel
             && let Err(e) = otel.finish(&watchdog).await
         {
-            let message = format_args!("warning: the last export to OpenTelemetry failed: {e}");
-            self.reporter.say(Weight::Warning, "otel", json!({ "error": e.to_string() }), message);
+            let message = format_args!("the last export to OpenTelemetry failed: {e}");
+            self.reporter.warn("otel", json!({ "error": e.to_string() }), message);
         }
         if let missed @ 1.. = self.observers.missed() {
-            self.reporter.say(
-                Weight::Warning,
+            self.reporter.warn(
                 "history",
                 json!({ "missed": missed }),
-                format_args!("warning: {missed} record(s) could not be written into the history"),
+                format_args!("{missed} record(s) could not be written into the history"),
             );
         }
         ending
@@ -297,7 +295,7 @@ impl Wrapper<'_> {
         };
         let message = format!("the command was stopped, so {consequence}");
         let fields = json!({ "lease": lease.name().as_str(), "message": message });
-        self.reporter.say(Weight::Warning, "warning", fields, format_args!("{message}"));
+        self.reporter.say(Weight::Warning, "warning", fields, &message);
         Ok(())
     }
 

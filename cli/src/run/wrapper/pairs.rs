@@ -108,11 +108,8 @@ impl Pairs {
     /// Signals that were taken for the group's a while ago: by now the command has ended by them, unless it does
     /// something about them or has not got them.
     pub(crate) fn doubts(&mut self, now: BootTime) -> Vec<i32> {
-        let is_over = |since: BootTime| now >= since + PAIR_LIMIT;
-        let over = self.doubtful.iter().filter(|(_, since)| is_over(*since)).map(|(signal, _)| *signal);
-        let over = over.collect();
-        self.doubtful.retain(|(_, since)| !is_over(*since));
-        over
+        let over = self.doubtful.extract_if(.., |(_, since)| now >= *since + PAIR_LIMIT);
+        over.map(|(signal, _)| signal).collect()
     }
 
     /// Whether no signal is under way, as far as anybody has heard.

@@ -28,7 +28,6 @@ use tokio::sync::Notify;
 use super::Wrapper;
 use crate::args::{OnLost, RunArgs};
 use crate::config::Store;
-use crate::run::report::Weight;
 
 /// How often the file is looked at, at least and at most.
 const LOOK_MIN: Duration = Duration::from_millis(10);
@@ -238,22 +237,17 @@ impl Wrapper<'_> {
             };
         }
         let run = tokio::task::spawn_blocking(move || command.status());
-        let how = tokio::select! {
-            ended = run => match ended {
-                Ok(Ok(status)) if status.success() => return,
-                Ok(Ok(status)) => format!("ended with {status}"),
-                Ok(Err(e)) => format!("could not be run ({e})"),
-                Err(e) => format!("could not be waited for ({e})"),
-            },
-            () = context.sleep(OVERRUN_LIMIT) => {
-                "is still running after a minute".to_owned()
-            }
+        let how = match context.timeout(OVERRUN_LIMIT, run).await {
+            Some(Ok(Ok(status))) if status.success() => return,
+            Some(Ok(Ok(status))) => format!("ended with {status}"),
+            Some(Ok(Err(e))) => format!("could not be run ({e})"),
+            Some(Err(e)) => format!("could not be waited for ({e})"),
+            None => "is still running after a minute".to_owned(),
         };
-        self.reporter.say(
-            Weight::Warning,
+        self.reporter.warn(
             "overrun",
             json!({ "lease": name, "cause": reason, "message": how }),
-            format_args!("warning: the command of --on-overrun {how}"),
+            format_args!("the command of --on-overrun {how}"),
         );
     }
 }

@@ -16,12 +16,11 @@ impl Wrapper<'_> {
     /// Lets the lease run out by itself: processes that could not be ended run under it.
     pub(super) fn leave(&self, lease: Lease) {
         let (name, ttl) = (lease.name().clone(), lease.ttl());
-        self.reporter.say(
-            Weight::Warning,
+        self.reporter.warn(
             "released",
             json!({ "lease": name.as_str(), "release": "not_released" }),
             format_args!(
-                "warning: {name:?} is not released, because processes of the command are still running; it \
+                "{name:?} is not released, because processes of the command are still running; it \
                  ends within its ttl ({})",
                 show(ttl)
             ),
@@ -114,7 +113,7 @@ impl Wrapper<'_> {
             ),
         };
         let fields = json!({ "lease": name.as_str(), "release": word, "error": error });
-        self.reporter.say(weight, "released", fields, format_args!("{line}"));
+        self.reporter.say(weight, "released", fields, &line);
         let state = LeaseState::Lost(cause?);
         if !lost {
             let fields = json!({ "lease": name.as_str(), "token": token.to_string(), "cause": state.word() });
