@@ -31,6 +31,8 @@ enum Known {
     MixedTtls,
     WriterUnaware,
     PermitOvertakes,
+    UnconfirmedPermit,
+    EmptyGroup,
 }
 
 impl Known {
@@ -40,6 +42,8 @@ impl Known {
             Known::MixedTtls => "reader with another TTL refuses a reader",
             Known::WriterUnaware => "readers pass a writer that has not seen them",
             Known::PermitOvertakes => "new caller passes a semaphore's waiter",
+            Known::UnconfirmedPermit => "unconfirmed permit keeps an unused limit",
+            Known::EmptyGroup => "group without readers keeps the name",
         };
         Counts::add_for("known fault", name);
     }
@@ -158,6 +162,16 @@ fn once_per_period(history: &History, job: &Request) -> Checked {
     Ok(())
 }
 
+/// Accepts a delay or a refusal that a group without readers has caused.
+pub(super) fn unless_group_was_empty(violation: Violation, bounds: &Bounds, store: &Store) -> Checked {
+    let is_delay = ["cleanup:", "progress:", "tries:"].iter().any(|rule| violation.what.starts_with(rule));
+    if !is_delay || !store.had_empty_group(violation.at, bounds.handover) {
+        return Err(violation);
+    }
+    Known::EmptyGroup.count();
+    Ok(())
+}
+
 /// Explains why a phase did not end.
 pub(super) fn never_served(history: &History, bounds: &Bounds) -> Violation {
     let last_end = history.requests.iter().map(|request| request.ended).filter(|at| *at != NEVER).max();
@@ -254,12 +268,7 @@ impl Liveness<'_> {
             "errors: {request} ended as {end:?} without a fault"
         );
         if *end == End::LimitMismatch {
-            let differs = |other: &Request| other.limit != request.limit && self.overlaps(other, request);
-            ensure!(
-                self.rivals(request).any(differs),
-                *ended,
-                "limit: {request} saw a limit that nobody used"
-            );
+            self.limit_mismatch(request)?;
         }
         if *wait != NEVER {
             // Clocks drift by less than a hundredth.
@@ -268,6 +277,21 @@ impl Liveness<'_> {
             let is_late = waited > wait + drift + self.bounds.handover;
             ensure!(!is_early && !is_late, *ended, "timeout: {request} waited for {} s", Seconds(waited));
         }
+        Ok(())
+    }
+
+    /// A limit is refused only while a permit is taken under another one.
+    fn limit_mismatch(&self, request: &Request) -> Checked {
+        let present = || self.rivals(request).filter(|other| self.overlaps(other, request));
+        if present().any(|other| other.limit != request.limit) {
+            return Ok(());
+        }
+        // A waiter that has slept through a change of the limit takes a permit before it notices, and gives it back.
+        let has_slept = |waiter: &Request| {
+            self.rivals(waiter).any(|other| other.limit != waiter.limit && self.overlaps(other, waiter))
+        };
+        ensure!(present().any(has_slept), request.ended, "limit: {request} saw a limit that nobody used");
+        Known::UnconfirmedPermit.count();
         Ok(())
     }
 

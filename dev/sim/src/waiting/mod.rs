@@ -101,8 +101,9 @@ fn simulate(seed: u64, wrap: Wrap, logs_calls: bool) -> Outcome {
     let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
     let history = run.recorder.lock().clone();
-    let checked =
-        check::safety(&history).and(ran).and_then(|()| check::liveness(&history, &run.bounds, &run.store));
+    let live = ran.and_then(|()| check::liveness(&history, &run.bounds, &run.store));
+    let live = live.or_else(|violation| check::unless_group_was_empty(violation, &run.bounds, &run.store));
+    let checked = check::safety(&history).and(live);
     let violation = checked.err().map(|Violation { at, what }| {
         let mut text = format!("{what}\n{:?}\n{:?}\n{:?}\n", run.cluster.plan, run.workload, run.bounds);
         let _ = write!(text, "{history}{}", run.store.calls_until(at));

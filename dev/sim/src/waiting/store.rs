@@ -1,15 +1,16 @@
 //! The server: the product's memory backend on the store's clock, with notifications that cross the network.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Clock, Effect, ErrorKind, Fenced, FencedStore,
-    LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released, Token,
-    WaitQueue, Wakeups, queue_ticket,
+    HolderInfo, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released,
+    Token, WaitQueue, Wakeups, queue_ticket,
 };
 
 use super::history::Seconds;
@@ -20,6 +21,8 @@ use crate::net::Net;
 
 /// How many calls before a violation are printed.
 const CALLS_SHOWN: usize = 300;
+/// Follows the name in a reader's slot.
+const SLOT: &str = "#reader-";
 
 /// The one store of a run. Clones share it.
 #[derive(Clone)]
@@ -36,6 +39,10 @@ pub(super) struct Server {
     released: HashSet<OwnerId>,
     /// When each group of readers was closed.
     closed_groups: Vec<(u64, Token)>,
+    /// When each reader's slot was granted.
+    slots: HashMap<OwnerId, u64>,
+    /// Groups that a slow reader's slot has outlasted, and the time from then until they expire.
+    empty_groups: Vec<(Token, RangeInclusive<u64>)>,
     calls: Option<Vec<(u64, String)>>,
 }
 
@@ -67,6 +74,8 @@ impl Store {
             entries: Vec::new(),
             released: HashSet::new(),
             closed_groups: Vec::new(),
+            slots: HashMap::new(),
+            empty_groups: Vec::new(),
             calls: logs_calls.then(Vec::new),
         })))
     }
@@ -87,6 +96,11 @@ impl Store {
     /// When each group of readers was closed, with its token.
     pub(super) fn closed_groups(&self) -> Vec<(u64, Token)> {
         self.lock().closed_groups.clone()
+    }
+
+    /// Whether a group without readers, which was never released, had a name at `at` or up to `slack` before.
+    pub(super) fn had_empty_group(&self, at: u64, slack: u64) -> bool {
+        self.lock().empty_groups.iter().any(|(_, time)| (*time.start()..=time.end() + slack).contains(&at))
     }
 
     /// The last calls that arrived by `end`, if calls are logged.
@@ -120,6 +134,9 @@ impl Server {
                     Counts::add("expired queue entry passed");
                 }
                 self.forget(request.owner);
+                if request.name.as_str().contains(SLOT) {
+                    self.slots.insert(request.owner, self.time.get());
+                }
             }
             Attempt::Held(seen) if seen.holder.is_none() => {
                 Counts::add("free name refused for an earlier waiter")
@@ -135,6 +152,9 @@ impl Server {
         // The memory backend takes the time of a release from its request.
         let released = ready(self.memory.release(&ReleaseRequest::new(claim.clone(), self.clock.now())))?;
         ready(self.memory.leave(claim))?;
+        if matches!(released, Released::Released) {
+            self.note_empty_group(claim)?;
+        }
         if self.forget(claim.owner) || matches!(released, Released::Released) {
             self.notify_first(&claim.name);
         }
@@ -175,6 +195,26 @@ impl Server {
             self.closed_groups.push((self.time.get(), token));
         }
         Ok(answer)
+    }
+
+    /// Notes the group that is left when the last slot is released by a reader that met an earlier group.
+    fn note_empty_group(&mut self, released: &Claim) -> Result<(), BackendError> {
+        let Some((name, _)) = released.name.as_str().split_once(SLOT) else {
+            self.empty_groups.retain(|(token, _)| Some(*token) != released.token);
+            return Ok(());
+        };
+        let (since, now) = (self.slots.remove(&released.owner).unwrap_or(u64::MAX), self.time.get());
+        // The name and its slots.
+        let taken = ready(LeaseAdmin::list(&self.memory, name, &Page::first()))?;
+        if let [only] = &taken[..]
+            && let Some(group) = only.holder()
+            && group.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY)
+            && self.closed_groups.iter().any(|(at, token)| *at >= since && *token < group.token)
+        {
+            let left = group.remaining.unwrap_or_default().as_nanos() as u64;
+            self.empty_groups.push((group.token, now..=now + left));
+        }
+        Ok(())
     }
 
     /// Whether the owner had an entry.
