@@ -231,11 +231,12 @@ impl Drop for EndsQuietly {
 
 #[allow(clippy::future_not_send)] // lives on the I/O thread
 pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::UnboundedReceiver<IoTask>) {
-    let cleaning = Arc::new(Pending::default());
+    let (cleaning, mut is_stopping) = (Arc::new(Pending::default()), false);
     while let Some(task) = inbox.recv().await {
         let shared = Weak::clone(&shared);
         let counted = cleaning.count();
         match task {
+            IoTask::Renew(_) if is_stopping => drop(counted),
             IoTask::Renew(batch) => drop(tokio::spawn(async move {
                 let lanes = Arc::clone(&batch.lanes);
                 // Never closed.
@@ -261,34 +262,10 @@ pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::Unbound
             }
             IoTask::Stop => {
                 drop(counted);
-                break;
+                // Tasks that are queued behind it still run: guards may have been dropped at the same time.
+                inbox.close();
+                is_stopping = true;
             }
-        }
-    }
-    inbox.close();
-    // The last orders may stand behind the stop: guards that were dropped in the same breath.
-    while let Ok(task) = inbox.try_recv() {
-        let shared = Weak::clone(&shared);
-        let counted = cleaning.count();
-        match task {
-            IoTask::Release(task) => drop(tokio::spawn(async move {
-                release(&Timing(shared), task).await;
-                drop(counted);
-            })),
-            IoTask::Abandoned(abandoned) => drop(tokio::spawn(async move {
-                clean_up(&Timing(shared), abandoned).await;
-                drop(counted);
-            })),
-            IoTask::Tell { cell, state } => {
-                drop(counted);
-                guarded(|| events::state(&cell, &state));
-                overrun(&cell, &state);
-            }
-            IoTask::Overrun { cell, state } => {
-                drop(counted);
-                overrun(&cell, &state);
-            }
-            IoTask::Renew(_) | IoTask::Stop => drop(counted),
         }
     }
     let grace = Timing(shared);
