@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Clock, Effect, ErrorKind, Fenced, FencedStore,
-    HolderInfo, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released,
-    Token, WaitQueue, Wakeups, queue_ticket,
+    LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released, Token,
+    WaitQueue, Wakeups, queue_ticket,
 };
 
 use super::history::Seconds;
@@ -208,7 +208,7 @@ impl Server {
         let taken = ready(LeaseAdmin::list(&self.memory, name, &Page::first()))?;
         if let [only] = &taken[..]
             && let Some(group) = only.holder()
-            && group.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY)
+            && group.info.meta().any(|(key, _)| key == "leasehold.readers")
             && self.closed_groups.iter().any(|(at, token)| *at >= since && *token < group.token)
         {
             let left = group.remaining.unwrap_or_default().as_nanos() as u64;
