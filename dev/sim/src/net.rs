@@ -39,6 +39,8 @@ struct Inner {
     /// Until when the store does not run. Frozen, it takes messages and answers later; down, it loses them.
     store_stands: u64,
     store_is_down: bool,
+    /// Until when a frozen store keeps requests. A later, shorter fault does not release them.
+    requests_kept: u64,
 }
 
 /// Why a call has no answer.
@@ -64,6 +66,7 @@ impl Net {
             last_arrival: vec![0; processes],
             store_stands: 0,
             store_is_down: false,
+            requests_kept: 0,
         })))
     }
 
@@ -98,9 +101,10 @@ impl Net {
         inner.cut.fill(0);
     }
 
-    /// When the store runs again, or did.
+    /// When the store runs again and has applied the requests that it kept.
     pub(crate) fn store_runs_from(&self) -> u64 {
-        self.lock().store_stands
+        let inner = self.lock();
+        inner.store_stands.max(inner.requests_kept)
     }
 
     /// Makes the link of a process slower, in each direction.
@@ -221,6 +225,7 @@ impl Net {
             }
             Counts::add("request to a frozen store");
             let (net, at) = (self.clone(), inner.store_stands);
+            inner.requests_kept = inner.requests_kept.max(at);
             return inner.put(at, Box::new(move || net.arrive(process, op, apply, answer)));
         }
         drop(inner);

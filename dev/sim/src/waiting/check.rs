@@ -248,10 +248,12 @@ impl Liveness<'_> {
         times.sort_unstable();
         let bound = if request.began < *quiet_from { self.bounds.recovery } else { self.bounds.handover };
         for pair in times.windows(2).filter(|pair| pair[1] - pair[0] > bound) {
-            let holders = holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0])).count();
+            let holders = || holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0]));
+            // The limit may have changed while the request waited.
+            let limit = holders().next().map_or(request.limit, |hold| self.history.request_of(hold).limit);
             let (start, length) = (Seconds(pair[0]), Seconds(pair[1] - pair[0]));
             ensure!(
-                holders >= request.limit as usize,
+                holders().count() >= limit.min(request.limit) as usize,
                 pair[1],
                 "progress: {request} waited for an unused lock for {length} s from {start}"
             );
@@ -327,11 +329,16 @@ impl Liveness<'_> {
         // The group's TTL is that of its first reader, which may have left.
         let group = self.history.holds.iter().filter(|hold| Some(hold.token) == seen);
         let mut readers = rivals.iter().copied().chain(group.map(|hold| self.history.request_of(hold)));
+        // Such a reader closes the gate, and keeps it closed after that group has ended.
+        let met_shorter = |waiter: &Request| {
+            let is_shorter = |other: &&Request| other.kind == Kind::Reader && other.ttl < waiter.ttl;
+            self.rivals(waiter).filter(is_shorter).any(|other| self.overlaps(other, waiter))
+        };
         let is_among_readers = request.kind == Kind::Reader && !rivals.is_empty();
         if is_among_readers && self.closed_groups.iter().any(met_closed) {
             Known::ClosedGroup.count();
         } else if is_among_readers
-            && readers.any(|other| other.ttl < request.ttl || (other.ttl > request.ttl && waits(&other)))
+            && readers.any(|other| other.ttl < request.ttl || (waits(&other) && met_shorter(other)))
         {
             Known::MixedTtls.count();
         } else {
@@ -344,7 +351,13 @@ impl Liveness<'_> {
     /// From when `request` contends in the store: a client's tasks do so one at a time.
     fn contends_from(&self, request: &Request) -> u64 {
         let ahead = self.rivals(request).filter(|other| other.process == request.process && !other.is_try());
-        let ahead = ahead.filter(|other| other.id < request.id || other.kind == Kind::All);
+        // Permits are scanned before the local queue is entered, so close calls can enter it in either order.
+        let overtook = |other: &Request| {
+            other.kind == Kind::Permit
+                && other.began <= request.began + self.bounds.cleanup
+                && other.waited_until() < request.waited_until()
+        };
+        let ahead = ahead.filter(|other| other.id < request.id || other.kind == Kind::All || overtook(other));
         let ahead = ahead.filter(|other| other.began < request.waited_until());
         ahead.map(|other| other.ended).fold(request.began, u64::max)
     }

@@ -39,8 +39,8 @@ pub(super) struct Server {
     released: HashSet<OwnerId>,
     /// When each group of readers was closed.
     closed_groups: Vec<(u64, Token)>,
-    /// When each reader's slot was granted.
-    slots: HashMap<OwnerId, u64>,
+    /// The slots that are taken, by owner: their name without the index, and the group that began beside them.
+    slots: HashMap<OwnerId, (String, Option<Token>)>,
     /// Groups that a slow reader's slot has outlasted, and the time from then until they expire.
     empty_groups: Vec<(Token, RangeInclusive<u64>)>,
     calls: Option<Vec<(u64, String)>>,
@@ -128,15 +128,13 @@ impl Server {
         }
         let attempt = ready(self.memory.acquire(request))?;
         match &attempt {
-            Attempt::Granted(_) => {
+            Attempt::Granted(grant) => {
                 let first = self.entries.iter().find(|entry| entry.claim.name == request.name);
                 if first.is_some_and(|first| first.expires <= self.clock.now()) {
                     Counts::add("expired queue entry passed");
                 }
                 self.forget(request.owner);
-                if request.name.as_str().contains(SLOT) {
-                    self.slots.insert(request.owner, self.time.get());
-                }
+                self.note_grant(request, grant.token);
             }
             Attempt::Held(seen) if seen.holder.is_none() => {
                 Counts::add("free name refused for an earlier waiter")
@@ -197,21 +195,29 @@ impl Server {
         Ok(answer)
     }
 
-    /// Notes the group that is left when the last slot is released by a reader that met an earlier group.
+    /// Notes a slot, or the slots beside which a group begins if its first reader's is not the only one.
+    fn note_grant(&mut self, request: &AcquireRequest, token: Token) {
+        let name = request.name.as_str();
+        if let Some((name, _)) = name.split_once(SLOT) {
+            self.slots.insert(request.owner, (name.to_owned(), None));
+        } else if request.is_joint && self.slots.values().filter(|(of, _)| of == name).count() > 1 {
+            self.slots.values_mut().filter(|(of, _)| of == name).for_each(|(_, group)| *group = Some(token));
+        }
+    }
+
+    /// Notes the group that is left when the last slot is one of those.
     fn note_empty_group(&mut self, released: &Claim) -> Result<(), BackendError> {
-        let Some((name, _)) = released.name.as_str().split_once(SLOT) else {
-            self.empty_groups.retain(|(token, _)| Some(*token) != released.token);
+        let Some((name, Some(token))) = self.slots.remove(&released.owner) else {
+            self.empty_groups
+                .retain(|(token, _)| Some(*token) != released.token || released.name.as_str().contains(SLOT));
             return Ok(());
         };
-        let (since, now) = (self.slots.remove(&released.owner).unwrap_or(u64::MAX), self.time.get());
         // The name and its slots.
-        let taken = ready(LeaseAdmin::list(&self.memory, name, &Page::first()))?;
+        let taken = ready(LeaseAdmin::list(&self.memory, &name, &Page::first()))?;
         if let [only] = &taken[..]
-            && let Some(group) = only.holder()
-            && group.info.meta().any(|(key, _)| key == "leasehold.readers")
-            && self.closed_groups.iter().any(|(at, token)| *at >= since && *token < group.token)
+            && let Some(group) = only.holder().filter(|group| group.token == token)
         {
-            let left = group.remaining.unwrap_or_default().as_nanos() as u64;
+            let (now, left) = (self.time.get(), group.remaining.unwrap_or_default().as_nanos() as u64);
             self.empty_groups.push((group.token, now..=now + left));
         }
         Ok(())
