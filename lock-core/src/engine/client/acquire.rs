@@ -51,7 +51,7 @@ impl LeaseClient {
     /// that is polled: 10%, and 250 ms).
     ///
     /// # Outages
-    /// If the store does not respond or [refuses connections](BackendError::is_outage), the client retries until the
+    /// If the store does not respond or [refuses connections](crate::BackendError::is_outage), the client retries until the
     /// wait times out or the outage has lasted for [`Settings::outage_limit`]. The backoff grows to 5 s. An error that a
     /// retry cannot fix (a missing permission for the name, an invalid setting, a corrupt record) ends the wait at once.
     ///

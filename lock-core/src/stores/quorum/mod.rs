@@ -46,7 +46,7 @@ mod quarantine;
 mod renew;
 mod restart;
 mod snapshot;
-#[cfg(test)]
+#[cfg(all(test, not(shuttle)))]
 mod tests;
 mod view;
 
