@@ -74,7 +74,10 @@ mod voting;
 use std::sync::Arc;
 
 pub use leasehold_backend_common::did_you_mean;
+#[doc(no_inline)]
 pub use leasehold_core::*;
+// Only these get a page here, so that the list stays short.
+pub use leasehold_core::{Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend};
 #[cfg(feature = "etcd")]
 pub use leasehold_etcd as etcd;
 #[cfg(feature = "postgres")]
