@@ -63,7 +63,7 @@ mod prove {
     ];
     /// Each with more seeds than its slowest defect needs.
     const SEARCHES: [(Scenario, &[Mutant], u64); 2] =
-        [(Scenario::Leases, OF_LEASES, 200), (Scenario::Waiting, OF_WAITING, 2_000)];
+        [(Scenario::Leases, OF_LEASES, 2_000), (Scenario::Waiting, OF_WAITING, 2_000)];
 
     pub(super) fn main() -> ExitCode {
         // A defect may well panic somewhere: that is a find as well.

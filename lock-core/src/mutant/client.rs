@@ -224,10 +224,6 @@ impl Waiter for Woken {
         self.0.lag()
     }
 
-    fn is_first(&self) -> bool {
-        self.0.is_first()
-    }
-
     async fn leave(&mut self) {
         self.0.leave().await;
     }
