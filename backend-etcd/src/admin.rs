@@ -154,7 +154,9 @@ impl Store {
                 Some(found) if found.token == request.token => found,
                 other => return Ok(not_ours(other)),
             };
-            self.note(OP, request, &found, give_up).await?;
+            if !self.note(OP, request, &found, give_up).await? {
+                continue;
+            }
             let ended = if request.keep_for.is_zero() {
                 let compares = found.is_same(&self.keys.lease(&request.name));
                 self.delete(OP, &request.name, compares, give_up).await?
@@ -173,13 +175,14 @@ impl Store {
     }
 
     /// Writes down who ends the grant and why, before it is ended: a holder that finds it gone finds the note.
+    /// Returns false if the record has changed since it was read.
     async fn note(
         &self,
         op: &'static str,
         request: &ForceRelease,
         found: &Found,
         give_up: leasehold_core::BootTime,
-    ) -> Result<(), BackendError> {
+    ) -> Result<bool, BackendError> {
         let (lease, _) = grant(&self.link, op, ASIDE_TTL_S, give_up).await?;
         let (by, reason) = (request.by.clone(), request.reason.clone());
         let note = Note { token: request.token, by, reason }.to_text(SCHEME);
@@ -190,6 +193,6 @@ impl Store {
             Some(PutOptions::new().with_lease(lease)),
         )]);
         // A note ends nothing.
-        self.link.txn(op, Does::Guarded, give_up, txn).await.map(drop).or_error(op)
+        Ok(self.link.txn(op, Does::Guarded, give_up, txn).await.or_error(op)?.value.succeeded())
     }
 }
