@@ -1,10 +1,8 @@
 //! The guard of a held lease.
 
 use std::fmt;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -282,10 +280,7 @@ impl Lease {
         let renewal = [Renewal::new(self.cell.claim(), self.cell.store_ttl(), sent_at)];
         let limit = from.since(sent_at).min(self.client.0.operation_timeout);
         let call = self.client.0.backend.renew(&renewal);
-        let answer = match select(pin!(call), self.client.0.watchdog.sleep_until(sent_at + limit)).await {
-            Either::Left((answers, _)) => answers.into_iter().next(),
-            Either::Right(_) => None,
-        };
+        let answer = self.client.by(sent_at + limit, call).await.and_then(|all| all.into_iter().next());
         sent.is_clear = match &answer {
             Some(Ok(_)) => true,
             Some(Err(e)) => e.effect() == Effect::None,

@@ -44,7 +44,9 @@ pub(crate) struct Waiting<'a> {
 impl<'a> Waiting<'a> {
     /// `wait` is `None` for a try.
     pub(crate) fn new(client: &'a LeaseClient, settings: &Settings, wait: Option<Wait>) -> Self {
-        Waiting { client, state: WaitState::new(client.now(), wait, settings.outage_limit), observer: None }
+        // A try has no deadline, so it saves the readings of the clock.
+        let now = wait.map_or(BootTime::ZERO, |_| client.now());
+        Waiting { client, state: WaitState::new(now, wait, settings.outage_limit), observer: None }
     }
 
     pub(crate) fn observed_by(self, observer: &'a mut (dyn FnMut(&Contention) + Send)) -> Self {
@@ -137,7 +139,8 @@ impl<'a> Waiting<'a> {
         let (mut seen, mut lease, mut error) = (Contention::default(), None, None);
         let mut event = Event::Start(role);
         loop {
-            event = match self.state.step(event, client.now()) {
+            let now = if self.is_try() { BootTime::ZERO } else { client.now() };
+            event = match self.state.step(event, now) {
                 Action::Enter(until) => {
                     place = self.enter(client, name, role, until).await;
                     match place {
