@@ -166,6 +166,8 @@ impl Store {
             match ended {
                 Ended::Instead(Some(found)) if found.token == request.token => {}
                 Ended::Unclear(Some(found)) if found.token == request.token => {}
+                // `keep` recognises its own record, so the name is not kept.
+                Ended::Unclear(other) if !request.keep_for.is_zero() => return Ok(not_ours(other)),
                 // The grant was there when this call began, and is gone.
                 Ended::Done | Ended::Unclear(_) => return Ok(Released::Released),
                 Ended::Instead(other) => return Ok(not_ours(other)),
