@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use leasehold_testkit::{Proc, SlowDisk, eventually};
 
-use crate::common::{Bench, finish_started};
+use crate::common::{Bench, field, finish_started};
 
 const WAITERS: usize = 200;
+/// Unoptimised, this many waiters saturate two cores, so starting and serving them is slow.
+const SATURATED: Duration = Duration::from_secs(120);
 
 #[test]
 fn the_holder_keeps_its_lease_and_the_queue_moves() {
@@ -25,12 +27,15 @@ fn the_holder_keeps_its_lease_and_the_queue_moves() {
     let mut waiters = Vec::new();
     while waiters.len() < WAITERS {
         waiters.extend((0..20).map(|_| start("echo >>ran", Stdio::null())));
-        bench.wait_for_waiters(&bench.url(), "j", waiters.len());
+        eventually(SATURATED, "the waiters join the queue", || {
+            let seen = bench.ran(&["--store", &bench.url(), "inspect", "j", "-o", "json"]);
+            (field(&seen.stdout, "waiting")? == waiters.len().to_string()).then_some(())
+        });
     }
     std::fs::write(bench.scratch.join("queued"), "").expect("written");
     let held = finish_started(holder);
     assert_eq!(held.code, 0, "{held:?}");
-    // Unoptimised, 200 waiters saturate two cores, and serving them all would take minutes.
+    // Serving them all would take minutes.
     let has_moved = || (bench.scratch.read("ran").len() >= 10).then_some(());
-    eventually(Duration::from_secs(120), "each job takes a few flushes", has_moved);
+    eventually(SATURATED, "each job takes a few flushes", has_moved);
 }
