@@ -1,7 +1,7 @@
 //! For backend authors. The crate root re-exports all of it.
 //!
 //! * **The contract.** Implement [`LeaseBackend`], and declare the store's guarantees in a [`Profile`]. [`Facets`] lists
-//!   the optional traits: [`LeaseAdmin`], [`FencedStore`], [`Examine`], [`AuditLog`],
+//!   the optional traits: [`LeaseAdmin`], [`FencedStore`], [`Observe`], [`Convert`], [`Examine`], [`AuditLog`],
 //!   [`Movable`](crate::migrate::Movable) and [`Member`](crate::quorum::Member).
 //! * **Building blocks.** [`BackendContext`] has the clock, timeouts and the I/O runtime. [`Record`] implements the
 //!   rules for one name, and [`Blocking`] runs calls that block. [`PollWaiter`], [`Wakeups`] and [`WaitQueue`]
@@ -14,7 +14,9 @@ pub use crate::contract::backend::{
     FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
     LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,
 };
+pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity};
+pub use crate::contract::observe::{Observe, Watcher};
 pub use crate::contract::profile::{
     Declared, Durability, Expiry, Order, Profile, TokenSource, TtlChange, WaitMode,
 };

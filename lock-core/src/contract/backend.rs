@@ -190,6 +190,10 @@ pub struct Facets<'a> {
     pub member: Option<&'a dyn super::member::Member>,
     /// A table for the audit trail.
     pub audit: Option<&'a dyn crate::AuditLog>,
+    /// Reads and notifications for several names at once.
+    pub observe: Option<&'a dyn crate::Observe>,
+    /// The downgrade of a writer to a reader.
+    pub convert: Option<&'a dyn crate::Convert>,
     /// For a migration, the store that clients currently rely on. For inspection only.
     pub serving: Option<&'a dyn LeaseBackend>,
 }
@@ -259,6 +263,21 @@ pub trait LeaseAdmin: Debug + Send + Sync {
         Ok(0)
     }
 
+    /// Removes the high-water mark and the fenced values of `name` if the mark equals `mark`, in one atomic step, and returns
+    /// whether it did. The name then accepts any token again, so this is only for leasehold's own bookkeeping.
+    ///
+    /// The default removes nothing.
+    ///
+    /// # Errors
+    /// Any kind. If the effect is unknown, either both the mark and the values are gone, or neither.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, both may be gone.
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        let _ = (name, mark);
+        Ok(false)
+    }
+
     /// Creates the schema, directory or prefix if it is missing.
     ///
     /// # Errors
@@ -288,6 +307,8 @@ pub struct ForceRelease {
     pub name: LeaseName,
     /// The token that the caller saw. A grant with another token is not affected.
     pub token: Token,
+    /// Among [shared](crate::HolderView::is_shared) holders with this token, the only one to release. `None` releases them all.
+    pub fingerprint: Option<String>,
     /// How long the name stays unavailable after the release.
     pub keep_for: Duration,
     /// The operator who forces the release.
@@ -307,7 +328,8 @@ impl ForceRelease {
         reason: impl Into<String>,
         sent_at: crate::BootTime,
     ) -> Self {
-        ForceRelease { name, token, keep_for: Duration::ZERO, by: by.into(), reason: reason.into(), sent_at }
+        let (by, reason) = (by.into(), reason.into());
+        ForceRelease { name, token, fingerprint: None, keep_for: Duration::ZERO, by, reason, sent_at }
     }
 }
 

@@ -2,8 +2,10 @@
 
 pub(crate) mod audit;
 pub(crate) mod backend;
+pub(crate) mod convert;
 pub(crate) mod examine;
 pub(crate) mod member;
 pub(crate) mod movable;
+pub(crate) mod observe;
 pub(crate) mod profile;
 pub(crate) mod request;

@@ -185,6 +185,8 @@ pub struct HolderView {
     pub acquired_unix_ms: Option<u64>,
     /// How long until the grant expires unless it is renewed.
     pub remaining: Option<Duration>,
+    /// Whether the grant was requested with [`Mode::Shared`].
+    pub is_shared: bool,
 }
 
 impl HolderView {
@@ -196,6 +198,7 @@ impl HolderView {
             info: HolderInfo::default(),
             acquired_unix_ms: None,
             remaining: None,
+            is_shared: false,
         }
     }
 }

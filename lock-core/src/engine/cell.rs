@@ -46,6 +46,7 @@ pub(crate) struct LeaseCell {
     /// When the holder last reported progress.
     progress_nanos: AtomicU64,
     pub(crate) on_overrun: Option<Overrun>,
+    pub(crate) is_shared: bool,
     cold: Mutex<Cold>,
 }
 
@@ -126,6 +127,7 @@ impl LeaseCell {
             believed_nanos: AtomicU64::new(ttl.as_nanos() as u64),
             progress_nanos: AtomicU64::new(since.as_nanos()),
             on_overrun: None,
+            is_shared: false,
             cold: Mutex::new(Cold::default()),
         }
     }

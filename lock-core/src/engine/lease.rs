@@ -94,6 +94,11 @@ impl Lease {
         self.cell.owner.fingerprint()
     }
 
+    /// Whether this is a [read lock](crate::Lock::shared).
+    pub fn is_shared(&self) -> bool {
+        self.cell.is_shared
+    }
+
     /// The current TTL.
     pub fn ttl(&self) -> Duration {
         self.cell.ttl()

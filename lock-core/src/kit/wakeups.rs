@@ -19,13 +19,14 @@ pub struct Wakeups(Mutex<HashMap<String, Vec<Arc<Subscriber>>>>);
 struct Subscriber {
     /// None if every notification of the key concerns it.
     ticket: Option<String>,
+    is_waiter: bool,
     bell: Notify,
 }
 
-/// A subscription to the wake-ups of one key. Dropping it unsubscribes.
+/// A subscription to the wake-ups of one or more keys. Dropping it unsubscribes.
 pub struct Wakeup {
     wakeups: Arc<Wakeups>,
-    key: String,
+    keys: Vec<String>,
     subscriber: Arc<Subscriber>,
 }
 
@@ -37,18 +38,32 @@ impl Wakeups {
 
     /// Subscribes to all wake-ups of a name, from now on.
     pub fn subscribe(self: &Arc<Self>, name: &LeaseName) -> Wakeup {
-        self.add(name.as_str(), None)
+        self.add([name.as_str()], None, true)
     }
 
     /// Subscribes to the wake-ups of `key` that are meant for all waiters, or for `owner`'s [`queue_ticket`].
     pub fn subscribe_as(self: &Arc<Self>, key: &str, owner: &OwnerId) -> Wakeup {
-        self.add(key, Some(queue_ticket(owner)))
+        self.add([key], Some(queue_ticket(owner)), true)
     }
 
-    fn add(self: &Arc<Self>, key: &str, ticket: Option<String>) -> Wakeup {
-        let subscriber = Arc::new(Subscriber { ticket, bell: Notify::new() });
-        lock(&self.0).entry(key.to_owned()).or_default().push(Arc::clone(&subscriber));
-        Wakeup { wakeups: Arc::clone(self), key: key.to_owned(), subscriber }
+    /// Subscribes a [`Watcher`](crate::Watcher) to all wake-ups of `keys`. It does not count as [waiting](Wakeups::waiting).
+    pub fn watch<'k>(self: &Arc<Self>, keys: impl IntoIterator<Item = &'k str>) -> Wakeup {
+        self.add(keys, None, false)
+    }
+
+    fn add<'k>(
+        self: &Arc<Self>,
+        keys: impl IntoIterator<Item = &'k str>,
+        ticket: Option<String>,
+        is_waiter: bool,
+    ) -> Wakeup {
+        let subscriber = Arc::new(Subscriber { ticket, is_waiter, bell: Notify::new() });
+        let keys: Vec<String> = keys.into_iter().map(str::to_owned).collect();
+        let mut subscribed = lock(&self.0);
+        for key in &keys {
+            subscribed.entry(key.clone()).or_default().push(Arc::clone(&subscriber));
+        }
+        Wakeup { wakeups: Arc::clone(self), keys, subscriber }
     }
 
     /// Wakes all subscribers of a name.
@@ -71,9 +86,9 @@ impl Wakeups {
         ring(all);
     }
 
-    /// The number of subscribers of a name.
+    /// The number of waiters of a name.
     pub fn waiting(&self, name: &LeaseName) -> usize {
-        lock(&self.0).get(name.as_str()).map_or(0, Vec::len)
+        lock(&self.0).get(name.as_str()).map_or(0, |all| all.iter().filter(|one| one.is_waiter).count())
     }
 
     /// The number of keys with subscribers.
@@ -99,10 +114,12 @@ impl Wakeup {
 impl Drop for Wakeup {
     fn drop(&mut self) {
         let mut keys = lock(&self.wakeups.0);
-        let Some(subscribers) = keys.get_mut(&self.key) else { return };
-        subscribers.retain(|other| !Arc::ptr_eq(other, &self.subscriber));
-        if subscribers.is_empty() {
-            keys.remove(&self.key);
+        for key in &self.keys {
+            let Some(subscribers) = keys.get_mut(key) else { continue };
+            subscribers.retain(|other| !Arc::ptr_eq(other, &self.subscriber));
+            if subscribers.is_empty() {
+                keys.remove(key);
+            }
         }
     }
 }
@@ -115,7 +132,7 @@ impl fmt::Debug for Wakeups {
 
 impl fmt::Debug for Wakeup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wakeup").field("name", &self.key).finish_non_exhaustive()
+        f.debug_struct("Wakeup").field("keys", &self.keys).finish_non_exhaustive()
     }
 }
 

@@ -189,7 +189,7 @@ impl<'a> Pursuit<'a> {
             hard_end(settings, sent_at, now),
             valid_until,
         );
-        cell.on_overrun = settings.on_overrun.clone();
+        (cell.on_overrun, cell.is_shared) = (settings.on_overrun.clone(), client.0.is_shared);
         let cell = crate::types::sync::Arc::new(cell);
         let key =
             client.0.watchdog.shared().add(client.0.group, crate::types::sync::Arc::clone(&cell), anchor);

@@ -46,6 +46,8 @@ pub(crate) struct ClientInner {
     pub(crate) token_marks: TokenMarks,
     /// The state that all revocation listeners of this client share. The first one creates it.
     pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// Whether this client's leases are read locks.
+    pub(crate) is_shared: bool,
     /// What the handshake measured; zero before.
     round_trip_nanos: AtomicU64,
     closed: AtomicBool,
@@ -88,16 +90,17 @@ impl LeaseClient {
             waited: Waited::default(),
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),
+            is_shared: false,
             round_trip_nanos: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }))
     }
 
     /// A client of a wrapper around this client's backend. This client's shutdown waits for its clean-ups too.
-    pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>) -> Self {
+    pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>, is_shared: bool) -> Self {
         let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, self.0.operation_timeout);
         if let Some(inner) = Arc::get_mut(&mut client.0) {
-            inner.pending = Arc::clone(&self.0.pending);
+            (inner.pending, inner.is_shared) = (Arc::clone(&self.0.pending), is_shared);
         }
         client
     }

@@ -125,7 +125,12 @@ impl Reader {
         let (index, slot) = self.take_slot(request).await?;
         let granted = |group: Group, anchor, ttl: Duration| {
             let (anchor, ttl) = (slot.anchor.min(anchor), slot.ttl.min(ttl));
-            ControlFlow::Break(Attempt::Granted(Grant { anchor, ttl, ..Grant::of(request, group.token) }))
+            ControlFlow::Break(Attempt::Granted(Grant {
+                owner: slot.owner,
+                anchor,
+                ttl,
+                ..Grant::of(request, group.token)
+            }))
         };
         // With an owner ID that was sent before, a duplicate of that request may have started the group earlier.
         let is_counted = !std::mem::replace(&mut self.state.locked().is_owner_used, true) && index == 0;

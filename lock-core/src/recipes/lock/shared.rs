@@ -24,7 +24,7 @@ pub(super) async fn acquire(
     check_support(client, settings)?;
     let acquired = match client.profile().shared {
         Declared::Yes => {
-            let reader = client.over(Arc::new(NativeReader::new(client)));
+            let reader = client.over(Arc::new(NativeReader::new(client)), true);
             waiting.acquire(&reader, name, settings, Role::Lock).await?
         }
         _ => join_group(waiting, &names, settings).await?,
@@ -57,7 +57,7 @@ async fn join_group(
 ) -> Result<TryAcquire, Error> {
     let (client, name) = (waiting.client, names.name());
     // A client for one acquisition, so that the watchdog renews a reader like any other lease.
-    let reader = || client.over(Arc::new(Reader::new(client, names.clone())));
+    let reader = || client.over(Arc::new(Reader::new(client, names.clone())), true);
     let seen = match reader().try_acquire(name, settings).await? {
         TryAcquire::Held(seen) if !waiting.is_try() => seen,
         answer => return Ok(answer),

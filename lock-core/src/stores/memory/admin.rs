@@ -59,6 +59,12 @@ impl LeaseAdmin for MemoryBackend {
         Ok(self.open("collect")?.remove_expired(now) as u64)
     }
 
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        let mut contents = self.open("forget")?;
+        let is_at_mark = contents.fenced.get(name).is_some_and(|record| record.post.highest() == Some(mark));
+        Ok(is_at_mark && contents.fenced.remove(name).is_some())
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.open("prepare").map(drop)
     }

@@ -21,6 +21,7 @@ mod faults;
 mod fenced;
 mod member;
 mod movable;
+mod observe;
 mod waiting;
 
 use std::fmt;
@@ -32,9 +33,9 @@ use async_trait::async_trait;
 
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, ErrorKind,
-    Facets, Inspection, LeaseBackend, LeaseName, Profile, QueueEntries, Record, ReleaseRequest, Released,
-    RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeups,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Durability,
+    ErrorKind, Facets, Grant, Inspection, LeaseBackend, LeaseName, Profile, QueueEntries, Record,
+    ReleaseRequest, Released, RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeups,
 };
 
 pub(crate) use contents::Contents;
@@ -228,6 +229,8 @@ impl LeaseBackend for MemoryBackend {
             fenced: Some(self),
             movable: Some(self),
             member: Some(self),
+            observe: Some(self),
+            convert: (self.profile.joint_renewal == Declared::Yes).then_some(self),
             ..Facets::default()
         }
     }
@@ -235,6 +238,21 @@ impl LeaseBackend for MemoryBackend {
     async fn close(&self) {
         // The store itself stays for handles made by `shared_with`.
         self.closed.store(true, Ordering::Release);
+    }
+}
+
+#[async_trait]
+impl Convert for MemoryBackend {
+    async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
+        self.profile.refuse(to)?;
+        let now = self.context.now();
+        let mut contents = self.open("convert")?;
+        contents.faults.readable("convert", &to.name)?;
+        let (grant, write) = Record::convert(contents.read(&to.name), from, to, now);
+        contents.write(&to.name, write);
+        drop(contents);
+        self.wake_first(&to.name, now);
+        Ok(grant)
     }
 }
 
