@@ -64,6 +64,10 @@ impl Need {
     pub const AUDIT: Need = Need::Fault(Fault::Audit);
     /// [`leasehold_core::Examine`].
     pub const EXAMINE: Need = Need::Fault(Fault::Examine);
+    /// [`leasehold_core::Observe`].
+    pub const OBSERVE: Need = Need::Fault(Fault::Observe);
+    /// [`leasehold_core::Convert`].
+    pub const CONVERT: Need = Need::Fault(Fault::Convert);
 
     /// Checks whether the store meets this requirement.
     ///
@@ -116,6 +120,12 @@ impl Need {
             }
             Need::MEMBER => declared(backend.facets().member.is_some(), "the store offers no member facet"),
             Need::AUDIT => declared(backend.facets().audit.is_some(), "the store offers no audit log"),
+            Need::OBSERVE => {
+                declared(backend.facets().observe.is_some(), "the store offers no observe facet")
+            }
+            Need::CONVERT => {
+                declared(backend.facets().convert.is_some(), "the store offers no convert facet")
+            }
             Need::EXAMINE => {
                 declared(backend.facets().examine.is_some(), "the store offers no examine facet")
             }

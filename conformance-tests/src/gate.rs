@@ -182,6 +182,10 @@ impl LeaseAdmin for Behind {
         self.admin().await.collect_garbage().await
     }
 
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        self.admin().await.forget_fenced(name, mark).await
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.admin().await.prepare().await
     }

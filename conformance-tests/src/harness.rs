@@ -168,6 +168,10 @@ pub enum Fault {
     Audit,
     #[doc(hidden)]
     Examine,
+    #[doc(hidden)]
+    Observe,
+    #[doc(hidden)]
+    Convert,
 }
 
 /// Injects faults into a store.

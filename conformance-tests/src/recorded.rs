@@ -260,6 +260,10 @@ impl LeaseAdmin for Recorded {
         self.admin()?.collect_garbage().await
     }
 
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        self.admin()?.forget_fenced(name, mark).await
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.admin()?.prepare().await
     }

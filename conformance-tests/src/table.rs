@@ -5,9 +5,9 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, expiry, facet,
-    fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name, order, prefix,
-    release, renew, revoke, semaphore, shared, skew, wait,
+    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, expiry,
+    facet, fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name,
+    observe, order, prefix, release, renew, revoke, semaphore, shared, skew, wait,
 };
 use crate::{Case, Fault, Need};
 
@@ -380,6 +380,8 @@ pub const CASES: &[Case] = cases! {
         => collection::collection_keeps_a_renewed_lease;
     "admin/collection_keeps_tokens_increasing" needs [Admin, OwnStore, ValueTokens] proven_by [CollectionForgetsTokens]
         => collection::collection_keeps_tokens_increasing;
+    "admin/fenced_values_are_forgotten_only_at_their_mark" needs [Admin, Fenced] proven_by [ForgetIgnoresMark]
+        => collection::fenced_values_are_forgotten_only_at_their_mark;
 
     "movable/sealed_store_grants_nothing" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch, RaisedFloorIgnored]
         => movable::sealed_store_grants_nothing;
@@ -406,6 +408,14 @@ pub const CASES: &[Case] = cases! {
         => facet::records_return_in_order_by_prefix;
     "examine/examination_ends_no_grant" needs [Need::EXAMINE] proven_by [ExaminationEmpties]
         => facet::examination_ends_no_grant;
+    "observe/many_names_are_shown_in_order" needs [Need::OBSERVE] proven_by [ManyAreSorted]
+        => observe::many_names_are_shown_in_order;
+    "observe/release_signals_a_watcher" needs [Need::OBSERVE] proven_by [WatcherSeesFirstNameOnly]
+        => observe::release_signals_a_watcher;
+    "convert/grant_passes_to_the_new_owner" needs [Need::CONVERT] proven_by [ConversionKeepsTheOwner]
+        => convert::grant_passes_to_the_new_owner;
+    "convert/ended_grant_is_not_converted" needs [Need::CONVERT] proven_by [ConversionIsBlind]
+        => convert::ended_grant_is_not_converted;
 
     "lock/run_releases_whatever_the_work_returns" needs [] proven_by [RunKeepsTheLock]
         => lock::run_releases_whatever_the_work_returns;
@@ -465,6 +475,8 @@ mod tests {
         "member",
         "audit",
         "examine",
+        "observe",
+        "convert",
     ];
 
     #[test]

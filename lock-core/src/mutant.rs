@@ -49,6 +49,16 @@ mutants! {
     LeaderDoesNotReturn,
     /// A leader works until the last moment of its lease.
     LeaderHasNoMargin,
+    /// Fenced values are forgotten whatever their mark.
+    ForgetIgnoresMark,
+    /// Several names are inspected in sorted order.
+    ManyAreSorted,
+    /// A watcher subscribes to its first name only.
+    WatcherSeesFirstNameOnly,
+    /// A conversion leaves the grant with its old owner.
+    ConversionKeepsTheOwner,
+    /// A conversion does not compare the owner.
+    ConversionIsBlind,
     /// A semaphore has one permit too many.
     PermitBeyondLimit,
     /// A semaphore's limit changes while permits are held.

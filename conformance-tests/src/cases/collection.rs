@@ -1,9 +1,10 @@
 //! Garbage collection removes only what no longer matters.
 
-use leasehold_core::Token;
+use leasehold_core::{Fenced, Token};
 
 use super::{FLOOR_AHEAD, SOON};
 use crate::case::check;
+use crate::checker::Property;
 use crate::{Bench, Failed};
 
 /// Garbage collection keeps a lease that has been renewed beyond its first TTL. (B50)
@@ -49,6 +50,27 @@ pub(crate) async fn collection_keeps_tokens_increasing(bench: Bench) -> Result<(
             next > last.token,
             "expected a token above {} for {name} after a garbage collection, but got {next}",
             last.token
+        );
+    }
+    Ok(())
+}
+
+/// A name's fenced values and mark are forgotten together or not at all, and only at the given mark.
+pub(crate) async fn fenced_values_are_forgotten_only_at_their_mark(bench: Bench) -> Result<(), Failed> {
+    // A forgotten mark accepts a lower token.
+    bench.excuse(Property::H3);
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let mark = Token::new(a.grant(&name, a.ttl()).await?.token.get() + 2)?;
+    a.fenced()?.put(&name, "key", b"value", mark).await?;
+    for given in [Token::FIRST, Token::new(mark.get() + 1)?, mark] {
+        let is_forgotten = b.admin()?.forget_fenced(&name, given).await?;
+        check!(!is_forgotten || given == mark, "expected {given} not to remove the mark {mark} of {name}");
+        let has_value = a.fenced()?.get(&name, "key").await?.is_some();
+        let has_mark = a.fenced()?.advance(&name, Token::FIRST).await? != Fenced::Accepted;
+        check!(
+            (has_value, has_mark) == (!is_forgotten, !is_forgotten),
+            "`forget_fenced` returned {is_forgotten} for {name}; value kept: {has_value}, mark kept: {has_mark}"
         );
     }
     Ok(())

@@ -89,6 +89,8 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
         ("minimum hold", yes(profile.keep_for), Needing(Need::KeepFor)),
         ("shared locks", yes(profile.shared) || (fenced && yes(profile.joint_renewal)), Named(&["shared/"])),
         ("semaphores", fenced, Named(&["semaphore/"])),
+        ("watching several names", facets.observe.is_some(), Needing(Need::OBSERVE)),
+        ("downgrades", facets.convert.is_some(), Needing(Need::CONVERT)),
         ("fenced values", fenced, Needing(Need::Fenced)),
         ("administration", facets.admin.is_some(), Needing(Need::Admin)),
         ("epochs and fenced names", facets.movable.is_some(), Named(&["movable/epoch_", "movable/fenced_names_"])),

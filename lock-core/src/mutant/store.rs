@@ -5,6 +5,7 @@
 //! should be.
 
 mod facets;
+mod observe;
 mod races;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -449,6 +450,8 @@ impl LeaseBackend for Defective {
             examine: Some(self),
             movable: Some(self),
             member: Some(self),
+            observe: Some(self),
+            convert: Some(self),
             audit: self.front.facets().audit.map(|_| self as _),
             ..Facets::default()
         }
@@ -566,6 +569,13 @@ impl LeaseAdmin for Defective {
             _ => {}
         }
         self.store.collect_garbage().await
+    }
+
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        if planted() == Some(Mutant::ForgetIgnoresMark) {
+            return Ok(self.store.contents().fenced.remove(name).is_some());
+        }
+        self.store.forget_fenced(name, mark).await
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
