@@ -27,6 +27,8 @@ use crate::{Bench, CASES, Case, Failed, FailureKind, Harness, Outcome, Row, repo
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 /// When so many cases in a row hang, so will the others.
 pub(crate) const HUNG_IN_A_ROW_MAX: u32 = 5;
+/// How many usual cases fit into the connection budget.
+const BUDGETED_CASES_MAX: usize = 8;
 
 /// Creates the harness for one case.
 pub type Factory = Arc<dyn Fn() -> Box<dyn Harness> + Send + Sync>;
@@ -305,7 +307,10 @@ impl Run {
             );
             return Row::failed(case, why, FailureKind::Timing);
         }
-        let _admitted = self.budget.admit(case);
+        // A built-in deployment asks for more cases only if its server has no connection limit.
+        let harness = &*self.presence.harness;
+        let is_unlimited = harness.cases_at_once() > BUDGETED_CASES_MAX && Deployment::of(harness).is_some();
+        let _admitted = (!is_unlimited).then(|| self.budget.admit(case));
         // A stall does not move virtual time, so it excuses nothing there.
         let retries = (!self.presence.harness.on_context_clock()).then_some(&self.retries);
         let (row, hung) = run_retrying(case, &self.factory, self.limits, &self.prefix, retries, |_| {});

@@ -106,7 +106,7 @@ impl Etcd {
         let endpoint = |addr: &SocketAddr| Endpoint { host: addr.ip().to_string(), port: addr.port() };
         let mut config = EtcdConfig::new(addrs.iter().map(endpoint));
         config.prefix = self.prefix.clone();
-        // The suite connects eight at a time, on a machine that may be busy.
+        // The suite connects many at a time, on a machine that may be busy.
         config.connect_timeout = Duration::from_secs(20);
         if !matches!(self.servers(), Servers::Plain(..)) {
             let client = PKI.client();
@@ -127,6 +127,11 @@ impl Harness for Etcd {
 
     fn is_required(&self) -> bool {
         true
+    }
+
+    /// Cases sleep for multiples of etcd's shortest TTL, which is twice the usual one. TLS and logins need the processors.
+    fn cases_at_once(&self) -> usize {
+        if std::ptr::eq(self.started, &PLAIN) { 12 } else { 8 }
     }
 
     fn unavailable(&self) -> Option<String> {
