@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use etcd_client::{GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{
+    Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp,
+    TxnOpResponse,
+};
 use leasehold_core::migrate::moves_seal;
 use leasehold_core::{
     BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
@@ -17,8 +20,8 @@ use crate::error::{Does, OrError, busy};
 use crate::keys::end_of;
 use crate::lease::chunk::grant;
 use crate::lease::look::shown;
-use crate::lease::record::{Meta, Note};
-use crate::lease::release::{Ended, not_ours};
+use crate::lease::record::{Meta, Note, digits};
+use crate::lease::release::{Ended, maybe_kept, not_ours};
 use crate::lease::table::ASIDE_TTL_S;
 use crate::lease::tokens::{Ahead, raised};
 
@@ -57,6 +60,18 @@ impl LeaseAdmin for EtcdBackend {
         let lift =
             |meta: Meta, _| (meta.epoch < Token::EPOCH_MAX).then_some(Meta { epoch: meta.epoch + 1, ..meta });
         Ok(store.tokens.lift(&store.link, OP, give_up, Ahead::Believed, lift).await?.meta.epoch)
+    }
+
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        const OP: &str = "forget_fenced";
+        let (link, keys) = (&self.store.link, &self.store.keys);
+        let values = TxnOp::delete(keys.values(name), Some(DeleteOptions::new().with_prefix()));
+        let txn = Txn::new()
+            .when([Compare::value(keys.mark(name), CompareOp::Equal, digits(mark.get()))])
+            .and_then([TxnOp::delete(keys.mark(name), None), values]);
+        // Sent once: a late copy could remove what was written since with the same token.
+        let answer = link.txn(OP, Does::Write, link.give_up(Duration::MAX), txn).await;
+        Ok(answer.or_error(OP).map_err(|e| e.with_name(name))?.value.succeeded())
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
@@ -166,8 +181,7 @@ impl Store {
             match ended {
                 Ended::Instead(Some(found)) if found.token == request.token => {}
                 Ended::Unclear(Some(found)) if found.token == request.token => {}
-                // `keep` recognises its own record, so the name is not kept.
-                Ended::Unclear(other) if !request.keep_for.is_zero() => return Ok(not_ours(other)),
+                Ended::Unclear(_) if !request.keep_for.is_zero() => return Err(maybe_kept(OP)),
                 // The grant was there when this call began, and is gone.
                 Ended::Done | Ended::Unclear(_) => return Ok(Released::Released),
                 Ended::Instead(other) => return Ok(not_ours(other)),

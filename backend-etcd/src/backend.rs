@@ -145,6 +145,8 @@ impl LeaseBackend for EtcdBackend {
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.movable = Some(self);
+        facets.observe = Some(self);
+        facets.convert = Some(self);
         facets
     }
 

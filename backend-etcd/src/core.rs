@@ -23,6 +23,7 @@ use crate::conn::link::Link;
 use crate::error::{Does, OrError, exhausted};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
+use crate::lease::joint::RecentLease;
 use crate::lease::record::{KeyRecord, Note, corrupt, is_same};
 use crate::lease::table::{ASIDE_TTL_S, Table};
 use crate::lease::tokens::Tokens;
@@ -41,6 +42,7 @@ pub(crate) struct Store {
     pub(crate) keys: Keys,
     pub(crate) tokens: Tokens,
     pub(crate) pool: Pool,
+    pub(crate) recent: RecentLease,
     pub(crate) table: Arc<Table>,
     pub(crate) places: Places,
     /// Names that others had lately.
@@ -81,6 +83,7 @@ impl Store {
             tokens: Tokens::new(keys.meta()),
             keys,
             pool: Pool::default(),
+            recent: RecentLease::default(),
             table: Arc::default(),
             places: Places::default(),
             contended: Contended::default(),
@@ -213,7 +216,7 @@ impl Found {
     }
 
     /// How long the name stays taken at most unless somebody renews.
-    fn ttl(&self) -> Duration {
+    pub(crate) fn ttl(&self) -> Duration {
         Duration::from_secs(self.record.ttl_s)
     }
 

@@ -59,6 +59,8 @@ pub(crate) const KEYS_MAX: usize = 128;
 pub(crate) const STREAMS_MAX: usize = 32;
 /// How often one call is sent at most.
 const COPIES_MAX: usize = 8;
+/// The largest reply to a transaction, as in etcd's own client. The records of 1,000 permits can exceed gRPC's 4 MiB.
+const REPLY_MAX: usize = i32::MAX as usize;
 
 /// The way to the servers; shared by all clones of a backend.
 pub(crate) struct Link {
@@ -192,7 +194,7 @@ impl Link {
             Err(effect) => effect == Effect::Unknown,
         };
         let asking = self.ask(op, does, give_up, |conn| {
-            let (mut kv, txn) = (conn.client.kv_client(), txn.clone());
+            let (mut kv, txn) = (conn.client.kv_client().max_decoding_message_size(REPLY_MAX), txn.clone());
             async move { kv.txn(txn).await }
         });
         match asking.await {
@@ -215,7 +217,8 @@ impl Link {
         txn: &Txn,
     ) -> Result<TxnResponse, Effect> {
         let conn = self.members.current().filter(|_| does.may_repeat()).ok_or(Effect::None)?;
-        let (mut kv, using) = self.members.own(&conn).ok_or(Effect::None)?;
+        let (kv, using) = self.members.own(&conn).ok_or(Effect::None)?;
+        let mut kv = kv.max_decoding_message_size(REPLY_MAX);
         self.count();
         let answer = pin!(kv.txn(txn.clone()));
         let effect = match self.context.timeout_at(give_up.min(self.now() + HUNG_AFTER), answer).await {

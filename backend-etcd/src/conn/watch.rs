@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use etcd_client::{ResponseHeader, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{Event, EventType, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
 use leasehold_core::BootTime;
 
 use crate::conn::link::{Headed, Link};
@@ -19,6 +19,13 @@ impl Headed for Opened {
     fn header(&self) -> Option<&ResponseHeader> {
         self.first.as_ref()?.header()
     }
+}
+
+/// Whether an event deletes a record or replaces it by another, which shows only with the previous value. A renewal writes
+/// the same record.
+pub(crate) fn ends_record(event: &Event) -> bool {
+    event.event_type() == EventType::Delete
+        || event.prev_kv().zip(event.kv()).is_some_and(|(old, new)| old.value() != new.value())
 }
 
 /// Opens a watch; returns it with its first message and the connection that it is on.

@@ -16,7 +16,7 @@ use crate::SCHEME;
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Failure, busy, exhausted, refused};
 use crate::lease::adopt::Adopted;
-use crate::lease::chunk::{Fresh, Seat, grant, seconds};
+use crate::lease::chunk::{Fresh, Seat, seconds};
 use crate::lease::record::KeyRecord;
 use crate::lease::table::Entry;
 use crate::lease::tokens::Known;
@@ -37,7 +37,7 @@ enum Tried {
 /// The etcd lease that a new key goes on.
 enum Carrier {
     Shared(Seat),
-    /// The lease of one joint grant: see [`super::joint`].
+    /// The lease of a joint grant: see [`super::joint`].
     Own(i64),
 }
 
@@ -93,9 +93,12 @@ impl Store {
             let (owner, name, now) = (&request.owner, &request.name, self.link.now());
             let place = self.places.of(owner, name, now);
             let place = place.as_ref();
-            if place
-                .map_or_else(|| self.contended.is_met(name, now), |place| place.position != Position::Front)
-            {
+            // A read is cheaper than an etcd lease that a refusal would waste.
+            let needs_lease = request.is_joint && self.recent.get(ttl_s, now).is_none();
+            if place.map_or_else(
+                || needs_lease || self.contended.is_met(name, now),
+                |place| place.position != Position::Front,
+            ) {
                 let sight = self.sight(OP, name, place, give_up).await?;
                 if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
                     return Ok(answer);
@@ -107,8 +110,7 @@ impl Store {
             }
             let (before, probe) = (self.tokens.seen(), self.tokens.key());
             let (carrier, mut anchor, ttl) = if request.is_joint {
-                let anchor = self.link.now();
-                let (lease, _) = grant(&self.link, OP, ttl_s, give_up).await?;
+                let (lease, anchor) = self.joint_lease(OP, ttl_s, give_up).await?;
                 (Carrier::Own(lease), anchor, Duration::from_secs(ttl_s))
             } else {
                 let seat = self.pool.join(&self.link, OP, ttl_s, Fresh::Enough, probe, give_up).await?;
@@ -218,7 +220,10 @@ impl Store {
         let answered = match link.write(OP, &key, txn, give_up).await {
             Ok(answered) => answered,
             Err(Failure::LeaseGone) => {
-                seat.iter().for_each(|seat| seat.chunk.lost());
+                match seat {
+                    Some(seat) => seat.chunk.lost(),
+                    None => self.recent.forget(),
+                }
                 return Ok(Tried::LeaseGone);
             }
             Err(Failure::Error(error)) => return Err(error),

@@ -1,6 +1,6 @@
 //! Grants that several clients renew, as the readers of a shared lock do.
 //!
-//! Such a key is never on a shared etcd lease and never in the table, so no client's sweeper or janitor deletes it. Each
+//! Such a key is never on an etcd lease that is kept alive and never in the table, so no client's sweeper or janitor deletes it. Each
 //! renewal reads the key, creates a new etcd lease, and moves the key there unless it was written meanwhile. Each lease is
 //! therefore younger than the one before it, and no renewal shortens the grant. No keep-alive is involved, so a change of
 //! the leader needs no handling.
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use etcd_client::{PutOptions, TxnOp};
 use leasehold_core::{BackendError, BootTime, Claim};
+use parking_lot::Mutex;
 
 use crate::core::{Found, Store};
 use crate::lease::adopt::Adopted;
@@ -19,7 +20,42 @@ use crate::lease::release::Ended;
 /// created after this call began, which is all that a renewal needs.
 const RACES_MAX: usize = 2;
 
+/// How long new joint grants reuse an etcd lease. Their deadlines are earlier by up to as much.
+const REUSE_FOR: Duration = Duration::from_millis(100);
+
+/// The last etcd lease that was created for a joint acquire, with its TTL and anchor. Nobody renews or revokes it, so
+/// sharing it ties no grant to another. A renewal must not use it: it may be older than the key's present lease.
+#[derive(Debug, Default)]
+pub(crate) struct RecentLease(Mutex<Option<(i64, u64, BootTime)>>);
+
+impl RecentLease {
+    pub(crate) fn get(&self, ttl_s: u64, now: BootTime) -> Option<(i64, BootTime)> {
+        let (lease, ttl, anchor) = (*self.0.lock())?;
+        (ttl == ttl_s && now < anchor + REUSE_FOR).then_some((lease, anchor))
+    }
+
+    pub(crate) fn forget(&self) {
+        *self.0.lock() = None;
+    }
+}
+
 impl Store {
+    /// The etcd lease for a new joint grant, and its anchor.
+    pub(crate) async fn joint_lease(
+        &self,
+        op: &'static str,
+        ttl_s: u64,
+        give_up: BootTime,
+    ) -> Result<(i64, BootTime), BackendError> {
+        let anchor = self.link.now();
+        if let Some(recent) = self.recent.get(ttl_s, anchor) {
+            return Ok(recent);
+        }
+        let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+        *self.recent.0.lock() = Some((lease, ttl_s, anchor));
+        Ok((lease, anchor))
+    }
+
     pub(crate) async fn renew_joint(
         &self,
         op: &'static str,

@@ -3,6 +3,7 @@
 pub(crate) mod acquire;
 pub(crate) mod adopt;
 pub(crate) mod chunk;
+pub(crate) mod convert;
 pub(crate) mod guard;
 pub(crate) mod janitor;
 pub(crate) mod joint;

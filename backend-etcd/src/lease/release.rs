@@ -7,18 +7,19 @@
 //!    lets the key go.
 //! 3. A release whose outcome is unknown, or that is dropped, is carried out by the sweeper, `keep_for` and all.
 //! 4. A resent delete may find the key gone because its first copy was applied. That counts as released, unless the grant
-//!    had expired or was released by force.
+//!    had expired or was released by force. With `keep_for`, only its own kept record shows that it was applied.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{PutOptions, Txn, TxnOp, TxnOpResponse};
 use leasehold_core::{
-    BackendError, BootTime, Claim, Effect, HolderInfo, LeaseName, OwnerId, ReleaseRequest, Released,
+    BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo, LeaseName, OwnerId, ReleaseRequest,
+    Released,
 };
 
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{OrError, busy, is_full};
+use crate::error::{OrError, busy, is_full, refused};
 use crate::lease::chunk::{grant, revoke, seconds};
 use crate::lease::record::is_same;
 
@@ -114,6 +115,7 @@ impl Store {
                 {
                     compares = Some(found.is_same(&key));
                 }
+                Ended::Unclear(_) if !request.keep_for.is_zero() => return Err(maybe_kept(OP)),
                 Ended::Unclear(_) if !had_expired && !self.was_forced(claim, give_up).await? => {
                     return Ok(Released::Released);
                 }
@@ -190,11 +192,21 @@ impl Store {
             return Ok(Ended::Done);
         }
         let other = match answered.response.op_responses().into_iter().next() {
-            Some(TxnOpResponse::Get(get)) => get.kvs().first().map(|kv| found(op, kv)).transpose()?,
-            _ => None,
+            Some(TxnOpResponse::Get(get)) => get.kvs().first().map(|kv| found(op, kv)).transpose(),
+            _ => Ok(None),
         };
-        Ok(if answered.may_come_again { Ended::Unclear(other) } else { Ended::Instead(other) })
+        match answered.may_come_again {
+            true => other.map(Ended::Unclear).map_err(BackendError::with_unknown_effect),
+            false => other.map(Ended::Instead),
+        }
     }
+}
+
+/// A resent [`Store::keep`] found neither the grant nor its own record, which may have been written and removed since.
+pub(crate) fn maybe_kept(op: &'static str) -> BackendError {
+    let message = "the request was resent and the grant has ended, but it is unknown whether the name was kept in \
+         between; this call does not keep it now. Inspect the name";
+    refused(op, ErrorKind::Unavailable, message).with_unknown_effect()
 }
 
 /// The answer to a release whose grant is not there.

@@ -11,6 +11,8 @@
 //!    again.
 //! 5. Whatever happens, its caller looks every few seconds, as where waiting means polling. Meanwhile the waiter keeps its
 //!    place alive.
+//! 6. A reader, whose request is joint, can join a holder. It also returns when the place before it ends or the holder's
+//!    record is replaced, and after each new watch.
 //!
 //! What can go wrong, and where it is handled:
 //! * The stream hangs (a frozen server): nobody waits longer than what the holder that it saw had left (I9), nor than
@@ -35,7 +37,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::conn::members::Members;
-use crate::conn::watch::open_watch;
+use crate::conn::watch::{ends_record, open_watch};
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{OrError, refused};
 use crate::wait::places::{Before, Place, Position};
@@ -75,6 +77,7 @@ struct Watch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Event {
     HolderEnded,
+    HolderChanged,
     PredecessorEnded,
     PlaceLost,
     Broken,
@@ -128,6 +131,9 @@ impl EtcdWaiter {
                 return Ok(true);
             }
             self.watch = self.open(before, &place, give_up).await?;
+            if self.request.is_joint && self.watch.is_some() {
+                return Ok(false);
+            }
         }
         Err(refused(
             OP,
@@ -147,7 +153,10 @@ impl EtcdWaiter {
         if !leasehold_core::mutant!(EtcdWatchFromNow) {
             self.store.places.set_position(&self.request.owner, Position::Unknown);
         }
-        let options = WatchOptions::new().with_filters([WatchFilterType::NoPut]);
+        let options = match self.request.is_joint {
+            true => WatchOptions::new().with_prev_key(),
+            false => WatchOptions::new().with_filters([WatchFilterType::NoPut]),
+        };
         let link = &self.store.link;
         let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
         let (stream, first, conn) = opening.or_error(OP)?;
@@ -183,7 +192,7 @@ impl EtcdWaiter {
     }
 }
 
-/// Reads a watch until the key `before` or the waiter's own place is deleted, or the stream or its connection ends.
+/// Reads a watch until the key `before` or the waiter's own place ends, or the stream or its connection ends.
 async fn read_watch(
     stream: &mut WatchResponseStream,
     before: &Before,
@@ -196,8 +205,9 @@ async fn read_watch(
             Either::Left((Ok(Some(response)), _)) if !response.canceled() => response,
             _ => return Event::Broken,
         };
-        if let Some(event) = response.events().iter().find(|event| event.event_type() == EventType::Delete) {
+        if let Some(event) = response.events().iter().find(|event| ends_record(event)) {
             return match event.kv().is_some_and(|kv| kv.key() == before.key.as_bytes()) {
+                true if event.event_type() == EventType::Put => Event::HolderChanged,
                 true if before.is_holder => Event::HolderEnded,
                 true => Event::PredecessorEnded,
                 false => Event::PlaceLost,
@@ -236,18 +246,18 @@ impl Waiter for EtcdWaiter {
                     revision: 0,
                     is_holder: true,
                 }),
-                Event::PlaceLost => Position::Unknown,
+                Event::HolderChanged | Event::PlaceLost => Position::Unknown,
                 Event::Broken => return,
             };
             store.places.set_position(&self.request.owner, position);
-            if event != Event::PredecessorEnded {
+            if event != Event::PredecessorEnded || self.request.is_joint {
                 return;
             }
         }
     }
 
     fn is_blocked(&self) -> bool {
-        self.watch.is_some()
+        self.watch.is_some() && !self.request.is_joint
     }
 
     fn is_first(&self) -> bool {

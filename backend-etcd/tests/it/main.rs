@@ -9,5 +9,6 @@ mod errors;
 mod events;
 mod fence;
 mod joint;
+mod observe;
 mod resending;
 mod secrets;

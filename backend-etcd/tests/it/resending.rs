@@ -1,6 +1,7 @@
 //! A write is applied, its reply is late, and the client sends it again.
 
-use leasehold_core::{ForceRelease, LeaseAdmin, Released, RenewAnswer};
+use leasehold_core::{Effect, ForceRelease, LeaseAdmin, LeaseBackend, ReleaseRequest, Released, RenewAnswer};
+use leasehold_testkit::etcd::EtcdOptions;
 use leasehold_testkit::proxy::{Action, Proxy, Rule, When};
 
 use crate::support::*;
@@ -38,6 +39,31 @@ async fn a_slow_forced_release_reports_that_it_ended_the_grant() {
     let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
     let released = fixture.backend.force_release(&force).await.expect("forced");
     assert!(matches!(released, Released::Released) && late.hits() == 1, "{released:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resent_release_that_does_not_find_its_kept_record_has_an_unknown_effect() {
+    let fixture = Fixture::with(EtcdOptions::new(), |config| config.op_timeout = TTL).await;
+    for is_forced in [false, true] {
+        let held = grant(&fixture.backend, "n", TTL).await;
+        // A record without an owner.
+        let copies = fixture.proxy.always(When::request().containing("lease 1\n-\n"), Action::Hold);
+        let mut force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+        let mut release = ReleaseRequest::new(held.claim(), now());
+        (force.keep_for, release.keep_for) = (TTL, TTL);
+        let releasing = match is_forced {
+            true => fixture.backend.force_release(&force),
+            false => fixture.backend.release(&release),
+        };
+        let deleting = async {
+            until("it is resent", TTL, async || (copies.hits() > 1).then_some(())).await;
+            fixture.server.must(["del", &key("n")]);
+            copies.cancel();
+            copies.release();
+        };
+        let error = tokio::join!(releasing, deleting).0.expect_err("the name is not kept");
+        assert!(error.effect() == Effect::Unknown && error.message().contains("was kept"), "{error}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,83 @@
+//! Turns an exclusive grant into a [joint](super::joint) one.
+//!
+//! One compare-and-swap writes the new owner and moves the key off the shared etcd lease. The key keeps its creation
+//! revision, and so its token. Every write for the old owner compares the old record, so none can follow.
+
+use std::time::Duration;
+
+use etcd_client::{Compare, CompareOp, PutOptions, TxnOp};
+use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Effect, Grant, async_trait};
+
+use crate::backend::EtcdBackend;
+use crate::core::{Store, TRIES_MAX};
+use crate::error::busy;
+use crate::lease::adopt::Adopted;
+use crate::lease::chunk::{grant, seconds};
+use crate::lease::record::KeyRecord;
+use crate::lease::release::Ended;
+
+const OP: &str = "convert";
+
+#[async_trait]
+impl Convert for EtcdBackend {
+    async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
+        Self::PROFILE.refuse(to)?;
+        let store = &self.store;
+        store.link.members.refuse_two_clusters(OP).map_err(|e| e.with_name(&to.name))?;
+        // After an unknown outcome, a release of the new owner writes a tombstone, as it does for an acquire.
+        let asking = store.asking(to.owner);
+        let answer = store.convert(from, to).await;
+        if !answer.as_ref().is_err_and(|error| error.effect() == Effect::Unknown) {
+            asking.settled();
+        }
+        let Some(Adopted::Kept { token, anchor, ttl }) = answer.map_err(|e| e.with_name(&to.name))? else {
+            return Ok(None);
+        };
+        store.table.remove(&from.owner);
+        let mut grant = Grant::of(to, token);
+        (grant.anchor, grant.ttl) = (anchor, ttl);
+        Ok(Some(grant))
+    }
+}
+
+impl Store {
+    async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Adopted>, BackendError> {
+        let (give_up, ttl_s) = (self.link.give_up(to.store_ttl), seconds(to.store_ttl));
+        let key = self.keys.lease(&to.name);
+        let mut seen = self.read(OP, &to.name, give_up).await?;
+        for _ in 0..TRIES_MAX {
+            let Some(found) = seen else { return Ok(None) };
+            if found.record.owner == Some(to.owner) {
+                // An earlier call, or an earlier copy of this one's write.
+                let renewed = self.renew_joint(OP, &to.claim(), give_up).await;
+                return renewed.map(Some).map_err(BackendError::with_unknown_effect);
+            }
+            let anchor = self.link.now();
+            // Other names can keep the key of an expired grant alive until the sweeper deletes it.
+            let held = self.table.held(&from.owner, &from.name);
+            if found.record.owner != Some(from.owner)
+                || held.is_some_and(|held| held.is_ending || held.expires <= anchor)
+            {
+                return Ok(None);
+            }
+            let (lease, _) = grant(&self.link, OP, ttl_s, give_up).await?;
+            let mut compares = found.is_same(&key);
+            compares.push(Compare::create_revision(self.keys.gone(&to.owner), CompareOp::Equal, 0));
+            let record =
+                KeyRecord { owner: Some(to.owner), ttl_s, info: to.holder_info.clone(), ..found.record };
+            let put = TxnOp::put(key.as_str(), record.to_text(), Some(PutOptions::new().with_lease(lease)));
+            match self.replace(OP, &key, compares, put, give_up).await? {
+                Ended::Done => {
+                    return Ok(Some(Adopted::Kept {
+                        token: found.token,
+                        anchor,
+                        ttl: Duration::from_secs(ttl_s),
+                    }));
+                }
+                Ended::Instead(other) | Ended::Unclear(other) => seen = other,
+            }
+        }
+        // The last write may have been applied by an earlier copy.
+        Err(busy(OP).with_unknown_effect())
+    }
+}
