@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use leasehold_backend_common::validate;
 use leasehold_core::{
-    BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
+    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
+    async_trait,
 };
 
 use crate::SCHEME;
 use crate::backend::PostgresBackend;
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
-use crate::error::{Does, bad_floor, last_epoch, strange};
+use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
 use crate::lease::calls::{keep_micros, raised};
 use crate::lease::record::{Look, get};
 use crate::statements::{Literal, in_schema};
@@ -121,6 +122,30 @@ impl LeaseAdmin for PostgresBackend {
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         crate::lease::upkeep::collect_all(&self.store).await
+    }
+
+    /// Needs `DELETE` on the table `fence`, which [`rights_sql`](crate::rights_sql) does not grant.
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        const OP: &str = "forget_fenced";
+        let store = &self.store;
+        let text = store.statements.fence_forget.with(&[Literal::Name(name), Literal::Token(mark)]);
+        let run = async |session: &mut Session| {
+            let mut answer = session.run_to_commit(OP, &text).await;
+            // The usual message points to the printed grants, which lack this one.
+            if let Err(failure) = &mut answer
+                && failure.error.kind() == ErrorKind::PermissionDenied
+            {
+                let schema = store.config.namespace.as_str();
+                let message = format!(
+                    "this role may not remove high-water marks; nothing was changed. Use the tables' owner, or grant \
+                     DELETE on {schema}.fence in addition to the grants of `leasehold init --print --role ROLE`"
+                );
+                failure.error = ERRORS.refused(OP, ErrorKind::PermissionDenied, message);
+            }
+            answer
+        };
+        let rows = store.with_session(OP, Does::Write, Purpose::Calls, store.give_up(), run).await;
+        Ok(!rows.map_err(|e| e.with_name(name))?.is_empty())
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {

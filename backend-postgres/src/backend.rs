@@ -155,7 +155,7 @@ impl LeaseBackend for PostgresBackend {
         self.profile().refuse(request)?;
         let store = &self.store;
         store.conn.refuse_closed("waiter")?;
-        if store.config.pooler == Pooler::Transaction && !store.found_pooler {
+        if store.is_multiplexed() {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }
         waiter::start(store, request).await.map_err(|e| e.with_name(&request.name))
@@ -165,10 +165,12 @@ impl LeaseBackend for PostgresBackend {
         let mut facets = Facets::default();
         facets.admin = Some(self);
         facets.audit = Some(self);
+        facets.convert = (self.store.config.mode == Mode::Rows).then_some(self);
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.member = Some(self);
         facets.movable = Some(self);
+        facets.observe = Some(self);
         facets
     }
 

@@ -7,6 +7,7 @@ mod audit;
 mod backend;
 mod config;
 mod conn;
+mod convert;
 mod core;
 mod error;
 pub mod examine;

@@ -190,7 +190,8 @@ macro_rules! statements {
 }
 
 /// Statements on rows of either table: they have the same columns.
-const SHARED: [&str; 11] = [
+const SHARED: [&str; 12] = [
+    "arm",
     "look",
     "list",
     "join",
@@ -206,8 +207,11 @@ const SHARED: [&str; 11] = [
 
 statements! {
     acquire = "sql/acquire.sql",
+    arm = "sql/arm.sql",
     collect = "sql/collect.sql",
+    convert = "sql/convert.sql",
     fence_advance = "sql/fence_advance.sql",
+    fence_forget = "sql/fence_forget.sql",
     fence_get = "sql/fence_get.sql",
     fence_highest = "sql/fence_highest.sql",
     fence_list = "sql/fence_list.sql",

@@ -208,7 +208,9 @@ impl Deferred {
                 self.ssl = Some(match boolean(text).or(text.is_empty().then_some(true)) {
                     Some(true) => SslMode::VerifyFull,
                     Some(false) => SslMode::Disable,
-                    None => ssl_mode(param)?,
+                    None => ssl_mode(param).map_err(|_| {
+                        param.bad("true or false, 0 or 1, yes or no, or disable, prefer, require, verify-ca or verify-full")
+                    })?,
                 });
             }
             "tls_server_name" => config.tls.server_name = given(),
@@ -410,6 +412,11 @@ mod tests {
             assert_eq!(parse(&off).expect(&off).ssl_mode, Some(SslMode::Disable), "{off}");
             assert!(parse(&format!("sslmode=disable&{on}")).is_err(), "{on}");
         }
+        let error = parse("ssl=maybe").expect_err("neither a boolean nor a mode").to_string();
+        assert!(
+            error.contains("true or false, 0 or 1, yes or no") && error.contains("verify-full"),
+            "{error}"
+        );
     }
 
     #[test]

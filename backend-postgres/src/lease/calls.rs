@@ -240,6 +240,16 @@ impl Store {
         };
         Ok(rows.iter().map(|row| Look::read(op, row)).collect())
     }
+
+    /// As [`Store::look`], but one corrupt row fails the call.
+    pub(crate) async fn look_all(
+        self: &Arc<Self>,
+        op: &'static str,
+        names: &[LeaseName],
+    ) -> Result<Vec<Look>, BackendError> {
+        let names: Vec<&LeaseName> = names.iter().collect();
+        self.look(op, &names).await?.into_iter().collect()
+    }
 }
 
 /// A floor that was to be raised, and is not there.

@@ -36,6 +36,8 @@ pub(crate) struct Look {
     pub(crate) row: Option<RowRecord>,
     /// The live entries of its queue, where the statement counts them.
     waiting: Option<u64>,
+    /// Whether a release notifies, where the statement reads that.
+    pub(crate) is_waited: bool,
 }
 
 /// A row that leasehold wrote.
@@ -62,7 +64,7 @@ impl Look {
         let floor = floor(op, found)?;
         let present: bool = get(op, found, "present")?;
         let row = if present { Some(RowRecord::read(op, found)?) } else { None };
-        Ok(Look { floor, row, waiting: waiting(found) })
+        Ok(Look { floor, row, waiting: waiting(found), is_waited: found.try_get("waited").unwrap_or(false) })
     }
 
     /// Reads a row of `list.sql` for a person. A row that cannot be read has a name all the same, which is taken by
@@ -75,7 +77,7 @@ impl Look {
         match RowRecord::read(op, found) {
             Ok(row) => {
                 let name = row.name.clone();
-                Ok(Look { floor, row: Some(row), waiting: waiting(found) }.inspection(name))
+                Ok(Look { floor, row: Some(row), waiting: waiting(found), is_waited: false }.inspection(name))
             }
             Err(e) => {
                 let mut unreadable = Inspection::free(e.name().cloned().ok_or(e)?);

@@ -5,6 +5,7 @@ SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.valu
        l.name IS NOT NULL AS present,
        coalesce(l.expires_at > clock_timestamp(), false) AS live,
        {row l},
+       l.waited,
        (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting, -- queue
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM unnest($1::text[]) WITH ORDINALITY AS w (name, nr)

@@ -2,5 +2,7 @@
 
 pub(crate) mod calls;
 pub(crate) mod listener;
+pub(crate) mod polls;
 pub(crate) mod room;
 pub(crate) mod waiter;
+pub(crate) mod watcher;

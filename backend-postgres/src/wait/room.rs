@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_backend_common::listen::ALL_KEYS;
-use leasehold_core::{BackendError, ErrorKind};
+use leasehold_backend_common::listen::{ALL_KEYS, Subscription};
+use leasehold_core::{BackendError, ErrorKind, OwnerId};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
 
 use crate::core::Store;
-use crate::error::Does;
+use crate::error::{Does, is_full};
 use crate::lease::record::get;
+use crate::wait::listener::Connection;
 use crate::{Mode, Pooler};
 
 /// Connections that waiters leave free at least: a holder has two, and its job may run `leasehold fence`.
@@ -73,8 +74,29 @@ impl Store {
         });
     }
 
+    /// Whether a pooler is known to be in transaction mode, where an idle connection costs the server nothing.
+    pub(crate) fn is_multiplexed(&self) -> bool {
+        self.config.pooler == Pooler::Transaction && !self.found_pooler
+    }
+
+    /// Subscribes `owner` to the notifications of `key`, unless the server has no room for a listener.
+    pub(crate) async fn subscribe(
+        self: &Arc<Self>,
+        key: &str,
+        owner: &OwnerId,
+    ) -> Result<Option<Subscription>, BackendError> {
+        let subscribing = async {
+            if !self.has_room().await? {
+                return Ok(None);
+            }
+            self.shed();
+            self.hub.subscribe::<Connection>(self, ALL_KEYS, key, owner).await.map(Some)
+        };
+        subscribing.await.or_else(|error| if is_full(&error) { Ok(None) } else { Err(error) })
+    }
+
     /// Whether a waiter may keep a connection.
-    pub(crate) async fn has_room(self: &Arc<Self>) -> Result<bool, BackendError> {
+    async fn has_room(self: &Arc<Self>) -> Result<bool, BackendError> {
         // A pooler's own limit cannot be read, and a client in session mode blocks one of its few server connections.
         if self.config.pooler != Pooler::None {
             return Ok(false);

@@ -9,27 +9,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_backend_common::Pauses;
-use leasehold_backend_common::listen::{ALL_KEYS, OP};
-use leasehold_backend_common::queue_waiter::{self, Place, Policy, until_expiry};
-use leasehold_backend_common::reconnect::jittered;
-use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Claim, Contention, PollWaiter, WaitQueue, Waiter, async_trait,
-};
+use leasehold_backend_common::listen::OP;
+use leasehold_backend_common::queue_waiter::{self, Place, Policy};
+use leasehold_core::{AcquireRequest, BackendError, Claim, Contention, WaitQueue, Waiter, async_trait};
 
-use crate::Pooler;
 use crate::conn::login::Purpose;
 use crate::core::Store;
-use crate::error::{Does, is_full};
+use crate::error::Does;
 use crate::lease::record::get;
 use crate::lease::released::Hint;
 use crate::statements::{PgQuery, Statement};
-use crate::wait::listener::Connection;
-
-/// Between two attempts that each cost a login.
-static BACKOFF: Pauses = Pauses::between(Duration::from_millis(250), Duration::from_secs(4));
-/// Behind a pooler, a wait polls on its connection for so long before it gives that up.
-const POOLED_FOR: Duration = Duration::from_secs(1);
+use crate::wait::polls::Polls;
 
 /// The queues of a backend.
 pub(crate) struct Queues(pub(crate) Arc<Store>);
@@ -65,32 +55,23 @@ pub(crate) async fn start(
     store: &Arc<Store>,
     request: &AcquireRequest,
 ) -> Result<Box<dyn Waiter>, BackendError> {
-    let (store, request, pooled) =
-        (Arc::clone(store), request.clone(), PollWaiter::new(store.context.clone()));
-    queue_waiter::start(Waiting { began: store.now(), store, request, pooled, polls: 0 }).await
+    let polls = Polls::new(store);
+    queue_waiter::start(Waiting { store: Arc::clone(store), request: request.clone(), polls }).await
 }
 
 #[derive(Debug)]
 struct Waiting {
     store: Arc<Store>,
     request: AcquireRequest,
-    began: BootTime,
-    /// The polls during [`POOLED_FOR`].
-    pooled: PollWaiter,
-    /// How many polls have followed [`BACKOFF`].
-    polls: u32,
+    polls: Polls,
 }
 
 impl Waiting {
     async fn enqueue(&self, place: &mut Place) -> Result<bool, BackendError> {
         let Waiting { store, request, .. } = self;
-        if !store.has_room().await? {
+        let Some(subscription) = store.subscribe(request.name.as_str(), &request.owner).await? else {
             return Ok(false);
-        }
-        store.shed();
-        let subscribing =
-            store.hub.subscribe::<Connection>(store, ALL_KEYS, request.name.as_str(), &request.owner);
-        let subscription = subscribing.await?;
+        };
         let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
         *place = Place { entry: Some(entry), subscription: Some(subscription) };
         Ok(true)
@@ -101,10 +82,7 @@ impl Waiting {
 impl Policy for Waiting {
     async fn update(&mut self, place: &mut Place) -> Result<bool, BackendError> {
         let Some(entry) = &mut place.entry else {
-            return self
-                .enqueue(place)
-                .await
-                .or_else(|error| if is_full(&error) { Ok(false) } else { Err(error) });
+            return self.enqueue(place).await;
         };
         if self.store.hub.is_crowded() {
             entry.leave().await;
@@ -118,13 +96,8 @@ impl Policy for Waiting {
     }
 
     async fn poll(&mut self, seen: &Contention) {
-        if self.store.config.pooler != Pooler::None && self.store.now() < self.began + POOLED_FOR {
-            return self.pooled.wait(seen).await;
-        }
-        self.close_idle();
-        let pause = jittered(BACKOFF.after(self.polls));
-        self.polls = self.polls.saturating_add(1);
-        self.store.context.sleep(until_expiry(seen).map_or(pause, |left| left.min(pause))).await;
+        let pause = self.polls.next_pause(&self.store, seen);
+        self.store.context.sleep(pause).await;
     }
 
     fn notified(&self) {

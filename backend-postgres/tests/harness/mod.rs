@@ -30,7 +30,7 @@ impl Place {
     }
 }
 
-/// The role of a program that runs: it has the rights that are printed for it, and no other.
+/// The role of a program that runs: it has the rights that are printed for it, and the one that `forget_fenced` adds.
 const ROLE: &str = "app";
 
 static PLAIN: LazyLock<Result<Place, String>> = LazyLock::new(|| {
@@ -63,7 +63,7 @@ fn prepared() -> Result<PostgresServer, String> {
     let grants = include_str!("../../../dev/setups/postgres/grants.sql");
     let rights = rights_sql(&namespace, ROLE).replace('"', "");
     assert!(rights.lines().filter(|line| line.starts_with("GRANT")).eq(grants.lines()), "{rights}");
-    let printed = format!("{}{grants}", schema_sql(&namespace));
+    let printed = format!("{}{grants} GRANT DELETE ON leasehold.fence TO {ROLE};", schema_sql(&namespace));
     server.try_sql(&format!("CREATE ROLE {ROLE} LOGIN; {printed}")).map_err(|e| e.to_string())?;
     Ok(server)
 }

@@ -1,0 +1,55 @@
+//! Removing a mark and its values.
+
+use std::time::Duration;
+
+use leasehold_core::{Effect, ErrorKind, Fenced, FencedStore, LeaseAdmin};
+use leasehold_postgres::{Fence, Mode, Namespace, PostgresBackend, rights_sql};
+use sqlx::Connection as _;
+
+use crate::support::*;
+
+const LEFT: &str = "SELECT (SELECT count(*) FROM leasehold.fence), count(*) FROM leasehold.fence_values";
+
+#[tokio::test]
+async fn the_printed_grants_allow_all_of_the_fence_except_forgetting() {
+    let Fixture { server, watchdog, .. } = &Fixture::patient(Mode::Rows).await;
+    server.sql(&format!("CREATE ROLE app LOGIN; {}", rights_sql(&Namespace::default(), "app")));
+    let mut config = config(server.addr());
+    be_patient(&mut config, Mode::Rows);
+    config.user = "app".to_owned();
+    let app = PostgresBackend::connect(config, watchdog.context()).await.expect("connect");
+    let n = name("n");
+    assert_eq!(app.advance(&n, token(5)).await.expect("allowed"), Fenced::Accepted);
+    assert_eq!(app.purge(&n, token(6)).await.expect("allowed"), Fenced::Accepted);
+    assert_eq!(app.put(&n, "key", b"value", token(7)).await.expect("allowed"), Fenced::Accepted);
+    let error = app.forget_fenced(&n, token(7)).await.expect_err("no DELETE on the marks");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::PermissionDenied, Effect::None), "{error}");
+    assert!(error.to_string().contains("DELETE on leasehold.fence"), "{error}");
+    assert_eq!(server.sql(LEFT), "1|1");
+    server.sql("GRANT DELETE ON leasehold.fence TO app");
+    assert!(app.forget_fenced(&n, token(7)).await.expect("allowed"));
+    assert_eq!(server.sql(LEFT), "0|0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_was_waited_for_is_kept_or_forgotten_with_its_mark() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let (backend, n, mut user) = (&fixture.backend, name("n"), fixture.user().await);
+    for (written, left) in [(7, "0|0"), (8, "1|2")] {
+        assert_eq!(backend.put(&n, "old", b"", token(7)).await.expect("answered"), Fenced::Accepted);
+        let mut transaction = user.begin().await.expect("begun");
+        Fence::default().put(&mut transaction, &n, "new", b"", token(written)).await.expect("accepted");
+        let commit = async {
+            until_blocked(&fixture.server, Duration::ZERO).await;
+            transaction.commit().await.expect("committed");
+        };
+        let (is_forgotten, ()) = tokio::join!(backend.forget_fenced(&n, token(7)), commit);
+        assert_eq!(
+            (is_forgotten.expect("answered"), fixture.server.sql(LEFT).as_str()),
+            (written == 7, left)
+        );
+    }
+    fixture.server.sql("DELETE FROM leasehold.fence");
+    assert!(!backend.forget_fenced(&n, token(8)).await.expect("answered"));
+    assert_eq!(fixture.server.sql(LEFT), "0|2", "without a mark, nothing is removed");
+}
