@@ -431,7 +431,7 @@ pub const CASES: &[Case] = cases! {
         => semaphore::limit_is_never_exceeded;
     "semaphore/limit_changes_only_while_idle" needs [Fenced] proven_by [LimitChangesWhileInUse, LimitNotConfirmed]
         => semaphore::limit_changes_only_while_idle;
-    "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderJoinsShorterTtl]
+    "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderKeepsItsLongerTtl]
         => shared::readers_and_writers_exclude_each_other;
     "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]
         => shared::delayed_release_ends_no_new_reader;

@@ -71,8 +71,24 @@ mutants! {
     ReaderRenewsOnlyItsSlot,
     /// A reader joins a group whose release is under way.
     ReaderJoinsClosedGroup,
-    /// A reader joins a group whose TTL is shorter than its own.
-    ReaderJoinsShorterTtl,
+    /// A reader that has joined a group with a shorter TTL renews too rarely for it.
+    ReaderKeepsItsLongerTtl,
+    /// The last reader closes its group without stopping others from joining.
+    GroupClosesUnannounced,
+    /// A reader joins a group although a writer is in the name's queue.
+    ReaderIgnoresTheQueue,
+    /// Garbage collection removes the records of a group that still has readers.
+    LiveGroupIsForgotten,
+    /// A new caller takes a free permit although others wait.
+    PermitPassesWaiters,
+    /// A caller keeps some of the permits that it asked for when another is refused.
+    BundleIsPartial,
+    /// A lowered limit does not count the permits above it.
+    LoweredLimitForgetsHolders,
+    /// Waiters of a semaphore and observers poll a store that could notify them.
+    WatchOnlyPolls,
+    /// The `max_hold` of a set of names includes the wait for its later names.
+    HoldStartsAtFirstName,
     /// A waiting writer does not stop new readers.
     WriterStarves,
     /// Several names are acquired in the caller's order.

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 
 use super::LeaseClient;
 
-/// Exclusive locks on several names that are not acquired yet. See [`leasehold::LockAll`](crate::LockAll).
+/// Locks on several names that are not acquired yet. See [`leasehold::LockAll`](crate::LockAll).
 #[derive(Clone, Debug)]
 #[must_use = "nothing is locked until `run` or `acquire` is called"]
 pub struct LockAll {
@@ -33,7 +33,7 @@ impl LeaseClient {
 }
 
 impl LockAll {
-    options!(LockAll.locks);
+    options!(LockAll.locks: shared(names: impl IntoIterator<Item: AsRef<str>>));
 
     /// Waits for all names, runs `work`, and releases them. Long work should call [`check`](crate::Leases::check) between
     /// its steps.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Contention, Error};
+use leasehold_core::{Contention, Error, LeaseName};
 
 use super::{Lease, LeaseClient};
 
@@ -19,10 +19,36 @@ impl LeaseClient {
     pub fn lock(&self, name: impl AsRef<str>) -> Lock {
         Lock { lock: self.client.lock(name), client: self.clone() }
     }
+
+    /// Sets the limit of a semaphore, also while it is in use.
+    ///
+    /// # Errors
+    /// As [`leasehold::LeaseClient::set_limit`](crate::LeaseClient::set_limit).
+    pub fn set_limit(&self, name: &LeaseName, limit: u32) -> Result<(), Error> {
+        self.io.block_on(self.client.set_limit(name, limit))
+    }
+
+    /// Ends the effect of [`LeaseClient::set_limit`].
+    ///
+    /// # Errors
+    /// As [`leasehold::LeaseClient::reset_limit`](crate::LeaseClient::reset_limit).
+    pub fn reset_limit(&self, name: &LeaseName) -> Result<(), Error> {
+        self.io.block_on(self.client.reset_limit(name))
+    }
+}
+
+impl Lease {
+    /// Turns this exclusive lease into a read lock, with no writer in between.
+    ///
+    /// # Errors
+    /// As [`leasehold::Lease::downgrade`](crate::Lease::downgrade).
+    pub fn downgrade(&mut self) -> Result<(), Error> {
+        self.io.block_on(self.lease.downgrade())
+    }
 }
 
 impl Lock {
-    options!(Lock.lock: shared(), limit(limit: u32));
+    options!(Lock.lock: shared(), limit(limit: u32), permits(permits: u32));
 
     /// Waits for the lock, runs `work`, and releases the lock.
     ///

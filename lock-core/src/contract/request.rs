@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::{BootTime, HolderInfo, LeaseName, OwnerId, Token};
+use crate::{BackendError, BootTime, HolderInfo, LeaseName, OwnerId, Token};
 
 /// How a name is shared among its holders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -161,12 +161,14 @@ pub struct Contention {
     pub is_sealed: bool,
     /// The client that timed out holds the name itself. The client sets this, not the backend.
     pub is_own: bool,
+    /// No writer is the cause: other readers are joining or leaving, and the caller retries.
+    pub(crate) is_transient: bool,
 }
 
 impl Contention {
     /// Creates a refusal caused by `holder`, whose grant expires in `remaining`.
     pub fn new(holder: Option<HolderView>, remaining: Option<Duration>) -> Self {
-        Contention { holder, remaining, ahead: None, place: None, is_sealed: false, is_own: false }
+        Contention { holder, remaining, ..Contention::default() }
     }
 }
 
@@ -302,6 +304,25 @@ impl RenewAnswer {
     pub fn renewed(renewal: &Renewal) -> Self {
         RenewAnswer::Renewed { anchor: renewal.sent_at, ttl: renewal.store_ttl, revoke: None }
     }
+
+    /// The response for a lease that needs two grants: lost if either is, and otherwise valid until the earlier deadline.
+    pub(crate) fn of_both(
+        first: Result<Self, BackendError>,
+        second: Result<Self, BackendError>,
+    ) -> Result<Self, BackendError> {
+        match (first, second) {
+            (Ok(RenewAnswer::Lost(cause)), _) | (_, Ok(RenewAnswer::Lost(cause))) => {
+                Ok(RenewAnswer::Lost(cause))
+            }
+            (Err(error), _) | (_, Err(error)) => Err(error.with_unknown_effect()),
+            (
+                Ok(RenewAnswer::Renewed { anchor, ttl, revoke }),
+                Ok(RenewAnswer::Renewed { anchor: other_anchor, ttl: other_ttl, .. }),
+            ) => {
+                Ok(RenewAnswer::Renewed { anchor: anchor.min(other_anchor), ttl: ttl.min(other_ttl), revoke })
+            }
+        }
+    }
 }
 
 /// A request that the holder release its lease.
@@ -417,6 +438,11 @@ impl Inspection {
     /// The state of a name that has no holder.
     pub fn free(name: LeaseName) -> Self {
         Inspection { name, holders: Vec::new(), waiting: None, free_in: None, token_floor: None }
+    }
+
+    /// Whether the name has a holder, or is kept without one.
+    pub(crate) fn is_taken(&self) -> bool {
+        !self.holders.is_empty() || self.free_in.is_some()
     }
 
     /// The holder of an exclusive name.

@@ -35,8 +35,9 @@ pub(crate) struct LeaseCell {
     /// The holder's clock before the request that was granted.
     pub(crate) since: BootTime,
     /// Business end: nothing is believed or renewed beyond it.
-    pub(crate) hard_end: BootTime,
-    pub(crate) hard_reason: EndReason,
+    limit: (BootTime, EndReason),
+    /// The start and the end of a `max_hold` that began after the grant.
+    late_hold: std::sync::OnceLock<(BootTime, BootTime)>,
     deadline: AtomicU64,
     /// What renewals ask for.
     ttl_nanos: AtomicU64,
@@ -120,8 +121,8 @@ impl LeaseCell {
             backend,
             margin,
             since,
-            hard_end,
-            hard_reason,
+            limit: (hard_end, hard_reason),
+            late_hold: std::sync::OnceLock::new(),
             deadline: AtomicU64::new(valid_until.min(hard_end).as_nanos().max(1)),
             ttl_nanos: AtomicU64::new(ttl.as_nanos() as u64),
             believed_nanos: AtomicU64::new(ttl.as_nanos() as u64),
@@ -130,6 +131,21 @@ impl LeaseCell {
             is_shared: false,
             cold: Mutex::new(Cold::default()),
         }
+    }
+
+    /// When a limit ends the lease, and which one.
+    pub(crate) fn limit(&self) -> (BootTime, EndReason) {
+        let late = self.late_hold.get().filter(|(_, end)| *end < self.limit.0);
+        late.map_or(self.limit, |(_, end)| (*end, EndReason::MaxHold))
+    }
+
+    pub(crate) fn hard_end(&self) -> BootTime {
+        self.limit().0
+    }
+
+    /// Starts a `max_hold`, once. The watchdog's next plan applies it to the deadline.
+    pub(crate) fn start_hold(&self, now: BootTime, max_hold: Duration) {
+        self.late_hold.get_or_init(|| (now, now + max_hold));
     }
 
     pub(crate) fn claim(&self) -> Claim {
@@ -257,9 +273,9 @@ impl LeaseCell {
 
     /// When to announce the limit: after four fifths of the time until then; MAX without one.
     pub(crate) fn announced_at(&self) -> BootTime {
-        match self.hard_end {
+        match self.hard_end() {
             BootTime::MAX => BootTime::MAX,
-            end => end.before(end.since(self.since) / 5),
+            end => end.before(end.since(self.late_hold.get().map_or(self.since, |(start, _)| *start)) / 5),
         }
     }
 
@@ -282,7 +298,7 @@ impl LeaseCell {
     /// The state of a lease that is held and not at risk.
     fn standing(&self, is_near_limit: bool) -> LeaseState {
         match is_near_limit {
-            true => LeaseState::NearLimit { ends_at: self.hard_end, limit: self.hard_reason },
+            true => LeaseState::NearLimit { ends_at: self.hard_end(), limit: self.limit().1 },
             false => LeaseState::Held,
         }
     }
@@ -308,8 +324,8 @@ impl LeaseCell {
             // on time. Nobody came for the deadline all the same.
             let late = now.since(deadline);
             let paused = paused.max((late >= PAUSE_MIN).then_some(late));
-            let state = if now >= self.hard_end {
-                LeaseState::Ended(self.hard_reason)
+            let state = if now >= self.hard_end() {
+                LeaseState::Ended(self.limit().1)
             } else {
                 LeaseState::Lost(match paused.filter(|_| !mutant!(PauseUnnoticed)) {
                     Some(paused) => LostCause::Paused { paused },
@@ -367,7 +383,7 @@ impl LeaseCell {
         }
         // May be earlier than before: a store that granted less has to be believed (I3).
         let believed = self.believed();
-        let until = deadline::valid_until(anchor, believed, granted, self.margin).min(self.hard_end);
+        let until = deadline::valid_until(anchor, believed, granted, self.margin).min(self.hard_end());
         match self.deadline.compare_exchange(
             from.as_nanos(),
             until.as_nanos().max(1),

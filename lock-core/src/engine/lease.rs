@@ -32,9 +32,7 @@ pub struct Lease {
     /// None once released.
     key: Option<Key>,
     pub(crate) client: LeaseClient,
-    min_hold: Duration,
-    /// How long before its end work under it is stopped.
-    pub(crate) stop_margin: Duration,
+    pub(crate) settings: Settings,
     /// Changes of the ttl are made one after another: each is believed by what is known of the one before.
     changing_ttl: tokio::sync::Mutex<()>,
     /// Until when an attempt of this owner without a clear answer may still reach the store.
@@ -71,8 +69,7 @@ impl Lease {
             cell,
             key: Some(key),
             client,
-            min_hold: settings.min_hold,
-            stop_margin: settings.stop_margin,
+            settings: settings.clone(),
             changing_ttl: tokio::sync::Mutex::default(),
             late_until,
         }
@@ -112,7 +109,7 @@ impl Lease {
     /// The time at which a limit ends the lease regardless of renewals, and which limit it is; `None` if no
     /// limit is set.
     pub fn limit(&self) -> Option<(BootTime, EndReason)> {
-        (self.cell.hard_end < BootTime::MAX).then_some((self.cell.hard_end, self.cell.hard_reason))
+        Some(self.cell.limit()).filter(|(end, _)| *end < BootTime::MAX)
     }
 
     /// How long the lease stays valid without another renewal; zero if it has ended.
@@ -233,7 +230,7 @@ impl Lease {
             let message = "this store cannot change the ttl of a held lease; nothing changed";
             return Err(self.client.unsupported("set_ttl", message).with_name(self.name()).into());
         }
-        Settings::refuse_margin(self.stop_margin, ttl)?;
+        Settings::refuse_margin(self.settings.stop_margin, ttl)?;
         let _turn = self.changing_ttl.lock().await;
         self.check()?;
         if ttl <= self.cell.believed() {
@@ -355,8 +352,21 @@ impl Lease {
 
     /// Releases a lease under which no work ran, so `min_hold` does not apply. A failed release continues in the background.
     pub(crate) async fn release_unused(mut self) {
-        self.min_hold = Duration::ZERO;
+        self.settings.min_hold = Duration::ZERO;
         let _ = self.release().await;
+    }
+
+    /// Starts the lease's `max_hold` now.
+    pub(crate) fn start_hold(&self, max_hold: Duration) {
+        self.cell.start_hold(self.client.now(), max_hold);
+        self.answer(|key| Event::Replan { key });
+    }
+
+    /// Ends the lease here, so that another one can take over its grant. The grant is released unless that is confirmed.
+    pub(crate) fn end_for_successor(&mut self) -> Succession<'_> {
+        let task = self.finish(self.client.now(), true);
+        self.cell.cancel();
+        Succession { cell: &self.cell, release: InBackground { client: &self.client, task } }
     }
 
     /// Marks the lease done and stops its renewals, in this order (I8). Returns what is left to tell the store:
@@ -377,8 +387,11 @@ impl Lease {
         if let Some(handover) = &self.client.0.handover {
             handover.released(&self.cell.name, self.cell.since, now);
         }
-        let mut keep_until =
-            if self.min_hold.is_zero() { BootTime::ZERO } else { self.cell.since + self.min_hold };
+        let mut keep_until = if self.settings.min_hold.is_zero() {
+            BootTime::ZERO
+        } else {
+            self.cell.since + self.settings.min_hold
+        };
         if !is_clean && !self.cell.plan.lock_delay.is_zero() {
             let delayed = self.cell.delayed_until(now);
             if now < delayed && self.client.profile().keep_for == Declared::No {
@@ -464,6 +477,20 @@ impl Drop for InBackground<'_> {
         if let Some(task) = self.task.take() {
             self.client.submit(IoTask::Release(task));
         }
+    }
+}
+
+/// See [`Lease::end_for_successor`].
+pub(crate) struct Succession<'a> {
+    cell: &'a LeaseCell,
+    release: InBackground<'a>,
+}
+
+impl Succession<'_> {
+    pub(crate) fn confirm(mut self) {
+        // An earlier attempt of the old owner may still arrive.
+        self.release.task = self.release.task.take().filter(|task| task.again_at.is_some());
+        events::released(self.cell, &Ok(Released::Released));
     }
 }
 

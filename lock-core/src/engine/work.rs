@@ -238,7 +238,7 @@ impl Lease {
 
     /// Completes when work under the lease is to stop.
     pub(crate) async fn ending(&self) -> LeaseOver {
-        if self.stop_margin.is_zero() {
+        if self.settings.stop_margin.is_zero() {
             return self.lost().await;
         }
         let mut lost = pin!(self.lost());
@@ -247,7 +247,7 @@ impl Lease {
                 return over;
             }
             let (now, until) = (self.client.now(), self.cell.deadline().unwrap_or(BootTime::MAX));
-            let stop_at = until.before(self.stop_margin);
+            let stop_at = until.before(self.settings.stop_margin);
             if now >= stop_at {
                 let state = LeaseState::AtRisk { remaining: until.since(now) };
                 return LeaseOver { state, ..self.over() };

@@ -1,11 +1,14 @@
-//! Building blocks for backends: records, waiters, queues, timers and blocking calls.
+//! Building blocks for backends: records, waiters, queues, timers, blocking calls and readers.
 
 pub(crate) mod blocking;
 pub(crate) mod context;
 pub mod events;
 pub(crate) mod fence;
+pub(crate) mod names;
+pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod timers;
 pub(crate) mod wait_queue;
 pub(crate) mod waiter;
 pub(crate) mod wakeups;
+pub(crate) mod watch;

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use tokio::runtime::Handle;
 
 use super::{Mutant, planted};
-use crate::engine::acquire::readers;
+use crate::kit::readers;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, Declared, Effect, ErrorKind, Expiry, Facets,
     Inspection, LeaseBackend, LeaseName, LostCause, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer,

@@ -201,8 +201,9 @@ impl StepLog {
     /// Asks the store, because a caller may have only the name and the token.
     async fn refuse_unless_exclusive(&self) -> Result<(), StepError> {
         let seen = self.retrying(|_| self.client.inspect(&self.name)).await?;
-        let own = seen.holders.iter().filter(|holder| holder.token == self.token);
-        let is_shared = own.flat_map(|holder| holder.info.meta()).any(|(key, _)| SHARED_MARKS.contains(&key));
+        let mut own = seen.holders.iter().filter(|holder| holder.token == self.token);
+        let is_shared =
+            own.any(|it| it.is_shared || it.info.meta().any(|(key, _)| SHARED_MARKS.contains(&key)));
         if is_shared || crate::recipes::lock::is_slot(&self.name) {
             return Err(StepError::NotExclusive { name: self.name.clone() });
         }

@@ -166,6 +166,9 @@ impl<'a> Pursuit<'a> {
         #[cfg(not(leasehold_mutants))]
         let settings = self.settings;
         let client = self.client;
+        let shortened =
+            (client.0.is_shared && grant.ttl < settings.store_ttl()).then(|| within(settings, grant.ttl));
+        let settings = shortened.as_ref().unwrap_or(settings);
         if client.is_closed() {
             self.give_up();
             return Err(AcquireError::Closed);
@@ -233,6 +236,20 @@ impl Drop for Pursuit<'_> {
         if self.unclear || self.late_until.is_some() {
             self.give_up();
         }
+    }
+}
+
+/// The settings of a reader that has joined readers with a shorter TTL, which it has to renew in time.
+fn within(settings: &Settings, store_ttl: Duration) -> Settings {
+    let ttl = if mutant!(ReaderKeepsItsLongerTtl) {
+        settings.ttl
+    } else {
+        store_ttl.saturating_sub(settings.lock_delay)
+    };
+    Settings {
+        ttl,
+        stop_margin: settings.stop_margin.mul_f64(ttl.div_duration_f64(settings.ttl)),
+        ..settings.clone()
     }
 }
 

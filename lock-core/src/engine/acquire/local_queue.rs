@@ -67,6 +67,11 @@ impl LocalQueues {
         Some(Contention::new(Some(view), remaining))
     }
 
+    /// Whether a task of this client waits for `name`, or holds it after a wait.
+    pub(crate) fn has_waiters(&self, name: &LeaseName) -> bool {
+        lock(&self.0).contains_key(name)
+    }
+
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         lock(&self.0).len()

@@ -4,7 +4,7 @@ use crate::metrics::Meters;
 use crate::{BootTime, LeaseClient, LeaseName};
 
 /// An acquire under way, for whoever wants figures. Dropped before its end, it was cancelled.
-pub(super) struct Acquiring<'a> {
+pub(crate) struct Acquiring<'a> {
     client: &'a LeaseClient,
     name: &'a LeaseName,
     meters: &'static Meters,
@@ -16,7 +16,7 @@ pub(super) struct Acquiring<'a> {
 impl<'a> Acquiring<'a> {
     /// None where nothing is measured.
     #[inline]
-    pub(super) fn new(client: &'a LeaseClient, name: &'a LeaseName, waits: bool) -> Option<Self> {
+    pub(crate) fn new(client: &'a LeaseClient, name: &'a LeaseName, waits: bool) -> Option<Self> {
         let meters = client.0.lanes.meters?;
         if waits {
             meters.waiters(1);
@@ -25,7 +25,7 @@ impl<'a> Acquiring<'a> {
     }
 
     #[inline]
-    pub(super) fn end(acquiring: Option<Self>, outcome: impl FnOnce() -> &'static str) {
+    pub(crate) fn end(acquiring: Option<Self>, outcome: impl FnOnce() -> &'static str) {
         if let Some(acquiring) = &mut { acquiring } {
             acquiring.outcome = outcome();
         }

@@ -6,7 +6,7 @@
 mod attempt;
 pub(crate) mod handover;
 pub(crate) mod local_queue;
-mod meter;
+pub(crate) mod meter;
 pub(crate) mod outcome;
 pub(crate) mod readers;
 mod step;
@@ -20,6 +20,7 @@ use futures_util::future::poll_immediate;
 use tracing::Instrument;
 
 use crate::engine::events;
+use crate::kit::readers::Group;
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Lease, LeaseClient, LeaseName, Order, OwnerId,
     Settings, TryAcquire, Wait, Waiter,
@@ -27,7 +28,7 @@ use crate::{
 use attempt::Pursuit;
 use local_queue::Place;
 use meter::Acquiring;
-use readers::{Gate, Group};
+use readers::Gate;
 pub(crate) use step::Role;
 use step::{Action, Blocker, Event, FIRST_WAIT, Subscription, WaitState};
 
@@ -111,7 +112,10 @@ impl<'a> Waiting<'a> {
     ) -> Result<TryAcquire, AcquireError> {
         client.refuse(settings)?;
         let (span, is_try) = (events::acquire_span(client.profile().name, name), self.is_try());
-        let (meter, mut gate) = (Acquiring::new(client, name, !is_try), Gate::default());
+        // A reader or a permit takes several acquires, and its lock counts them as one.
+        let is_metered = role == Role::Lock && !client.0.is_shared;
+        let meter = is_metered.then(|| Acquiring::new(client, name, !is_try)).flatten();
+        let mut gate = Gate::default();
         let answer = self.run(client, name, settings, role, &mut gate).instrument(span).await;
         Acquiring::end(meter, || match &answer {
             Ok(TryAcquire::Granted(_)) => "granted",
@@ -121,6 +125,15 @@ impl<'a> Waiting<'a> {
         });
         gate.open().await;
         answer
+    }
+
+    /// One attempt on an internal lease or a permit.
+    pub(crate) async fn try_internal(
+        client: &LeaseClient,
+        name: &LeaseName,
+        settings: &Settings,
+    ) -> Result<TryAcquire, AcquireError> {
+        Waiting::new(client, settings, None).acquire(client, name, settings, Role::Internal).await
     }
 
     /// Carries out the state machine's actions.
@@ -209,6 +222,10 @@ impl<'a> Waiting<'a> {
                     }
                     if let Some(until) = waited_until {
                         client.0.waited.record(name, until);
+                    }
+                    if role == Role::Reader {
+                        // Joining a group leaves the entry, which later readers would take for a writer's.
+                        leave(client, waiter).await;
                     }
                     if let Some(place) = place {
                         place.hold(&lease.cell, &settings.holder);

@@ -21,6 +21,8 @@ use crate::engine::acquire::local_queue::LocalQueues;
 use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
 use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
+use crate::kit::readers::Recent;
+use crate::kit::watch::inspect_many;
 use crate::{
     BackendError, BootTime, Claim, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Page, Profile,
     Watchdog,
@@ -48,6 +50,7 @@ pub(crate) struct ClientInner {
     pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
     /// Whether this client's leases are read locks.
     pub(crate) is_shared: bool,
+    pub(crate) readers: Arc<Recent>,
     /// What the handshake measured; zero before.
     round_trip_nanos: AtomicU64,
     closed: AtomicBool,
@@ -91,6 +94,7 @@ impl LeaseClient {
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),
             is_shared: false,
+            readers: Arc::default(),
             round_trip_nanos: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }))
@@ -121,6 +125,11 @@ impl LeaseClient {
     /// The backend's error, or a timeout.
     pub async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         self.bounded("inspect", Effect::None, self.0.backend.inspect(name)).await
+    }
+
+    /// As [`LeaseClient::inspect`] of each name, in one request if the store can.
+    pub(crate) async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
+        self.bounded_many(names.len(), inspect_many(&*self.0.backend, names)).await
     }
 
     /// Lists all taken names that start with `prefix`, sorted. Sends one request per page.
@@ -168,6 +177,13 @@ impl LeaseClient {
     pub(crate) fn unsupported(&self, op: &'static str, message: &str) -> BackendError {
         // why: nothing was asked of the store.
         BackendError::refusal(ErrorKind::Unsupported, self.profile().name, op, message)
+    }
+
+    /// The error of a call that other clients' internal steps have held up, which says nothing about the name's holders.
+    pub(crate) fn contended(&self, name: &LeaseName, cause: &str) -> BackendError {
+        let message = format!("{cause}; nothing was granted. Retry");
+        BackendError::new(ErrorKind::Unavailable, Effect::Unknown, self.profile().name, "acquire", message)
+            .with_name(name)
     }
 
     /// Whether it was shut down.

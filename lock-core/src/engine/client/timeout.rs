@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::kit::timers::timeout_at;
+use crate::kit::watch::CONCURRENT_MAX;
 use crate::{BackendError, BootTime, Effect, ErrorKind, LeaseClient};
 
 impl LeaseClient {
@@ -36,6 +37,20 @@ impl LeaseClient {
             Some(result) => result,
             None => Err(self.timeout(op, effect, timeout)),
         }
+    }
+
+    /// As [`LeaseClient::bounded`], for a read of `names` names, which may take a request for each.
+    pub(crate) async fn bounded_many<T>(
+        &self,
+        names: usize,
+        call: impl Future<Output = Result<T, BackendError>>,
+    ) -> Result<T, BackendError> {
+        let rounds =
+            if self.0.backend.facets().observe.is_some() { 1 } else { names.div_ceil(CONCURRENT_MAX).max(1) };
+        let timeout = self.0.operation_timeout.saturating_mul(rounds as u32);
+        self.by(self.now() + timeout, call)
+            .await
+            .unwrap_or_else(|| Err(self.timeout("inspect", Effect::None, timeout)))
     }
 
     pub(crate) fn timeout(&self, op: &'static str, effect: Effect, after: Duration) -> BackendError {

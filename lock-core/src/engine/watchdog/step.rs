@@ -317,6 +317,11 @@ impl State {
                 let group = find(&mut self.entries, key).map(|entry| entry.group);
                 let measured = group.map(|group| self.measured(group)).unwrap_or_default();
                 if let Some(entry) = find(&mut self.entries, key) {
+                    // A `max_hold` may have started.
+                    entry.cell.shorten(entry.cell.hard_end());
+                    if now < entry.cell.announced_at() {
+                        entry.announce = entry.cell.announced_at();
+                    }
                     plan_next(entry, now, &self.jitter, measured);
                     self.rearm(key.index);
                 }
@@ -550,7 +555,7 @@ fn plan_next(
 
 /// Whether the watchdog renews it: not a fixed one, and not beyond its business end.
 fn is_renewable(cell: &LeaseCell) -> bool {
-    cell.plan.auto_renew && cell.deadline().is_some_and(|deadline| deadline < cell.hard_end)
+    cell.plan.auto_renew && cell.deadline().is_some_and(|deadline| deadline < cell.hard_end())
 }
 
 fn timer_of(entry: &Entry) -> Option<BootTime> {

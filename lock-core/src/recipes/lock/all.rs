@@ -6,15 +6,15 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{Either, join_all, select, select_all};
 
-use super::{Error, InvalidLock, Options};
-use crate::engine::acquire::Role;
-use crate::{Lease, LeaseClient, LeaseName, LeaseOver, NameError, Token, Wait};
+use super::{Error, InvalidLock, Lock, Options, shared};
+use crate::{Lease, LeaseClient, LeaseName, LeaseOver, NameError, Settings, Token, Wait};
 
-/// Exclusive locks on several names that are not acquired yet. See [`LeaseClient::lock_all`].
+/// Locks on several names that are not acquired yet. See [`LeaseClient::lock_all`].
 #[derive(Clone, Debug)]
 #[must_use = "nothing is locked until `run` or `acquire` is awaited"]
 pub struct LockAll {
-    names: Result<Vec<LeaseName>, NameError>,
+    /// Each with whether it is a read lock.
+    names: Vec<(Result<LeaseName, NameError>, bool)>,
     options: Options,
 }
 
@@ -25,14 +25,23 @@ pub struct Leases(Vec<Lease>);
 
 impl LeaseClient {
     /// Exclusive locks on all of `names`, or on none. The names that sort first are held while the call waits for the
-    /// others.
+    /// others, and `max_hold` starts when it has them all.
     pub fn lock_all(&self, names: impl IntoIterator<Item: AsRef<str>>) -> LockAll {
-        LockAll { names: names.into_iter().map(LeaseName::new).collect(), options: Options::new(self) }
+        LockAll {
+            names: names.into_iter().map(|name| (LeaseName::new(name), false)).collect(),
+            options: Options::new(self),
+        }
     }
 }
 
 impl LockAll {
     option_methods!();
+
+    /// Adds [read locks](Lock::shared) on `names` to the set.
+    pub fn shared(mut self, names: impl IntoIterator<Item: AsRef<str>>) -> Self {
+        self.names.extend(names.into_iter().map(|name| (LeaseName::new(name), true)));
+        self
+    }
 
     /// Waits for all names, runs `work`, and releases them. `work` is dropped if any lease is lost.
     ///
@@ -64,15 +73,21 @@ impl LockAll {
     /// # Cancel safety
     /// Dropping the future leaves no grant.
     pub async fn acquire(&self) -> Result<Leases, Error> {
-        let (names, settings, mut waiting) =
-            (self.sorted()?, self.options.checked()?, self.options.waiting());
+        let (names, given, mut waiting) = (self.sorted()?, self.options.checked()?, self.options.waiting());
+        for (name, _) in names.iter().filter(|(_, is_shared)| *is_shared) {
+            shared::check(&self.options.client, name, &given)?;
+        }
+        let settings =
+            Settings { max_hold: given.max_hold.filter(|_| mutant!(HoldStartsAtFirstName)), ..given.clone() };
         let mut leases = Leases(Vec::new());
-        while let Some(name) = names.get(leases.0.len()) {
-            match waiting.lease(name, &settings, Role::Lock).await {
+        while let Some((name, is_shared)) = names.get(leases.0.len()) {
+            let lock =
+                Lock { is_shared: *is_shared, ..Lock::exclusive(Ok(name.clone()), self.options.clone()) };
+            match lock.acquire_within(&mut waiting, name, &settings).await {
                 Ok(lease) => leases.0.push(lease),
                 Err(error) => {
                     leases.give_back().await;
-                    return Err(error.into());
+                    return Err(error);
                 }
             }
             // An earlier name may have ended during the wait. Taking it again out of order could deadlock.
@@ -82,6 +97,9 @@ impl LockAll {
                     return Err(over.into());
                 }
             }
+        }
+        if let Some(max_hold) = given.max_hold {
+            leases.iter().for_each(|lease| lease.start_hold(max_hold));
         }
         Ok(leases)
     }
@@ -94,12 +112,13 @@ impl LockAll {
         self.clone().wait(Duration::ZERO).acquire().await
     }
 
-    fn sorted(&self) -> Result<Vec<LeaseName>, Error> {
-        let given = self.names.clone()?;
+    fn sorted(&self) -> Result<Vec<(LeaseName, bool)>, Error> {
+        let given = self.names.iter().map(|(name, is_shared)| Ok((name.clone()?, *is_shared)));
+        let given = given.collect::<Result<Vec<_>, NameError>>()?;
         let mut names = given.clone();
         names.sort_unstable();
-        match names.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(InvalidLock::DuplicateName { name: pair[0].clone() }.into()),
+        match names.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+            Some(pair) => Err(InvalidLock::DuplicateName { name: pair[0].0.clone() }.into()),
             None if names.is_empty() => Err(InvalidLock::NoNames.into()),
             None => Ok(if mutant!(NamesUnsorted) { given } else { names }),
         }

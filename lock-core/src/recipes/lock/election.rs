@@ -1,5 +1,6 @@
 //! Leader election. The leader is the exclusive holder of the election's name, and a term is one lease.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -7,10 +8,16 @@ use futures_util::stream::{BoxStream, unfold};
 
 use super::{Error, Lock, Options, run_and_release};
 use crate::engine::events;
-use crate::{AcquireError, HolderView, Lease, LeaseClient, LeaseName, LeaseOver, NameError, Settings};
+use crate::kit::watch::Watch;
+use crate::{
+    AcquireError, Effect, HolderView, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, NameError,
+    Settings,
+};
 
-/// Observers poll: a subscription would take a place in the store's queue, ahead of the candidates.
-const OBSERVE_EVERY: Duration = Duration::from_millis(500);
+/// How long a lost notification can delay an observer.
+const OBSERVE_REFRESH: Duration = Duration::from_secs(2);
+/// An observer's pause after an outage.
+const OBSERVE_RETRY: Duration = Duration::from_millis(500);
 /// By default, a leader's work stops this fraction of the TTL, or of a shorter `max_hold`, before its lease ends.
 const STOP_MARGIN_DIVISOR: u32 = 10;
 
@@ -45,15 +52,38 @@ impl Election {
     #[allow(clippy::future_not_send)] // Send whenever `work` is
     pub async fn run<T>(&self, work: impl AsyncFnOnce(&Lease) -> T + Clone) -> Result<T, Error> {
         loop {
-            let lease = self.campaign().await?;
-            let (name, token) = (lease.name().clone(), lease.token());
-            let ran = run_and_release(lease, work.clone()).await;
-            events::term_ended(self.options.client.profile().name, &name, token, ran.as_ref().err());
-            match ran {
-                Ok(output) => return Ok(output),
-                Err(over) if mutant!(LeaderDoesNotReturn) => return Err(over.into()),
-                Err(_) => {}
+            if let Some(output) = self.term(work.clone()).await? {
+                return Ok(output);
             }
+        }
+    }
+
+    /// As [`Election::run`], for work that is not `Clone`, or that keeps mutable state from term to term.
+    ///
+    /// # Errors
+    /// As [`Election::campaign`].
+    ///
+    /// # Cancel safety
+    /// As [`Election::run`].
+    #[allow(clippy::future_not_send)] // Send whenever `work` is
+    pub async fn run_mut<T>(&self, mut work: impl AsyncFnMut(&Lease) -> T) -> Result<T, Error> {
+        loop {
+            if let Some(output) = self.term(&mut work).await? {
+                return Ok(output);
+            }
+        }
+    }
+
+    /// Campaigns, and runs `work`. None if the term ended first.
+    #[allow(clippy::future_not_send)] // Send whenever `work` is
+    async fn term<T>(&self, work: impl AsyncFnOnce(&Lease) -> T) -> Result<Option<T>, Error> {
+        let lease = self.campaign().await?;
+        let (name, token) = (lease.name().clone(), lease.token());
+        let ran = run_and_release(lease, work).await;
+        events::term_ended(self.options.client.profile().name, &name, token, ran.as_ref().err());
+        match ran {
+            Err(over) if mutant!(LeaderDoesNotReturn) => Err(over.into()),
+            ran => Ok(ran.ok()),
         }
     }
 
@@ -80,7 +110,7 @@ impl Election {
             let Settings { ttl, max_hold, .. } = options.settings;
             options.settings.stop_margin = ttl.min(max_hold.unwrap_or(ttl)) / STOP_MARGIN_DIVISOR;
         }
-        let lock = Lock { name: self.name.clone(), options, is_shared: false, limit: None };
+        let lock = Lock::exclusive(self.name.clone(), options);
         loop {
             match lock.acquire().await {
                 Err(Error::Acquire(AcquireError::GrantedTooLate { .. }))
@@ -98,31 +128,68 @@ impl Election {
         Ok(self.options.client.inspect(&self.name.clone()?).await?.holders.into_iter().next())
     }
 
-    /// The current leader, and then each change. The store is polled twice a second, so a shorter term can be missed.
+    /// The current leader, and then each change. A very short term can be missed.
     ///
-    /// The stream continues after an [outage](crate::BackendError::is_outage), and ends after any other error.
+    /// A store with [notifications](crate::Observe) reports the end of a term at once. Other stores are polled about four
+    /// times a second, and so is every store while there is no leader. The stream continues after an
+    /// [outage](crate::BackendError::is_outage), and ends after any other error.
     pub fn observe(&self) -> BoxStream<'static, Result<Option<HolderView>, Error>> {
-        let changes = unfold(Some((self.clone(), None, Duration::ZERO)), |state| async move {
-            let (election, last, mut pause) = state?;
-            loop {
-                let client = &election.options.client;
-                client.0.watchdog.sleep_until(client.now() + pause).await;
-                pause = OBSERVE_EVERY;
-                match election.leader().await {
-                    Ok(leader) => {
-                        let term = Some(leader.as_ref().map(|leader| leader.token));
-                        if term != last {
-                            return Some((Ok(leader), Some((election, term, pause))));
-                        }
-                    }
-                    Err(error) => {
-                        let is_retryable = matches!(&error, Error::Backend(error) if error.is_outage());
-                        return Some((Err(error), is_retryable.then_some((election, last, pause))));
-                    }
-                }
-            }
+        let observer = Observer { election: self.clone(), watch: None, seen: None, has_failed: false };
+        let changes = unfold(Some(observer), |observer| async move {
+            let mut observer = observer?;
+            let change = observer.next().await;
+            observer.has_failed = matches!(&change, Err(Error::Backend(error)) if error.is_outage());
+            let goes_on = change.is_ok() || observer.has_failed;
+            Some((change, goes_on.then_some(observer)))
         });
         changes.boxed()
+    }
+}
+
+struct Observer {
+    election: Election,
+    watch: Option<Watch>,
+    /// The last state that was read.
+    seen: Option<Inspection>,
+    has_failed: bool,
+}
+
+impl Observer {
+    /// Waits for a term other than the last one that was reported.
+    async fn next(&mut self) -> Result<Option<HolderView>, Error> {
+        let (client, name) = (&self.election.options.client, self.election.name.clone()?);
+        let term = |seen: &Inspection| seen.holder().map(|leader| leader.token);
+        if self.has_failed {
+            client.0.watchdog.sleep_until(client.now() + OBSERVE_RETRY).await;
+        }
+        let mut watch = match (self.watch.take(), &self.seen) {
+            (Some(watch), Some(seen)) => Self::wait(watch, seen).await,
+            _ => {
+                let new =
+                    Watch::new(Arc::clone(client.backend()), client.0.watchdog.context(), vec![name.clone()]);
+                client.bounded("watch", Effect::None, async { Ok(new.await) }).await?
+            }
+        };
+        loop {
+            let seen = client.bounded_many(1, watch.inspect()).await?.pop();
+            let seen = seen.unwrap_or_else(|| Inspection::free(name.clone()));
+            if self.seen.as_ref().map(term) != Some(term(&seen)) {
+                watch.reset_backoff();
+                self.watch = Some(watch);
+                return Ok(self.seen.insert(seen).holder().cloned());
+            }
+            watch = Self::wait(watch, &seen).await;
+        }
+    }
+
+    async fn wait(mut watch: Watch, seen: &Inspection) -> Watch {
+        let expiry = seen.free_in.map_or(OBSERVE_REFRESH, |left| left + Duration::from_millis(1));
+        match seen.holder() {
+            Some(_) => watch.changed(expiry.min(OBSERVE_REFRESH)).await,
+            // No store announces a grant.
+            None => watch.pause(OBSERVE_REFRESH).await,
+        }
+        watch
     }
 }
 

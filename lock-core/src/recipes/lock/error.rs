@@ -99,6 +99,22 @@ pub enum InvalidLock {
         /// The limit that was given.
         limit: u32,
     },
+    /// The number of permits is zero, or above the limit.
+    #[error(
+        "a semaphore with a limit of {limit} grants 1 to {limit} permits at once, not {permits}: ask for fewer, or raise the limit"
+    )]
+    Permits {
+        /// The number that was given.
+        permits: u32,
+        /// The semaphore's limit.
+        limit: u32,
+    },
+    /// `permits` was given without `limit`.
+    #[error("a number of permits needs the semaphore's limit: add `limit`")]
+    PermitsWithoutLimit,
+    /// A reader or a permit was to be downgraded.
+    #[error("only an exclusive lock can be downgraded; this lease is unchanged")]
+    NotExclusive,
     /// Both `shared` and `limit` were given.
     #[error("a lock cannot be shared and have a limit: choose one")]
     SharedWithLimit,

@@ -5,13 +5,12 @@
 mod options;
 
 mod all;
+mod bundle;
 #[cfg(feature = "calendar")]
 mod calendar;
 mod election;
 mod error;
-mod group;
-mod names;
-mod native;
+mod limit;
 mod once;
 mod period;
 mod period_record;
@@ -30,12 +29,14 @@ pub use once::OncePer;
 pub use period::{CalendarUnit, Period, Schedule};
 pub use period_record::FinishedPeriod;
 
+use crate::engine::acquire::meter::Acquiring;
 use crate::engine::acquire::{Role, Waiting};
+use crate::kit::names::Names;
+pub(crate) use crate::kit::names::is_slot;
 use crate::{
     Contention, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError, Released,
     Settings,
 };
-pub(crate) use names::is_slot;
 use options::Options;
 
 /// A lock that is not acquired yet. [`LeaseClient::lock`] creates it, and options chain on it.
@@ -46,6 +47,7 @@ pub struct Lock {
     options: Options,
     is_shared: bool,
     limit: Option<u32>,
+    permits: Option<u32>,
 }
 
 impl LeaseClient {
@@ -60,25 +62,29 @@ impl LeaseClient {
     /// # }
     /// ```
     pub fn lock(&self, name: impl AsRef<str>) -> Lock {
-        Lock { name: LeaseName::new(name), options: Options::new(self), is_shared: false, limit: None }
+        Lock::exclusive(LeaseName::new(name), Options::new(self))
     }
 }
 
 impl Lock {
-    /// The largest [limit](Lock::limit). A client that finds a semaphore full has tried every permit.
+    /// The largest [limit](Lock::limit).
     pub const LIMIT_MAX: u32 = 1_000;
+
+    fn exclusive(name: Result<LeaseName, NameError>, options: Options) -> Self {
+        Lock { name, options, is_shared: false, limit: None, permits: None }
+    }
 
     option_methods!();
 
     /// Takes the name as a reader: concurrently with other readers, but never with an exclusive holder. A
     /// waiting exclusive acquire stops new readers from joining.
     ///
-    /// A reader's token is larger than the previous exclusive holder's and smaller than the next one's. It does not order
-    /// readers that overlap. `min_hold` and [`Lease::set_ttl`] are not supported.
+    /// Readers that overlap have the same token, which is above the previous writer's and below the next one's. `min_hold` and
+    /// [`Lease::set_ttl`] are not supported.
     ///
     /// The store needs [`Profile::shared`](crate::Profile::shared), or
-    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, a reader cannot join
-    /// readers with a shorter TTL, and waits until they have left.
+    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, a reader that joins
+    /// readers with a shorter TTL gets [that TTL](Lease::ttl).
     pub fn shared(mut self) -> Self {
         self.is_shared = true;
         self
@@ -87,9 +93,17 @@ impl Lock {
     /// Takes one of `limit` permits of a semaphore. Each permit is an exclusive lease named `NAME#permit-K`, and its
     /// token orders the holders of that permit only. Permits do not exclude a lock on `NAME` itself.
     ///
-    /// The limit can change only while no permit is taken: see [`Error::LimitMismatch`]. The store needs fenced values.
+    /// Waiters are served in order. While a permit is taken, another limit fails with [`Error::LimitMismatch`], unless the
+    /// limit was [set](LeaseClient::set_limit). The store needs fenced values.
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = Some(limit);
+        self
+    }
+
+    /// Takes `permits` permits of the [semaphore](Lock::limit) at once, or none. The lease has the name and the token of
+    /// the first, and ends if any of them is lost. It does not support [`Lease::set_ttl`].
+    pub fn permits(mut self, permits: u32) -> Self {
+        self.permits = Some(permits);
         self
     }
 
@@ -153,31 +167,59 @@ impl Lock {
         name: &LeaseName,
         settings: &Settings,
     ) -> Result<Lease, Error> {
-        let mode = self.mode()?;
-        loop {
-            let acquired = match mode {
-                Mode::Exclusive => return Ok(waiting.lease(name, settings, Role::Lock).await?),
-                // Boxed, so that they do not enlarge the future of an exclusive lock.
-                Mode::Shared => Box::pin(shared::acquire(waiting, name, settings)).await,
-                Mode::Permit { of } => Box::pin(permits::acquire(waiting, name, settings, of)).await,
-            };
-            // These take several steps, and start again after an outage.
-            match acquired {
-                Err(Error::Backend(ref error)) if waiting.retries(name, error).await => {}
-                acquired => return acquired,
-            }
+        match self.mode()? {
+            Mode::Exclusive => Ok(waiting.lease(name, settings, Role::Lock).await?),
+            // Boxed, so that it does not enlarge the future of an exclusive lock.
+            _ => Box::pin(self.acquire_in_steps(waiting, name, settings)).await,
         }
     }
 
+    /// Readers and permits take several steps, and start again after an outage.
+    async fn acquire_in_steps(
+        &self,
+        waiting: &mut Waiting<'_>,
+        name: &LeaseName,
+        settings: &Settings,
+    ) -> Result<Lease, Error> {
+        let (meter, is_try) = (Acquiring::new(waiting.client, name, !waiting.is_try()), waiting.is_try());
+        let acquired = loop {
+            let acquired = match self.limit {
+                None => shared::acquire(waiting, name, settings).await,
+                Some(limit) => {
+                    permits::acquire(waiting, name, settings, (limit, self.permits.unwrap_or(1))).await
+                }
+            };
+            match acquired {
+                Err(Error::Backend(ref error)) if waiting.retries(name, error).await => {}
+                acquired => break acquired,
+            }
+        };
+        Acquiring::end(meter, || match &acquired {
+            Ok(_) => "granted",
+            Err(Error::Held { .. }) if is_try => "busy",
+            Err(Error::Held { .. }) => "timeout",
+            Err(_) => "error",
+        });
+        acquired
+    }
+
     fn mode(&self) -> Result<Mode, InvalidLock> {
-        match (self.is_shared, self.limit) {
-            (false, None) => Ok(Mode::Exclusive),
-            (true, None) => Ok(Mode::Shared),
-            (false, Some(of @ 1..=Self::LIMIT_MAX)) => Ok(Mode::Permit { of }),
-            (false, Some(limit)) => Err(InvalidLock::Limit { limit }),
-            (true, Some(_)) => Err(InvalidLock::SharedWithLimit),
+        match (self.is_shared, self.limit, self.permits) {
+            (_, None, Some(_)) => Err(InvalidLock::PermitsWithoutLimit),
+            (false, None, None) => Ok(Mode::Exclusive),
+            (true, None, None) => Ok(Mode::Shared),
+            (true, Some(_), _) => Err(InvalidLock::SharedWithLimit),
+            (false, Some(limit @ 1..=Self::LIMIT_MAX), Some(permits)) if permits == 0 || permits > limit => {
+                Err(InvalidLock::Permits { permits, limit })
+            }
+            (false, Some(of @ 1..=Self::LIMIT_MAX), _) => Ok(Mode::Permit { of }),
+            (false, Some(limit), _) => Err(InvalidLock::Limit { limit }),
         }
     }
+}
+
+fn names_of(name: &LeaseName) -> Result<Names, InvalidLock> {
+    Names::new(name).ok_or(InvalidLock::NameTooLong { bytes: name.as_str().len(), max: Names::BYTES_MAX })
 }
 
 #[allow(clippy::future_not_send)] // Send whenever `work` is

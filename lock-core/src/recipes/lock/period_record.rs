@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::names::Names;
+use super::names_of;
 use super::period::millis;
 use super::{CalendarUnit, Error, InvalidLock, Lock, Period, Schedule};
 use crate::engine::acquire::Waiting;
@@ -275,7 +275,7 @@ impl Lock {
         if self.mode()? != Mode::Exclusive {
             return Err(InvalidLock::PeriodNotExclusive.into());
         }
-        let (client, name) = (&self.options.client, Names::new(&self.name.clone()?)?.internal(kind));
+        let (client, name) = (&self.options.client, names_of(&self.name.clone()?)?.internal(kind));
         Ok(Stored { client, values: client.values_for("a job that runs once per period")?, name })
     }
 }

@@ -1,233 +1,290 @@
-//! Semaphores: `limit` exclusive leases, of which a holder takes any one.
+//! Semaphores: [`limit`](super::limit) exclusive leases, of which a holder takes any.
 //!
-//! The limit is a fenced value. A client reads it again after it has taken a permit. To change it, a client marks the
-//! value as changing and then checks that all permits are free. One of the two sees the other's write, so permits are
-//! never held under two limits.
-//!
-//! Waiters take a gate lease in turn. Only the gate's holder subscribes to the permits.
+//! Waiters take a gate lease in turn, so the gate's queue is the semaphore's. Only the gate's holder watches the
+//! permits, and it is in none of their queues. A caller passes the gate only for permits that no waiter needs.
 
-use futures_util::FutureExt;
-use futures_util::future::select_all;
-use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::Error;
-use super::names::Names;
+use futures_util::future::{join, try_join};
+
+use super::bundle::Bundle;
+use super::limit::{Limit, LimitRecord};
+use super::{Error, InvalidLock};
 use crate::engine::acquire::{Role, Waiting, readers};
+use crate::kit::watch::Watch;
 use crate::{
-    BackendError, Contention, Effect, ErrorKind, Fenced, FencedStore, Inspection, Lease, LeaseClient,
-    LeaseName, Settings, TryAcquire, Wait,
+    BootTime, Contention, Effect, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Settings,
+    TryAcquire, Wait, Waiter,
 };
 
-/// How often a client starts again because the limit changed under it.
-const ROUNDS_MAX: u32 = 8;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Record {
-    limit: u32,
-    is_changing: bool,
-}
-
-impl Record {
-    async fn read(
-        client: &LeaseClient,
-        values: &dyn FencedStore,
-        op: &'static str,
-        name: &LeaseName,
-    ) -> Result<Option<Self>, BackendError> {
-        let value = client.bounded(op, Effect::None, values.get(name, "limit")).await?;
-        value
-            .map(|value| serde_json::from_slice(&value.value).map_err(|_| client.unreadable(name)))
-            .transpose()
-    }
-}
-
-impl LeaseClient {
-    /// Reads the state of each permit of the [semaphore](super::Lock::limit) `name`, one after another. The result has
-    /// as many entries as the current limit, and none if the name was never used as a semaphore. A waiter waits
-    /// for any permit, so each entry counts all waiters.
-    ///
-    /// # Errors
-    /// The backend's error, or a timeout.
-    pub async fn inspect_permits(&self, name: &LeaseName) -> Result<Vec<Inspection>, BackendError> {
-        let (Ok(names), Some(values)) = (Names::new(name), self.backend().facets().fenced) else {
-            return Ok(Vec::new());
-        };
-        let Some(record) = Record::read(self, values, "inspect", &names.internal("limit")).await? else {
-            return Ok(Vec::new());
-        };
-        let gate = self.inspect(&gate(&names)).await?;
-        let waiting = gate.waiting.map(|queued| queued + u64::from(gate.holder().is_some()));
-        let mut permits = Vec::new();
-        for index in 0..record.limit {
-            permits.push(Inspection { waiting, ..self.inspect(&names.slot("permit", index)).await? });
-        }
-        Ok(permits)
-    }
-}
-
-fn gate(names: &Names) -> LeaseName {
-    names.internal("permit-gate")
-}
+/// The metadata of the gate, if its holder needs more than one permit.
+const COUNT_KEY: &str = "leasehold.permits";
+/// How often the first waiter reads the limit, and makes up for a lost notification.
+const REFRESH: Duration = Duration::from_secs(2);
+/// A limit that was read this recently is not read again before a permit is taken. After a shorter wait for the gate, a
+/// permit is probably free, and a subscription not worth its requests.
+const RECENTLY: Duration = Duration::from_millis(20);
 
 struct Semaphore<'a> {
     client: &'a LeaseClient,
-    values: &'a dyn FencedStore,
     settings: &'a Settings,
-    names: Names,
-    /// The name of the record, and of the lease that guards changes to it.
-    record: LeaseName,
-    wanted: Record,
+    record: LimitRecord<'a>,
+    /// The limit that the caller gave.
+    wanted: u32,
+    count: u32,
+    limit: Limit,
+    read_at: BootTime,
+    /// Permits that are free, but have a waiter of an earlier release in their own queue.
+    reserved: Vec<LeaseName>,
+    seen: Contention,
+}
+
+/// The result of an attempt on permits that were free.
+#[allow(clippy::large_enum_variant)] // never stored
+enum Taken {
+    Granted(Lease),
+    /// Another caller was faster, or the limit has changed.
+    Missed,
+    /// Too few permits are free.
+    Full,
 }
 
 pub(super) async fn acquire(
     waiting: &mut Waiting<'_>,
     name: &LeaseName,
     settings: &Settings,
-    limit: u32,
+    (wanted, count): (u32, u32),
 ) -> Result<Lease, Error> {
-    let (client, names) = (waiting.client, Names::new(name)?);
-    let (values, record) = (client.values_for("a semaphore")?, names.internal("limit"));
-    let wanted = Record { limit, is_changing: false };
-    Semaphore { client, values, settings, names, record, wanted }.attempt(waiting).await
+    let (client, record) = (waiting.client, LimitRecord::new(waiting.client, name)?);
+    let gate = record.gate();
+    let (found, queue) = try_join(record.read(), client.inspect(&gate)).await?;
+    let limit = record.settle(found, wanted).await?;
+    waiting.answered();
+    let (read_at, reserved, seen) = (client.now(), Vec::new(), Contention::default());
+    let mut semaphore = Semaphore { client, settings, record, wanted, count, limit, read_at, reserved, seen };
+    semaphore.check_count()?;
+    let has_waiters = needed_by(&queue) > 0 || client.0.queues.has_waiters(&gate);
+    // While most permits are free, a random one is.
+    if (!has_waiters || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
+        let index = fastrand::u32(..limit.limit + u32::from(mutant!(PermitBeyondLimit)));
+        if let Taken::Granted(lease) =
+            semaphore.take(vec![semaphore.record.names.slot("permit", index)], &mut None).await?
+        {
+            return Ok(lease);
+        }
+    }
+    if !waiting.is_try() {
+        if has_waiters {
+            waiting.observe(&semaphore.seen);
+        }
+        if let Some(lease) = semaphore.wait(waiting).await? {
+            return Ok(lease);
+        }
+    }
+    // Also after a wait, which may have ended behind a caller that needed only a moment.
+    match semaphore.take_spare().await? {
+        Some(lease) => Ok(lease),
+        None => Err(waiting.timed_out(name, semaphore.seen).into()),
+    }
+}
+
+/// The least number of permits that the gate's holder and its waiters need.
+fn needed_by(gate: &Inspection) -> u64 {
+    let count = |holder: &crate::HolderView| {
+        holder.info.meta().find(|(key, _)| *key == COUNT_KEY).and_then(|(_, count)| count.parse().ok())
+    };
+    gate.holder().map_or(0, |holder| count(holder).unwrap_or(1_u64)).saturating_add(gate.waiting.unwrap_or(0))
 }
 
 impl Semaphore<'_> {
-    async fn attempt(&self, waiting: &mut Waiting<'_>) -> Result<Lease, Error> {
-        for _ in 0..ROUNDS_MAX {
-            if self.read().await? != Some(self.wanted) {
-                self.set_limit(waiting).await?;
-            }
-            let lease = self.take(waiting).await?;
-            match self.read().await {
-                Ok(record) if record == Some(self.wanted) || mutant!(LimitNotConfirmed) => return Ok(lease),
-                changed => {
-                    lease.release_unused().await;
-                    changed?;
+    fn check_count(&self) -> Result<(), InvalidLock> {
+        let (permits, limit) = (self.count, self.limit.limit);
+        if permits > limit { Err(InvalidLock::Permits { permits, limit }) } else { Ok(()) }
+    }
+
+    /// Reads the limit, and returns whether it is unchanged.
+    async fn refresh(&mut self) -> Result<bool, Error> {
+        let limit = self.record.settle(self.record.read().await?, self.wanted).await?;
+        self.read_at = self.client.now();
+        let is_same = std::mem::replace(&mut self.limit, limit) == limit;
+        self.check_count()?;
+        Ok(is_same)
+    }
+
+    /// Takes permits that no waiter needs. None if there are too few.
+    async fn take_spare(&mut self) -> Result<Option<Lease>, Error> {
+        let (client, name) = (self.client, self.record.names.name().clone());
+        let give_up = client.now() + client.0.operation_timeout;
+        let mut backoff = PollWaiter::new(client.0.watchdog.context());
+        loop {
+            let (permits, gate) = (self.record.permits(self.limit), self.record.gate());
+            let (permits, gate) = try_join(client.inspect_many(&permits), client.inspect(&gate)).await?;
+            match self.take_free(&permits, needed_by(&gate), &mut None).await? {
+                Taken::Granted(lease) => return Ok(Some(lease)),
+                Taken::Full => return Ok(None),
+                Taken::Missed if client.now() < give_up => backoff.wait(&Contention::default()).await,
+                Taken::Missed => {
+                    return Err(client
+                        .contended(&name, "other clients took every permit that became free")
+                        .into());
                 }
             }
         }
-        Err(self.contended().into())
     }
 
-    async fn take(&self, waiting: &mut Waiting<'_>) -> Result<Lease, Error> {
-        let (client, settings, name) = (self.client, self.settings, self.names.name());
-        let limit = self.wanted.limit + u32::from(mutant!(PermitBeyondLimit));
-        // A random start finds a free permit in few tries while most are free.
-        let first = fastrand::u32(..limit);
-        let permit = |offset| self.names.slot("permit", (first + offset) % limit);
-        let mut seen = Contention::default();
-        for offset in 0..limit {
-            let answer = client.try_acquire(&permit(offset), settings).await?;
+    /// Waits for the gate, and then for permits. None if the wait times out.
+    async fn wait(&mut self, waiting: &mut Waiting<'_>) -> Result<Option<Lease>, Error> {
+        let mut of_gate = readers::internal(self.client, self.settings);
+        if self.count > 1 {
+            of_gate.holder = of_gate.holder.with_note(COUNT_KEY, self.count.to_string());
+        }
+        loop {
+            let gate = waiting.acquire(self.client, &self.record.gate(), &of_gate, Role::Internal).await?;
+            let TryAcquire::Granted(gate) = gate else { return Ok(None) };
+            let mut gate = Some(gate);
+            let taken = self.wait_at_head(waiting, &mut gate).await;
+            if let Some(gate) = gate {
+                gate.release_unused().await;
+            }
+            match taken? {
+                Taken::Granted(lease) => return Ok(Some(lease)),
+                Taken::Full => return Ok(None),
+                Taken::Missed => {}
+            }
+        }
+    }
+
+    /// Returns `Missed` if the gate was released for a permit that could not be kept.
+    async fn wait_at_head(
+        &mut self,
+        waiting: &mut Waiting<'_>,
+        gate: &mut Option<Lease>,
+    ) -> Result<Taken, Error> {
+        let client = self.client;
+        let mut watch: Option<(Limit, Watch)> = None;
+        let mut subscribes = client.now().since(self.read_at) > RECENTLY;
+        let mut refresh_at = client.now() + REFRESH;
+        let mut backoff = PollWaiter::new(client.0.watchdog.context());
+        loop {
+            let (limit, names) = (self.limit, self.record.permits(self.limit));
+            if subscribes && watch.as_ref().is_none_or(|(watched, _)| *watched != limit) {
+                let new =
+                    Watch::new(Arc::clone(client.backend()), client.0.watchdog.context(), names.clone());
+                watch = Some((limit, client.bounded("watch", Effect::None, async { Ok(new.await) }).await?));
+            }
+            let permits = match &mut watch {
+                Some((_, watch)) => client.bounded_many(names.len(), watch.inspect()).await?,
+                None => client.inspect_many(&names).await?,
+            };
             waiting.answered();
-            match answer {
-                TryAcquire::Granted(lease) => return Ok(lease),
-                TryAcquire::Held(held) => seen = held,
+            let taken = self.take_free(&permits, 0, gate).await?;
+            if matches!(taken, Taken::Granted(_)) || gate.is_none() {
+                return Ok(taken);
+            }
+            let left = match waiting.left() {
+                Wait::AtMost(Duration::ZERO) => return Ok(Taken::Full),
+                Wait::AtMost(left) => left,
+                Wait::Forever => Duration::MAX,
+            };
+            let (Taken::Full, Some((_, watch))) = (&taken, &mut watch) else {
+                match taken {
+                    Taken::Full => subscribes = true,
+                    _ => backoff.wait(&Contention::new(None, Some(left))).await,
+                }
+                continue;
+            };
+            waiting.observe(&self.seen);
+            let expiry = self.seen.remaining.map_or(REFRESH, |left| left + Duration::from_millis(1));
+            let longest = left.min(expiry).min(refresh_at.since(client.now()));
+            // Nobody announces that a waiter has left a permit's queue.
+            match std::mem::take(&mut self.reserved).is_empty() {
+                true => watch.changed(longest).await,
+                false => watch.pause(longest).await,
+            }
+            waiting.answered();
+            if client.now() >= refresh_at {
+                self.refresh().await?;
+                refresh_at = client.now() + REFRESH;
             }
         }
-        if waiting.is_try() {
-            return Err(waiting.timed_out(name, seen).into());
+    }
+
+    /// Takes free permits of those that were inspected, if `spared` more stay free.
+    async fn take_free(
+        &mut self,
+        permits: &[Inspection],
+        spared: u64,
+        gate: &mut Option<Lease>,
+    ) -> Result<Taken, Error> {
+        let is_taken = |permit: &&Inspection| permit.is_taken() || self.reserved.contains(&permit.name);
+        let room = u64::from(self.limit.limit).saturating_sub(permits.iter().filter(is_taken).count() as u64);
+        if room < spared.saturating_add(self.count.into()) || self.seen.is_sealed {
+            let next =
+                permits.iter().filter(|permit| permit.free_in.is_some()).min_by_key(|permit| permit.free_in);
+            let seen = next.map(|next| Contention::new(next.holder().cloned(), next.free_in));
+            let is_sealed = std::mem::take(&mut self.seen.is_sealed);
+            self.seen = seen.filter(|_| !is_sealed).unwrap_or_else(|| self.seen.clone());
+            return Ok(Taken::Full);
         }
-        waiting.observe(&seen);
-        let (gate, of_gate) = (gate(&self.names), readers::internal(client, settings));
-        let TryAcquire::Granted(gate) = waiting.acquire(client, &gate, &of_gate, Role::Internal).await?
-        else {
-            return Err(waiting.timed_out(name, seen).into());
+        let usable = permits.iter().take(self.limit.limit as usize);
+        let free: Vec<_> = usable.enumerate().filter(|(_, permit)| !is_taken(permit)).collect();
+        let mut chosen = fastrand::choose_multiple(free, self.count as usize);
+        chosen.sort_unstable_by_key(|(index, _)| *index);
+        let chosen = chosen.into_iter().map(|(_, permit)| permit.name.clone()).collect();
+        // A permit that is taken under an old limit would make that limit look in use.
+        if gate.is_some() && self.client.now().since(self.read_at) > RECENTLY && !self.refresh().await? {
+            return Ok(Taken::Missed);
+        }
+        self.take(chosen, gate).await
+    }
+
+    /// Tries to acquire all of `permits`, and releases the gate if they are granted.
+    async fn take(&mut self, permits: Vec<LeaseName>, gate: &mut Option<Lease>) -> Result<Taken, Error> {
+        let client = match &permits[1..] {
+            [] => self.client.clone(),
+            others => self.client.over(Arc::new(Bundle::new(self.client, others)), false),
         };
-        let wait = waiting.left();
-        let all = (0..limit).map(|offset| self.acquire(permit(offset), settings, wait).boxed());
-        // Dropping the other acquisitions releases whatever they were granted.
-        let acquired = select_all(all.collect::<Vec<_>>()).await.0;
-        gate.release_unused().await;
-        let acquired = acquired?;
-        waiting.answered();
-        self.granted(waiting, acquired, seen)
-    }
-
-    /// Acquires a permit or the guard, with a deadline and a backoff of its own.
-    async fn acquire(&self, name: LeaseName, settings: &Settings, wait: Wait) -> Result<TryAcquire, Error> {
-        let mut waiting = Waiting::new(self.client, settings, Some(wait));
-        Ok(waiting.acquire(self.client, &name, settings, Role::Internal).await?)
-    }
-
-    /// Reports a timeout under the user's name.
-    fn granted(&self, waiting: &Waiting<'_>, answer: TryAcquire, seen: Contention) -> Result<Lease, Error> {
-        match answer {
-            TryAcquire::Granted(lease) => Ok(lease),
-            TryAcquire::Held(_) => Err(waiting.timed_out(self.names.name(), seen).into()),
-        }
-    }
-
-    async fn read(&self) -> Result<Option<Record>, BackendError> {
-        Record::read(self.client, self.values, "acquire", &self.record).await
-    }
-
-    async fn write(&self, guard: &Lease, record: Record) -> Result<(), BackendError> {
-        let text = serde_json::to_vec(&record).unwrap_or_default();
-        self.accepted(self.values.put(&self.record, "limit", &text, guard.token())).await
-    }
-
-    async fn accepted(
-        &self,
-        call: impl Future<Output = Result<Fenced, BackendError>> + Send,
-    ) -> Result<(), BackendError> {
-        match self.client.bounded("acquire", Effect::Unknown, call).await? {
-            Fenced::Accepted => Ok(()),
-            Fenced::Stale(_) => Err(self.contended()),
-        }
-    }
-
-    fn contended(&self) -> BackendError {
-        let message = "other clients are changing the semaphore's limit; nothing was granted. Retry";
-        BackendError::new(
-            ErrorKind::Unavailable,
-            Effect::Unknown,
-            self.client.profile().name,
-            "acquire",
-            message,
-        )
-        .with_name(self.names.name())
-    }
-
-    async fn set_limit(&self, waiting: &mut Waiting<'_>) -> Result<(), Error> {
-        // The guard is held for a few calls. Even a try waits for it, or clients that start together would fail.
-        let wait = match waiting.left() {
-            Wait::AtMost(left) => Wait::AtMost(left.max(self.client.0.operation_timeout)),
-            Wait::Forever => Wait::Forever,
+        let lease = match Waiting::try_internal(&client, &permits[0], self.settings).await? {
+            TryAcquire::Granted(lease) => lease,
+            TryAcquire::Held(seen) => {
+                if seen.holder.is_none() {
+                    self.reserved.extend(permits);
+                }
+                self.seen = seen;
+                return Ok(Taken::Missed);
+            }
         };
-        let settings = readers::internal(self.client, self.settings);
-        let guard = self.acquire(self.record.clone(), &settings, wait).await?;
-        let guard = self.granted(waiting, guard, Contention::default())?;
-        let changed = self.change(&guard).await;
-        guard.release_unused().await;
-        changed
-    }
-
-    async fn change(&self, guard: &Lease) -> Result<(), Error> {
-        // From here on, a delayed write of an earlier guard is rejected.
-        self.accepted(self.values.advance(&self.record, guard.token())).await?;
-        if let Some(old) = self.read().await?.filter(|old| old.limit != self.wanted.limit) {
-            // The first check spares the holders a change that cannot succeed.
-            let mut is_idle = self.is_idle(old.limit).await?;
-            if is_idle {
-                self.write(guard, Record { is_changing: true, ..old }).await?;
-                is_idle = self.is_idle(old.limit).await?;
+        // Under a lowered limit, the next waiter has to see whether these permits are kept.
+        let gate = gate.take_if(|_| self.limit.lowered_from.is_none());
+        let leaving = async {
+            if let Some(gate) = gate {
+                gate.release_unused().await;
             }
-            if !is_idle {
-                self.write(guard, Record { is_changing: false, ..old }).await?;
-                let (name, requested) = (self.names.name().clone(), self.wanted.limit);
-                return Err(Error::LimitMismatch { name, requested, in_use: old.limit });
+        };
+        match join(self.is_confirmed(), leaving).await.0 {
+            Ok(true) => Ok(Taken::Granted(lease)),
+            unconfirmed => {
+                lease.release_unused().await;
+                unconfirmed?;
+                self.refresh().await.map(|_| Taken::Missed)
             }
         }
-        Ok(self.write(guard, self.wanted).await?)
     }
 
-    async fn is_idle(&self, limit: u32) -> Result<bool, BackendError> {
-        for index in (0..limit).filter(|_| !mutant!(LimitChangesWhileInUse)) {
-            let permit = self.client.inspect(&self.names.slot("permit", index)).await?;
-            if permit.holder().is_some() || permit.free_in.is_some() {
-                return Ok(false);
-            }
+    /// Whether the limit counts the permits that this caller has just taken.
+    async fn is_confirmed(&self) -> Result<bool, Error> {
+        if self.record.read().await? != Some(self.limit) && !mutant!(LimitNotConfirmed) {
+            return Ok(false);
         }
-        Ok(true)
+        if self.limit.lowered_from.is_none() {
+            return Ok(true);
+        }
+        let permits = self.client.inspect_many(&self.record.permits(self.limit)).await?;
+        let limit = self.limit.limit as usize;
+        if !permits.iter().skip(limit).any(Inspection::is_taken) {
+            self.record.forget_higher_limit().await;
+        }
+        Ok(permits.iter().filter(|permit| permit.is_taken()).count() <= limit)
     }
 }

@@ -1,33 +1,36 @@
-//! Waiting for a shared lock. [`super::group`] has the protocol that makes it safe.
+//! Waiting for a shared lock, and the downgrade to one. [`crate::kit::readers`] has the protocol that makes them safe.
 //!
 //! Fairness comes from the name's [gate](readers):
-//! * A waiting writer holds it with a mark, and no reader joins a group meanwhile.
+//! * A writer that readers refuse holds it with a mark, and no reader joins a group meanwhile.
 //! * Waiting readers take it in turn, so only one of them waits for the name. When that reader is in, it releases the
 //!   gate, which wakes the next one.
 
 use std::sync::Arc;
 
-use super::Error;
-use super::group::Reader;
-use super::names::Names;
-use super::native::NativeReader;
-use crate::engine::acquire::readers::{self, Group};
-use crate::engine::acquire::{Role, Waiting};
-use crate::{Declared, Lease, LeaseClient, LeaseName, Settings, TryAcquire};
+use super::{Error, InvalidLock, is_slot, names_of};
+use crate::engine::acquire::{Role, Waiting, readers};
+use crate::kit::names::Names;
+use crate::kit::readers::{Group, NativeReader, Reader, Stance, forget_ended_groups};
+use crate::{
+    BackendError, Contention, Declared, EndReason, Lease, LeaseBackend, LeaseClient, LeaseName, LeaseOver,
+    LeaseState, LostCause, PollWaiter, Settings, TryAcquire, Waiter,
+};
 
 pub(super) async fn acquire(
     waiting: &mut Waiting<'_>,
     name: &LeaseName,
     settings: &Settings,
 ) -> Result<Lease, Error> {
-    let (client, names) = (waiting.client, Names::new(name)?);
-    check_support(client, settings)?;
+    let (client, names) = (waiting.client, check(waiting.client, name, settings)?);
     let acquired = match client.profile().shared {
-        Declared::Yes => {
-            let reader = client.over(Arc::new(NativeReader::new(client)), true);
-            waiting.acquire(&reader, name, settings, Role::Lock).await?
+        Declared::Yes if !waiting.is_try() => {
+            waiting.acquire(&client.over(native(client), true), name, settings, Role::Lock).await?
         }
-        _ => join_group(waiting, &names, settings).await?,
+        Declared::Yes => try_patiently(client, name, settings, || native(client)).await?,
+        Declared::No if waiting.is_try() => {
+            try_patiently(client, name, settings, || reader(client, &names, Stance::Trying)).await?
+        }
+        Declared::No => wait_at_gate(waiting, &names, settings).await?,
     };
     match acquired {
         TryAcquire::Granted(lease) => Ok(lease),
@@ -35,40 +38,138 @@ pub(super) async fn acquire(
     }
 }
 
-fn check_support(client: &LeaseClient, settings: &Settings) -> Result<(), Error> {
-    let is_native = client.profile().shared == Declared::Yes;
+/// Rejects a shared lock that the store cannot carry, before any request.
+pub(super) fn check(client: &LeaseClient, name: &LeaseName, settings: &Settings) -> Result<Names, Error> {
+    let (names, is_native) = (names_of(name)?, client.profile().shared == Declared::Yes);
     let message = if !is_native && client.profile().joint_renewal == Declared::No {
-        "shared locks are not supported by this store, by PostgreSQL's advisory mode, by a quorum or during a migration; nothing was written. Take the lock exclusively, or use another store"
+        "shared locks are not supported by this store, by PostgreSQL's advisory mode, by a quorum, or by a migration that involves one of these; nothing was written. Take the lock exclusively, or use another store"
     } else if !settings.min_hold.is_zero() {
         "a shared lock cannot have a min_hold; nothing was written"
     } else if is_native {
-        return Ok(());
+        return Ok(names);
     } else {
         client.values_for("a shared lock")?;
-        return Ok(());
+        return Ok(names);
     };
     Err(client.unsupported("acquire", message).into())
 }
 
-async fn join_group(
+fn native(client: &LeaseClient) -> Arc<dyn LeaseBackend> {
+    Arc::new(NativeReader::new(Arc::clone(client.backend()), None))
+}
+
+fn reader(client: &LeaseClient, names: &Names, stance: Stance) -> Arc<Reader> {
+    let (store, context) = (Arc::clone(client.backend()), client.0.watchdog.context());
+    Arc::new(Reader::new(store, context, names.clone(), stance, Arc::clone(&client.0.readers)))
+}
+
+/// One attempt, through a client for this acquisition alone, so that the watchdog renews a reader like any other lease.
+async fn try_once(
+    client: &LeaseClient,
+    reader: Arc<dyn LeaseBackend>,
+    name: &LeaseName,
+    settings: &Settings,
+) -> Result<TryAcquire, Error> {
+    Ok(client.over(reader, true).try_acquire(name, settings).await?)
+}
+
+/// A try, which is repeated within the operation timeout while only other readers are in its way.
+async fn try_patiently(
+    client: &LeaseClient,
+    name: &LeaseName,
+    settings: &Settings,
+    reader: impl Fn() -> Arc<dyn LeaseBackend> + Send,
+) -> Result<TryAcquire, Error> {
+    let give_up = client.now() + client.0.operation_timeout;
+    let mut backoff = PollWaiter::new(client.0.watchdog.context());
+    while client.now() < give_up {
+        match try_once(client, reader(), name, settings).await? {
+            TryAcquire::Held(seen) if seen.is_transient => backoff.wait(&Contention::default()).await,
+            answer => return Ok(answer),
+        }
+    }
+    Err(client.contended(name, "another reader has not finished joining or leaving").into())
+}
+
+async fn wait_at_gate(
     waiting: &mut Waiting<'_>,
     names: &Names,
     settings: &Settings,
 ) -> Result<TryAcquire, Error> {
     let (client, name) = (waiting.client, names.name());
-    // A client for one acquisition, so that the watchdog renews a reader like any other lease.
-    let reader = || client.over(Arc::new(Reader::new(client, names.clone())), true);
-    let seen = match reader().try_acquire(name, settings).await? {
-        TryAcquire::Held(seen) if !waiting.is_try() => seen,
-        answer => return Ok(answer),
+    let arriving = reader(client, names, Stance::Arriving);
+    let seen = match try_once(client, Arc::clone(&arriving) as _, name, settings).await? {
+        TryAcquire::Held(seen) => seen,
+        granted => return Ok(granted),
     };
     waiting.observe(&seen);
-    // A reader that cannot join this group must outlast it, as a writer does.
-    let is_too_short = Group::of(seen.holder.as_ref()).is_some_and(|group| group.ttl < settings.store_ttl());
-    let of_gate = if is_too_short { readers::blocking } else { readers::internal }(client, settings);
-    let gate = waiting.acquire(client, &names.internal(readers::GATE), &of_gate, Role::Internal).await?;
+    // A reader whose lock delay does not fit into this group must outlast it, as a writer does.
+    let group = Group::of(seen.holder.as_ref());
+    let has_room = group.is_none_or(|group| group.has_room(settings.store_ttl(), settings.lock_delay));
+    let of_gate = if has_room { readers::internal } else { readers::blocking }(client, settings);
+    let gate = waiting.acquire(client, &names.gate(), &of_gate, Role::Internal).await?;
     let TryAcquire::Granted(gate) = gate else { return Ok(TryAcquire::Held(seen)) };
-    let acquired = waiting.acquire(&reader(), name, settings, Role::Reader).await;
+    let head = reader(client, names, Stance::AtHead { is_early: !arriving.has_met_writers() });
+    let acquired = waiting.acquire(&client.over(head, true), name, settings, Role::Reader).await;
     gate.release_unused().await;
     Ok(acquired?)
+}
+
+impl Lease {
+    /// Turns this exclusive lease into a [read lock](super::Lock::shared) with the same token. No writer gets the name in
+    /// between, and other readers can then join. [`Lease::cancelled`] fires for the exclusive lease, and the read lock
+    /// keeps its `max_hold` and deadline.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] for a reader or a permit, and [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a
+    /// `min_hold` or on a store without [`Convert`](crate::Convert): the lease is then unchanged. After [`Error::Lost`] or
+    /// a failure of the store, the lease has ended and is released in the background.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the lease has ended and is released in the background.
+    pub async fn downgrade(&mut self) -> Result<(), Error> {
+        let (client, name, token) = (self.client.clone(), self.name().clone(), self.token());
+        if self.is_shared() || is_slot(&name) {
+            return Err(InvalidLock::NotExclusive.into());
+        }
+        let mut settings = Settings { ttl: self.ttl(), max_hold: None, ..self.settings.clone() };
+        let names = check(&client, &name, &settings)?;
+        if client.backend().facets().convert.is_none() {
+            let message = "this store cannot downgrade a lock; it is still held exclusively. Release it, and take a shared lock";
+            return Err(client.unsupported("downgrade", message).with_name(&name).into());
+        }
+        self.check()?;
+        if let Some((end, EndReason::MaxHold)) = self.limit() {
+            settings.max_hold = Some(end.since(client.now()));
+        }
+        client.refuse(&settings)?;
+        let reader: Arc<dyn LeaseBackend> = match (client.profile().shared, self.cell.claim()) {
+            (Declared::Yes, from) => Arc::new(NativeReader::new(Arc::clone(client.backend()), Some(from))),
+            (Declared::No, from) => reader(&client, &names, Stance::Converting(from)),
+        };
+        // First, because the reader's clean-up after an unknown outcome frees the name.
+        let ending = self.end_for_successor();
+        let TryAcquire::Granted(lease) = try_once(&client, reader, &name, &settings).await? else {
+            return Err(LeaseOver { name, token, state: LeaseState::Lost(LostCause::ExpiredInStore) }.into());
+        };
+        ending.confirm();
+        *self = lease;
+        Ok(())
+    }
+}
+
+impl LeaseClient {
+    /// Removes the leftover records of free names, including those that readers leave, and returns their number.
+    ///
+    /// # Errors
+    /// As [`LeaseAdmin::collect_garbage`](crate::LeaseAdmin::collect_garbage), and
+    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) if the store has no admin operations.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some records may be gone. No lease is touched.
+    pub async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        let message = "this store has no admin operations, so it cannot collect garbage";
+        let admin = self.backend().facets().admin.ok_or_else(|| self.unsupported("gc", message))?;
+        Ok(admin.collect_garbage().await? + forget_ended_groups(&**self.backend()).await?)
+    }
 }

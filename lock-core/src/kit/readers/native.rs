@@ -5,21 +5,23 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use crate::{
-    AcquireRequest, Attempt, BackendError, Declared, Facets, Inspection, LeaseBackend, LeaseClient,
+    AcquireRequest, Attempt, BackendError, Claim, Contention, Declared, Facets, Inspection, LeaseBackend,
     LeaseName, Mode, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
 };
 
 /// A backend that turns each request into a shared one.
 #[derive(Debug)]
-pub(super) struct NativeReader {
+pub(crate) struct NativeReader {
     store: Arc<dyn LeaseBackend>,
     profile: Profile,
+    /// The exclusive grant that it takes over.
+    converts: Option<Claim>,
 }
 
 impl NativeReader {
-    pub(super) fn new(client: &LeaseClient) -> Self {
-        let profile = client.profile().clone().with_keep_for(Declared::No);
-        NativeReader { store: Arc::clone(client.backend()), profile }
+    pub(crate) fn new(store: Arc<dyn LeaseBackend>, converts: Option<Claim>) -> Self {
+        let profile = store.profile().clone().with_keep_for(Declared::No);
+        NativeReader { store, profile, converts }
     }
 }
 
@@ -34,7 +36,11 @@ impl LeaseBackend for NativeReader {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        self.store.acquire(&shared(request)).await
+        let (Some(from), Some(store)) = (&self.converts, self.store.facets().convert) else {
+            return self.store.acquire(&shared(request)).await;
+        };
+        let converted = store.convert(from, &shared(request)).await?;
+        Ok(converted.map_or_else(|| Attempt::Held(Contention::default()), Attempt::Granted))
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {

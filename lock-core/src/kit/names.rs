@@ -1,34 +1,35 @@
 //! The names that locks derive from a user's name. They are part of the stored format.
 
-use super::InvalidLock;
 use crate::LeaseName;
-
-/// Leaves room for the longest prefix or suffix below.
-const BYTES_MAX: usize = LeaseName::BYTES_MAX - 32;
 
 /// A name that is short enough to derive others from.
 #[derive(Clone, Debug)]
-pub(super) struct Names(LeaseName);
+pub(crate) struct Names(LeaseName);
 
 impl Names {
-    pub(super) fn new(name: &LeaseName) -> Result<Self, InvalidLock> {
-        match name.as_str().len() {
-            bytes if bytes > BYTES_MAX => Err(InvalidLock::NameTooLong { bytes, max: BYTES_MAX }),
-            _ => Ok(Names(name.clone())),
-        }
+    /// Leaves room for the longest prefix or suffix below.
+    pub(crate) const BYTES_MAX: usize = LeaseName::BYTES_MAX - 32;
+
+    pub(crate) fn new(name: &LeaseName) -> Option<Self> {
+        (name.as_str().len() <= Self::BYTES_MAX).then(|| Names(name.clone()))
     }
 
-    pub(super) fn name(&self) -> &LeaseName {
+    pub(crate) fn name(&self) -> &LeaseName {
         &self.0
     }
 
     /// A holder's lease. It starts with the user's name, so that listings and supervision rules find it by prefix.
-    pub(super) fn slot(&self, kind: &str, index: u32) -> LeaseName {
+    pub(crate) fn slot(&self, kind: &str, index: u32) -> LeaseName {
         legal(format!("{}#{kind}-{index}", self.0))
     }
 
+    /// The lease that waiting readers take in turn, and with which a waiting writer stops new readers.
+    pub(crate) fn gate(&self) -> LeaseName {
+        self.internal("gate")
+    }
+
     /// A lease or a set of fenced values for bookkeeping.
-    pub(super) fn internal(&self, kind: &str) -> LeaseName {
+    pub(crate) fn internal(&self, kind: &str) -> LeaseName {
         legal(format!("{}{kind}/{}", LeaseName::RESERVED, self.0))
     }
 }

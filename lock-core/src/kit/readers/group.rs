@@ -1,0 +1,95 @@
+//! What clients know about a group of readers.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::types::sync::MutexExt;
+use crate::{BootTime, Claim, HolderInfo, HolderView, LeaseName, OwnerId, Token};
+
+const BLOCKS_READERS: &str = "leasehold.blocks-readers";
+/// How many memberships a client remembers.
+const RECENT_MAX: usize = 64;
+
+/// Overlapping readers, which hold a name as one grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Group {
+    pub(crate) owner: OwnerId,
+    pub(crate) token: Token,
+    pub(crate) ttl: Duration,
+}
+
+impl Group {
+    /// None for an exclusive holder.
+    pub(crate) fn of(holder: Option<&HolderView>) -> Option<Self> {
+        let holder = holder?;
+        let (owner, ttl) =
+            holder.info.meta().find(|(key, _)| *key == HolderInfo::READERS_KEY)?.1.split_once('/')?;
+        let (owner, ttl) = (OwnerId::from_hex(owner)?, Duration::from_nanos(ttl.parse().ok()?));
+        // Metadata that was copied from another grant describes no group.
+        (owner.fingerprint() == holder.fingerprint).then_some(Group { owner, token: holder.token, ttl })
+    }
+
+    pub(crate) fn info(owner: OwnerId, ttl: Duration) -> HolderInfo {
+        HolderInfo::new(
+            "readers",
+            [(HolderInfo::READERS_KEY, format!("{}/{}", owner.to_hex(), ttl.as_nanos()))],
+        )
+        .unwrap_or_default()
+    }
+
+    /// Whether a reader's lock delay leaves it enough of this group's TTL.
+    pub(crate) fn has_room(self, store_ttl: Duration, lock_delay: Duration) -> bool {
+        self.ttl >= store_ttl.min(lock_delay.saturating_mul(2))
+    }
+
+    pub(super) fn claim(self, name: &LeaseName) -> Claim {
+        Claim::new(name.clone(), self.owner, Some(self.token))
+    }
+}
+
+/// The holder information of a gate that stops readers from joining.
+pub(crate) fn marked_as_blocking(label: &str) -> HolderInfo {
+    let marked = |label| HolderInfo::new(label, [(BLOCKS_READERS, "1")]);
+    marked(label).or_else(|_| marked("")).unwrap_or_default()
+}
+
+pub(crate) fn is_blocking(gate: &HolderInfo) -> bool {
+    gate.meta().any(|(key, _)| key == BLOCKS_READERS)
+}
+
+/// A reader's place in a group.
+#[derive(Clone, Debug)]
+pub(super) struct Membership {
+    pub(super) group: Group,
+    /// The slot that is registered for this group.
+    pub(super) index: u32,
+    /// The anchor and TTL of this client's grant or renewal of the group.
+    pub(super) renewed: Option<(BootTime, Duration)>,
+    /// A few slots that other readers held.
+    pub(super) others: Vec<u32>,
+}
+
+/// The memberships that a client's readers have left while their groups went on. The next reader of the name takes one,
+/// and saves the search for a slot, its registration and a renewal.
+#[derive(Debug, Default)]
+pub(crate) struct Recent(Mutex<Vec<(LeaseName, BootTime, Membership)>>);
+
+impl Recent {
+    /// How long a group is expected to last.
+    const AGE_MAX: Duration = Duration::from_secs(1);
+
+    pub(super) fn keep(&self, name: &LeaseName, membership: Membership, now: BootTime) {
+        let mut recent = self.0.locked();
+        if recent.len() == RECENT_MAX {
+            recent.remove(0);
+        }
+        recent.push((name.clone(), now, membership));
+    }
+
+    pub(super) fn take(&self, name: &LeaseName, now: BootTime) -> Option<Membership> {
+        let mut recent = self.0.locked();
+        recent.retain(|(_, left_at, _)| now.since(*left_at) < Self::AGE_MAX);
+        let at = recent.iter().rposition(|(of, ..)| of == name)?;
+        Some(recent.remove(at).2)
+    }
+}

@@ -1,0 +1,66 @@
+//! How readers share a name on a store that has only exclusive grants.
+//!
+//! Overlapping readers form a group. The group holds the name as one ordinary grant, so every exclusive client is
+//! refused, including one that knows nothing about readers. The first reader creates that grant and publishes its owner
+//! ID and TTL in the holder metadata. Each reader renews it, and also holds a lease of its own, its slot.
+//!
+//! # Safety
+//! A reader is valid until the earlier of its own last renewals of the slot and of the name. The grant cannot end
+//! before that:
+//!
+//! * **It does not expire.** All readers renew with the group's TTL, so no renewal shortens it.
+//! * **It is not released.** A joining reader takes a slot, registers it, and then reads whether the group is closed.
+//!   A leaving reader records that the group is closed, then reads the registered slots, and releases only if all are
+//!   free. One of the two sees the other's write. The record outlives the group, so a delayed release is harmless.
+//! * **A late release hits no later group.** An owner ID is not used again after a grant or an unknown outcome.
+//!
+//! # Liveness
+//! * **A group that has a reader stays open.** A closed group cannot reopen, so the same handshake runs once before, on
+//!   a short lease: the leaving reader holds `closing` while it reads the slots, and no reader joins meanwhile.
+//! * **An empty group ends.** Whoever releases a slot or `closing` then checks the group that holds the name.
+//! * **Writers get their turn.** No reader joins while a writer is in the name's queue, or holds the name's gate.
+//!
+//! If the last reader dies, the name expires one TTL after its last renewal.
+
+mod group;
+mod native;
+mod reader;
+mod roster;
+mod waiter;
+
+use std::sync::Arc;
+
+#[cfg(leasehold_mutants)]
+pub(crate) use group::is_blocking;
+pub(crate) use group::{Group, Recent, marked_as_blocking};
+pub(crate) use native::NativeReader;
+pub(crate) use reader::{Reader, Stance};
+pub(crate) use roster::forget_ended_groups;
+
+use super::names::Names;
+use crate::{BackendContext, BackendError, Declared, ErrorKind, LeaseBackend, LeaseName};
+
+/// Whether `store` can have readers, natively or as a group.
+pub(crate) fn is_supported(store: &dyn LeaseBackend) -> bool {
+    let profile = store.profile();
+    profile.shared == Declared::Yes
+        || (profile.joint_renewal == Declared::Yes && store.facets().fenced.is_some())
+}
+
+/// A backend for one reader's acquisition of `name`. After an error from its acquire, release it and create another.
+pub(crate) fn reader_of(
+    store: Arc<dyn LeaseBackend>,
+    context: BackendContext,
+    name: &LeaseName,
+) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+    let refusal = |kind, message| BackendError::refusal(kind, store.profile().name, "acquire", message);
+    if !is_supported(&*store) {
+        return Err(refusal(ErrorKind::Unsupported, "this store has no shared locks; nothing was written"));
+    }
+    if store.profile().shared == Declared::Yes {
+        return Ok(Arc::new(NativeReader::new(store, None)));
+    }
+    let too_long = || refusal(ErrorKind::ConfigInvalid, "the name is too long for a shared lock; shorten it");
+    let names = Names::new(name).ok_or_else(too_long)?;
+    Ok(Arc::new(Reader::new(store, context, names, Stance::Trying, Arc::default())))
+}

@@ -1,0 +1,191 @@
+//! The registered slots of a name, and the end of a group that has none left.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+
+use super::Group;
+use crate::kit::fence::high_water_mark;
+use crate::kit::names::Names;
+use crate::kit::watch::inspect_many;
+use crate::types::sync::MutexExt;
+use crate::{
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, Fenced, FencedStore,
+    Inspection, LeaseBackend, LeaseName, OwnerId, ReleaseRequest, Released, Token,
+};
+
+/// Fenced values whose keys are the registered slots. Slot 0 needs no registration.
+const MEMBERS: &str = "readers";
+/// The fenced value with the owner ID and token of the last closed group.
+const CLOSED: &str = "readers-closed";
+/// How long a client that dies while it closes a group keeps new readers waiting.
+const CLOSING_TTL: Duration = Duration::from_secs(2);
+/// How many slots of other readers a leaving reader tries before it lists them all.
+const SAMPLE_MAX: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Roster {
+    pub(super) store: Arc<dyn LeaseBackend>,
+    pub(super) context: BackendContext,
+    pub(super) names: Names,
+    /// The owner ID for the lease `closing`. It changes once a release has ended that lease.
+    closer: Mutex<Option<OwnerId>>,
+}
+
+/// The group that holds a name, and the registered slots.
+struct Census {
+    group: Option<Group>,
+    has_registrations: bool,
+    taken: Vec<u32>,
+}
+
+impl Roster {
+    pub(super) fn new(store: Arc<dyn LeaseBackend>, context: BackendContext, names: Names) -> Self {
+        Roster { store, context, names, closer: Mutex::default() }
+    }
+
+    pub(super) fn unavailable(&self, message: &str) -> BackendError {
+        let backend = self.store.profile().name;
+        BackendError::new(ErrorKind::Unavailable, Effect::Unknown, backend, "acquire", message)
+    }
+
+    fn values(&self) -> Result<&dyn FencedStore, BackendError> {
+        self.store.facets().fenced.ok_or_else(|| self.unavailable("the store's fenced values are gone"))
+    }
+
+    pub(super) fn closing(&self) -> LeaseName {
+        self.names.internal("closing")
+    }
+
+    pub(super) async fn release(&self, claim: Claim) -> Result<Released, BackendError> {
+        self.store.release(&ReleaseRequest::new(claim, self.context.now())).await
+    }
+
+    /// Registers a held slot for the group with `token`. Returns false if a later group has registered one.
+    pub(super) async fn register(&self, token: Token, index: u32) -> Result<bool, BackendError> {
+        let members = self.names.internal(MEMBERS);
+        Ok(index == 0
+            || self.values()?.put(&members, &index.to_string(), b"", token).await? == Fenced::Accepted)
+    }
+
+    pub(super) async fn is_open(&self, group: Group) -> Result<bool, BackendError> {
+        let closed = self.values()?.get(&self.names.internal(CLOSED), "group").await?;
+        Ok(closed.filter(|_| !mutant!(ReaderJoinsClosedGroup)).is_none_or(|closed| {
+            closed.token < group.token && closed.value != group.owner.to_hex().as_bytes()
+        }))
+    }
+
+    /// The group that holds the name, and those of `slots` that are taken.
+    async fn inspect(&self, slots: &[u32]) -> Result<(Option<Group>, Vec<u32>), BackendError> {
+        let names = slots.iter().map(|index| self.names.slot("reader", *index));
+        let names: Vec<_> = names.chain([self.names.name().clone()]).collect();
+        let mut seen = inspect_many(&*self.store, &names).await?;
+        let group = seen.pop().and_then(|name| Group::of(name.holder()));
+        let is_taken = |slot: &Inspection| slot.is_taken() && !mutant!(ReaderIgnoresOtherReaders);
+        Ok((group, slots.iter().zip(seen).filter(|(_, slot)| is_taken(slot)).map(|(at, _)| *at).collect()))
+    }
+
+    async fn census(&self) -> Result<Census, BackendError> {
+        let keys = self.values()?.list(&self.names.internal(MEMBERS), "").await?;
+        let slots: Vec<u32> = [0].into_iter().chain(keys.iter().filter_map(|key| key.parse().ok())).collect();
+        let (group, taken) = self.inspect(&slots).await?;
+        Ok(Census { group, has_registrations: !keys.is_empty(), taken })
+    }
+
+    /// Ends the group that holds the name if it has no reader. Otherwise returns a few slots that are taken, of which the
+    /// last to be released repeats this check. `sample` has slots that are likely to be taken.
+    pub(super) async fn end_empty_group(&self, sample: &[u32]) -> Result<Vec<u32>, BackendError> {
+        // An earlier call was dropped, or has failed.
+        self.stop_closing().await?;
+        if !sample.is_empty() {
+            let (group, taken) = self.inspect(sample).await?;
+            if group.is_none() || !taken.is_empty() {
+                return Ok(if group.is_some() { sample.to_vec() } else { Vec::new() });
+            }
+        }
+        let mut ended = None;
+        loop {
+            let Census { group, mut taken, .. } = self.census().await?;
+            let Some(group) = group.filter(|group| Some(*group) != ended) else { return Ok(Vec::new()) };
+            if !taken.is_empty() || !self.start_closing().await? {
+                fastrand::shuffle(&mut taken);
+                taken.truncate(SAMPLE_MAX);
+                return Ok(taken);
+            }
+            ended = self.close(group).await?.then_some(group);
+            self.stop_closing().await?;
+            // A reader that left meanwhile has relied on this client.
+            if ended.is_some() && self.inspect(&[]).await?.0.is_none() {
+                return Ok(Vec::new());
+            }
+        }
+    }
+
+    async fn start_closing(&self) -> Result<bool, BackendError> {
+        if mutant!(GroupClosesUnannounced) {
+            return Ok(true);
+        }
+        let (owner, profile) = (*self.closer.locked().insert(OwnerId::random()), self.store.profile());
+        let ttl = CLOSING_TTL.max(profile.ttl_min).min(profile.ttl_max);
+        let request = AcquireRequest::new(self.closing(), owner, ttl, self.context.now());
+        let is_granted = matches!(self.store.acquire(&request).await?, Attempt::Granted(_));
+        *self.closer.locked() = is_granted.then_some(owner);
+        Ok(is_granted)
+    }
+
+    async fn stop_closing(&self) -> Result<(), BackendError> {
+        let Some(owner) = *self.closer.locked() else { return Ok(()) };
+        self.release(Claim::new(self.closing(), owner, None)).await?;
+        *self.closer.locked() = None;
+        Ok(())
+    }
+
+    /// Closes and releases the group unless a slot is taken. Returns whether nothing is left to do for this group.
+    async fn close(&self, group: Group) -> Result<bool, BackendError> {
+        if !mutant!(GroupClosesUnannounced) && !self.census().await?.taken.is_empty() {
+            return Ok(false);
+        }
+        let (values, closed) = (self.values()?, self.names.internal(CLOSED));
+        if values.put(&closed, "group", group.owner.to_hex().as_bytes(), group.token).await?
+            != Fenced::Accepted
+        {
+            return Ok(true);
+        }
+        let census = self.census().await?;
+        if !census.taken.is_empty() {
+            return Ok(false);
+        }
+        if census.has_registrations {
+            // Stale, and so without effect, once a later group has registered a slot.
+            values.purge(&self.names.internal(MEMBERS), group.token).await?;
+        }
+        self.release(group.claim(self.names.name())).await?;
+        Ok(true)
+    }
+}
+
+/// Removes the fenced values of groups that have ended, and returns their number. A group never returns, and a later one
+/// writes under a larger token, which the removal compares.
+pub(crate) async fn forget_ended_groups(store: &dyn LeaseBackend) -> Result<u64, BackendError> {
+    let facets = store.facets();
+    let (Some(admin), Some(values), Some(movable)) = (facets.admin, facets.fenced, facets.movable) else {
+        return Ok(0);
+    };
+    let locked_name = |record: &LeaseName| {
+        let (kind, name) = record.as_str().strip_prefix(LeaseName::RESERVED)?.split_once('/')?;
+        LeaseName::new(name).ok().filter(|_| [MEMBERS, CLOSED].contains(&kind))
+    };
+    let (mut records, mut found) = (movable.fenced_names(), Vec::new());
+    while let Some(record) = records.try_next().await? {
+        found.extend(locked_name(&record).map(|name| (record, name)));
+    }
+    let mut forgotten = 0;
+    for (record, name) in found {
+        let mark = high_water_mark(values, &record).await?;
+        if !store.inspect(&name).await?.is_taken() || mutant!(LiveGroupIsForgotten) {
+            forgotten += u64::from(admin.forget_fenced(&record, mark).await?);
+        }
+    }
+    Ok(forgotten)
+}
