@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join;
 use leasehold_core::migrate::moves_seal;
 use leasehold_core::{
     BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
@@ -10,10 +9,8 @@ use leasehold_core::{
 
 use crate::backend::ZkBackend;
 use crate::conn::reads::Read;
-use crate::core::{Occupant, Store, TRIES_MAX};
-use crate::error::{Failure, OrError, busy};
-use crate::lease::calls::not_ours;
-use crate::lease::kept::refuse_long_note;
+use crate::core::{Occupant, Store};
+use crate::error::{Failure, OrError};
 use crate::lease::record::{HEADROOM, Meta};
 
 #[async_trait]
@@ -54,6 +51,10 @@ impl LeaseAdmin for ZkBackend {
                 .then_some(Meta { epoch: meta.epoch + 1, base: meta.base.max(clock_us) })
         };
         Ok(self.store.lift(OP, give_up, lift).await?.epoch)
+    }
+
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        self.store.forget_fenced(name, mark).await.map_err(|e| e.with_name(name))
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
@@ -117,52 +118,5 @@ impl Store {
             }
         }
         Ok(listed)
-    }
-
-    async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
-        const OP: &str = "force_release";
-        self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(Duration::MAX);
-        let name = &request.name;
-        if request.keep_for > self.profile.ttl_max {
-            return Err(self.keeps_not_so_long(OP, request.keep_for));
-        }
-        refuse_long_note(OP, request)?;
-        for _ in 0..TRIES_MAX {
-            let session = self.pool.control(&self.link, OP, give_up).await?;
-            let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
-            let occupant = self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)?;
-            let others = self.other_readers(&session, OP, name, (&line, &occupant), give_up).await;
-            let reader = others.or_error(OP)?.into_iter().find(|f| f.token == request.token);
-            let found = match reader.map_or(occupant, Occupant::Holder) {
-                Occupant::Holder(found) if found.token == request.token => found,
-                Occupant::Kept(_, token) if token == request.token => {
-                    match self.force_kept(OP, &session, request, give_up).await {
-                        Ok(released) => return Ok(released),
-                        Err(Failure::NoNode | Failure::BadVersion) => continue,
-                        Err(failure) => return Err(failure.into_error(OP)),
-                    }
-                }
-                other => return Ok(not_ours(other)),
-            };
-            // A session for each node that is to outlive us; both at once, since sessions take their time.
-            let notes = self.alone(OP, self.note_for(), give_up);
-            let ended = if request.keep_for.is_zero() {
-                self.note(OP, &notes.await?, request, give_up).await?;
-                self.delete(&session, OP, &self.path(name, found.place), give_up).await
-            } else {
-                let (notes, keeps) = join(notes, self.alone(OP, request.keep_for, give_up)).await;
-                let (notes, keeps) = (notes?, keeps?);
-                self.note(OP, &notes, request, give_up).await?;
-                let held = (found.place, found.token);
-                self.keep_on(OP, &keeps, name, held, request.keep_for, give_up).await
-            };
-            match ended {
-                Ok(()) => return Ok(Released::Released),
-                Err(Failure::NoNode) => {}
-                Err(failure) => return Err(failure.into_error(OP)),
-            }
-        }
-        Err(busy(OP))
     }
 }

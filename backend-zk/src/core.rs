@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_backend_common::{Contended, WithoutSecret};
-use leasehold_core::{BootTime, Contention, HolderView, LeaseName, LostCause, Profile, Token};
+use leasehold_core::{BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, Profile, Token};
 use parking_lot::Mutex;
+use zookeeper_client::Stat;
 
 use crate::SCHEME;
 use crate::conn::link::Link;
@@ -22,6 +23,7 @@ use crate::error::{Failure, exhausted};
 use crate::keys::{KEPT, Keys, NOTE, Place, Tag};
 use crate::lease::decide::Line;
 use crate::lease::known::Tokens;
+use crate::lease::mark::Role;
 use crate::lease::record::{Kept, NodeRecord, Note, corrupt};
 use crate::lease::table::Table;
 
@@ -39,6 +41,9 @@ pub(crate) struct Store {
     pub(crate) contended: Contended,
     /// Whether this host is short of connections, and until when waiters trust that.
     pub(crate) crowded: Mutex<(bool, BootTime)>,
+    /// Held to add or drop a persistent watch. The client removes a path's watch on the server with its last watcher, even while
+    /// the request of a new one is unanswered.
+    pub(crate) watch_changes: Arc<tokio::sync::Mutex<()>>,
     /// For tests: ends are not carried out, as if their answers were lost.
     pub(crate) keeps_ends: std::sync::atomic::AtomicBool,
     /// Tells waiters that the backend is closed.
@@ -53,9 +58,21 @@ pub(crate) struct Found {
     /// The transaction that granted it, or will have.
     pub(crate) zxid: i64,
     pub(crate) token: Token,
+    pub(crate) version: i32,
 }
 
 impl Found {
+    pub(crate) fn parse(op: &'static str, place: Place, text: &[u8], stat: &Stat) -> Result<Self, Failure> {
+        let record = NodeRecord::from_text(text).ok_or_else(|| corrupt(op, "node of the holder"))?;
+        let zxid = record.granted.unwrap_or(stat.czxid);
+        let token = record.meta.token(zxid).map_err(|_| exhausted(op))?;
+        Ok(Found { place, record, zxid, token, version: stat.version })
+    }
+
+    pub(crate) fn role(&self) -> Role {
+        Role::of(&self.record.info)
+    }
+
     /// The holder as others may see it.
     pub(crate) fn view(&self) -> HolderView {
         self.record.view(self.place.tag, self.token)
@@ -114,11 +131,16 @@ impl Store {
     ) -> Result<Option<Found>, Failure> {
         let (client, path) = (session.client()?, self.path(name, place));
         let read = self.link.data(op, &client, &path, Read::Local, give_up).await?;
-        let Some((text, stat)) = read else { return Ok(None) };
-        let record = NodeRecord::from_text(&text).ok_or_else(|| corrupt(op, "node of the holder"))?;
-        let zxid = record.granted.unwrap_or(stat.czxid);
-        let token = record.meta.token(zxid).map_err(|_| exhausted(op))?;
-        Ok(Some(Found { place, record, zxid, token }))
+        read.map(|(text, stat)| Found::parse(op, place, &text, &stat)).transpose()
+    }
+
+    /// Fails if the directory has a node that leasehold did not write.
+    pub(crate) fn refuse_foreign(&self, op: &'static str, line: &Line) -> Result<(), BackendError> {
+        let Some(foreign) = &line.foreign else { return Ok(()) };
+        // A piece of a name could be a piece of the password, which nobody would recognise.
+        let node = if foreign.len() <= 40 { format!("{foreign:?}") } else { "with a long name".to_owned() };
+        let what = format!("directory of the name, by its node {node},");
+        Err(corrupt(op, &what).without_secret(self.link.config.password.as_ref()))
     }
 
     /// Who has the name of this line.
@@ -130,13 +152,7 @@ impl Store {
         line: &Line,
         give_up: BootTime,
     ) -> Result<Occupant, Failure> {
-        if let Some(foreign) = &line.foreign {
-            // A piece of a name could be a piece of the password, which nobody would recognise.
-            let node =
-                if foreign.len() <= 40 { format!("{foreign:?}") } else { "with a long name".to_owned() };
-            let what = format!("directory of the name, by its node {node},");
-            return Err(corrupt(op, &what).without_secret(self.link.config.password.as_ref()).into());
-        }
+        self.refuse_foreign(op, line)?;
         if line.is_kept {
             return self.kept(session, op, name, give_up).await;
         }
@@ -156,8 +172,11 @@ impl Store {
         let client = session.client()?;
         let path = format!("{}/{KEPT}", self.keys.dir(name));
         let read = self.link.data(op, &client, &path, Read::Local, give_up).await?;
-        let Some((text, stat)) = read else { return Ok(Occupant::Nobody) };
-        let kept = Kept::from_text(&text).ok_or_else(|| corrupt(op, "node of the kept name"))?;
+        read.map_or(Ok(Occupant::Nobody), |(text, stat)| self.parse_kept(op, &text, &stat))
+    }
+
+    pub(crate) fn parse_kept(&self, op: &'static str, text: &[u8], stat: &Stat) -> Result<Occupant, Failure> {
+        let kept = Kept::from_text(text).ok_or_else(|| corrupt(op, "node of the kept name"))?;
         // By the wall clocks of a server and of ours: for people, and for a waiter that is told of the end anyway.
         let now_ms = self.link.context.clock().unix_micros() / 1_000;
         let since_ms = now_ms.saturating_sub(u64::try_from(stat.ctime).unwrap_or(0));

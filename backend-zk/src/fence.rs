@@ -194,6 +194,37 @@ impl Store {
         Err(busy(op).with_name(name))
     }
 
+    /// Deletes a name's mark and values if the mark is `token`. More values than fit into one transaction are left alone.
+    pub(crate) async fn forget_fenced(&self, name: &LeaseName, token: Token) -> Result<bool, BackendError> {
+        const OP: &str = "forget_fenced";
+        let give_up = self.link.give_up(Duration::MAX);
+        for _ in 0..TRIES_MAX {
+            let client = self.reader(OP, give_up).await?;
+            let mark = self.mark(OP, &client, name, give_up).await?;
+            let Some(mark) = mark.filter(|mark| mark.highest == token) else { return Ok(false) };
+            let values =
+                self.link.children(OP, &client, &mark.path, Read::Local, give_up).await.or_error(OP)?;
+            if values.len() > PURGED_AT_ONCE {
+                return Ok(false);
+            }
+            let writing = async {
+                let mut writer = client.new_multi_writer();
+                for value in &values {
+                    writer.add_delete(&format!("{}/{value}", mark.path), None)?;
+                }
+                writer.add_delete(&mark.path, Some(mark.version))?;
+                writer.add_delete(&self.keys.fence(name), None)?;
+                writer.commit().await
+            };
+            match self.commit(OP, give_up, writing).await {
+                Ok(()) => return Ok(true),
+                Err(Failure::NoNode | Failure::BadVersion | Failure::NotEmpty) => {}
+                Err(failure) => return Err(failure.into_error(OP)),
+            }
+        }
+        Err(busy(OP))
+    }
+
     /// The first mark of a name, under a name that no mark ever had.
     async fn make_mark(
         &self,

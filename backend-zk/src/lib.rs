@@ -16,6 +16,7 @@ mod keys;
 mod lease;
 mod lifecycle;
 mod movable;
+mod observe;
 mod sys;
 mod wait;
 

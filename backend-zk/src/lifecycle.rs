@@ -62,6 +62,7 @@ impl Store {
             tokens: Tokens::default(),
             pool: Pool::new(slack, first, sent),
             table: Arc::default(),
+            watch_changes: Arc::default(),
             profile,
             contended: Contended::default(),
             crowded: Mutex::new((false, BootTime::ZERO)),

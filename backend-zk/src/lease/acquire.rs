@@ -22,7 +22,7 @@ use crate::keys::{Place, Tag};
 use crate::lease::calls::Ending;
 use crate::lease::decide::{Decision, Line};
 use crate::lease::known::Known;
-use crate::lease::readers::marked_info;
+use crate::lease::mark::marked;
 use crate::lease::record::NodeRecord;
 use crate::lease::table::{Entry, Kind, Unclear};
 
@@ -49,6 +49,8 @@ struct Made {
     /// What its record repeats, and what its session sees of it.
     known: Known,
     seen: Option<Stat>,
+    /// For a reader: no node has come or gone since this one was made.
+    is_newest: bool,
 }
 
 /// The children of the directory and the stat of `meta`, if it is there.
@@ -175,11 +177,17 @@ impl Store {
                 occupant => Tried::Held(occupant.contention()),
             });
         }
-        let Made { entry, line, sent, .. } = made;
-        let blocking = self.blocking(OP, request, (&session, entry.place), line.clone(), give_up).await;
-        let line = match blocking {
-            Ok(blocking) if blocking.decide(entry.place) == Decision::Granted => blocking,
-            Ok(_) => line,
+        let Made { mut entry, line, sent, is_newest, .. } = made;
+        let admitted = match is_newest && line.places.len() == 1 {
+            // No other reader can have settled this node.
+            true => Ok((line, entry.token)),
+            false => self.admit(request, &entry, line, give_up).await,
+        };
+        let line = match admitted {
+            Ok((line, token)) => {
+                entry.token = token;
+                line
+            }
             Err(failure) => {
                 asking.settled();
                 self.put_to_end(entry);
@@ -313,7 +321,7 @@ impl Store {
             ttl_ms: session.key.ttl_ms,
             acquired_ms: self.link.context.clock().unix_micros() / 1_000,
             granted: None,
-            info: marked_info(op, request)?,
+            info: marked(op, request)?,
         };
         let (dir, text) = (self.keys.dir(name), record.to_text());
         let path = format!("{dir}/{}", Place::prefix(tag, session.id));
@@ -329,6 +337,9 @@ impl Store {
                 let mut looks = client.new_multi_reader();
                 looks.add_get_children(&dir)?;
                 looks.add_get_data(&meta)?;
+                if request.mode == Mode::Shared {
+                    looks.add_get_data(&dir)?;
+                }
                 // All are sent at once, in this order.
                 let dir_made = (!has_dir).then(|| client.create(&dir, b"", &container));
                 let created = client.create(&path, text.as_bytes(), &ephemeral);
@@ -341,10 +352,14 @@ impl Store {
                 }
                 // Their answers come in this order, too: whoever waits for the last one is woken once.
                 let looked = looked.await;
-                Ok((created.await?, looked.and_then(around)))
+                let changed = match looked.as_ref().ok().and_then(|looks| looks.get(2)) {
+                    Some(MultiReadResult::Data { stat, .. }) => Some(stat.pzxid),
+                    _ => None,
+                };
+                Ok((created.await?, looked.and_then(around), changed))
             };
             match self.link.call(op, Does::Write, give_up, making).await {
-                Ok(((stat, sequence), looked)) => {
+                Ok(((stat, sequence), looked, changed)) => {
                     session.answered(sent);
                     let sequence = i32::try_from(sequence.into_i64()).map_err(|_| {
                         refused(op, ErrorKind::Other, "the servers returned an unexpected counter value")
@@ -355,7 +370,8 @@ impl Store {
                     let entry = Entry { _seat: asking.seat.clone(), ..entry };
                     return match looked.map_err(|error| self.link.told(op, Does::Read, error)) {
                         Ok((children, seen)) => {
-                            Ok(Some(Made { entry, line: Line::new(children), sent, known, seen }))
+                            let (line, is_newest) = (Line::new(children), changed == Some(stat.czxid));
+                            Ok(Some(Made { entry, line, sent, known, seen, is_newest }))
                         }
                         Err(Failure::SessionOver) => {
                             asking.settled();

@@ -7,7 +7,7 @@ use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, ReleaseReque
 
 use crate::conn::reads::Read;
 use crate::conn::session::Session;
-use crate::core::{Occupant, Store, TRIES_MAX};
+use crate::core::{Found, Occupant, Store, TRIES_MAX};
 use crate::error::{Does, Failure, OrError, busy};
 use crate::keys::{Place, Tag};
 use crate::lease::decide::Line;
@@ -179,20 +179,16 @@ impl Store {
 }
 
 /// A name as a person sees it.
-pub(crate) fn shown(name: LeaseName, line: &Line, occupant: &Occupant) -> Inspection {
+pub(crate) fn shown(name: LeaseName, line: &Line, occupant: &Occupant, holders: &[Found]) -> Inspection {
     let mut inspection = Inspection::free(name);
-    let holders = usize::from(matches!(occupant, Occupant::Holder(_)));
-    inspection.waiting = Some(line.places.len().saturating_sub(holders) as u64);
-    match occupant {
-        Occupant::Nobody => {}
-        Occupant::Holder(found) => {
-            inspection.token_floor = Some(found.token);
-            inspection.free_in = Some(found.record.ttl());
-            inspection.holders.push(found.view());
-        }
-        Occupant::Kept(left, token) => {
-            (inspection.free_in, inspection.token_floor) = (Some(*left), Some(*token))
-        }
+    inspection.waiting = Some(line.places.len().saturating_sub(holders.len()) as u64);
+    if let Occupant::Kept(left, token) = occupant {
+        (inspection.free_in, inspection.token_floor) = (Some(*left), Some(*token));
+    }
+    for holder in holders {
+        inspection.token_floor = inspection.token_floor.max(Some(holder.token));
+        inspection.free_in = inspection.free_in.max(Some(holder.record.ttl()));
+        inspection.holders.push(holder.view());
     }
     inspection
 }

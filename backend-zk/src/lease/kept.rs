@@ -50,19 +50,6 @@ impl Store {
         give_up: BootTime,
     ) -> Result<(), Failure> {
         let client = self.alone(op, keep_for, give_up).await?;
-        self.keep_on(op, &client, name, (place, token), keep_for, give_up).await
-    }
-
-    /// As [`Store::keep`], on a session that was made for it.
-    pub(crate) async fn keep_on(
-        &self,
-        op: &'static str,
-        client: &Client,
-        name: &LeaseName,
-        (place, token): (Place, Token),
-        keep_for: Duration,
-        give_up: BootTime,
-    ) -> Result<(), Failure> {
         let kept = Kept { token, for_ms: millis(keep_for) }.to_text();
         let (held, path) = (self.path(name, place), format!("{}/{KEPT}", self.keys.dir(name)));
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());

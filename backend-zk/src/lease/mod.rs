@@ -3,9 +3,13 @@
 pub(crate) mod acquire;
 pub(crate) mod bounds;
 pub(crate) mod calls;
+mod convert;
 pub(crate) mod decide;
+mod force;
+mod group;
 pub(crate) mod kept;
 pub(crate) mod known;
+pub(crate) mod mark;
 pub(crate) mod moving;
 pub(crate) mod readers;
 pub(crate) mod record;

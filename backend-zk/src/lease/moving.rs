@@ -68,6 +68,8 @@ impl Store {
         for _ in 0..LOOKS {
             if let Some(found) = self.read(session, op, &old.name, old.place, give_up).await? {
                 let sent = self.link.now();
+                // Its owner may be gone before it learns of the new node.
+                session.expect_strays(sent + (self.link.config.op_timeout + session.granted) * 2);
                 if self.replace(op, &old.path, new, found, give_up).await? {
                     session.answered(sent);
                     return Ok(Some(sent));
@@ -83,7 +85,7 @@ impl Store {
     }
 
     /// Deletes the old node and makes the new one, in one transaction; false when the old one is gone.
-    async fn replace(
+    pub(super) async fn replace(
         &self,
         op: &'static str,
         old: &str,
@@ -91,15 +93,14 @@ impl Store {
         found: Found,
         give_up: BootTime,
     ) -> Result<bool, Failure> {
+        let version = found.version;
         let text = NodeRecord { granted: Some(found.zxid), ..found.record }.to_text();
         let client = new.session.client()?;
-        // Its owner may be gone before it learns of the new node.
-        let late = (self.link.config.op_timeout + new.session.granted) * 2;
-        new.session.expect_strays(self.link.now() + late);
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
         let writing = async {
             let mut writer = client.new_multi_writer();
-            writer.add_delete(old, None)?;
+            // Another reader may have settled the node since it was read.
+            writer.add_delete(old, Some(version))?;
             writer.add_create(&new.path, text.as_bytes(), &ephemeral)?;
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };

@@ -1,74 +1,108 @@
-//! Shared grants. A reader is an ordinary node whose holder metadata has a mark, and it holds the name when only readers
-//! are ahead of it. An exclusive client waits for every node ahead of it, so it needs to know nothing about readers.
+//! Shared grants. A reader is an ordinary node with a [mark](super::mark), and it holds the name when only readers are ahead
+//! of it. An exclusive client waits for every node ahead of it, so it needs to know nothing about readers.
 
 use std::collections::HashSet;
 
-use futures_util::future::try_join_all;
-use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, ErrorKind, HolderInfo, Inspection, LeaseName, Mode,
-};
+use leasehold_core::{AcquireRequest, BackendError, BootTime, Inspection, LeaseName, Mode};
 
-use crate::conn::reads::Read;
+use crate::conn::reads::{Get, Read};
 use crate::conn::session::Session;
 use crate::core::{Found, Occupant, Store};
-use crate::error::{Failure, OrError, refused};
+use crate::error::{Failure, OrError};
 use crate::keys::Place;
 use crate::lease::calls::shown;
 use crate::lease::decide::Line;
+use crate::lease::group::founder;
+use crate::lease::mark::Role;
 
-const MARK: &str = "leasehold.shared";
-
-fn is_reader(info: &HolderInfo) -> bool {
-    info.meta().any(|(key, _)| key == MARK)
+/// The records of a queue, and the queue as it was after they were read.
+pub(crate) struct Survey {
+    /// The records of the listed nodes that are still in `line`, in order.
+    pub(crate) nodes: Vec<Found>,
+    /// Whether no listed node has left.
+    pub(crate) is_complete: bool,
+    pub(crate) line: Line,
 }
 
-/// The request's holder information, with the mark if and only if the request is shared.
-pub(crate) fn marked_info(op: &'static str, request: &AcquireRequest) -> Result<HolderInfo, BackendError> {
-    let (info, is_shared) = (&request.holder_info, request.mode == Mode::Shared);
-    if is_shared == is_reader(info) {
-        return Ok(info.clone());
+impl Survey {
+    /// The readers ahead of the first writer.
+    pub(crate) fn readers(&self) -> impl Iterator<Item = &Found> + Clone {
+        self.nodes.iter().take_while(|node| node.role().is_reader())
     }
-    let meta = info.meta().filter(|(key, _)| *key != MARK).chain(is_shared.then_some((MARK, "1")));
-    HolderInfo::new(info.label(), meta).map_err(|_| {
-        refused(
-            op,
-            ErrorKind::ConfigInvalid,
-            "a shared lock needs 32 bytes of the holder metadata; shorten it",
-        )
-    })
+
+    /// The queue without the readers other than `mine`.
+    pub(crate) fn blocking(&self, mine: Place) -> Line {
+        let readers = self.nodes.iter().filter(|node| node.role().is_reader());
+        let readers: HashSet<Place> = readers.map(|node| node.place).collect();
+        let mut line = self.line.clone();
+        line.places.retain(|place| *place == mine || !readers.contains(place));
+        line
+    }
 }
 
 impl Store {
-    /// The part of `line` that can block `mine`: all of it, or for a shared request all but the readers ahead.
+    /// Reads the nodes of `listed` and then the directory, in one request.
+    async fn read_all(
+        &self,
+        session: &Session,
+        op: &'static str,
+        name: &LeaseName,
+        listed: &[Place],
+        give_up: BootTime,
+    ) -> Result<Survey, Failure> {
+        let gets = listed.iter().map(|place| Get::Data(self.path(name, *place)));
+        let gets: Vec<Get> = gets.chain([Get::Children(self.keys.dir(name))]).collect();
+        let mut got = self.link.many(op, &session.client()?, &gets, Read::Local, give_up).await?;
+        let line = Line::new(got.pop().unwrap_or_default().children);
+        let present: HashSet<&Place> = line.places.iter().collect();
+        let mut nodes = Vec::new();
+        for (place, got) in listed.iter().zip(got) {
+            if let Some((text, stat)) = got.data.filter(|_| present.contains(place)) {
+                nodes.push(Found::parse(op, *place, &text, &stat)?);
+            }
+        }
+        Ok(Survey { is_complete: nodes.len() == listed.len(), nodes, line })
+    }
+
+    /// Reads the nodes of `line`, until it has the record of every node ahead of `mine`.
+    pub(crate) async fn survey(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        (session, mine): (&Session, Place),
+        mut line: Line,
+        give_up: BootTime,
+    ) -> Result<Survey, Failure> {
+        loop {
+            let survey = self.read_all(session, op, name, &line.places, give_up).await?;
+            let Some(at) = survey.line.places.iter().position(|place| *place == mine) else {
+                return Ok(survey);
+            };
+            if survey.nodes.get(at).is_some_and(|node| node.place == mine) {
+                return Ok(survey);
+            }
+            // A node ahead has moved to another session, or was converted.
+            line = survey.line;
+        }
+    }
+
+    /// The part of `line` that can block `mine`: all of it, or for a shared request all but the readers.
     pub(crate) async fn blocking(
         &self,
         op: &'static str,
         request: &AcquireRequest,
         (session, mine): (&Session, Place),
-        mut line: Line,
+        line: Line,
         give_up: BootTime,
     ) -> Result<Line, Failure> {
-        if request.mode != Mode::Shared {
+        if request.mode != Mode::Shared || line.places.first() == Some(&mine) {
             return Ok(line);
         }
-        let (name, mut readers) = (&request.name, HashSet::new());
-        loop {
-            let ahead = line.places.iter().take_while(|place| **place != mine);
-            let unread = ahead.filter(|place| !readers.contains(*place));
-            let found =
-                try_join_all(unread.map(|place| self.read(session, op, name, *place, give_up))).await?;
-            readers.extend(found.iter().flatten().filter(|f| is_reader(&f.record.info)).map(|f| f.place));
-            if found.iter().all(Option::is_some) {
-                line.places.retain(|place| !readers.contains(place));
-                return Ok(line);
-            }
-            // A missing node may have moved to another session, or have left the name kept.
-            line = self.line(session, op, name, Read::Local, give_up).await?;
-        }
+        Ok(self.survey(op, &request.name, (session, mine), line, give_up).await?.blocking(mine))
     }
 
-    /// The readers that hold the name beside its first holder.
-    pub(crate) async fn other_readers(
+    /// All holders of a name. A reader that has not settled yet has the token that it is about to get.
+    pub(crate) async fn holders(
         &self,
         session: &Session,
         op: &'static str,
@@ -76,12 +110,22 @@ impl Store {
         (line, occupant): (&Line, &Occupant),
         give_up: BootTime,
     ) -> Result<Vec<Found>, Failure> {
-        if !matches!(occupant, Occupant::Holder(first) if is_reader(&first.record.info)) {
-            return Ok(Vec::new());
+        let (mut holders, rest) = match occupant {
+            Occupant::Nobody => return Ok(Vec::new()),
+            Occupant::Holder(first) if !first.role().is_reader() => return Ok(vec![first.clone()]),
+            Occupant::Holder(first) => (vec![first.clone()], line.places.get(1..).unwrap_or_default()),
+            Occupant::Kept(..) => (Vec::new(), &line.places[..]),
+        };
+        if !rest.is_empty() {
+            let survey = self.read_all(session, op, name, rest, give_up).await?;
+            // A name that is kept after the forced release of one reader admits no new ones, but the others still hold it.
+            holders
+                .extend(survey.readers().filter(|it| !line.is_kept || it.role() == Role::Settled).cloned());
         }
-        let reads = line.places.iter().skip(1).map(|place| self.read(session, op, name, *place, give_up));
-        let found = try_join_all(reads).await?;
-        Ok(found.into_iter().flatten().take_while(|found| is_reader(&found.record.info)).collect())
+        if let Some(token) = founder(holders.iter()).map(|founder| founder.token) {
+            holders.iter_mut().filter(|it| it.role() == Role::Unsettled).for_each(|it| it.token = token);
+        }
+        Ok(holders)
     }
 
     /// The state of a name, with all its holders.
@@ -93,13 +137,7 @@ impl Store {
         (line, occupant): (&Line, &Occupant),
         give_up: BootTime,
     ) -> Result<Inspection, BackendError> {
-        let mut inspection = shown(name.clone(), line, occupant);
-        for reader in self.other_readers(session, op, name, (line, occupant), give_up).await.or_error(op)? {
-            inspection.waiting = inspection.waiting.map(|waiting| waiting.saturating_sub(1));
-            inspection.free_in = inspection.free_in.max(Some(reader.record.ttl()));
-            inspection.token_floor = inspection.token_floor.max(Some(reader.token));
-            inspection.holders.push(reader.view());
-        }
-        Ok(inspection)
+        let holders = self.holders(session, op, name, (line, occupant), give_up).await.or_error(op)?;
+        Ok(shown(name.clone(), line, occupant, &holders))
     }
 }

@@ -8,13 +8,14 @@ use leasehold_core::{BackendError, Effect, ErrorKind, HolderInfo, HolderView, Ow
 
 use crate::SCHEME;
 use crate::keys::Tag;
+use crate::lease::mark::{Role, unmarked};
 
 /// The first lines tell what it is, and its version.
 const LEASE: &str = "leasehold-zk lease 1";
 const KEPT: &str = "leasehold-zk kept 1";
 
 /// The record of a place. Its token is not in it: the native part is `base` plus the zxid that made the node, which
-/// nobody knows before. A node that moved to another session says so.
+/// nobody knows before. A node that moved to another session, or has the token of a group of readers, says so.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeRecord {
     pub(crate) meta: Meta,
@@ -57,7 +58,8 @@ impl NodeRecord {
         // The owner itself is not in the store.
         let mut view = HolderView::new(&OwnerId::from_bytes([0; 16]), token);
         view.fingerprint = tag.fingerprint();
-        view.info = self.info.clone();
+        view.info = unmarked(&self.info);
+        view.is_shared = Role::of(&self.info).is_reader();
         view.acquired_unix_ms = Some(self.acquired_ms);
         view.remaining = Some(self.ttl());
         view

@@ -118,10 +118,10 @@ impl Table {
     }
 
     /// The owner is told that it holds the name, from now on until `expires`; false when the place is over meanwhile.
-    pub(crate) fn hold(&self, place: Place, expires: BootTime) -> bool {
+    pub(crate) fn hold(&self, place: Place, token: Token, expires: BootTime) -> bool {
         self.change(place, |entry| {
             (entry.kind, entry.was_held) = (Kind::Held, true);
-            entry.expires = expires;
+            (entry.token, entry.expires) = (token, expires);
         })
     }
 

@@ -80,10 +80,10 @@ impl Store {
         let anchor = session.anchor();
         let reading = async {
             let (line, meta) = self.line_and_meta(entry, give_up).await?;
-            let blocking = self.blocking(OP, request, (session, place), line.clone(), give_up).await?;
-            Ok((if blocking.decide(place) == Decision::Granted { blocking } else { line }, meta))
+            Ok((self.admit(request, entry, line, give_up).await?, meta))
         };
-        let (line, meta) = reading.await.map_err(|failure| self.waiter_error(place, failure))?;
+        let ((line, token), meta) = reading.await.map_err(|failure| self.waiter_error(place, failure))?;
+        let entry = &Entry { token, ..entry.clone() };
         match line.decide(place) {
             Decision::Gone => {
                 self.table.remove(place);
@@ -179,7 +179,7 @@ impl Store {
             return Err(busy(OP));
         }
         let grant = granted(request, entry, anchor);
-        if !self.table.hold(place, grant.anchor + grant.ttl) {
+        if !self.table.hold(place, entry.token, grant.anchor + grant.ttl) {
             return Ok(Tried::Again);
         }
         Ok(Tried::Granted(grant))

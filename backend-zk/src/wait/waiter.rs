@@ -151,10 +151,12 @@ impl ZkWaiter {
             };
             let client = entry.session.client()?;
             let path = format!("{}/{before}", self.store.keys.dir(name));
-            let asking = async { client.check_and_watch_stat(&path).await };
-            let (stat, watcher) = self.store.link.call(OP, Does::Read, give_up, asking).await?;
-            if stat.is_some() {
-                self.watching = Some(Box::pin(async { drop(watcher.changed().await) }));
+            // A watch of its children signals only its deletion, and not that a reader has settled.
+            let asking = async { client.list_and_watch_children(&path).await };
+            match self.store.link.call(OP, Does::Read, give_up, asking).await {
+                Ok((_, watcher)) => self.watching = Some(Box::pin(async { drop(watcher.changed().await) })),
+                Err(Failure::NoNode) => {}
+                Err(failure) => return Err(failure),
             }
             if self.own.as_ref().is_none_or(|(place, _)| *place != entry.place) {
                 self.own = Some((entry.place, watch_own(Arc::clone(&self.store), &entry)));

@@ -8,6 +8,7 @@ mod combining;
 mod errors;
 mod events;
 mod limits;
+mod observing;
 mod operating;
 mod readers;
 mod reconnecting;

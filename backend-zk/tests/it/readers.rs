@@ -1,22 +1,139 @@
-//! Shared grants as an operator sees them.
+//! Shared grants: their token, and how an operator sees and ends them.
 
-use leasehold_core::{ForceRelease, HolderInfo, LeaseAdmin, LeaseBackend, Released, Settings, Token};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_core::{
+    AcquireRequest, Admission, Attempt, Convert, ForceRelease, HolderInfo, LeaseAdmin, LeaseBackend,
+    LostCause, Mode, Released, RenewAnswer, Settings, Token,
+};
 
 use crate::support::*;
 
+fn shared() -> AcquireRequest {
+    let mut request = request("n", TTL);
+    request.mode = Mode::Shared;
+    request
+}
+
+/// A reader that has joined the queue behind a writer, and does not ask again by itself.
+async fn queued(backend: &dyn LeaseBackend) -> AcquireRequest {
+    let mut request = shared();
+    request.admission = Admission::Queue;
+    assert!(matches!(attempt(backend, &request).await, Attempt::Held(_)));
+    request
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn every_reader_is_shown_and_can_be_released_by_force() {
+async fn a_chain_of_readers_has_one_token_between_those_of_the_writers() {
     let fixture = Fixture::new().await;
-    let reader = fixture.client().lock("n").shared();
-    let (first, second) = (reader.try_acquire().await.unwrap(), reader.try_acquire().await.unwrap());
-    let shown = async || -> (Vec<Token>, Option<u64>) {
-        let seen = fixture.backend.inspect(&name("n")).await.expect("an answer");
-        (seen.holders.iter().map(|holder| holder.token).collect(), seen.waiting)
+    let backend = &fixture.backend;
+    let before = grant(backend, "n", TTL).await;
+    // More than one transaction settles.
+    let mut slow = Vec::new();
+    for _ in 0..140 {
+        slow.push(queued(backend).await);
+    }
+    release(backend, &before).await;
+    let mut last = granted(backend, &shared()).await;
+    let token = last.token;
+    // In an order in which each finds that the reader with the token is ahead of it, behind it or gone.
+    for request in
+        slow.iter().step_by(2).chain(slow.iter().skip(1).step_by(2)).cloned().chain([shared(), shared()])
+    {
+        let next = granted(backend, &request).await;
+        assert_eq!(next.token, token);
+        release(backend, &std::mem::replace(&mut last, next)).await;
+    }
+    release(backend, &last).await;
+    assert!(before.token < token && token < grant(backend, "n", TTL).await.token);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn racing_readers_are_never_refused_and_overlap_with_one_token() {
+    let fixture = Fixture::new().await;
+    let rival = fixture.rival().await;
+    // The latest token, and how many hold it.
+    let group = Mutex::new((Token::FIRST, 0));
+    let read = async |backend: &dyn LeaseBackend| {
+        for _ in 0..60 {
+            let held = granted(backend, &shared()).await;
+            {
+                let mut group = group.lock().unwrap();
+                assert!(
+                    held.token == group.0 || (group.1 == 0 && held.token > group.0),
+                    "{held:?} {group:?}"
+                );
+                *group = (held.token, group.1 + 1);
+            }
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            group.lock().unwrap().1 -= 1;
+            release(backend, &held).await;
+        }
     };
-    assert_eq!(shown().await, (vec![first.token(), second.token()], Some(0)));
-    let forced = ForceRelease::new(name("n"), second.token(), "operator", "test", now());
-    assert!(matches!(fixture.backend.force_release(&forced).await, Ok(Released::Released)));
-    assert_eq!(shown().await, (vec![first.token()], Some(0)));
+    join_all([&fixture.backend, &rival.backend].repeat(2).into_iter().map(|backend| read(backend))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_of_an_older_version_shares_the_name_and_keeps_its_record() {
+    let fixture = Fixture::new().await;
+    let (backend, operator) = (&fixture.backend, fixture.operator().await);
+    let old = grant(backend, "n", TTL).await;
+    let path = format!("{}/{}", dir("n"), operator.children(&dir("n")).await[0]);
+    let record = "leasehold-zk lease 1\n0\n0\n30000\n0\n7\n{\"meta\":{\"leasehold.shared\":\"1\"}}\n";
+    operator.put(&path, record).await;
+    let (first, second) = (granted(backend, &shared()).await, granted(backend, &shared()).await);
+    let seen = backend.inspect(&name("n")).await.expect("an answer");
+    let shown: Vec<_> = seen.holders.iter().map(|holder| (holder.token, holder.is_shared)).collect();
+    assert_eq!(shown, [(token(7), true), (first.token, true), (first.token, true)]);
+    assert!(second.token == first.token && first.token > old.token);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_are_shown_and_released_by_force_singly_or_together() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    let mut readers = Vec::new();
+    for _ in 0..3 {
+        readers.push(granted(backend, &shared()).await);
+    }
+    assert!(refusal(backend, "n", TTL).await.holder.is_some_and(|it| it.is_shared && it.info.is_empty()));
+    let shown = async || {
+        let seen = backend.inspect(&name("n")).await.expect("an answer");
+        assert!(seen.holders.iter().all(|it| it.is_shared && it.info.is_empty()), "{seen:?}");
+        assert_eq!(seen.waiting, Some(0));
+        seen.holders.into_iter().map(|holder| holder.fingerprint).collect::<Vec<_>>()
+    };
+    let mut forced = ForceRelease::new(name("n"), readers[0].token, "operator", "test", now());
+    forced.keep_for = TTL;
+    forced.fingerprint = Some(readers[1].owner.fingerprint());
+    assert!(matches!(backend.force_release(&forced).await, Ok(Released::Released)));
+    assert_eq!(shown().await, [readers[0].owner.fingerprint(), readers[2].owner.fingerprint()]);
+    assert!(matches!(renew(backend, &readers[1]).await, RenewAnswer::Lost(LostCause::Revoked { .. })));
+    assert!(matches!(renew(backend, &readers[0]).await, RenewAnswer::Renewed { .. }));
+    forced.fingerprint = None;
+    assert!(matches!(backend.force_release(&forced).await, Ok(Released::Released)));
+    assert!(shown().await.is_empty());
+    assert!(matches!(renew(backend, &readers[0]).await, RenewAnswer::Lost(LostCause::Revoked { .. })));
+    assert!(matches!(release(backend, &readers[2]).await, Released::AlreadyReleased));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conversion_admits_the_waiting_reader_with_the_writers_token() {
+    let fixture = Fixture::new().await;
+    let (backend, rival) = (&fixture.backend, fixture.rival().await);
+    let writer = grant(backend, "n", TTL).await;
+    let request = queued(&rival.backend).await;
+    let Attempt::Held(seen) = attempt(&rival.backend, &request).await else { panic!("the writer holds") };
+    let mut waiter = rival.backend.waiter(&request).await.expect("a waiter");
+    let converting = async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        backend.convert(&writer.claim(), &shared()).await.expect("an answer").expect("a grant")
+    };
+    let ((), reader) = tokio::join!(waiter.wait(&seen), converting);
+    assert_eq!(waiter.lag(), Some(Duration::ZERO), "it was notified");
+    assert_eq!([reader.token, granted(&rival.backend, &request).await.token], [writer.token; 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,131 @@
+//! One token for all readers that hold a name together.
+//!
+//! A reader with only readers ahead of it settles before it is granted:
+//!
+//! 1. If a node in the queue is settled, the reader copies that token into its own record, and compares its own version.
+//! 2. If none is, it starts a group: one transaction writes the first reader's token into the records of all readers ahead of
+//!    the first writer, and compares their versions. So nobody waits for a reader that is slow or dead.
+//! 3. A reader that is alone writes nothing. It stays the first, so a group that starts while it holds has its token.
+//!
+//! A copy can still be on its way when the last settled reader leaves. The start of the next group includes that reader's node,
+//! so one of the two writes fails, and its author reads again. A start needs a listing whose nodes were all read as
+//! unsettled: a node that left unread may have passed its token to a reader that is not listed.
+
+use leasehold_core::{AcquireRequest, BootTime, LeaseName, Mode, Token};
+
+use crate::conn::session::Session;
+use crate::core::{Found, Store};
+use crate::error::{Does, Failure};
+use crate::lease::acquire::OP;
+use crate::lease::decide::{Decision, Line};
+use crate::lease::mark::{self, Role};
+use crate::lease::record::NodeRecord;
+use crate::lease::table::Entry;
+
+/// Records in one transaction: few enough for the servers' limit of a request.
+const WRITES_AT_ONCE: usize = 128;
+
+/// The reader whose token is that of the group.
+pub(crate) fn founder<'a>(mut readers: impl Iterator<Item = &'a Found> + Clone) -> Option<&'a Found> {
+    let settled = readers.clone().find(|node| node.role() == Role::Settled);
+    settled.or_else(|| readers.find(|node| node.role() == Role::Unsettled))
+}
+
+impl Store {
+    /// The queue that decides the entry's attempt, and the token that it gets if it is first in that queue.
+    pub(crate) async fn admit(
+        &self,
+        request: &AcquireRequest,
+        entry: &Entry,
+        mut line: Line,
+        give_up: BootTime,
+    ) -> Result<(Line, Token), Failure> {
+        if request.mode != Mode::Shared {
+            return Ok((line, entry.token));
+        }
+        let (name, session, mine) = (&request.name, &*entry.session, entry.place);
+        // Each repeat follows another reader's progress, and `give_up` bounds them.
+        loop {
+            let survey = self.survey(OP, name, (session, mine), line, give_up).await?;
+            let blocking = survey.blocking(mine);
+            if blocking.decide(mine) != Decision::Granted || blocking.foreign.is_some() {
+                return Ok((survey.line, entry.token));
+            }
+            let own = survey.readers().find(|node| node.place == mine);
+            let Some((own, founder)) = own.zip(founder(survey.readers())) else {
+                // The node is that of this owner's earlier, exclusive request.
+                return Ok((survey.line, entry.token));
+            };
+            let unsettled: Vec<&Found> = survey.readers().filter(|it| it.role() == Role::Unsettled).collect();
+            let is_settled = match founder.role() {
+                _ if own.role() == Role::Settled => return Ok((blocking, own.token)),
+                Role::Settled => self.rewrite(session, name, &[own], Some(founder), give_up).await?,
+                _ if !survey.is_complete => false,
+                _ if unsettled.len() == 1 => true,
+                _ => {
+                    self.start_group(session, name, &unsettled, founder, give_up).await?
+                        && unsettled.iter().take(WRITES_AT_ONCE).any(|node| node.place == mine)
+                }
+            };
+            if is_settled {
+                return Ok((blocking, founder.token));
+            }
+            line = survey.line;
+        }
+    }
+
+    /// Settles as many of `readers` as fit into a transaction; false if any has changed.
+    async fn start_group(
+        &self,
+        session: &Session,
+        name: &LeaseName,
+        readers: &[&Found],
+        founder: &Found,
+        give_up: BootTime,
+    ) -> Result<bool, Failure> {
+        let (first, rest) = readers.split_at(readers.len().min(WRITES_AT_ONCE));
+        // The others only get a new version, before the group exists: that fails their copies of an earlier token.
+        for readers in rest.chunks(WRITES_AT_ONCE) {
+            if !self.rewrite(session, name, readers, None, give_up).await? {
+                return Ok(false);
+            }
+        }
+        self.rewrite(session, name, first, Some(founder), give_up).await
+    }
+
+    /// Writes the records of `readers` in one transaction, with the token of `founder` if there is one; false if any has changed.
+    async fn rewrite(
+        &self,
+        session: &Session,
+        name: &LeaseName,
+        readers: &[&Found],
+        founder: Option<&Found>,
+        give_up: BootTime,
+    ) -> Result<bool, Failure> {
+        let mut writes = Vec::new();
+        for reader in readers {
+            let mut record: NodeRecord = reader.record.clone();
+            if let Some(founder) = founder {
+                (record.meta, record.granted) = (founder.record.meta, Some(founder.zxid));
+                record.info = mark::settled(OP, &record.info)?;
+            }
+            writes.push((self.path(name, reader.place), record.to_text(), reader.version));
+        }
+        let (client, sent) = (session.client()?, self.link.now());
+        let writing = async {
+            let mut writer = client.new_multi_writer();
+            for (path, text, version) in &writes {
+                writer.add_set_data(path, text.as_bytes(), Some(*version))?;
+            }
+            writer.commit().await.map_err(zookeeper_client::Error::from)
+        };
+        match self.link.call(OP, Does::Write, give_up, writing).await {
+            Ok(_) => {
+                session.answered(sent);
+                Ok(true)
+            }
+            Err(Failure::BadVersion | Failure::NoNode) => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The metadata key that marks a reader's node. Older clients test only whether it is there.
+
+use leasehold_core::{AcquireRequest, BackendError, ErrorKind, HolderInfo, HolderInfoError, Mode};
+
+use crate::error::refused;
+
+const KEY: &str = "leasehold.shared";
+// One byte each, so that settling never makes the metadata too large.
+const UNSETTLED: &str = "u";
+const SETTLED: &str = "s";
+
+/// What a node's mark says about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Writer,
+    /// A reader of an older version, which keeps a token of its own.
+    LegacyReader,
+    /// A reader whose record does not have its group's token yet.
+    Unsettled,
+    /// A reader whose record has its group's token.
+    Settled,
+}
+
+impl Role {
+    pub(crate) fn of(info: &HolderInfo) -> Self {
+        match info.meta().find(|(key, _)| *key == KEY) {
+            None => Role::Writer,
+            Some((_, UNSETTLED)) => Role::Unsettled,
+            Some((_, SETTLED)) => Role::Settled,
+            Some(_) => Role::LegacyReader,
+        }
+    }
+
+    pub(crate) fn is_reader(self) -> bool {
+        self != Role::Writer
+    }
+}
+
+fn with_mark(info: &HolderInfo, value: Option<&'static str>) -> Result<HolderInfo, HolderInfoError> {
+    if value.is_none() && !Role::of(info).is_reader() {
+        return Ok(info.clone());
+    }
+    let meta = info.meta().filter(|(key, _)| *key != KEY).chain(value.map(|value| (KEY, value)));
+    HolderInfo::new(info.label(), meta)
+}
+
+fn too_large(op: &'static str) -> BackendError {
+    refused(op, ErrorKind::ConfigInvalid, "a shared lock needs 32 bytes of the holder metadata; shorten it")
+}
+
+/// The request's holder information, with a mark if and only if the request is shared.
+pub(crate) fn marked(op: &'static str, request: &AcquireRequest) -> Result<HolderInfo, BackendError> {
+    let value = (request.mode == Mode::Shared).then_some(UNSETTLED);
+    with_mark(&request.holder_info, value).map_err(|_| too_large(op))
+}
+
+/// The holder information of a reader whose record has its group's token.
+pub(crate) fn settled(op: &'static str, info: &HolderInfo) -> Result<HolderInfo, BackendError> {
+    with_mark(info, Some(SETTLED)).map_err(|_| too_large(op))
+}
+
+/// The holder information as the holder gave it.
+pub(crate) fn unmarked(info: &HolderInfo) -> HolderInfo {
+    with_mark(info, None).unwrap_or_default()
+}
