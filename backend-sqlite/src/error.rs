@@ -31,9 +31,11 @@ pub(crate) fn native_code(error: &sqlx::Error) -> Option<i32> {
     error.as_database_error()?.code()?.parse().ok()
 }
 
-/// Whether somebody else's work is all that stands in the way.
+/// Whether somebody else's work is all that stands in the way. That includes creating tables: SQLite gives up preparing a
+/// statement when the schema changes twice meanwhile.
 pub(crate) fn is_busy(error: &sqlx::Error) -> bool {
-    native_code(error).is_some_and(|c| matches!(c & 0xff, code::BUSY | code::LOCKED | code::PROTOCOL))
+    native_code(error)
+        .is_some_and(|c| matches!(c & 0xff, code::BUSY | code::LOCKED | code::PROTOCOL | code::SCHEMA))
 }
 
 /// Whether the statement found no token to write.
@@ -97,7 +99,12 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
             Effect::None, // why: not opened as a database.
             "the file is not a SQLite database, or is encrypted: nothing was changed. Give another path",
         ),
-        (_, Some(code::SCHEMA | code::ERROR)) => (
+        (_, Some(code::SCHEMA)) => (
+            ErrorKind::Unavailable,
+            Effect::None, // why: the schema is checked before the first change.
+            "busy: another process kept changing the tables of the file; nothing was changed. Try again",
+        ),
+        (_, Some(code::ERROR)) => (
             ErrorKind::ConfigInvalid,
             Effect::None, // why: the statement could not be prepared against these tables.
             "the tables of leasehold are missing in this file, or are not as expected: nothing was changed. Run `leasehold init`, or look for what altered them",

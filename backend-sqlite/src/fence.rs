@@ -20,7 +20,7 @@ use crate::SCHEME;
 use crate::backend::SqliteBackend;
 use crate::conn::line::{Checkout, Driver};
 use crate::core::Store;
-use crate::error::{is_busy, native, native_code, refused};
+use crate::error::{is_busy, native, refused};
 
 const TABLES: &str = include_str!("sql/schema_fence.sql");
 const ADVANCE: &str = include_str!("sql/fence_advance.sql");
@@ -31,6 +31,7 @@ const PUT: &str = "INSERT INTO leasehold_fence_values (name, key, value, token) 
 const GET: &str = "SELECT value, token FROM leasehold_fence_values WHERE name = ?1 AND key = ?2";
 const LIST: &str = "SELECT key FROM leasehold_fence_values
      WHERE name = ?1 AND key >= ?2 AND key < ?2 || CAST(x'FF' AS TEXT) ORDER BY key";
+const HAS_VALUES: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'leasehold_fence_values'";
 const PURGE: &str = "DELETE FROM leasehold_fence_values WHERE name = ?1";
 
 /// Why a token was not accepted.
@@ -282,16 +283,19 @@ impl SqliteBackend {
         let store = &self.store;
         let file = store.file(op).await?;
         let (lookup, argument) = (name.as_str().to_owned(), argument.to_owned());
-        let counted = Arc::clone(store);
-        let job = async move |mut checkout: Checkout| {
-            checkout.begin(op).await?;
-            match checkout.once(&counted.calls, sqlx::query(sql).bind(lookup).bind(argument)).await {
-                // Nothing was ever written under any name.
-                Err(e) if native_code(&e) == Some(1) => Ok(Vec::new()),
-                answer => answer.map_err(|e| native(op, e)),
+        let query = move |_| sqlx::query(sql).bind(lookup.clone()).bind(argument.clone());
+        let rows = match store.query(op, &file.reader, query.clone()).await {
+            // The error does not prove that the table is missing: it may be damaged, or have been created since.
+            Err(e) if e.kind() == ErrorKind::ConfigInvalid => {
+                match store.query(op, &file.reader, |_| sqlx::query(HAS_VALUES)).await {
+                    Ok(tables) if tables.is_empty() => Ok(Vec::new()),
+                    Ok(_) => store.query(op, &file.reader, query).await,
+                    Err(e) => Err(e),
+                }
             }
+            rows => rows,
         };
-        file.reader.run(op, Driver::Caller, job).await.map_err(|e| e.with_name(name))
+        rows.map_err(|e| e.with_name(name))
     }
 }
 

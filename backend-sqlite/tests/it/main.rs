@@ -7,6 +7,7 @@ mod clocks;
 mod closing;
 mod fence;
 mod files;
+mod first_use;
 mod limits;
 mod native;
 mod operators;
