@@ -144,6 +144,10 @@ impl LeaseAdmin for SqliteBackend {
         crate::lease::upkeep::collect_all(&self.store).await
     }
 
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        self.forget(name, mark).await
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         const OP: &str = "prepare";
         let store = &self.store;

@@ -188,9 +188,7 @@ impl LeaseBackend for SqliteBackend {
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let file = self.store.file("inspect").await?;
         let look = self.store.look(&file, "inspect", name).await?;
-        let mut inspection = look.inspection(name.clone(), &self.store.clock_id, self.store.now());
-        inspection.waiting.take_if(|_| !file.has_queue);
-        Ok(inspection)
+        Ok(self.store.inspection(&file, name, &look))
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
@@ -207,6 +205,8 @@ impl LeaseBackend for SqliteBackend {
         facets.examine = Some(self);
         facets.member = Some(self);
         facets.movable = Some(self);
+        facets.observe = Some(self);
+        facets.convert = Some(self);
         facets
     }
 

@@ -32,6 +32,8 @@ const GET: &str = "SELECT value, token FROM leasehold_fence_values WHERE name = 
 const LIST: &str = "SELECT key FROM leasehold_fence_values
      WHERE name = ?1 AND key >= ?2 AND key < ?2 || CAST(x'FF' AS TEXT) ORDER BY key";
 const HAS_VALUES: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'leasehold_fence_values'";
+const FORGET: &str = "DELETE FROM leasehold_fence WHERE name = ?1 AND highest = ?2
+     AND (SELECT version FROM leasehold_fence_version) = 1";
 const PURGE: &str = "DELETE FROM leasehold_fence_values WHERE name = ?1";
 
 /// Why a token was not accepted.
@@ -259,7 +261,42 @@ async fn try_change(
     Ok(())
 }
 
+/// One transaction: the mark if it equals `mark`, and then the values.
+async fn try_forget(checkout: &mut Checkout, name: &LeaseName, mark: Token) -> Result<bool, sqlx::Error> {
+    let mut transaction = checkout.connection()?.begin_with("BEGIN IMMEDIATE").await?;
+    let forget = sqlx::query(FORGET).bind(name.as_str()).bind(mark.as_i64());
+    let is_forgotten = match forget.execute(&mut *transaction).await.map_err(missing) {
+        Ok(done) => done.rows_affected() > 0,
+        Err(FenceError::Sqlx(e)) => return Err(e),
+        // No tables, no mark.
+        Err(_) => false,
+    };
+    if is_forgotten {
+        sqlx::query(PURGE).bind(name.as_str()).execute(&mut *transaction).await?;
+    }
+    transaction.commit().await?;
+    Ok(is_forgotten)
+}
+
 impl SqliteBackend {
+    /// See [`LeaseAdmin::forget_fenced`](leasehold_core::LeaseAdmin::forget_fenced).
+    pub(crate) async fn forget(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        const OP: &str = "forget_fenced";
+        let file = self.store.file(OP).await?;
+        let (store, name) = (Arc::clone(&self.store), name.clone());
+        let job = async move |mut checkout: Checkout| {
+            checkout.begin(OP).await?;
+            let give_up = store.give_up(None);
+            loop {
+                match try_forget(&mut checkout, &name, mark).await {
+                    Err(e) if is_busy(&e) && store.now() < give_up => checkout.refuse_abandoned(OP)?,
+                    done => return done.map_err(|e| native(OP, e).with_name(&name)),
+                }
+            }
+        };
+        file.writer.run(OP, Driver::Io, job).await
+    }
+
     async fn fenced(
         &self,
         op: &'static str,

@@ -18,7 +18,7 @@ use leasehold_core::{
     ReleaseRequest, RenewAnswer, Renewal, Token,
 };
 use serde_json::{Value, json};
-use sqlx::sqlite::SqliteArguments;
+use sqlx::sqlite::{SqliteArguments, SqliteRow};
 use sqlx::{Arguments as _, Row as _};
 
 use crate::SCHEME;
@@ -33,7 +33,7 @@ static ACQUIRE: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../
 static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/release.sql")));
 static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/renew.sql")));
 static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/look.sql"))));
-const LOOK_MANY: &str = include_str!("../sql/look_many.sql");
+static LOOK_MANY: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/look_many.sql"))));
 const RAISE_FLOOR: &str = include_str!("../sql/raise_floor.sql");
 const SIGHT: &str = include_str!("../sql/sight.sql");
 
@@ -280,22 +280,48 @@ impl Store {
         let look = self.look(file, "acquire", &request.name).await?;
         // Read after the row was: what the row's writer did lies before this.
         let now = self.now();
-        if let Some(row) = &look.row
-            && let Standing::Taken { unsighted: true, remaining } = row.standing(&self.clock_id, now)
-        {
-            let (name, clock_id) = (row.name.as_str().to_owned(), Arc::clone(&self.clock_id));
-            let (token, seq, until) = (row.token.as_i64(), row.seq, end_us(now, remaining));
-            self.persist("acquire", &file.writer, give_up, Want::Rows, move |_| {
-                sqlx::query(SIGHT)
-                    .bind(name.clone())
-                    .bind(Arc::clone(&clock_id))
-                    .bind(token)
-                    .bind(seq)
-                    .bind(until)
-            })
-            .await?;
-        }
+        self.sight("acquire", file, std::slice::from_ref(&look), now, give_up).await?;
         Ok(look.contention(&self.clock_id, now).or_else(|| look.queue.contention(&request.owner)))
+    }
+
+    /// Starts this clock's countdown for rows that another clock dated. `now` was read after the rows.
+    pub(crate) async fn sight(
+        self: &Arc<Self>,
+        op: &'static str,
+        file: &File,
+        looks: &[Look],
+        now: BootTime,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        let mut sightings = Vec::new();
+        for row in looks.iter().flat_map(|look| &look.row) {
+            if let Standing::Taken { unsighted: true, remaining } = row.standing(&self.clock_id, now) {
+                sightings.push(json!([
+                    row.name.as_str(),
+                    row.token.as_i64(),
+                    row.seq,
+                    end_us(now, remaining)
+                ]));
+            }
+        }
+        if sightings.is_empty() {
+            return Ok(());
+        }
+        let (sightings, clock_id) = (Value::from(sightings).to_string(), Arc::clone(&self.clock_id));
+        let sight = move |_| sqlx::query(SIGHT).bind(sightings.clone()).bind(Arc::clone(&clock_id));
+        self.persist(op, &file.writer, give_up, Want::Rows, sight).await.map(drop)
+    }
+
+    /// The rows of `look_many.sql` for a JSON array of names.
+    pub(crate) async fn look_many(
+        self: &Arc<Self>,
+        file: &File,
+        op: &'static str,
+        names: Value,
+    ) -> Result<Vec<SqliteRow>, BackendError> {
+        let (sql, names, clock_id) = (LOOK_MANY.of(file), names.to_string(), Arc::clone(&self.clock_id));
+        let look = move |_| sqlx::query(sql).bind(names.clone()).bind(Arc::clone(&clock_id));
+        self.query(op, &file.reader, look).await
     }
 
     /// One statement for the batch; what it renewed, by name and owner, and from when on.
@@ -321,7 +347,7 @@ impl Store {
                     .bind(end_us(now, Duration::ZERO))
             })
             .await?;
-        let pair = |row: &sqlx::sqlite::SqliteRow| Ok((row.try_get(0)?, row.try_get(1)?));
+        let pair = |row: &SqliteRow| Ok((row.try_get(0)?, row.try_get(1)?));
         let renewed = rows.iter().map(pair).collect::<Result<_, _>>().map_err(|e| native(OP, e))?;
         Ok((renewed, at))
     }
@@ -333,10 +359,8 @@ impl Store {
         renewals: &[&Renewal],
     ) -> Vec<Result<RenewAnswer, BackendError>> {
         const OP: &str = "renew";
-        let names = Value::from_iter(renewals.iter().map(|renewal| renewal.claim.name.as_str())).to_string();
-        let clock_id = Arc::clone(&self.clock_id);
-        let look = move |_| sqlx::query(LOOK_MANY).bind(names.clone()).bind(Arc::clone(&clock_id));
-        let rows = match self.query(OP, &file.reader, look).await {
+        let names = Value::from_iter(renewals.iter().map(|renewal| renewal.claim.name.as_str()));
+        let rows = match self.look_many(file, OP, names).await {
             Ok(rows) => rows,
             Err(e) => return renewals.iter().map(|_| Err(e.clone())).collect(),
         };

@@ -112,8 +112,8 @@ async fn sight(store: &Arc<Store>, file: &File, after: &str, last: &str) -> Resu
     for row in &rows {
         let Ok((name, token, seq, ttl)) = version(row) else { continue };
         let until = end_us(seen_at, std::time::Duration::from_micros(ttl));
-        let query =
-            sqlx::query(SIGHT).bind(name).bind(Arc::clone(clock_id)).bind(token).bind(seq).bind(until);
+        let sighting = serde_json::json!([[name, token, seq, until]]).to_string();
+        let query = sqlx::query(SIGHT).bind(sighting).bind(Arc::clone(clock_id));
         send(store, file, Kind::Write, move |_| query).await?;
     }
     Ok(())

@@ -1,9 +1,9 @@
--- Notes that this clock has seen this version of a row that another clock dated. The first sighting of a
+-- Notes that this clock has seen these versions of rows that another clock dated. The first sighting of a
 -- version stands: a second look does not move its end.
 --
--- ?1 name  ?2 clock id  ?3 token  ?4 seq  ?5 end: this clock, read after the version was, plus the row's ttl
+-- ?1 JSON array of [name, token, seq, end: this clock, read after the version was, plus the row's ttl]  ?2 clock id
 INSERT INTO leasehold_sightings AS s (name, clock_id, token, seq, expires_us)
-VALUES (?1, ?2, ?3, ?4, ?5)
+SELECT value ->> 0, ?2, value ->> 1, value ->> 2, value ->> 3 FROM json_each(?1) WHERE true
 ON CONFLICT (name, clock_id) DO UPDATE
    SET token = excluded.token, seq = excluded.seq, expires_us = excluded.expires_us
  -- An end further off than this one was noted by a clock of the same id that has since begun anew.

@@ -1,5 +1,7 @@
 //! Waiting for a name that is held.
 
+mod observe;
 pub(crate) mod queue;
+mod signals;
 pub(crate) mod waiter;
 pub(crate) mod watch;

@@ -16,7 +16,7 @@ const JOIN: &str = "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALU
 const LEAVE: &str = "DELETE FROM leasehold_waiters WHERE name = ?1 AND owner = ?2";
 const EMPTY: &str = "(SELECT 0 AS id, '' AS name, '' AS owner, 0 AS expires_ms WHERE false)";
 /// How long a change of the queue waits for other writers. A waiter can do without it.
-const PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
 
 /// A statement that reads the queue, for files with and without one.
 pub(crate) struct Sql {
@@ -41,12 +41,14 @@ impl Store {
         i64::try_from(self.context.clock().unix_micros() / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// Wakes the first waiter if it is in this process. Other processes see the commit.
+    /// Wakes the watchers, and the first waiter, in this process. Other processes see the commit.
     pub(crate) async fn wake_first(self: &Arc<Self>, file: &File, name: &leasehold_core::LeaseName) {
         if file.wakeups.waiting(name) > 0 {
             let look = self.look(file, OP, name).await.ok();
             let first = look.as_ref().and_then(|look| look.queue.first()).map(leasehold_core::queue_ticket);
             file.wakeups.wake_ticket(name.as_str(), &first.unwrap_or_default());
+        } else {
+            file.wakeups.wake(name);
         }
     }
 }

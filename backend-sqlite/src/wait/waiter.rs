@@ -1,41 +1,25 @@
 //! Waiting for a name, with an entry in its queue ([`crate::wait::queue`]).
 //!
 //! 1. A release in this process wakes the first waiter.
-//! 2. After any commit (the file watch), or a pause, the waiter checks with a cheap read that waits for no writer. It
+//! 2. After any commit, or a pause ([`Signals`]), the waiter checks with a cheap read that waits for no writer. It
 //!    returns when it is first, and the name is free or has another holder than the one it saw.
-//!
-//! The kernel tells of a commit when its first byte is written to the log; others see it only after the log was
-//! synchronised, which takes a disk some milliseconds. So one look is not enough: more follow, each after twice
-//! the time ([`FOLLOW_UP_MIN`] to [`FOLLOW_UP_MAX`]).
 //!
 //! Looks are spaced: a file that is written to all the time costs a waiter 60 looks a second, not one for each
 //! commit. Wake-up and watch are latching, and the spacing only delays a look, so that no wake-up is lost. A waiter further back
 //! in the queue checks less often.
 
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, PollWaiter, QueueEntry, Token, Waiter, Wakeup, async_trait,
+    AcquireRequest, BootTime, Claim, Contention, HolderView, PollWaiter, QueueEntry, Waiter, async_trait,
 };
-use tokio::sync::watch;
 
 use crate::core::{File, Store};
 use crate::lease::record::Standing;
 use crate::wait::queue::Queues;
-
-/// Time between two looks: the first commit after a quiet time is looked at almost at once.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(1);
-/// Time between two looks while commits of others keep coming.
-const LOOK_EVERY_MAX: Duration = Duration::from_millis(16);
-
-/// Looks that follow a commit come after this time and twice as late each, because the commit may not have been
-/// visible yet: up to this one, which slow disks need.
-const FOLLOW_UP_MIN: Duration = Duration::from_millis(1);
-const FOLLOW_UP_MAX: Duration = Duration::from_millis(64);
+use crate::wait::signals::{LOOK_EVERY_MAX, LOOK_EVERY_MIN, Signals};
 
 #[derive(Debug)]
 pub(crate) struct SqliteWaiter {
@@ -50,24 +34,11 @@ struct Watcher {
     claim: Claim,
     /// How many were ahead at the last look.
     ahead: usize,
-    wakeup: Wakeup,
-    commits: Option<watch::Receiver<u64>>,
-    poll: PollWaiter,
-    /// When to look again after a commit.
-    follow_up: Option<Duration>,
+    signals: Signals,
     last_look: BootTime,
     /// No look before this.
     next_look: BootTime,
     spacing: Duration,
-    /// The last nap, if no release or commit ended it.
-    lag: Duration,
-}
-
-/// What ended a nap.
-enum Woken {
-    Release,
-    Commit,
-    Time,
 }
 
 impl SqliteWaiter {
@@ -93,7 +64,7 @@ impl Waiter for SqliteWaiter {
     }
 
     fn lag(&self) -> Option<Duration> {
-        Some(self.watcher.lag)
+        Some(self.watcher.signals.lag)
     }
 
     async fn leave(&mut self) {
@@ -104,44 +75,19 @@ impl Waiter for SqliteWaiter {
 impl Watcher {
     fn new(store: &Arc<Store>, file: Arc<File>, claim: Claim) -> Self {
         Watcher {
-            wakeup: file.wakeups.subscribe_as(claim.name.as_str(), &claim.owner),
+            signals: Signals::new(store, &file, file.wakeups.subscribe_as(claim.name.as_str(), &claim.owner)),
             ahead: 0,
-            commits: file.commits.subscribe(),
-            poll: PollWaiter::new(store.context.clone()),
-            follow_up: None,
             last_look: store.now(),
             next_look: store.now(),
             spacing: LOOK_EVERY_MIN,
-            lag: Duration::ZERO,
             claim,
             store: Arc::clone(store),
             file,
         }
     }
 
-    /// Sleeps until a release wakes it, a commit is seen, or `until`.
-    async fn nap(&mut self, until: BootTime) -> Woken {
-        let released = pin!(self.wakeup.woken());
-        let commits = &mut self.commits;
-        let commit = pin!(async {
-            if let Some(counted) = commits {
-                if counted.changed().await.is_ok() {
-                    return;
-                }
-                // The task that counts has gone with its runtime.
-                *commits = None;
-            }
-            std::future::pending().await
-        });
-        match self.store.context.timeout_at(until, select(released, commit)).await {
-            Some(Either::Left(_)) => Woken::Release,
-            Some(Either::Right(_)) => Woken::Commit,
-            None => Woken::Time,
-        }
-    }
-
     /// Whether trying again makes sense: this waiter is first and the name is free or has another holder, or the read fails.
-    async fn has_changed(&mut self, seen: Option<Token>) -> bool {
+    async fn has_changed(&mut self, seen: Option<&HolderView>) -> bool {
         let now = self.store.now();
         let Ok(look) = self.store.look(&self.file, "wait", &self.claim.name).await else { return true };
         let ahead = look.queue.ahead_of(&self.claim.owner);
@@ -161,7 +107,9 @@ impl Watcher {
         (self.ahead, self.last_look, self.next_look) = (ahead, now, now + self.spacing.min(longest));
         ahead == 0
             && look.row.as_ref().is_none_or(|row| {
-                let holder = row.owner.map(|_| row.token);
+                // A conversion keeps the token.
+                let holder = row.owner.map(|owner| (row.token, owner.fingerprint()));
+                let seen = seen.map(|seen| (seen.token, seen.fingerprint.clone()));
                 row.standing(&self.store.clock_id, self.store.now()) == Standing::Free || holder != seen
             })
     }
@@ -170,29 +118,10 @@ impl Watcher {
     async fn changed(&mut self, seen: &Contention) {
         let started = self.store.now();
         let end = started + seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
-        let holder = seen.holder.as_ref().map(|holder| holder.token);
-        loop {
-            self.lag = Duration::ZERO;
-            let pause = self.follow_up.unwrap_or_else(|| self.poll.next_pause(seen));
-            match self.nap((self.store.now() + pause).min(end)).await {
-                Woken::Release => return,
-                Woken::Commit => self.follow_up = Some(FOLLOW_UP_MIN),
-                Woken::Time => {
-                    self.lag = pause;
-                    self.follow_up = self.follow_up.map(|d| d * 2).filter(|d| *d <= FOLLOW_UP_MAX);
-                }
-            }
-            // A release wakes through the spacing too; the commits that follow are in the same look.
-            let (context, until) = (&self.store.context, self.next_look.min(end));
-            // A sleep ends early once the watchdog has stopped.
-            if context.now() < until
-                && (context.timeout_at(until, self.wakeup.woken()).await.is_some() || context.now() < until)
-            {
-                return;
-            }
+        while self.signals.is_look_due(seen, self.next_look, end).await {
             // A removed file has no commits any more: the attempt opens its successor.
             let is_over = self.store.now() >= end || !matches!(self.store.same_file("wait"), Ok(Ok(_)));
-            if is_over || self.has_changed(holder).await {
+            if is_over || self.has_changed(seen.holder.as_ref()).await {
                 return;
             }
         }

@@ -10,5 +10,6 @@ mod files;
 mod first_use;
 mod limits;
 mod native;
+mod observe;
 mod operators;
 mod waiting;
