@@ -39,8 +39,8 @@ pub const LOST: &str = "the connection for notifications was lost; the client re
 /// How long a topic without waiters stays subscribed, so that the next waiter need not subscribe again.
 const LINGER: Duration = Duration::from_secs(2);
 const PING_EVERY: Duration = Duration::from_secs(2);
-/// Keeps a request below 512 KiB with the longest names.
-const TOPICS_PER_REQUEST: usize = 250;
+/// Keeps a request below 512 KiB.
+const TOPIC_BYTES_PER_REQUEST: usize = 500 * 1024;
 
 /// A store's connection for notifications. After any error it is closed, and another one is opened.
 #[async_trait]
@@ -119,11 +119,11 @@ struct Topic {
     last_left: BootTime,
 }
 
-/// One waiter's share of a topic. Dropping it leaves.
+/// One waiter's or watcher's share of its topics. Dropping it leaves.
 #[derive(Debug)]
 pub struct Subscription {
     hub: Arc<Hub>,
-    topic: String,
+    topics: Vec<String>,
     pub(crate) wakeup: Wakeup,
 }
 
@@ -192,21 +192,45 @@ impl Hub {
         key: &str,
         owner: &OwnerId,
     ) -> Result<Subscription, BackendError> {
-        let wakeup = self.wakeups.subscribe_as(key, owner);
+        self.join::<L>(store, vec![topic.to_owned()], self.wakeups.subscribe_as(key, owner)).await
+    }
+
+    /// Subscribes a watcher to all notifications of `topics`, each its own key, and waits for the acknowledgement.
+    ///
+    /// # Errors
+    /// As [`Hub::subscribe`].
+    pub async fn watch_topics<L: Listener>(
+        self: &Arc<Self>,
+        store: &Arc<L::Store>,
+        topics: Vec<String>,
+    ) -> Result<Subscription, BackendError> {
+        let wakeup = self.wakeups.watch(topics.iter().map(String::as_str));
+        self.join::<L>(store, topics, wakeup).await
+    }
+
+    async fn join<L: Listener>(
+        self: &Arc<Self>,
+        store: &Arc<L::Store>,
+        topics: Vec<String>,
+        wakeup: Wakeup,
+    ) -> Result<Subscription, BackendError> {
         let (is_new, was_running, failures) = {
             let mut state = self.state.lock();
             self.refuse_closed(&state)?;
-            let is_new = !state.topics.contains_key(topic);
-            state.topics.entry(topic.to_owned()).or_default().waiters += 1;
-            (is_new, std::mem::replace(&mut state.is_running, true), state.failures)
+            let known = state.topics.len();
+            for topic in &topics {
+                state.topics.entry(topic.clone()).or_default().waiters += 1;
+            }
+            (state.topics.len() > known, std::mem::replace(&mut state.is_running, true), state.failures)
         };
-        let mut subscription = Subscription { hub: Arc::clone(self), topic: topic.to_owned(), wakeup };
+        let mut subscription = Subscription { hub: Arc::clone(self), topics, wakeup };
         if !was_running {
             self.context.io().spawn(Arc::clone(self).run::<L>(Arc::downgrade(store)));
         } else if is_new {
             self.work.notify_one();
         }
-        let acknowledged = self.context.timeout(self.op_timeout, self.acknowledged(topic, failures)).await;
+        let acknowledged =
+            self.context.timeout(self.op_timeout, self.acknowledged(&subscription.topics, failures)).await;
         acknowledged.ok_or_else(|| self.errors.timed_out(OP, Does::Read, self.op_timeout))??;
         // Wake-ups so far precede the caller's attempt, so they are discarded. That of a close must not get lost with them.
         subscription.wakeup.woken().now_or_never();
@@ -214,8 +238,8 @@ impl Hub {
         Ok(subscription)
     }
 
-    /// Waits until `topic` is subscribed, or until there are more than `failures` failures.
-    async fn acknowledged(&self, topic: &str, failures: u64) -> Result<(), BackendError> {
+    /// Waits until `topics` are subscribed, or until there are more than `failures` failures.
+    async fn acknowledged(&self, topics: &[String], failures: u64) -> Result<(), BackendError> {
         loop {
             // Created before the check, so that no change after the check is missed.
             let changed = self.outcome.notified();
@@ -223,7 +247,7 @@ impl Hub {
                 let state = self.state.lock();
                 self.refuse_closed(&state)?;
                 match &state.last_error {
-                    _ if state.is_subscribed(topic) => return Ok(()),
+                    _ if topics.iter().all(|topic| state.is_subscribed(topic)) => return Ok(()),
                     Some(error) if state.failures > failures => return Err(error.clone()),
                     _ => {}
                 }
@@ -289,13 +313,13 @@ impl Hub {
                 listener.serve(&store, request).await?;
             }
             let (expired, pending) = self.changes();
-            for topics in pending.chunks(TOPICS_PER_REQUEST) {
+            for topics in requests(&pending) {
                 listener.subscribe(&store, topics).await?;
                 self.subscribed(topics);
                 *failures = 0;
             }
             // Before the task stops: on a shared connection this could otherwise cancel the next task's subscription.
-            for topics in expired.chunks(TOPICS_PER_REQUEST) {
+            for topics in requests(&expired) {
                 listener.unsubscribe(&store, topics).await?;
             }
             if self.stop_if_idle() {
@@ -369,19 +393,40 @@ impl Hub {
     }
 }
 
+/// Splits topics into as few requests as their length allows.
+fn requests(topics: &[String]) -> std::slice::Chunks<'_, String> {
+    // With the protocol's framing.
+    let longest = topics.iter().map(String::len).max().unwrap_or(0) + 16;
+    topics.chunks((TOPIC_BYTES_PER_REQUEST / longest).max(1))
+}
+
 impl State {
     fn is_subscribed(&self, topic: &str) -> bool {
         self.topics.get(topic).is_some_and(|topic| topic.is_subscribed)
     }
 }
 
+impl Subscription {
+    /// As [`Wakeup::woken`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, no wake-up is lost.
+    pub async fn notified(&mut self) {
+        self.wakeup.woken().await;
+    }
+}
+
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let now = self.hub.context.now();
-        let is_last = self.hub.state.lock().topics.get_mut(&self.topic).is_some_and(|topic| {
-            (topic.waiters, topic.last_left) = (topic.waiters - 1, now);
-            topic.waiters == 0
-        });
+        let (now, mut is_last) = (self.hub.context.now(), false);
+        let mut state = self.hub.state.lock();
+        for topic in &self.topics {
+            if let Some(topic) = state.topics.get_mut(topic) {
+                (topic.waiters, topic.last_left) = (topic.waiters - 1, now);
+                is_last |= topic.waiters == 0;
+            }
+        }
+        drop(state);
         if is_last && self.hub.is_crowded() {
             self.hub.work.notify_one();
         }
