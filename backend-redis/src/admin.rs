@@ -73,7 +73,7 @@ impl LeaseAdmin for RedisBackend {
                 }
             }
             let names: Vec<&LeaseName> = names.iter().collect();
-            for names in self.batches(names.iter().copied()) {
+            for names in self.batches(names.iter().copied(), NAMES_AT_ONCE) {
                 let (namespace, seen) = self.look(OP, &names).await?;
                 for (name, seen) in names.into_iter().zip(seen) {
                     let name = name.clone();
@@ -149,6 +149,17 @@ impl LeaseAdmin for RedisBackend {
         }
     }
 
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        const OP: &str = "forget_fenced";
+        let keys = self.store.keys.of(name);
+        let mut run = Request::new(&scripts::FORGET, 2, 3, 256);
+        run.arg(keys.key(What::Mark)).arg(keys.key(What::Values)).arg(record::digits(mark));
+        match self.run(OP, self.slot(name), &run).await.map_err(|e| e.with_name(name))? {
+            Value::Int(removed) => Ok(removed == 1),
+            _ => Err(strange(OP, Does::Write)),
+        }
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         const OP: &str = "prepare";
         for server in self.servers(OP).await? {
@@ -178,13 +189,17 @@ impl LeaseAdmin for RedisBackend {
 }
 
 impl RedisBackend {
-    /// Names that can be asked for in one script.
-    fn batches<'a>(&self, names: impl IntoIterator<Item = &'a LeaseName>) -> Vec<Vec<&'a LeaseName>> {
+    /// Names that can be asked for in one script, `at_most` each.
+    pub(crate) fn batches<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a LeaseName>,
+        at_most: usize,
+    ) -> Vec<Vec<&'a LeaseName>> {
         let mut slots: BTreeMap<u16, Vec<&LeaseName>> = BTreeMap::new();
         for name in names {
             slots.entry(self.slot(name)).or_default().push(name);
         }
-        let at_once = self.store.keys.names_per_request(slots.values().flatten().copied()).min(NAMES_AT_ONCE);
+        let at_once = self.store.keys.names_per_request(slots.values().flatten().copied()).min(at_most);
         slots.values().flat_map(|names| names.chunks(at_once)).map(<[_]>::to_vec).collect()
     }
 
@@ -222,7 +237,7 @@ impl RedisBackend {
     async fn raise_all(&self, op: &'static str, token: &str, reach: Reach) -> Result<(), BackendError> {
         let mut scan = Scan::new(self, "", What::Floor);
         while let Some(names) = scan.next(op).await? {
-            for names in self.batches(&names) {
+            for names in self.batches(&names, NAMES_AT_ONCE) {
                 self.raise(op, &names, token, reach).await?;
             }
         }
@@ -265,7 +280,7 @@ impl RedisBackend {
         let (mut highest, _) = self.look(op, &[]).await?;
         let mut scan = Scan::new(self, "", What::Floor);
         while let Some(names) = scan.next(op).await? {
-            for names in self.batches(&names) {
+            for names in self.batches(&names, NAMES_AT_ONCE) {
                 self.raise(op, &names, NO_FLOOR, Reach::Any).await?;
                 let (_, seen) = self.look(op, &names).await?;
                 highest = highest.max(seen.into_iter().filter_map(|seen| seen.ok()?.floor).max());

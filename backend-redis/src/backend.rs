@@ -10,6 +10,7 @@ use crate::cluster::{All, Cluster};
 use crate::conn::connector::Purpose;
 use crate::core::{Counters, Request, Store};
 use crate::error::Does;
+use crate::lease::calls::Mark;
 use crate::lease::record::Snapshot;
 use crate::{RedisConfig, SCHEME};
 
@@ -190,6 +191,6 @@ impl RedisBackend {
         names: &[&LeaseName],
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
-        at!(self, op, slot, server => server.look(op, Purpose::Calls, names, server.give_up()))
+        at!(self, op, slot, server => server.look(op, Purpose::Calls, names, Mark::No, server.give_up()))
     }
 }

@@ -430,6 +430,18 @@ impl Store {
             true => Box::pin(wire.call_asking(command, give_up, &self.context)).await,
             false => wire.call(command, give_up, &self.context).await,
         };
+        self.interpret(op, does, wire, answer, source)
+    }
+
+    /// Turns a refusal by the server, or the lack of an answer, into an error.
+    pub(crate) fn interpret(
+        &self,
+        op: &'static str,
+        does: Does,
+        wire: &Wire,
+        answer: Result<Value, Unanswered>,
+        source: &str,
+    ) -> Result<Value, BackendError> {
         match answer {
             Ok(Value::ServerError(e)) => {
                 let error = native(op, does, source, e.into());

@@ -124,8 +124,7 @@ impl Keys {
 
     /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with four keys and some arguments each.
     pub(crate) fn names_per_request<'a>(&self, names: impl Iterator<Item = &'a LeaseName>) -> usize {
-        // Percent-encoding triples a name at most.
-        let longest = names.map(|name| 3 * name.as_str().len()).max().unwrap_or(0);
+        let longest = names.map(|name| name.percent_encoded().len()).max().unwrap_or(0);
         REQUEST_BYTES_MAX / (4 * (self.prefix.len() + longest + 16) + 160)
     }
 

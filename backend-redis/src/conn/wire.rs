@@ -295,6 +295,29 @@ impl Wire {
         self.bounded(call, give_up, context).await
     }
 
+    /// Subscribes to channels, or unsubscribes, in one request. [`Wire::call`] cannot: each channel is acknowledged on its own.
+    pub(crate) async fn set_subscribed(
+        &self,
+        channels: &[String],
+        is_subscribed: bool,
+        give_up: BootTime,
+        context: &BackendContext,
+    ) -> Result<Value, Unanswered> {
+        let mut connection = self.connection.clone();
+        let call = async {
+            let done = match is_subscribed {
+                true => connection.subscribe(channels).await,
+                false => connection.unsubscribe(channels).await,
+            };
+            // A refusal is an answer, and must not close the connection of renewals.
+            done.map(|()| Value::Okay).or_else(|e| match e.clone().into_server_errors().as_deref() {
+                Some([(_, refusal), ..]) => Ok(Value::ServerError(refusal.clone())),
+                _ => Err(e),
+            })
+        };
+        self.bounded(call, give_up, context).await
+    }
+
     async fn bounded(
         &self,
         call: impl Future<Output = Result<Value, RedisError>>,

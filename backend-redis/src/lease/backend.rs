@@ -148,6 +148,8 @@ impl LeaseBackend for RedisBackend {
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.movable = Some(self);
+        facets.observe = Some(self);
+        facets.convert = Some(self);
         // What a quorum asks of a node is one step of one server.
         if self.cluster.is_none() {
             facets.member = Some(self);

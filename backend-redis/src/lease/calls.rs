@@ -201,7 +201,7 @@ impl Store {
             return Vec::new();
         }
         let names: Vec<&LeaseName> = gone.iter().map(|claim| &claim.name).collect();
-        match self.look("renew", Purpose::Renewals, &names, give_up).await {
+        match self.look("renew", Purpose::Renewals, &names, Mark::No, give_up).await {
             Ok((_, seen)) => {
                 gone.iter().zip(seen).map(|(claim, seen)| seen.and_then(|s| cause(claim, &s))).collect()
             }
@@ -270,7 +270,7 @@ impl Store {
         if self.config.is_importing {
             return Ok(Released::NotHeld { by: None });
         }
-        let looked = self.look("release", Purpose::Release, &[&claim.name], give_up).await;
+        let looked = self.look("release", Purpose::Release, &[&claim.name], Mark::No, give_up).await;
         let Some(seen) = looked.ok().and_then(|(_, mut seen)| seen.pop()) else {
             return Ok(Released::NotHeld { by: None });
         };
@@ -286,6 +286,7 @@ impl Store {
         op: &'static str,
         purpose: Purpose,
         names: &[&LeaseName],
+        mark: Mark,
         give_up: BootTime,
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let mut run =
@@ -295,6 +296,10 @@ impl Store {
             let keys = self.keys.of(name);
             run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor)).arg(keys.key(What::Note));
             run.arg(keys.key(What::Queue));
+        }
+        // Still a read, because it changes no grant: a failover may forget the marks.
+        if mark == Mark::Yes {
+            run.arg("+");
         }
         let strange = || strange(op, Does::Read);
         let Value::Array(answer) = self.run(op, Does::Read, purpose, &run, give_up).await? else {
@@ -311,6 +316,13 @@ impl Store {
             .collect();
         if seen.len() == names.len() { Ok((namespace, seen)) } else { Err(strange()) }
     }
+}
+
+/// Whether a look marks the grants that it finds, so that their releases notify.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mark {
+    Yes,
+    No,
 }
 
 /// What the acquire script answers.

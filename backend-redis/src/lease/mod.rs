@@ -2,6 +2,7 @@
 
 mod backend;
 pub(crate) mod calls;
+mod convert;
 #[cfg(leasehold_mutants)]
 pub(crate) mod planted;
 pub(crate) mod record;

@@ -64,6 +64,7 @@ scripts! {
     RENEW_ONE = "renew_one.lua";
     RELEASE = "release.lua";
     RELEASE_KEEPING = "release_keeping.lua";
+    CONVERT = "convert.lua";
     JOIN = "join.lua";
     LEAVE = "leave.lua";
     LOOK = "look.lua";
@@ -71,6 +72,7 @@ scripts! {
     RAISE = "raise.lua";
     RAISE_NAMESPACE = "raise_namespace.lua";
     FENCE = "fence.lua";
+    FORGET = "forget.lua";
     RIGHTS = "rights.lua";
 }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use futures_util::future::try_join_all;
 use leasehold_backend_common::listen::{LOST, Listener, OP};
 use leasehold_core::{BackendError, ErrorKind, Wakeups, async_trait};
 use redis::RedisError;
@@ -40,14 +39,14 @@ impl Listener for Subscriber {
 
     async fn subscribe(&mut self, store: &Store, channels: &[String]) -> Result<(), BackendError> {
         match self {
-            Subscriber::Shared(wire) => send_each(store, wire, "SUBSCRIBE", channels).await,
+            Subscriber::Shared(wire) => set_subscribed(store, wire, channels, true).await,
             Subscriber::Own(sink, _) => within_timeout(store, sink.subscribe(channels)).await,
         }
     }
 
     async fn unsubscribe(&mut self, store: &Store, channels: &[String]) -> Result<(), BackendError> {
         match self {
-            Subscriber::Shared(wire) => send_each(store, wire, "UNSUBSCRIBE", channels).await,
+            Subscriber::Shared(wire) => set_subscribed(store, wire, channels, false).await,
             Subscriber::Own(sink, _) => within_timeout(store, sink.unsubscribe(channels)).await,
         }
     }
@@ -57,7 +56,7 @@ impl Listener for Subscriber {
             Subscriber::Shared(wire) => {
                 // Renewals may have moved on to another connection.
                 store.renewals.open_wire().filter(|used| Arc::ptr_eq(used, wire)).ok_or_else(lost)?;
-                send(store, wire, redis::cmd("PING")).await
+                store.exchange(OP, Does::Read, wire, &redis::cmd("PING"), store.give_up(), "").await.map(drop)
             }
             Subscriber::Own(sink, _) => within_timeout(store, sink.ping::<redis::Value>()).await.map(drop),
         }
@@ -91,19 +90,14 @@ async fn open(store: &Store) -> Result<PubSub, BackendError> {
     })
 }
 
-/// One command per channel: the server acknowledges each channel, and the client pairs one response with each request.
-async fn send_each(
+async fn set_subscribed(
     store: &Store,
     wire: &Wire,
-    command: &str,
     channels: &[String],
+    is_subscribed: bool,
 ) -> Result<(), BackendError> {
-    let sent = channels.iter().map(|channel| send(store, wire, redis::cmd(command).arg(channel).take()));
-    try_join_all(sent).await.map(drop)
-}
-
-async fn send(store: &Store, wire: &Wire, command: redis::Cmd) -> Result<(), BackendError> {
-    store.exchange(OP, Does::Read, wire, &command, store.give_up(), "").await.map(drop)
+    let answer = wire.set_subscribed(channels, is_subscribed, store.give_up(), &store.context).await;
+    store.interpret(OP, Does::Read, wire, answer, "").map(drop)
 }
 
 async fn within_timeout<T>(

@@ -1,4 +1,5 @@
 //! Waiting for a name that is held.
 
 pub(crate) mod listener;
+mod observe;
 pub(crate) mod waiter;

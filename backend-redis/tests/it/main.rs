@@ -9,6 +9,7 @@ mod deployments;
 mod errors;
 mod events;
 mod from_client;
+mod observe;
 mod reconnecting;
 mod secrets;
 mod states;
