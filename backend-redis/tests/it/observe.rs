@@ -1,8 +1,10 @@
-//! Watchers and conversions: their cost, and the mark that makes a release publish.
+//! What semaphores and shared locks need: watchers, conversions, and the removal of their bookkeeping.
 
 use std::time::Duration;
 
-use leasehold_core::{Convert as _, ErrorKind, LeaseName, Observe as _, RenewAnswer};
+use leasehold_core::{
+    Convert as _, ErrorKind, Fenced, FencedStore as _, LeaseAdmin as _, LeaseName, Observe as _, RenewAnswer,
+};
 use tokio::time::timeout;
 
 use crate::support::*;
@@ -62,9 +64,7 @@ async fn a_conversion_notifies_and_keeps_the_mark_the_token_and_the_time() {
     let backend = &fixture.backend;
     let writer = grant(backend, "n", TTL).await;
     // Moves the token from the floor into the record.
-    leasehold_core::LeaseAdmin::raise_floor(backend, Some(&name("n")), token(writer.token.get() + 9))
-        .await
-        .expect("raised");
+    backend.raise_floor(Some(&name("n")), token(writer.token.get() + 9)).await.expect("raised");
     let mut watcher = backend.watch(&[name("n")]).await.expect("watching");
     watcher.inspect().await.expect("inspected");
     let before = fixture.value(&key("n", 'l')).expect("a record");
@@ -76,4 +76,13 @@ async fn a_conversion_notifies_and_keeps_the_mark_the_token_and_the_time() {
     timeout(SOON, watcher.changed()).await.expect("signalled by the conversion");
     release(backend, &reader).await;
     timeout(SOON, watcher.changed()).await.expect("signalled by the release");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forgetting_a_name_leaves_no_key() {
+    let fixture = Fixture::new().await;
+    let (backend, n) = (&fixture.backend, name("n"));
+    assert_eq!(backend.put(&n, "k", b"v", token(5)).await.expect("put"), Fenced::Accepted);
+    assert!(backend.forget_fenced(&n, token(5)).await.expect("answered"));
+    assert_eq!(fixture.keys(), [""; 0]);
 }

@@ -156,3 +156,19 @@ async fn a_holder_that_a_restored_copy_lacks_is_fenced_out() {
     tokio::time::sleep(Duration::from_millis(2)).await;
     assert_fenced_out(&connect(copy, &fixture.watchdog).await, &held).await;
 }
+
+#[tokio::test]
+async fn forgetting_removes_the_mark_and_the_values_of_one_name() {
+    let fixture = Fixture::new().await;
+    let (backend, n, other) = (&fixture.backend, name("n"), name("other"));
+    let forget =
+        async || leasehold_core::LeaseAdmin::forget_fenced(backend, &n, token(5)).await.expect("answered");
+    assert!(!forget().await, "there are no tables yet");
+    for name in [&n, &other] {
+        assert_eq!(backend.put(name, "k", b"v", token(5)).await.expect("put"), Fenced::Accepted);
+    }
+    assert!(forget().await);
+    assert!(backend.get(&n, "k").await.expect("get").is_none());
+    assert_eq!(backend.advance(&n, token(1)).await.expect("advance"), Fenced::Accepted);
+    assert!(backend.get(&other, "k").await.expect("get").is_some());
+}

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{LeaseName, Observe as _};
+use leasehold_core::{LeaseBackend as _, LeaseName, Observe as _};
 use sqlx::Executor as _;
 use tokio::time::timeout;
 
@@ -43,4 +43,16 @@ async fn a_watcher_sees_the_grants_of_another_clock_expire() {
         watcher.inspect().await.expect("inspected").iter().all(|seen| seen.free_in.is_none()).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_waiter_sees_the_conversion_of_another_process() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    grant(backend, "n", TTL).await;
+    let mut waiter = backend.waiter(&request("n", TTL)).await.expect("a waiter");
+    let seen = refusal(backend, "n", TTL).await;
+    let convert = "UPDATE leasehold_leases SET owner = lower(hex(randomblob(16)))";
+    fixture.raw().await.execute(convert).await.expect("converted");
+    timeout(SOON, waiter.wait(&seen)).await.expect("woken although the token is the same");
 }
