@@ -6,20 +6,29 @@ import java.util.List;
 import java.util.Map;
 import java.util.Scanner;
 import java.util.concurrent.Callable;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.CyclicBarrier;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicIntegerArray;
 import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.LockSupport;
+import java.util.function.BiFunction;
 import java.util.function.Function;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
+import org.apache.curator.framework.recipes.locks.InterProcessReadWriteLock;
+import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
+import org.apache.curator.framework.recipes.locks.Lease;
 import org.apache.curator.retry.RetryOneTime;
 import org.redisson.Redisson;
+import org.redisson.api.RPermitExpirableSemaphore;
+import org.redisson.api.RReadWriteLock;
 import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 import org.springframework.core.io.ClassPathResource;
@@ -31,15 +40,19 @@ import org.springframework.jdbc.datasource.init.ResourceDatabasePopulator;
 public class Peers {
     /** One client of a library: runs work under the lock of a name. */
     interface Locker {
-        void withLock(String name, Runnable work) throws Exception;
+        void withLock(String name, boolean isRead, Runnable work) throws Exception;
     }
 
     private final Map<String, Locker> lockers = new HashMap<>();
     private final ExecutorService threads = Executors.newCachedThreadPool();
 
     private static Locker of(Function<String, Lock> locks) {
-        return (name, work) -> {
-            Lock lock = locks.apply(name);
+        return ofModes((name, isRead) -> locks.apply(name));
+    }
+
+    private static Locker ofModes(BiFunction<String, Boolean, Lock> locks) {
+        return (name, isRead, work) -> {
+            Lock lock = locks.apply(name, isRead);
             lock.lock();
             work.run();
             lock.unlock();
@@ -52,14 +65,59 @@ public class Peers {
         return Redisson.create(config);
     }
 
-    private static Locker curator(String address) {
+    private static Locker redissonReadWrite(RedissonClient client) {
+        return ofModes((name, isRead) -> {
+            RReadWriteLock lock = client.getReadWriteLock(name);
+            return isRead ? lock.readLock() : lock.writeLock();
+        });
+    }
+
+    private static Locker redissonSemaphore(RedissonClient client, int limit) {
+        Map<String, RPermitExpirableSemaphore> semaphores = new ConcurrentHashMap<>();
+        return (name, isRead, work) -> {
+            RPermitExpirableSemaphore semaphore = semaphores.computeIfAbsent(name, key -> {
+                RPermitExpirableSemaphore created = client.getPermitExpirableSemaphore(key);
+                created.trySetPermits(limit);
+                return created;
+            });
+            // leasehold's default TTL.
+            String permit = semaphore.acquire(30, TimeUnit.SECONDS);
+            work.run();
+            semaphore.release(permit);
+        };
+    }
+
+    private static CuratorFramework curator(String address) {
         CuratorFramework client = CuratorFrameworkFactory.newClient(address, new RetryOneTime(1000));
         client.start();
-        return (name, work) -> {
-            InterProcessMutex mutex = new InterProcessMutex(client, "/" + name);
+        return client;
+    }
+
+    private static Locker ofMutexes(BiFunction<String, Boolean, InterProcessMutex> mutexes) {
+        return (name, isRead, work) -> {
+            InterProcessMutex mutex = mutexes.apply("/" + name, isRead);
             mutex.acquire();
             work.run();
             mutex.release();
+        };
+    }
+
+    private static Locker curatorMutex(CuratorFramework client) {
+        return ofMutexes((path, isRead) -> new InterProcessMutex(client, path));
+    }
+
+    private static Locker curatorReadWrite(CuratorFramework client) {
+        return ofMutexes((path, isRead) -> {
+            InterProcessReadWriteLock lock = new InterProcessReadWriteLock(client, path);
+            return isRead ? lock.readLock() : lock.writeLock();
+        });
+    }
+
+    private static Locker curatorSemaphore(CuratorFramework client, int limit) {
+        return (name, isRead, work) -> {
+            try (Lease permit = new InterProcessSemaphoreV2(client, "/" + name, limit).acquire()) {
+                work.run();
+            }
         };
     }
 
@@ -80,11 +138,15 @@ public class Peers {
         return of(new JdbcLockRegistry(repository)::obtain);
     }
 
-    private Locker locker(String library, String address, int client) {
+    private Locker locker(String library, String address, int client, int limit) {
         return lockers.computeIfAbsent(library + client, key -> switch (library) {
             case "redisson" -> of(redisson(address)::getLock);
             case "redisson-fair" -> of(redisson(address)::getFairLock);
-            case "curator" -> curator(address);
+            case "redisson-rw" -> redissonReadWrite(redisson(address));
+            case "redisson-semaphore" -> redissonSemaphore(redisson(address), limit);
+            case "curator" -> curatorMutex(curator(address));
+            case "curator-rw" -> curatorReadWrite(curator(address));
+            case "curator-semaphore" -> curatorSemaphore(curator(address), limit);
             case "spring" -> spring(address, client == 0);
             default -> throw new IllegalArgumentException(library);
         });
@@ -105,25 +167,30 @@ public class Peers {
         int names = input.nextInt();
         long holdNanos = input.nextLong() * 1_000;
         long lengthNanos = input.nextLong() * 1_000_000;
-        AtomicIntegerArray holders = new AtomicIntegerArray(names);
+        int readPercent = input.nextInt();
+        int limit = input.nextInt();
+        int capacity = limit > 0 ? limit : tasks;
+        AtomicIntegerArray taken = new AtomicIntegerArray(names);
         AtomicLong end = new AtomicLong();
         CyclicBarrier start = new CyclicBarrier(tasks, () -> end.set(System.nanoTime() + lengthNanos));
         List<Callable<Integer>> workers = new ArrayList<>();
         for (int task = 0; task < tasks; task++) {
-            Locker locker = locker(library, address, task % clients);
+            Locker locker = locker(library, address, task % clients, limit);
             int name = task % names;
             workers.add(() -> {
                 int[] grants = {0};
                 start.await();
                 while (System.nanoTime() < end.get()) {
-                    locker.withLock(library + "-" + name, () -> {
-                        if (holders.incrementAndGet(name) != 1) {
-                            System.err.println("two holders");
+                    boolean isRead = ThreadLocalRandom.current().nextInt(100) < readPercent;
+                    int weight = isRead || limit > 0 ? 1 : capacity;
+                    locker.withLock(library + "-" + name, isRead, () -> {
+                        if (taken.addAndGet(name, weight) > capacity) {
+                            System.err.println("conflicting holders");
                             System.exit(1);
                         }
                         grants[0] += System.nanoTime() < end.get() ? 1 : 0;
                         hold(holdNanos);
-                        holders.decrementAndGet(name);
+                        taken.addAndGet(name, -weight);
                     });
                 }
                 return grants[0];

@@ -70,8 +70,8 @@ func main() {
 	p := pool{map[int]*clientv3.Client{}, map[[2]int]*concurrency.Session{}}
 	for {
 		var library, address string
-		var clients, tasks, names, holdUs, lengthMs int
-		if _, err := fmt.Scan(&library, &address, &clients, &tasks, &names, &holdUs, &lengthMs); err != nil {
+		var clients, tasks, names, holdUs, lengthMs, readPercent, limit int
+		if _, err := fmt.Scan(&library, &address, &clients, &tasks, &names, &holdUs, &lengthMs, &readPercent, &limit); err != nil {
 			return
 		}
 		mutexes, holders, grants := make([]*concurrency.Mutex, tasks), make([]atomic.Int32, names), make([]int, tasks)

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`memory`] | what a lease costs over a map under a lock, in time, allocations and clock readings; what 100,000 [`held`] leases cost in memory and in renewals |
 //! | [`sqlite`], [`redis`], [`etcd`], [`zk`], [`postgres`] | what a lease costs over the bare client, alone and among many; how many requests it sends and what the store writes; 10,000 held; handed over between processes ([`beside`]) |
-//! | [`peers`] | throughput and fairness under contention, beside other lock libraries |
+//! | [`peers`] | throughput and fairness under contention, beside other lock libraries; semaphores and readers beside the plain lock |
 //! | [`baseline`] | whether an operation costs more requests than it did |
 
 pub mod alloc;

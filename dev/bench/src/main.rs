@@ -15,7 +15,8 @@ static ALLOCATOR: Counting = Counting;
 
 const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
-       leasehold-bench --peers [--chart] [OPTIONS] [STORE...]
+       leasehold-bench --peers [--chart | --primitives] [OPTIONS] [STORE...]
+       leasehold-bench --primitives [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
 
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
@@ -25,6 +26,9 @@ zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
 
       --peers   compare with other lock libraries under contention (needs Go, a JDK and Maven)
       --chart   also write the ratios to dev/bench/peers.svg
+      --primitives
+                a semaphore's requests and the rate of readers, beside the plain lock;
+                with --peers, only the rows of read-write locks and semaphores
       --quick   fewer and shorter rounds: a look, not a measurement
       --ratios  only the rates beside the raw clients, on the servers
       --json    print JSON instead of a table
@@ -48,6 +52,7 @@ const STORES: &[(&str, Measure)] = &[
 struct Options {
     peers: bool,
     chart: bool,
+    primitives: bool,
     quick: bool,
     ratios: bool,
     json: bool,
@@ -62,6 +67,7 @@ fn options() -> Result<Options, String> {
         match arg.as_str() {
             "--peers" => options.peers = true,
             "--chart" => options.chart = true,
+            "--primitives" => options.primitives = true,
             "--quick" => options.quick = true,
             "--ratios" => options.ratios = true,
             "--json" => options.json = true,
@@ -74,7 +80,7 @@ fn options() -> Result<Options, String> {
             },
         }
     }
-    Ok(options)
+    if options.chart && options.primitives { Err(USAGE.to_owned()) } else { Ok(options) }
 }
 
 fn measure(options: &Options) -> Result<Report, Failure> {
@@ -86,12 +92,17 @@ fn measure(options: &Options) -> Result<Report, Failure> {
         etcd_held::measure(&mut report, if counts.is_empty() { &etcd_held::COUNTS } else { counts })?;
         return Ok(report);
     }
-    if options.peers {
+    if options.peers || options.primitives {
         // Counting allocations would slow only our side.
         leasehold_bench::alloc::pause(true);
         for store in peers::STORES.into_iter().filter(|store| is_wanted(store)) {
             eprintln!("{store} ...");
-            peers::measure(&mut report, store, options.quick).map_err(|e| format!("{store}: {e}"))?;
+            let measured = if options.peers {
+                peers::measure(&mut report, store, options.quick, options.primitives)
+            } else {
+                peers::primitives::measure(&mut report, store, options.quick)
+            };
+            measured.map_err(|e| format!("{store}: {e}"))?;
         }
         if options.chart {
             std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/peers.svg"), peers::chart::svg(&report))?;

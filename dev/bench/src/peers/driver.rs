@@ -1,8 +1,9 @@
 //! The peers' drivers, built from `dev/bench/peers` with packages from the Go and Maven registries.
 //!
 //! A driver keeps its clients between rounds. For each round it reads the line
-//! `LIBRARY ADDRESS CLIENTS TASKS NAMES HOLD_US LENGTH_MS`, and answers with the number of grants of each task. Task `t`
-//! uses client `t % CLIENTS` and name `t % NAMES`. On an error or an overlap the driver exits.
+//! `LIBRARY ADDRESS CLIENTS TASKS NAMES HOLD_US LENGTH_MS READ_PERCENT LIMIT`, and answers with the number of grants of each
+//! task. Task `t` uses client `t % CLIENTS` and name `t % NAMES`. `LIMIT` is 0 except for a semaphore. On an error or an overlap
+//! the driver exits.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-use super::Load;
+use super::{Access, Load};
 use crate::memory::Failure;
 
 pub(super) struct Driver {
@@ -73,10 +74,15 @@ impl Driver {
         load: Load,
         length: Duration,
     ) -> Result<Vec<u64>, Failure> {
-        let (Load { clients, tasks, names, hold }, length_ms) = (load, length.as_millis());
+        let (Load { clients, tasks, names, hold, access }, length_ms) = (load, length.as_millis());
+        let (read_percent, limit) = match access {
+            Access::Lease => (0, 0),
+            Access::ReadWrite { read_percent } => (read_percent, 0),
+            Access::Permit { limit } => (0, limit),
+        };
         writeln!(
             self.input,
-            "{library} {server} {clients} {tasks} {names} {} {length_ms}",
+            "{library} {server} {clients} {tasks} {names} {} {length_ms} {read_percent} {limit}",
             hold.as_micros()
         )?;
         let mut line = String::new();

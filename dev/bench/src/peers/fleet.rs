@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use leasehold_core::{LeaseClient, LeaseName, Settings, Wait, Watchdog};
@@ -13,7 +13,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::runtime::Runtime;
 
-use super::Load;
+use super::{Access, Load};
 use crate::beside::{names, users_runtime};
 use crate::memory::Failure;
 
@@ -38,32 +38,45 @@ impl Fleet {
                     &watchdog,
                 ));
             }
+            // One load must not inherit what another has left in the store.
+            let prefix = match load.access {
+                Access::Lease => "peers".to_owned(),
+                Access::ReadWrite { read_percent } => format!("reads-{read_percent}"),
+                Access::Permit { limit } => format!("limit-{limit}"),
+            };
             let names: Vec<_> =
-                names("peers", load.names)?.into_iter().map(|name| (name, Arc::default())).collect();
+                names(&prefix, load.names)?.into_iter().map(|name| (name, Arc::default())).collect();
             let end = Instant::now() + length;
             let start = |task: usize| {
-                let (client, (name, is_held)) =
-                    (&self.clients[task % load.clients], &names[task % load.names]);
-                tokio::spawn(work(client.clone(), name.clone(), Arc::clone(is_held), load.hold, end))
+                let (client, (name, taken)) = (&self.clients[task % load.clients], &names[task % load.names]);
+                tokio::spawn(work(client.clone(), name.clone(), Arc::clone(taken), load, end))
             };
             futures_util::future::try_join_all((0..load.tasks).map(start)).await?.into_iter().collect()
         })
     }
 }
 
-/// Counts the grants before `end`.
+/// Counts the grants before `end`. `taken` detects overlaps: a reader or a permit adds one, and a writer the whole capacity.
 async fn work(
     client: LeaseClient,
     name: LeaseName,
-    is_held: Arc<AtomicBool>,
-    hold: Duration,
+    taken: Arc<AtomicUsize>,
+    Load { tasks, hold, access, .. }: Load,
     end: Instant,
 ) -> Result<u64, Failure> {
     let (timer, settings, mut grants) = (hold_timer()?, Settings::new(), 0);
+    let capacity = if let Access::Permit { limit } = access { limit as usize } else { tasks };
     while Instant::now() < end {
-        let lease = client.acquire(&name, &settings, Wait::Forever).await?;
-        if is_held.swap(true, Ordering::SeqCst) {
-            return Err(format!("{name} has two holders").into());
+        let (lease, weight) = match access {
+            Access::Lease => (client.acquire(&name, &settings, Wait::Forever).await?, capacity),
+            Access::ReadWrite { read_percent } if fastrand::u32(..100) < read_percent => {
+                (client.lock(name.as_str()).shared().acquire().await?, 1)
+            }
+            Access::ReadWrite { .. } => (client.lock(name.as_str()).acquire().await?, capacity),
+            Access::Permit { limit } => (client.lock(name.as_str()).limit(limit).acquire().await?, 1),
+        };
+        if taken.fetch_add(weight, Ordering::SeqCst) + weight > capacity {
+            return Err(format!("{name} has conflicting holders").into());
         }
         grants += u64::from(Instant::now() < end);
         if !hold.is_zero() {
@@ -71,7 +84,7 @@ async fn work(
             timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
             timer.async_io(Interest::READABLE, |fd| Ok(rustix::io::read(fd, &mut [0; 8])?)).await?;
         }
-        is_held.store(false, Ordering::SeqCst);
+        taken.fetch_sub(weight, Ordering::SeqCst);
         lease.release().await?;
     }
     Ok(grants)

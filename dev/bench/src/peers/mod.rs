@@ -5,6 +5,8 @@
 pub mod chart;
 mod driver;
 mod fleet;
+pub mod primitives;
+mod queue;
 mod server;
 
 use std::time::Duration;
@@ -26,16 +28,32 @@ struct Load {
     tasks: usize,
     names: usize,
     hold: Duration,
+    access: Access,
+}
+
+/// What a task acquires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    Lease,
+    ReadWrite { read_percent: u32 },
+    Permit { limit: u32 },
 }
 
 const fn contended(clients: usize, tasks: usize) -> Load {
-    Load { clients, tasks, names: 1, hold: Duration::from_millis(1) }
+    Load { clients, tasks, names: 1, hold: Duration::from_millis(1), access: Access::Lease }
 }
 
-const ALONE: (&str, Load) = ("1 task", Load { clients: 1, tasks: 1, names: 1, hold: Duration::ZERO });
-const NAMES: (&str, Load) = ("64 names", Load { clients: 1, tasks: 64, names: 64, hold: Duration::ZERO });
+const fn sixteen_clients(access: Access) -> Load {
+    Load { access, ..contended(16, 16) }
+}
+
+const ALONE: (&str, Load) = ("1 task", Load { hold: Duration::ZERO, ..contended(1, 1) });
+const NAMES: (&str, Load) = ("64 names", Load { names: 64, hold: Duration::ZERO, ..contended(1, 64) });
 const CLIENTS: (&str, Load) = ("16 clients, one name", contended(16, 16));
 const TASKS: (&str, Load) = ("200 tasks, one name", contended(1, 200));
+const READS: (&str, Load) =
+    ("16 clients, 90% reads", sixteen_clients(Access::ReadWrite { read_percent: 90 }));
+const PERMITS: (&str, Load) = ("16 clients, limit 4", sixteen_clients(Access::Permit { limit: 4 }));
 
 /// Store, peer, load, and the least ratio where there is a target.
 type Row = (&'static str, &'static str, (&'static str, Load), Option<f64>);
@@ -45,6 +63,8 @@ const ROWS: &[Row] = &[
     ("redis", "redisson", NAMES, None),
     ("redis", "redisson", TASKS, Some(1.1)),
     ("redis", "redisson-fair", CLIENTS, Some(1.2)),
+    ("redis", "redisson-rw", READS, Some(1.0)),
+    ("redis", "redisson-semaphore", PERMITS, Some(1.0)),
     ("etcd", "go-mutex", ALONE, None),
     ("etcd", "go-mutex", NAMES, Some(1.7)),
     ("etcd", "go-mutex", TASKS, Some(1.5)),
@@ -53,6 +73,8 @@ const ROWS: &[Row] = &[
     ("zk", "curator", NAMES, Some(1.3)),
     ("zk", "curator", TASKS, None),
     ("zk", "curator", CLIENTS, Some(1.0)),
+    ("zk", "curator-rw", READS, Some(1.0)),
+    ("zk", "curator-semaphore", PERMITS, Some(1.0)),
     ("postgres", "spring", ALONE, None),
     ("postgres", "spring", NAMES, None),
     ("postgres", "spring", TASKS, None),
@@ -68,42 +90,57 @@ const DEVIATION_MAX: f64 = 10.0;
 const REQUESTS_MAX: f64 = 8.0;
 
 /// Compares one store with its peers, and measures fairness and requests per grant. `quick` has fewer rounds and little warm-up.
+/// `primitives_only` measures only the rows of read-write locks and semaphores.
 ///
 /// # Errors
-/// When a server or a driver does not start, a call fails, or a name has two holders.
-pub fn measure(report: &mut Report, store: &str, quick: bool) -> Result<(), Failure> {
+/// When a server or a driver does not start, a call fails, or a name has conflicting holders.
+pub fn measure(report: &mut Report, store: &str, quick: bool, primitives_only: bool) -> Result<(), Failure> {
+    let is_wanted =
+        |(of, _, (_, load), _): &&Row| *of == store && !(primitives_only && load.access == Access::Lease);
+    let rows: Vec<_> = ROWS.iter().filter(is_wanted).collect();
+    if primitives_only && rows.is_empty() {
+        return Ok(());
+    }
     let server = Server::start(store)?;
     let mut fleet = Fleet::new(server.url())?;
     if let Some(address) = server.address() {
         let mut driver = if store == "etcd" { Driver::go()? } else { Driver::java()? };
-        let (rounds, warm_up) =
-            if quick { (3, ROUND) } else { (ROUNDS, if store == "etcd" { ROUND } else { WARM_UP }) };
-        for &(_, library, (title, load), least) in ROWS.iter().filter(|row| row.0 == store) {
+        let warm_up = if quick || store == "etcd" { ROUND } else { WARM_UP };
+        for &(_, library, (title, load), least) in rows {
             let mut peer = |load, length| driver.round(library, address, load, length);
             // Without holds the code of the load runs more often.
             peer(Load { hold: Duration::ZERO, ..load }, warm_up)?;
             fleet.round(load, ROUND)?;
-            let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-            for round in 0..2 * rounds {
-                // Each side goes first in turn.
-                match round % 4 {
-                    0 | 3 => ours.push(rate(&fleet.round(load, ROUND)?)),
-                    _ => theirs.push(rate(&peer(load, ROUND)?)),
-                }
-            }
-            let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
-            report.note(format!("{store}, {title}: leasehold"), percentile(&ours, 50), "grants/s");
-            report.note(format!("{store}, {title}: {library}"), percentile(&theirs, 50), "grants/s");
-            let target = least.map_or(Target::None, Target::AtLeast);
-            report.check(
-                format!("{store}, {title}: leasehold / {library}"),
-                percentile(&ratios, 50),
-                RATIO,
-                target,
-            );
+            let round = |is_ours| if is_ours { fleet.round(load, ROUND) } else { peer(load, ROUND) };
+            compare(report, &format!("{store}, {title}"), ["leasehold", library], least, quick, round)?;
         }
     }
-    measure_contention(report, store, &server, &mut fleet)
+    if primitives_only { Ok(()) } else { measure_contention(report, store, &server, &mut fleet) }
+}
+
+/// Reports the rates of two sides and their ratio. `round` is told whether to run the first side.
+fn compare(
+    report: &mut Report,
+    at: &str,
+    [first, second]: [&str; 2],
+    least: Option<f64>,
+    quick: bool,
+    mut round: impl FnMut(bool) -> Result<Vec<u64>, Failure>,
+) -> Result<(), Failure> {
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for turn in 0..2 * if quick { 3 } else { ROUNDS } {
+        // Each side goes first in turn.
+        match turn % 4 {
+            0 | 3 => ours.push(rate(&round(true)?)),
+            _ => theirs.push(rate(&round(false)?)),
+        }
+    }
+    let ratios: Vec<f64> = ours.iter().zip(&theirs).map(|(ours, theirs)| ours / theirs).collect();
+    report.note(format!("{at}: {first}"), percentile(&ours, 50), "grants/s");
+    report.note(format!("{at}: {second}"), percentile(&theirs, 50), "grants/s");
+    let target = least.map_or(Target::None, Target::AtLeast);
+    report.check(format!("{at}: {first} / {second}"), percentile(&ratios, 50), RATIO, target);
+    Ok(())
 }
 
 fn rate(grants: &[u64]) -> f64 {
