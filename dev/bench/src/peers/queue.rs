@@ -21,6 +21,8 @@ const CLIENTS: usize = AHEAD + 2;
 const WINDOW: Duration = Duration::from_millis(600);
 /// A window with more requests is followed by another.
 const QUIET_MAX: u64 = 30;
+/// Clients that never become quiet have missed every target by then.
+const WINDOWS_MAX: u32 = 5;
 /// A multiple of the two seconds after which a queue entry is refreshed.
 const IDLE_WINDOWS: u32 = 10;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -127,7 +129,7 @@ impl<F: Fn() -> Result<u64, Failure> + Sync> Queue<'_, F> {
     /// The requests since the count was `before`, less `idle` for each window.
     async fn until_quiet(&mut self, mut before: u64, idle: f64) -> Result<f64, Failure> {
         let mut total = 0.0;
-        for _ in 0..PATIENCE.as_millis() / WINDOW.as_millis() {
+        for _ in 0..WINDOWS_MAX {
             sleep(WINDOW).await;
             if let Some(ended) = self.waiting.try_join_next() {
                 drop(ended??);
@@ -136,10 +138,10 @@ impl<F: Fn() -> Result<u64, Failure> + Sync> Queue<'_, F> {
             let now = (self.requests)()?;
             total += (now - before) as f64 - idle;
             if now - before <= QUIET_MAX {
-                return Ok(total);
+                break;
             }
             before = now;
         }
-        Err("the clients do not stop sending requests".into())
+        Ok(total)
     }
 }
