@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold::{
-    BackendContext, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease, Inspection, LeaseAdmin,
-    LeaseClient, LeaseName, Page, Released, Token,
+    BackendContext, ErrorKind, Fenced, FencedFile, FencedFileError, ForceRelease, HoldMode, Holder, Holders,
+    Inspection, LeaseAdmin, LeaseClient, LeaseName, Page, Released, Token,
 };
 use serde_json::{Value, json};
 
@@ -15,7 +15,9 @@ use crate::connect::{Target, with_client};
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
-use crate::show::{Columns, card, describe, held, inspection_json, name_line, table, to_json_text, who};
+use crate::show::{
+    Columns, card, describe, held, inspection_json, name_line, resolved_json, state, table, to_json_text, who,
+};
 
 /// Between two attempts to advance a fence.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -64,6 +66,18 @@ pub(crate) fn admin(client: &LeaseClient) -> Result<&dyn LeaseAdmin, Failure> {
     })
 }
 
+/// The holders of `name`. A login that may read leases but not fenced values still gets those of the name itself.
+pub(crate) async fn holders(client: &LeaseClient, name: &LeaseName) -> Result<Holders, Failure> {
+    match client.holders(name).await {
+        Err(e) if !e.is_retryable() => {
+            let own = client.inspect(name).await?;
+            write_line(&format!("leasehold: semaphore permits and single readers are not shown: {e}"));
+            Ok(own.into())
+        }
+        seen => Ok(seen?),
+    }
+}
+
 /// At most so many names that cannot be read are told one by one.
 const UNREADABLE_TOLD_MAX: usize = 8;
 
@@ -104,10 +118,19 @@ pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending
         trouble.push(format!("{more} more names cannot be read"));
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
+    let resolved = client.holders_among(&args.prefix, found.clone()).await?;
+    let entry = |lease: &Inspection| {
+        let given = lease.name.given();
+        match resolved.binary_search_by(|seen| seen.name.cmp(&given)) {
+            Ok(at) => resolved_json(lease, &resolved[at], |holder| holder.lease == lease.name),
+            // One of leasehold's own.
+            Err(_) => resolved_json(lease, &lease.clone().into(), |_| false),
+        }
+    };
     let shown = match args.output {
-        Output::Json => print(to_json_text(&Value::Array(found.iter().map(inspection_json).collect()))),
-        Output::Table => print(table(&found, Columns::Usual)),
-        Output::Wide => print(table(&found, Columns::Wide)),
+        Output::Json => print(to_json_text(&found.iter().map(entry).collect::<Value>())),
+        Output::Table => print(table(&resolved, Columns::Usual)),
+        Output::Wide => print(table(&resolved, Columns::Wide)),
     }?;
     if trouble.is_empty() {
         return Ok(shown);
@@ -119,36 +142,89 @@ pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending
 }
 
 pub(crate) async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
-    let inspection = client.inspect(&args.name).await?;
-    // A user who may read leases but not fenced values can still inspect the name.
-    let permits = client.inspect_permits(&args.name).await.unwrap_or_else(|e| {
-        write_line(&format!("leasehold: semaphore permits are not shown: {e}"));
-        Vec::new()
-    });
-    let limit = permits.len();
-    let taken: Vec<_> = permits.into_iter().filter(is_taken).collect();
+    let seen = holders(client, &args.name).await?;
+    let own = seen.lease(&args.name).cloned().unwrap_or_else(|| Inspection::free(args.name.clone()));
+    let is_permit = |lease: &&Inspection| lease.name.slot_of() == Some((args.name.clone(), HoldMode::Permit));
+    let taken: Vec<_> = seen.leases.iter().filter(is_permit).collect();
+    let limit = seen.limit.filter(|_| seen.name == args.name);
     if args.output == Output::Json {
-        let mut json = inspection_json(&inspection);
-        let taken: Vec<_> = taken.iter().map(inspection_json).collect();
-        json["permits"] = if limit == 0 { Value::Null } else { json!({ "limit": limit, "taken": taken }) };
+        let mut json = resolved_json(&own, &seen, |_| true);
+        let taken: Vec<_> = taken.into_iter().map(inspection_json).collect();
+        json["permits"] = limit.map_or(Value::Null, |limit| json!({ "limit": limit, "taken": taken }));
         return print(to_json_text(&json));
     }
-    if taken.is_empty() {
-        return print(card(&inspection));
+    let is_reader = |holder: &&Holder| holder.mode == HoldMode::Shared && !holder.is_group;
+    let readers = seen.holders.iter().filter(is_reader).count();
+    if taken.is_empty() && readers == 0 {
+        let mode = seen.holders.first().map(|holder| format!("mode      {}\n", crate::show::mode(holder)));
+        return print(card(&own) + &mode.unwrap_or_default());
     }
-    let head = if is_taken(&inspection) { card(&inspection) } else { name_line(&args.name) };
+    let mut text = if is_taken(&own) && readers == 0 { card(&own) } else { name_line(&args.name) };
+    if readers > 0 {
+        text.push_str(&format!("readers   {readers}\n"));
+    }
+    if let Some(limit) = limit.filter(|_| !taken.is_empty()) {
+        text.push_str(&format!("permits   {} of {limit} taken\n", taken.len()));
+    }
     let columns = if args.output == Output::Wide { Columns::Wide } else { Columns::Usual };
-    print(format!("{head}permits   {} of {limit} taken\n\n{}", taken.len(), table(&taken, columns)))
+    print(format!("{text}\n{}", table(std::slice::from_ref(&seen), columns)))
 }
 
 fn is_taken(inspection: &Inspection) -> bool {
     inspection.holder().is_some() || inspection.free_in.is_some()
 }
 
+const FINDS_OUT: &str = "The old holder finds out at its next renewal, and may keep working until then: only a resource that \
+                         checks tokens rejects its writes.";
+
 pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
-    let admin = admin(client)?;
-    let name = &args.name;
-    let inspection = client.inspect(name).await?;
+    let (name, by) = (&args.name, args.by.clone().unwrap_or_else(who));
+    let is_meant = |holder: &Holder| match args.token {
+        Some(token) => holder.has_token(token),
+        None => args.holder.as_ref() == Some(&holder.view.fingerprint),
+    };
+    let own = client.inspect(name).await?;
+    let is_plain = |holder: &Holder| holder.mode == HoldMode::Exclusive && is_meant(holder);
+    if Holders::from(own.clone()).holders.iter().any(is_plain) {
+        return force_grant(client, args, by, &own).await;
+    }
+    let seen = holders(client, name).await?;
+    let (meant, others): (Vec<_>, Vec<_>) = seen.holders.iter().cloned().partition(is_meant);
+    let is_own = |view: &leasehold::HolderView| args.holder.as_ref() == Some(&view.fingerprint);
+    if meant.is_empty() && !others.is_empty() && !own.holders.iter().any(is_own) {
+        // The name itself may be kept beside the holders of its permits.
+        if own.holder().is_some() || own.free_in.is_none() {
+            let who =
+                args.token.map_or_else(|| "that fingerprint".to_owned(), |token| format!("token {token}"));
+            let message = format!("{name:?} is not held with {who}: {}. Nothing changed", state(&seen, name));
+            return Err(Failure::new(Exit::Lost, message));
+        }
+    }
+    let is_group = seen.name == *name && args.token.is_some_and(|token| is_held_with(&own, token));
+    if meant.is_empty() || (is_group && own.holders.iter().all(|view| !view.is_shared)) {
+        // One step ends all readers with this token, also one that has just joined. Their slots go afterwards.
+        let ending = force_grant(client, args, by.clone(), &own).await?;
+        let readers: Vec<_> = meant.into_iter().filter(|holder| !holder.is_group).collect();
+        client.force_out(&readers, &by, &args.reason, Duration::ZERO).await?;
+        return Ok(ending);
+    }
+    let (Released::Released, kept) = client.force_out(&meant, &by, &args.reason, args.keep_for).await? else {
+        return print(format!("That holder of {name:?} has left: nothing to do.\n"));
+    };
+    let kept =
+        if kept.is_zero() { String::new() } else { format!("; its lease stays taken for {}", show(kept)) };
+    let (forced, others) = (meant.len(), others.len());
+    print(format!("Forced {forced} holder(s) of {name:?} out, and left {others}{kept}.\n{FINDS_OUT}\n"))
+}
+
+/// Ends the grant of the stored lease, or its reservation.
+async fn force_grant(
+    client: &LeaseClient,
+    args: &ForceReleaseArgs,
+    by: String,
+    inspection: &Inspection,
+) -> Result<Ending, Failure> {
+    let (admin, name) = (admin(client)?, &args.name);
     let token = match (&args.token, &args.holder) {
         (Some(token), _) => *token,
         (None, holder) => {
@@ -160,14 +236,13 @@ pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs)
                         Exit::Lost,
                         format_args!(
                             "#{fingerprint} does not hold {name:?}: {}. Nothing changed",
-                            held(&inspection)
+                            held(inspection)
                         ),
                     ));
                 }
             }
         }
     };
-    let by = args.by.clone().unwrap_or_else(who);
     let now = leasehold::Clock::now(&leasehold::SystemClock);
     let mut request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), now);
     request.keep_for = args.keep_for;
@@ -180,17 +255,13 @@ pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs)
             if inspection.holders.is_empty() {
                 return print(format!("{name:?} had no holder, and its reservation was cleared; {kept}.\n"));
             }
-            print(format!(
-                "Ended the grant of {name:?} with token {token}; {kept}.\nThe old holder finds out at its \
-                 next renewal, and may keep working until then: only a resource that checks tokens rejects \
-                 its writes.\n"
-            ))
+            print(format!("Ended the grant of {name:?} with token {token}; {kept}.\n{FINDS_OUT}\n"))
         }
         Released::AlreadyReleased => print(format!("Nobody holds {name:?}: nothing to do.\n")),
         Released::NotHeld { by } => {
             let now = match by {
                 Some(holder) => describe(&holder),
-                None if inspection.holders.is_empty() => held(&inspection),
+                None if inspection.holders.is_empty() => held(inspection),
                 None => "it has another holder".to_owned(),
             };
             Err(Failure::new(
@@ -215,8 +286,22 @@ pub(crate) fn check(
 ) -> Result<Ending, Failure> {
     let (name, token) = (name.map_or_else(name_of_job, Ok)?, token.map_or_else(token_of_job, Ok)?);
     ask(target, async |client| {
-        let inspection = client.inspect(&name).await?;
-        if is_held_with(&inspection, token) {
+        // Readers share a token: one that was forced out must not pass for the others.
+        let own = crate::job_env::fingerprint(&name, token);
+        let is_it = |holder: &Holder| {
+            let is_other = |own: &String| holder.mode == HoldMode::Shared && *own != holder.view.fingerprint;
+            holder.has_token(token) && !own.as_ref().is_some_and(is_other)
+        };
+        let mut seen = Holders::from(client.inspect(&crate::job_env::lease(&name, token)).await?);
+        let mut is_held = seen.holders.iter().any(is_it);
+        if !is_held {
+            seen = holders(client, &name).await?;
+            is_held = seen
+                .holders
+                .iter()
+                .any(|holder| is_it(holder) || (holder.is_group && holder.has_token(token)));
+        }
+        if is_held {
             // After the store's answer, which may have taken long.
             if crate::run::deadline::has_passed(token) {
                 return stale(
@@ -232,15 +317,15 @@ pub(crate) fn check(
             quiet,
             format_args!(
                 "{name:?} is no longer held with token {token}: {}. Stop the work",
-                held(&inspection)
+                state(&seen, &name)
             ),
         )
     })
 }
 
 pub(crate) fn fence(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failure> {
-    let (name, quiet) = (&args.name, args.quiet);
     let token = args.token.map_or_else(token_of_job, Ok)?;
+    let (name, quiet) = (&crate::job_env::lease(&args.name, token), args.quiet);
     if let Some(path) = &args.replace {
         return replace(path, name, token, quiet);
     }

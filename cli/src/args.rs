@@ -42,7 +42,7 @@ pub(crate) enum Command {
     Elect(Box<RunArgs>),
     /// List held leases
     List(ListArgs),
-    /// Show a lease's holder, token and remaining time, or a semaphore's permits
+    /// Show each holder of a name, with its mode, token and remaining time
     Inspect(InspectArgs),
     /// Stream lease changes, one per line
     Watch(crate::watch::WatchArgs),
@@ -56,7 +56,7 @@ pub(crate) enum Command {
     ResetPeriods(crate::period::ResetArgs),
     /// Release another holder's lease, by token or fingerprint
     ForceRelease(ForceReleaseArgs),
-    /// Request the release of a lease, and wait for it
+    /// Ask all current holders of a name to release it, and wait for them
     Revoke(RevokeArgs),
     /// Report, revoke or force-release unhealthy holders by rules
     Supervise(crate::supervise::SuperviseArgs),
@@ -370,7 +370,7 @@ pub(crate) struct RevokeArgs {
     /// Requester, reported to the holder [default: user@host]
     #[arg(long, value_name = "TEXT", value_parser = line)]
     pub(crate) by: Option<String>,
-    /// Revoke only the lease with this fencing token [default: the current one]
+    /// Ask only the holders with this fencing token [default: all current holders]
     #[arg(long, value_name = "N", value_parser = token)]
     pub(crate) token: Option<Token>,
     /// Force the release after the grace period

@@ -58,7 +58,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Usage,
         code: 64,
         name: "usage",
-        meaning: "The command line is invalid. Examples are an unknown flag, a bad duration and an invalid lease name.",
+        meaning: "The command line is invalid. Examples are an unknown flag, a bad duration and an invalid lease name. `run` also uses this code if it would wait for a run that it is nested in.",
         advice: "Read the message; `leasehold help` lists the flags.",
     },
     Row {
@@ -79,7 +79,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Busy,
         code: 75,
         name: "busy",
-        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. From `revoke`, the holder refused or did not release in time. From `reset-periods`, the job is running.",
+        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. From `revoke`, a holder refused or did not release in time. From `reset-periods`, the job is running.",
         advice: "Retry later, or wait longer.",
     },
     Row {

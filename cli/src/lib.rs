@@ -47,6 +47,7 @@ mod duration;
 mod exit;
 mod explain;
 mod help;
+mod job_env;
 mod migrate;
 mod period;
 mod pin;

@@ -1,17 +1,16 @@
-//! `leasehold revoke`: requests the release of a lease and waits for it. `--force` ends the lease after the grace period.
+//! `leasehold revoke`: asks the current holders of a name to release it, and waits for them. `--force` ends their leases
+//! after the grace period.
 
 use std::time::Duration;
 
-use leasehold::{
-    BackendContext, LeaseClient, PendingRevoke, Released, RevokeError, RevokeRequest, RevokeStanding,
-};
+use leasehold::{BackendContext, LeaseClient, PendingRevoke, Released, RevokeError, RevokeStanding};
 
 use crate::admin::print;
 use crate::args::RevokeArgs;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 use crate::run::report::write_line;
-use crate::show::who;
+use crate::show::{held_by, state, who};
 
 pub(crate) async fn run(
     client: &LeaseClient,
@@ -19,28 +18,32 @@ pub(crate) async fn run(
     args: &RevokeArgs,
 ) -> Result<Ending, Failure> {
     let name = &args.name;
-    let holder = client.inspect(name).await?.holder().map(|holder| holder.token);
-    let Some(token) = args.token.or(holder) else {
-        return print(format!("Nobody holds {name:?}: nothing to do.\n"));
-    };
-    let by = args.by.clone().unwrap_or_else(who);
-    let request = RevokeRequest::new(name.clone(), token, args.within, by, args.reason.clone());
-    let within = show(args.within);
-    let pending = match client.request_revoke(&request).await {
-        Ok(pending) => {
-            write_line(&format!("leasehold: the holder of {name:?} must release it within {within}"));
-            pending
+    let seen = client.holders(name).await?;
+    let mut holders = seen.holders.clone();
+    holders.retain(|holder| args.token.is_none_or(|token| holder.has_token(token)));
+    let whom = match (holders.len(), args.token) {
+        (0, None) => return print(format!("Nobody holds {name:?}: nothing to do.\n")),
+        (0, Some(token)) => {
+            let now = state(&seen, name);
+            let message = format!("{name:?} is not held with token {token}: {now}. Nothing was revoked");
+            return Err(Failure::new(Exit::Lost, message));
         }
-        Err(e) if args.force && e.is_untold() && holder == Some(token) => {
+        (1, _) => format!("the holder of {name:?}"),
+        (count, _) => format!("each of the {count} holders of {name:?}"),
+    };
+    let (by, within) = (args.by.clone().unwrap_or_else(who), show(args.within));
+    let mut pending = client.revocation(holders, args.within, &by, &args.reason);
+    match pending.notify().await {
+        Ok(()) => write_line(&format!("leasehold: {whom} must release it within {within}")),
+        Err(e) if args.force && e.is_untold() => {
             write_line(&format!(
-                "leasehold: the holder of {name:?} cannot be notified: waiting {within} anyway"
+                "leasehold: a holder of {name:?} cannot be notified: waiting {within} anyway"
             ));
-            client.untold_revoke(request)
         }
         Err(RevokeError::Backend(e)) => return Err(e.into()),
         Err(e @ RevokeError::BadText) => return Err(Failure::usage(e)),
         Err(e) => return Err(Failure::new(Exit::Lost, e)),
-    };
+    }
     let mut standing = pending.wait().await?;
     if let RevokeStanding::Refused { why } = &standing {
         write_line(&format!("leasehold: the holder refuses: {why}"));
@@ -51,9 +54,13 @@ pub(crate) async fn run(
         }
     }
     match standing {
-        RevokeStanding::Ended => print(format!("The holder of {name:?} has released it.\n")),
-        _ if args.force => force(&pending, args).await,
+        RevokeStanding::Ended => released(&whom),
+        _ if args.force => force(&pending, args, &whom).await,
         standing => {
+            let remaining = pending.remaining().await?;
+            if remaining.is_empty() {
+                return released(&whom);
+            }
             let silent = match standing {
                 RevokeStanding::Refused { .. } => "",
                 _ => " (a command receives the request only under `run --on-revoke`)",
@@ -61,26 +68,38 @@ pub(crate) async fn run(
             Err(Failure::new(
                 Exit::Busy,
                 format_args!(
-                    "{name:?} is still held with token {token}{silent}: `leasehold force-release` ends that grant, and --force does so after the grace period"
+                    "{name:?} is still {}{silent}: `leasehold force-release` ends a grant, and --force does so after the grace period",
+                    held_by(&remaining)
                 ),
             ))
         }
     }
 }
 
-async fn force(pending: &PendingRevoke, args: &RevokeArgs) -> Result<Ending, Failure> {
-    let name = &args.name;
+fn released(whom: &str) -> Result<Ending, Failure> {
+    // It starts with an ASCII letter.
+    print(format!("{}{} has released it.\n", whom[..1].to_uppercase(), &whom[1..]))
+}
+
+async fn force(pending: &PendingRevoke, args: &RevokeArgs, whom: &str) -> Result<Ending, Failure> {
     let forced = match args.keep_for {
-        Some(keep_for) => pending.force(keep_for).await.map(|released| (released, keep_for)),
+        Some(keep_for) => pending.force_out(keep_for).await,
         None => pending.force_until_deadline().await,
-    };
-    let kept = match forced? {
+    }?;
+    // A migration can renumber a lease, which the forced release then misses.
+    if let remaining @ [_, ..] = &pending.remaining().await?[..] {
+        return Err(Failure::new(
+            Exit::Busy,
+            format_args!("{:?} is still {}: retry", args.name, held_by(remaining)),
+        ));
+    }
+    let kept = match forced {
         (Released::Released, Duration::ZERO) => {
-            "The name is free now, so the next holder can overlap with it unless the resource checks tokens"
+            "The lease is free now, so the next holder can overlap with it unless the resource checks tokens"
                 .to_owned()
         }
-        (Released::Released, keep_for) => format!("The name stays taken for {}", show(keep_for)),
-        _ => return print(format!("The holder of {name:?} has released it.\n")),
+        (Released::Released, keep_for) => format!("The lease stays taken for {}", show(keep_for)),
+        _ => return released(whom),
     };
-    print(format!("Forced the holder of {name:?} out; it learns that at its next renewal. {kept}.\n"))
+    print(format!("Forced {whom} out; it learns that at its next renewal. {kept}.\n"))
 }

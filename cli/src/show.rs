@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold::{HolderView, Inspection};
+use leasehold::{HoldMode, Holder, HolderView, Holders, Inspection};
 use serde_json::{Value, json};
 
 use crate::duration::{is_endless, show};
@@ -92,6 +92,47 @@ pub(crate) fn inspection_json(inspection: &Inspection) -> Value {
     })
 }
 
+/// A stored lease, with the name that the user gave and those of its real holders that `is_shown` accepts.
+pub(crate) fn resolved_json(lease: &Inspection, seen: &Holders, is_shown: impl Fn(&Holder) -> bool) -> Value {
+    let one = |holder: &Holder| {
+        let mut json = holder_json(&holder.view);
+        json["mode"] = json!(holder.mode.word());
+        json["lease"] = json!(holder.lease.as_str());
+        json["permit_count"] = json!(holder.permits());
+        json
+    };
+    let mut json = inspection_json(lease);
+    json["given_name"] = json!(seen.name.as_str());
+    json["held_by"] = seen.holders.iter().filter(|holder| is_shown(holder)).map(one).collect();
+    json
+}
+
+/// Who holds a name, as part of a sentence.
+pub(crate) fn held_by(holders: &[&Holder]) -> String {
+    const SHOWN_MAX: usize = 3;
+    let mut parts: Vec<_> = holders.iter().take(SHOWN_MAX).map(|holder| describe(&holder.view)).collect();
+    if holders.len() > SHOWN_MAX {
+        parts.push(format!("and by {} more", holders.len() - SHOWN_MAX));
+    }
+    parts.join(", ")
+}
+
+/// As [`held`], with each holder of `name`.
+pub(crate) fn state(seen: &Holders, name: &leasehold::LeaseName) -> String {
+    match seen.lease(name).filter(|_| seen.holders.is_empty()) {
+        Some(lease) => held(lease),
+        None => held_by(&seen.holders.iter().collect::<Vec<_>>()),
+    }
+}
+
+/// A holder's mode, with the number of its permits if it has several.
+pub(crate) fn mode(holder: &Holder) -> String {
+    match holder.permits() {
+        count @ 2.. => format!("permit*{count}"),
+        _ => holder.mode.word().to_owned(),
+    }
+}
+
 pub(crate) fn to_json_text(value: &Value) -> String {
     plain_lines(&format!("{value:#}\n")).into_owned()
 }
@@ -104,46 +145,53 @@ pub(crate) enum Columns {
     Wide,
 }
 
-/// One row a holder; a name that is kept without one has a row too.
-pub(crate) fn table(found: &[Inspection], columns: Columns) -> String {
-    let mut head = vec!["NAME", "HOLDER", "TOKEN", "OWNER", "AGE", "FREE-IN", "WAITING"];
+/// One row a holder; a lease that is kept without one has a row too. Stored names are shown if one differs from its given name.
+pub(crate) fn table(found: &[Holders], columns: Columns) -> String {
+    let has_slots = found.iter().any(|seen| seen.leases.iter().any(|lease| lease.name != seen.name));
+    let mut head = vec!["NAME", "HOLDER", "TOKEN", "OWNER", "AGE", "FREE-IN", "WAITING", "MODE"];
+    head.extend(has_slots.then_some("LEASE"));
     if columns == Columns::Wide {
         head.extend(["HOST", "PID"]);
     }
     let mut rows = vec![head.into_iter().map(str::to_owned).collect::<Vec<String>>()];
     let now = unix_now();
     let dash = || "-".to_owned();
-    for inspection in found {
-        let free_in = match inspection.free_in {
-            None => dash(),
-            Some(left) if is_endless(left) => "never".to_owned(),
-            Some(left) => show(left),
-        };
-        let waiting = inspection.waiting.map_or_else(dash, |n| n.to_string());
-        let name = inspection.name.to_string();
-        if inspection.holders.is_empty() {
-            rows.push(vec![name, dash(), dash(), "(kept)".to_owned(), dash(), free_in, waiting]);
-            continue;
-        }
-        for holder in &inspection.holders {
-            let age = holder.acquired_unix_ms.map(|ms| now.saturating_sub(Duration::from_millis(ms)));
-            let label = match holder.info.label() {
+    let left = |free_in: Option<Duration>| match free_in {
+        None => dash(),
+        Some(left) if is_endless(left) => "never".to_owned(),
+        Some(left) => show(left),
+    };
+    let count = |waiting: Option<u64>| waiting.map_or_else(dash, |n| n.to_string());
+    for seen in found {
+        for holder in &seen.holders {
+            let view = &holder.view;
+            let age = view.acquired_unix_ms.map(|ms| now.saturating_sub(Duration::from_millis(ms)));
+            let label = match view.info.label() {
                 "" => "-",
                 label => label,
             };
+            let own = view.remaining.filter(|_| holder.mode == HoldMode::Shared);
             let mut row = vec![
-                name.clone(),
-                format!("#{}", holder.fingerprint),
-                holder.token.to_string(),
+                seen.name.to_string(),
+                format!("#{}", view.fingerprint),
+                view.token.to_string(),
                 label.to_owned(),
                 age.map_or_else(dash, show),
-                free_in.clone(),
-                waiting.clone(),
+                left(own.or_else(|| seen.lease(&holder.lease)?.free_in)),
+                count(holder.waiting),
+                mode(holder),
             ];
+            row.extend(has_slots.then(|| holder.lease.to_string()));
             if columns == Columns::Wide {
-                let meta = |key: &str| holder.info.meta().find(|(known, _)| *known == key);
+                let meta = |key: &str| view.info.meta().find(|(known, _)| *known == key);
                 row.extend(["host", "pid"].map(|key| meta(key).map_or_else(dash, |(_, v)| v.to_owned())));
             }
+            rows.push(row);
+        }
+        for kept in seen.kept() {
+            let (name, free_in, waiting) = (seen.name.to_string(), left(kept.free_in), count(kept.waiting));
+            let mut row = vec![name, dash(), dash(), "(kept)".to_owned(), dash(), free_in, waiting, dash()];
+            row.extend(has_slots.then(|| kept.name.to_string()));
             rows.push(row);
         }
     }
@@ -223,7 +271,7 @@ mod tests {
         let mut held = Inspection::free("long/name".parse().expect("legal"));
         let token = Token::new(123_456_789).expect("legal");
         held.holders.push(HolderView::new(&leasehold::OwnerId::random(), token));
-        let text = table(&[kept.clone(), held.clone()], Columns::Usual);
+        let text = table(&[kept.clone().into(), held.clone().into()], Columns::Usual);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 3);
         let token_column = lines[0].find("TOKEN").expect("a column");
@@ -252,11 +300,11 @@ mod tests {
         holder.info = info;
         held.holders.push(holder);
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let text = table(&[held.clone()], Columns::Wide);
+        let text = table(&[held.clone().into()], Columns::Wide);
         let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert!(lines[0].ends_with(&["HOST", "PID"]), "{text}");
         assert!(lines[1].ends_with(&[&host, "mine"]), "{text}");
-        assert!(!table(&[held.clone()], Columns::Usual).contains("HOST"));
+        assert!(!table(&[held.clone().into()], Columns::Usual).contains("HOST"));
         let card = card(&held);
         assert!(card.contains(&format!("host      {host}\n")) && card.contains("pid       mine\n"), "{card}");
         assert!(card.contains("meta      why=nightly\n"), "{card}");

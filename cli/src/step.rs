@@ -32,7 +32,8 @@ pub(crate) const JOB_VAR: &str = "LEASEHOLD_JOB";
 pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure> {
     let token = args.token.map_or_else(token_of_job, Ok)?;
     // The lease of a permit has another name, so the store would only report that this one is not held.
-    if std::env::var("LEASEHOLD_NAME").is_ok_and(|held| held.starts_with(&format!("{}#permit-", args.name))) {
+    let held_lease = std::env::var(crate::job_env::LEASE_VAR).or_else(|_| std::env::var("LEASEHOLD_NAME"));
+    if held_lease.is_ok_and(|held| held.starts_with(&format!("{}#permit-", args.name))) {
         return Err(Failure::usage(format_args!(
             "steps need an exclusive lease, and {:?} is held with --limit: nothing was run",
             args.name

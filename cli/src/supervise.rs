@@ -80,19 +80,22 @@ async fn watch(
 
 fn line(notice: &Notice, output: Output) -> String {
     let (at, event, detail) = (rfc3339(millis(unix_now())), notice.what.word(), notice.what.detail());
-    let Notice { name, holder, .. } = notice;
+    let Notice { name, mode, holder, .. } = notice;
+    let (given, mode) = (name.given(), mode.word());
     if output == Output::Json {
         let line = json!({
             "at": at,
             "event": event,
             "name": name.as_str(),
+            "given_name": given.as_str(),
+            "mode": mode,
             "holder": holder_json(holder),
             "detail": detail,
         });
         return format!("{line}\n");
     }
     let who = format!("#{}  {}  {}", holder.fingerprint, holder.token, holder.info.label());
-    format!("{}\n", format!("{at}  {event:<7}  {name}  {who}  {detail}").trim_end())
+    format!("{}\n", format!("{at}  {event:<7}  {given}  {mode}  {who}  {detail}").trim_end())
 }
 
 /// A duration as the command line takes it. A bare number is in seconds.

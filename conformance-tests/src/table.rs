@@ -374,6 +374,10 @@ pub const CASES: &[Case] = cases! {
         => revoke::holder_hears_who_asks_for_its_lease;
     "admin/misjudged_holder_harms_nothing" needs [Admin, Fenced, OwnStore] proven_by [FenceAcceptsLower, ForceReleaseSilent]
         => revoke::misjudged_holder_harms_nothing;
+    "admin/name_resolves_to_each_holder" needs [Admin, Fenced] proven_by [ReadersShownAsOne]
+        => revoke::name_resolves_to_each_holder;
+    "admin/revoking_a_reader_spares_the_others" needs [Admin, Fenced, OwnStore] proven_by [RevokeReachesEveryReader, ForcedReaderEndsGroup]
+        => revoke::revoking_a_reader_spares_the_others;
     "admin/prepare_and_probe_change_nothing" needs [Admin] proven_by [PrepareEmpties]
         => admin::prepare_and_probe_change_nothing;
     "admin/collection_keeps_a_renewed_lease" needs [Admin, OwnStore] proven_by [CollectionIgnoresRenewals]

@@ -97,6 +97,7 @@ pub use engine::watchdog::{Watchdog, WatchdogError, WatchdogStats};
 pub use engine::work::{Permit, RunError};
 pub use kit::events;
 pub use kit::fence::FencePost;
+pub use recipes::holders::{Holder, Holders};
 #[cfg(feature = "calendar")]
 pub use recipes::lock::Zone;
 pub use recipes::lock::{
@@ -115,6 +116,7 @@ pub use tokio_util::sync::CancellationToken;
 #[allow(deprecated)]
 pub use types::deprecated::SuspendDetector;
 pub use types::error::{BackendError, Effect, ErrorKind};
+pub use types::hold_mode::HoldMode;
 pub use types::holder::{HolderInfo, HolderInfoError};
 pub use types::name::{LeaseName, NameError};
 pub use types::token::{Token, TokenError};

@@ -345,6 +345,12 @@ mutants! {
     StepForgotten,
     /// A holder does not hear that its lease is asked back.
     RevokeUnheard,
+    /// The grant that readers share is shown as a holder.
+    ReadersShownAsOne,
+    /// A reader obeys a revocation that is addressed to other readers.
+    RevokeReachesEveryReader,
+    /// Forcing one reader out ends its whole group.
+    ForcedReaderEndsGroup,
     /// A shutdown does not wait for clean-ups.
     ShutdownDoesNotWait,
     /// A client that was shut down acquires.

@@ -7,7 +7,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::{BackendContext, HolderView, Inspection, LeaseClient, LeaseName, Token};
+use leasehold::{BackendContext, HoldMode, Holder, Holders, Inspection, LeaseClient, LeaseName, Token};
 
 use crate::connect::Target;
 use crate::duration::{is_endless, parse_positive, show};
@@ -45,7 +45,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
     let mut seen = Sights::default();
     let mut last = None;
     loop {
-        let taken = client.taken(&args.prefix).await;
+        let taken = client.list_holders(&args.prefix).await;
         let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok();
         let size = size.map(|size| (usize::from(size.ws_row), usize::from(size.ws_col)));
         let size = size.filter(|(rows, columns)| *rows > 0 && *columns > 0).unwrap_or((24, 80));
@@ -73,7 +73,7 @@ async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) 
 }
 
 /// What the looks so far have shown of each holder.
-type Sights = HashMap<LeaseName, Sight>;
+type Sights = HashMap<(LeaseName, Option<String>), Sight>;
 
 struct Sight {
     token: Token,
@@ -125,22 +125,24 @@ impl Health {
 }
 
 /// A line that tells how many there are of each, and the table.
-fn page(seen: &mut Sights, taken: &[Inspection], store: &str, columns: Option<usize>) -> String {
-    let mut rows: Vec<(Health, &Inspection, Option<&HolderView>)> = Vec::new();
+fn page(seen: &mut Sights, taken: &[Holders], store: &str, columns: Option<usize>) -> String {
+    type Row<'a> = (Health, &'a Holders, Result<&'a Holder, &'a Inspection>);
+    let mut rows: Vec<Row<'_>> = Vec::new();
     let clock = unix_now();
     let mut now = Sights::new();
     for name in taken {
-        if name.holders.is_empty() {
-            rows.push((Health::Kept, name, None));
-        }
+        rows.extend(name.kept().map(|kept| (Health::Kept, name, Err(kept))));
         for holder in &name.holders {
-            let left = holder.remaining.unwrap_or_default();
+            let (view, left) = (&holder.view, holder.view.remaining.unwrap_or_default());
             let end = clock.saturating_add(left);
-            let before = seen.get(&name.name).filter(|before| before.token == holder.token);
+            // Readers share a token.
+            let key =
+                (holder.lease.clone(), (holder.mode == HoldMode::Shared).then(|| view.fingerprint.clone()));
+            let before = seen.get(&key).filter(|before| before.token == view.token);
             let (most, first_end) = before.map_or((left, end), |before| (before.most.max(left), before.end));
-            let sight = Sight { token: holder.token, most, end: first_end };
-            rows.push((Health::of(left, end, &sight), name, Some(holder)));
-            now.insert(name.name.clone(), sight);
+            let sight = Sight { token: view.token, most, end: first_end };
+            rows.push((Health::of(left, end, &sight), name, Ok(holder)));
+            now.insert(key, sight);
         }
     }
     let is_first = seen.is_empty();
@@ -150,19 +152,24 @@ fn page(seen: &mut Sights, taken: &[Inspection], store: &str, columns: Option<us
     let kept = count(Health::Kept);
     let mut head = format!("{}  {store}: {} held, {kept} kept", rfc3339(millis(clock)), rows.len() - kept);
     // What nobody knows is not said to be none.
-    if taken.iter().any(|name| name.waiting.is_some()) {
-        let waiting: u64 = taken.iter().filter_map(|name| name.waiting).sum();
+    let waiting = |row: &Row<'_>| row.2.map_or_else(|kept| kept.waiting, |holder| holder.waiting);
+    // Each holder of a name shows the same waiters.
+    let by_name: HashMap<_, _> = rows.iter().filter_map(|row| Some((&row.1.name, waiting(row)?))).collect();
+    if !by_name.is_empty() {
+        let waiting: u64 = by_name.values().sum();
         head.push_str(&format!(", {waiting} waiting"));
     }
     if !is_first {
         head.push_str(&format!(", {} late, {} at risk", count(Health::Late), count(Health::AtRisk)));
     }
     head.push('\n');
-    let titles = ["HEALTH", "NAME", "OWNER", "HOLDER", "AGE", "LEFT", "WAITING"].map(str::to_owned);
+    let titles = ["HEALTH", "NAME", "OWNER", "HOLDER", "AGE", "LEFT", "WAITING", "MODE"].map(str::to_owned);
     let dash = || "-".to_owned();
-    let cells = |(health, name, holder): &(Health, &Inspection, Option<&HolderView>)| {
+    let cells = |row: &Row<'_>| {
+        let (health, name, of) = *row;
+        let holder = of.ok().map(|holder| &holder.view);
         let since = holder.and_then(|holder| holder.acquired_unix_ms).map(Duration::from_millis);
-        let left = holder.map_or(name.free_in, |holder| holder.remaining);
+        let left = of.map_or_else(|kept| kept.free_in, |holder| holder.view.remaining);
         vec![
             health.word().to_owned(),
             name.name.to_string(),
@@ -174,7 +181,8 @@ fn page(seen: &mut Sights, taken: &[Inspection], store: &str, columns: Option<us
             holder.map_or_else(dash, |holder| format!("#{}", holder.fingerprint)),
             since.map_or_else(dash, |since| show(clock.saturating_sub(since))),
             left.map_or_else(dash, |left| if is_endless(left) { "forever".to_owned() } else { show(left) }),
-            name.waiting.map_or_else(dash, |waiting| waiting.to_string()),
+            waiting(row).map_or_else(dash, |waiting| waiting.to_string()),
+            of.ok().map_or_else(dash, crate::show::mode),
         ]
     };
     let mut table: Vec<Vec<String>> = [Vec::from(titles)].into_iter().chain(rows.iter().map(cells)).collect();
@@ -219,16 +227,16 @@ fn frame(text: &str, (rows, columns): (usize, usize)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold::OwnerId;
+    use leasehold::{HolderView, OwnerId};
 
     const S: Duration = Duration::from_secs(1);
 
-    fn taken(name: &str, token: u64, remaining: u32) -> Inspection {
+    fn taken(name: &str, token: u64, remaining: u32) -> Holders {
         let mut seen = Inspection::free(name.parse().expect("legal"));
         let mut holder = HolderView::new(&OwnerId::random(), Token::new(token).expect("legal"));
         holder.remaining = Some(S * remaining);
         seen.holders.push(holder);
-        seen
+        seen.into()
     }
 
     #[test]
@@ -238,7 +246,7 @@ mod tests {
         assert!(first.contains("test: 3 held, 0 kept\n"), "one look cannot tell who is late: {first}");
         let mut kept = Inspection::free("k".parse().expect("legal"));
         kept.free_in = Some(S);
-        let now = [taken("a", 1, 30), taken("b", 1, 14), taken("c", 1, 7), taken("d", 1, 3), kept];
+        let now = [taken("a", 1, 30), taken("b", 1, 14), taken("c", 1, 7), taken("d", 1, 3), kept.into()];
         let text = page(&mut seen, &now, "test", None);
         assert!(text.contains("test: 4 held, 1 kept, 1 late, 1 at risk\n"), "{text}");
         let rows: Vec<String> = text

@@ -140,7 +140,9 @@ fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
 
 /// `leasehold history`.
 pub(crate) fn list(target: Target<'_>, args: &HistoryArgs) -> Result<Ending, Failure> {
-    let records = args.files.records(target, args.name.as_str(), |name| *name == args.name)?;
+    let records = args
+        .files
+        .records(target, args.name.as_str(), |name| *name == args.name || name.given() == args.name)?;
     let holds = checked_holds(&records, target);
     print(if args.json {
         to_json_text(&object(&args.name, &records, &holds))
@@ -184,6 +186,7 @@ fn table(records: &[AuditRecord], holds: &[Hold]) -> String {
             held.map_or_else(dash, show),
             format!("#{}", hold.owner),
             hold.token.to_string(),
+            hold.mode.word().to_owned(),
             hold.by.clone(),
             end(hold).to_owned(),
         ];
@@ -192,12 +195,13 @@ fn table(records: &[AuditRecord], holds: &[Hold]) -> String {
     for record in records {
         if let Event::Refused { token, site, .. } = &record.event {
             let what = format!("late write refused by {site}");
-            let cells = vec![rfc3339(record.unix_ms), dash(), dash(), token.to_string(), dash(), what];
+            let cells =
+                vec![rfc3339(record.unix_ms), dash(), dash(), token.to_string(), dash(), dash(), what];
             rows.push((record.unix_ms, cells));
         }
     }
     rows.sort_by_key(|(at, _)| *at);
-    let head = ["SINCE", "HELD", "HOLDER", "TOKEN", "OWNER", "END"].map(str::to_owned).to_vec();
+    let head = ["SINCE", "HELD", "HOLDER", "TOKEN", "MODE", "OWNER", "END"].map(str::to_owned).to_vec();
     aligned(&std::iter::once(head).chain(rows.into_iter().map(|(_, cells)| cells)).collect::<Vec<_>>())
 }
 
@@ -207,6 +211,8 @@ fn object(name: &LeaseName, records: &[AuditRecord], holds: &[Hold]) -> Value {
             "fingerprint": hold.owner,
             "token": hold.token.to_string(),
             "label": hold.by,
+            "mode": hold.mode.word(),
+            "lease": hold.lease.as_str(),
             "since": rfc3339(hold.since_ms),
             "until": known_until(hold).map(rfc3339),
             "end": hold.how(),

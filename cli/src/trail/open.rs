@@ -1,6 +1,8 @@
 //! Holds with no recorded end. A killed holder writes none, so only the store can tell which are still held.
 
-use leasehold::history::{AuditRecord, Hold, holds};
+use std::collections::BTreeMap;
+
+use leasehold::history::{AuditRecord, Event, Hold, holds};
 
 use crate::connect::Target;
 use crate::run::report::write_line;
@@ -14,14 +16,21 @@ pub(super) fn checked_holds(records: &[AuditRecord], target: Target<'_>) -> Vec<
     }
     open.iter_mut().for_each(|hold| hold.taken_over_ms = Some(hold.since_ms));
     let checked = target.session(async |client, _| {
+        let mut names = BTreeMap::new();
         for hold in open {
-            let seen = client.inspect(&hold.lease).await?;
-            // A migration can renumber a lease, and a quorum can show another owner ID.
-            if seen
-                .holders
-                .iter()
-                .any(|holder| holder.token == hold.token || holder.fingerprint == hold.owner)
-            {
+            if !names.contains_key(&hold.lease) {
+                names.insert(hold.lease.clone(), crate::admin::holders(client, &hold.lease).await?.holders);
+            }
+            // A migration can renumber a lease, and a quorum can show another owner ID. Readers share a token, but those of
+            // earlier releases recorded a fingerprint that the store does not show.
+            let is_reader = records.iter().any(|record| {
+                record.is_shared
+                    && matches!(&record.event, Event::Granted { owner, .. } if *owner == hold.owner)
+            });
+            if names[&hold.lease].iter().any(|holder| {
+                holder.view.fingerprint == hold.owner
+                    || (holder.has_token(hold.token) && (!is_reader || holder.is_group))
+            }) {
                 hold.taken_over_ms = None;
             }
         }

@@ -81,7 +81,7 @@ pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
     let is_of_job = std::env::var("LEASEHOLD_TOKEN").is_ok_and(|token| token == stale.presented.to_string());
     let job = std::env::var("LEASEHOLD_NAME").ok().filter(|_| is_of_job);
     let job: Option<LeaseName> = job.and_then(|name| name.parse().ok());
-    let name = job.as_ref().unwrap_or(guarded);
+    let name = &crate::job_env::lease(job.as_ref().unwrap_or(guarded), stale.presented);
     // The store of the job's lease, not `--store`: that one names the resource.
     let in_store = || {
         let target = Target { store: None, op_timeout: FLUSH_LIMIT };

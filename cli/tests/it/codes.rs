@@ -24,7 +24,7 @@ fn a_run_that_waits_for_itself_is_told_so() {
     let bench = Bench::new();
     let program = env!("CARGO_BIN_EXE_leasehold");
     let ran = bench.ran(&["run", "j", "--", program, "run", "--wait", "300ms", "j", "--", "true"]);
-    assert_eq!(ran.code, 75, "{ran:?}");
+    assert_eq!(ran.code, 64, "{ran:?}");
     assert!(ran.stderr.contains("held by the run that this command is part of"), "{ran:?}");
     let other = bench.ran(&["run", "j", "--", program, "run", "--wait", "300ms", "k", "--", "true"]);
     assert_eq!((other.code, other.stderr.as_str()), (0, ""));

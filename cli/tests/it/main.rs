@@ -9,6 +9,7 @@ mod conformance;
 mod deadline;
 mod first_signal;
 mod history;
+mod holders;
 mod input;
 mod limits;
 mod modes;

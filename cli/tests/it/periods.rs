@@ -215,7 +215,7 @@ fn contradictory_options_are_usage_errors() {
 #[test]
 fn a_step_is_refused_under_a_permit_or_a_shared_lock() {
     let bench = Bench::new();
-    for (mode, name) in [("--shared", "j"), ("--limit=2", "j"), ("--limit=2", "$LEASEHOLD_NAME")] {
+    for (mode, name) in [("--shared", "j"), ("--limit=2", "j"), ("--limit=2", "$LEASEHOLD_LEASE")] {
         let job = format!("LEASEHOLD_JOB=a $0 step {name} k -- touch never");
         let ran = bench.ran(&["run", mode, "j", "sh", "-c", &job, LEASEHOLD]);
         assert!(

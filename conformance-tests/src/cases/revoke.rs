@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    Fenced, Happening, Lease, LeaseName, LeaseState, LostCause, RenewError, RevokeError, RevokeRequest,
-    RevokeRequested, RevokeStanding, Revokes, Rule, StepError, Supervisor, Token,
+    Declared, Fenced, Happening, HoldMode, Holder, Lease, LeaseName, LeaseState, LostCause, Released,
+    RenewError, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, StepError,
+    Supervisor, Token,
 };
 use tokio::task::JoinHandle;
 
 use super::SOON;
+use super::lock::lock;
 use crate::case::{check, take};
 use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
@@ -68,6 +70,97 @@ pub(crate) async fn holder_hears_who_asks_for_its_lease(bench: Bench) -> Result<
         pending.look().await? == RevokeStanding::Ended,
         "expected `Ended` after the holder's release, but the request still stands"
     );
+    Ok(())
+}
+
+fn has_readers(node: &Node) -> bool {
+    node.profile().shared == Declared::Yes || node.profile().joint_renewal == Declared::Yes
+}
+
+/// Checks that `holders` are exactly the holders of `leases`.
+fn are(holders: &[Holder], name: &LeaseName, mode: HoldMode, leases: &[&Lease]) -> Result<(), Failed> {
+    let is_shown = |lease: &&Lease| {
+        holders.iter().any(|holder| {
+            (&holder.name, holder.mode) == (name, mode)
+                && (holder.view.token, &holder.view.fingerprint) == (lease.token(), &lease.fingerprint())
+        })
+    };
+    for lease in leases {
+        lease.check()?;
+    }
+    check!(
+        holders.len() == leases.len() && leases.iter().all(is_shown),
+        "expected the holders of {leases:?} in the mode {mode:?}, got {holders:?}"
+    );
+    Ok(())
+}
+
+/// A name resolves to each of its readers and permit holders, with the given name, the mode, and the holder's token and
+/// fingerprint. A listing shows the same.
+pub(crate) async fn name_resolves_to_each_holder(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    for mode in [HoldMode::Permit, HoldMode::Shared] {
+        if mode == HoldMode::Shared && !has_readers(&a) {
+            continue;
+        }
+        let name = bench.name();
+        let of = |node: &Node| match mode {
+            HoldMode::Permit => lock(node, &name).limit(3),
+            _ => lock(node, &name).shared(),
+        };
+        let (first, second) = (of(&a).acquire().await?, of(&b).acquire().await?);
+        are(&b.client.holders(&name).await?.holders, &name, mode, &[&first, &second])?;
+        let listed = b.client.list_holders(name.as_str()).await?.into_iter();
+        let listed: Vec<_> = listed.filter(|seen| seen.name == name).flat_map(|seen| seen.holders).collect();
+        are(&listed, &name, mode, &[&first, &second])?;
+        first.release().await?;
+        are(&b.client.holders(&name).await?.holders, &name, mode, &[&second])?;
+        second.release().await?;
+    }
+    Ok(())
+}
+
+/// A revocation reaches only the reader that it names, and forcing that reader out leaves the others their lock and their
+/// token. The name is free once the last reader is forced out.
+pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    if !has_readers(&a) {
+        return Ok(());
+    }
+    let name = bench.name();
+    let reader = |node: &Node| node.client.lock(&name).ttl(a.ttl()).shared();
+    let revocation = |holders| b.client.revocation(holders, b.long_ttl(), BY, REASON);
+    let first = reader(&a).acquire().await?;
+    let mut pending = revocation(b.client.holders(&name).await?.holders);
+    pending.notify().await?;
+    let later = reader(&b).acquire().await?;
+    let heard = listening(&first);
+    bench.until_true("the reader receives the request", a.ttl() / 2 + SOON, || heard.is_finished()).await?;
+    let (revokes, asked) = heard.await?;
+    revokes.refuse(&asked, "reading").await?;
+    let standing = pending.look().await?;
+    first.check()?;
+    check!(
+        matches!(standing, RevokeStanding::Refused { .. }),
+        "expected the reader's refusal, got {standing:?}"
+    );
+
+    let forced = pending.force(Duration::ZERO).await?;
+    check!(matches!(forced, Released::Released), "expected `Released` for the reader, got {forced:?}");
+    let standing = pending.look().await?;
+    check!(standing == RevokeStanding::Ended, "expected `Ended` beside a later reader, got {standing:?}");
+    let remaining = b.client.holders(&name).await?.holders;
+    are(&remaining, &name, HoldMode::Shared, &[&later])?;
+    let write = pay(&b, &name, later.token()).await?;
+    check!(write == Fenced::Accepted, "expected the other reader's token to stay valid, got {write:?}");
+
+    // A reader polls at least twice per TTL.
+    let overheard = tokio::time::timeout(a.ttl(), later.revokes().next()).await;
+    later.check()?;
+    check!(overheard.is_err(), "expected no request from before the reader joined, got {overheard:?}");
+    revocation(remaining).force(Duration::ZERO).await?;
+    let seen = b.client.inspect(&name).await?;
+    check!(seen.holders.is_empty(), "expected a free name after the last reader, got {seen:?}");
     Ok(())
 }
 

@@ -53,7 +53,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold_core::{BackendError, Lease, LeaseClient, LeaseName, LeaseState, Stale, Token};
+use leasehold_core::{BackendError, HoldMode, Lease, LeaseClient, LeaseName, LeaseState, Stale, Token};
 use serde::{Deserialize, Serialize};
 use tracing::field::{Field, Visit};
 use tracing::subscriber::SetGlobalDefaultError;
@@ -81,6 +81,9 @@ pub struct AuditRecord {
     /// What happened.
     #[serde(flatten)]
     pub event: Event,
+    /// Whether it records the grant of a read lock.
+    #[serde(rename = "shared", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_shared: bool,
 }
 
 /// What a record reports.
@@ -224,15 +227,19 @@ impl History {
     }
 
     fn note(&self, name: &LeaseName, event: Event) {
-        if self.append(name, event).is_err() {
+        self.record(name, event, false);
+    }
+
+    fn record(&self, name: &LeaseName, event: Event, is_shared: bool) {
+        if self.append(name, event, is_shared).is_err() {
             self.missed.add();
         }
     }
 
-    fn append(&self, name: &LeaseName, event: Event) -> io::Result<()> {
+    fn append(&self, name: &LeaseName, event: Event, is_shared: bool) -> io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let unix_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-        let record = serde_json::to_string(&AuditRecord { unix_ms, lease: name.clone(), event })?;
+        let record = serde_json::to_string(&AuditRecord { unix_ms, lease: name.clone(), event, is_shared })?;
         match &self.sink {
             Sink::File(log) => log.append(record)?,
             Sink::Table(table) => table.enqueue(name, record, &self.missed),
@@ -348,8 +355,10 @@ pub async fn read_store(
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Hold {
-    /// The name of the lease.
+    /// The name of the lease. [`LeaseName::given`] is the name that the user gave.
     pub lease: LeaseName,
+    /// How it was held.
+    pub mode: HoldMode,
     /// The fencing token.
     pub token: Token,
     /// Eight digits that tell its owner from others.
@@ -360,7 +369,7 @@ pub struct Hold {
     pub since_ms: u64,
     /// When its end was seen, and how it ended: see [`Event::Ended`].
     pub end: Option<(u64, String)>,
-    /// When the name was granted again, if no end had been recorded by then.
+    /// When the name was granted again in a conflicting mode, if no end had been recorded by then.
     pub taken_over_ms: Option<u64>,
 }
 
@@ -380,18 +389,32 @@ impl Hold {
 /// The holds that `records` tell of, oldest first.
 pub fn holds(records: &[AuditRecord]) -> Vec<Hold> {
     let mut holds: Vec<Hold> = Vec::new();
-    let mut newest: BTreeMap<&LeaseName, usize> = BTreeMap::new();
-    for AuditRecord { unix_ms, lease, event } in records {
+    // The holds of each lease that no later grant has bounded.
+    let mut latest: BTreeMap<&LeaseName, Vec<usize>> = BTreeMap::new();
+    for AuditRecord { unix_ms, lease, event, is_shared } in records {
         match event {
+            // Earlier releases recorded leasehold's own leases.
+            Event::Granted { .. } if lease.is_reserved() => {}
             Event::Granted { token, owner, by, .. } => {
-                if let Some(&before) = newest.get(lease)
-                    && holds[before].end.is_none()
-                {
-                    holds[before].taken_over_ms = Some(*unix_ms);
-                }
-                newest.insert(lease, holds.len());
+                let of_lease = lease.slot_of().map_or(HoldMode::Exclusive, |(_, mode)| mode);
+                let mut mode = if *is_shared { HoldMode::Shared } else { of_lease };
+                let (index, before) = (holds.len(), latest.entry(lease).or_default());
+                before.retain(|&earlier| {
+                    let earlier = &mut holds[earlier];
+                    // Earlier releases recorded no mode, but only readers share a token.
+                    if earlier.token == *token && earlier.owner != *owner && earlier.end.is_none() {
+                        (earlier.mode, mode) = (HoldMode::Shared, HoldMode::Shared);
+                    }
+                    let overlap = earlier.mode == HoldMode::Shared && mode == HoldMode::Shared;
+                    if earlier.end.is_none() && !overlap {
+                        earlier.taken_over_ms = Some(*unix_ms);
+                    }
+                    earlier.until_ms().is_none()
+                });
+                before.push(index);
                 holds.push(Hold {
                     lease: lease.clone(),
+                    mode,
                     token: *token,
                     owner: owner.clone(),
                     by: by.clone(),
@@ -463,8 +486,10 @@ impl<S: Subscriber> Layer<S> for Recorder {
             "ended" => Some(Event::Ended { owner, how: fields.take("reason") }),
             _ => None,
         };
-        if let (Some(found), Ok(name)) = (found, fields.take("lease").parse::<LeaseName>()) {
-            self.history.note(&name, found);
+        if let (Some(found), Ok(name)) = (found, fields.take("lease").parse::<LeaseName>())
+            && !name.is_reserved()
+        {
+            self.history.record(&name, found, fields.take("shared") == "true");
         }
     }
 }
@@ -526,7 +551,8 @@ mod tests {
             site: "{\"unix_ms\":1}\n".to_owned(),
         };
         for event in [granted(7, "a \"b\""), ended("released"), stale] {
-            let record = AuditRecord { unix_ms: 12, lease: name("n\"{\"unix_ms\":"), event };
+            let record =
+                AuditRecord { unix_ms: 12, lease: name("n\"{\"unix_ms\":"), event, is_shared: false };
             let line = serde_json::to_string(&record).expect("JSON");
             assert!(line.starts_with(BEGIN) && line.rfind(BEGIN) == Some(0), "{line}");
             assert!(!line.contains('\n') && !line.contains(":7,"), "tokens are texts: {line}");
@@ -539,13 +565,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("history");
         let history = History::open(&path).expect("writable");
-        history.append(&name("n"), ended("one")).expect("written");
+        history.append(&name("n"), ended("one"), false).expect("written");
         let whole = fs::read(&path).expect("there");
         // Who wrote the second one died amid it, and amid a letter.
         let torn = [&whole[..], &whole[..whole.len() - 9], "ö".as_bytes().split_at(1).0].concat();
         fs::write(&path, torn).expect("written");
-        history.append(&name("n"), ended("three")).expect("written");
-        history.append(&name("n"), ended("four")).expect("written");
+        history.append(&name("n"), ended("three"), false).expect("written");
+        history.append(&name("n"), ended("four"), false).expect("written");
         assert_eq!(words(&path), ["one", "three", "four"]);
         fs::write(&path, "what is this?\n").expect("written");
         assert_eq!(read(&path).expect("readable"), (Vec::new(), 1));
@@ -600,7 +626,7 @@ mod tests {
 
     #[test]
     fn a_hold_is_over_when_the_next_one_begins() {
-        let record = |unix_ms, event| AuditRecord { unix_ms, lease: name("n"), event };
+        let record = |unix_ms, event| AuditRecord { unix_ms, lease: name("n"), event, is_shared: false };
         let end = |token: u64, how: &str| Event::Ended { owner: format!("{token:08}"), how: how.to_owned() };
         let records = [
             record(10, granted(1, "frozen")),
@@ -609,7 +635,7 @@ mod tests {
             record(35, end(1, "paused")),
             record(36, end(1, "already_released")),
             record(40, end(3, "released")),
-            AuditRecord { unix_ms: 41, lease: name("m"), event: granted(4, "at it") },
+            AuditRecord { unix_ms: 41, lease: name("m"), event: granted(4, "at it"), is_shared: false },
         ];
         let holds = holds(&records);
         let told: Vec<_> = holds.iter().map(|hold| (&*hold.by, hold.until_ms(), hold.how())).collect();

@@ -29,6 +29,7 @@ pub(crate) fn granted(cell: &LeaseCell, valid: Duration) {
         owner = display(cell.owner.lazy_fingerprint()),
         backend = cell.backend,
         valid_ms = ms(valid),
+        shared = cell.is_shared.then_some(true),
         "granted"
     );
 }
@@ -137,6 +138,7 @@ impl RenewalOutcome {
 /// A state that a lease came to by itself.
 pub(crate) fn state(cell: &LeaseCell, state: &LeaseState) {
     if state.is_over()
+        && !cell.name.is_reserved()
         && let Some(meters) = Meters::of(cell.backend)
     {
         meters.over(state);

@@ -380,7 +380,8 @@ impl Lease {
             self.cell.end(LeaseState::Lost(crate::LostCause::Expired));
         }
         let was_held = self.cell.end(LeaseState::Ended(EndReason::Released));
-        if let Some(meters) = self.client.0.lanes.meters.filter(|_| was_held) {
+        if let Some(meters) = self.client.0.lanes.meters.filter(|_| was_held && !self.cell.name.is_reserved())
+        {
             meters.held(now.since(self.cell.since));
         }
         self.client.0.watchdog.shared().remove(key);

@@ -274,7 +274,7 @@ mod live {
         let transitions = counter!(TRANSITIONS_TOTAL.name, "election" => name.to_string());
         transitions.increment(0);
         // Dropped outside the lock: it is the recorder's.
-        let _replaced = ELECTIONS.locked().insert(name.clone(), transitions);
+        let _replaced = ELECTIONS.locked().insert(name.given(), transitions);
         HAS_ELECTIONS.store(true, Ordering::Release);
     }
 
@@ -364,7 +364,7 @@ mod live {
         /// An acquire has ended after so long.
         pub(crate) fn acquired(&self, name: &LeaseName, outcome: &'static str, took: Duration) {
             if HAS_ELECTIONS.load(Ordering::Acquire) && outcome == "granted" {
-                let transitions = ELECTIONS.locked().get(name).cloned();
+                let transitions = ELECTIONS.locked().get(&name.given()).cloned();
                 transitions.inspect(|transitions| transitions.increment(1));
             }
             if let Some((total, wait)) = at(&self.acquired, ACQUIRED, outcome) {

@@ -6,7 +6,7 @@
 //! | target | level | message | additional fields |
 //! |---|---|---|---|
 //! | `leasehold::client` | span, DEBUG | `leasehold.acquire` | covers the whole call, whatever its outcome and whether or not it waits |
-//! | `leasehold::client` | INFO | `granted` | `valid_ms` |
+//! | `leasehold::client` | INFO | `granted` | `valid_ms`; `shared`, only for a read lock |
 //! | `leasehold::client` | DEBUG | `held by another` | `holder_token`, `remaining_ms` |
 //! | `leasehold::client` | WARN | `store does not answer` | `error`, `retry_in_ms` |
 //! | `leasehold::client` | WARN | `token regression` | `seen` |

@@ -9,6 +9,9 @@
 //! 3. The holder lets go, works on, or refuses, which is a value too. When the time is over the grant can be ended by
 //!    force ([`PendingRevoke::force`]).
 //!
+//! Readers share a token, so their requests and answers are [addressed by fingerprint](super::reader_notes). Readers of earlier
+//! releases read only the value beside the lease. It is written too if all readers with the oldest token are asked.
+//!
 //! Who does not listen asks the store nothing, and hears of it by the loss of the lease alone.
 //!
 //! # What can go wrong, and where it is handled
@@ -26,12 +29,14 @@ use futures_util::future::select;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use crate::contract::movable::unmarked_holder;
+use super::force::Force;
+use super::holders::granted;
+use super::reader_notes::ReaderNotes;
 use crate::engine::cell::LeaseCell;
 use crate::types::sync::{Arc, Mutex, lock};
 use crate::{
-    BackendError, BootTime, Declared, Effect, ErrorKind, Facets, Fenced, FencedStore, ForceRelease,
-    HolderView, Lease, LeaseClient, LeaseName, OwnerId, Released, Stale, Token,
+    BackendError, BootTime, Declared, Effect, ErrorKind, Fenced, FencedStore, HoldMode, Holder, HolderView,
+    Holders, Inspection, Lease, LeaseClient, LeaseName, OwnerId, Released, Stale, Token,
 };
 
 /// What the keys of fenced values begin with that leasehold writes beside a user's own.
@@ -59,7 +64,7 @@ const RINGS_MAX: usize = 4;
 pub struct RevokeRequest {
     /// The name.
     pub name: LeaseName,
-    /// The token that the caller saw: no other holder is affected.
+    /// The token that the caller saw: no other holder is affected. Readers that overlap share one.
     pub token: Token,
     /// The grace period.
     pub within: Duration,
@@ -138,6 +143,9 @@ struct Written {
     by: String,
     reason: String,
     within_ms: u64,
+    /// A copy for readers of earlier releases, which the others ignore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_copy: bool,
 }
 
 impl Written {
@@ -213,54 +221,61 @@ impl LeaseClient {
         let RevokeRequest { name, token, within, by, reason } = request;
         check_text(by)?;
         check_text(reason)?;
-        let notes = self.notes()?;
-        let seen = self.inspect(name).await?;
-        // A token that nobody was granted would shut the holder out of its own values. So would the number that a store has
-        // for a lease that a migration carried there.
-        let mut tokens =
-            seen.holders.iter().map(|holder| (holder.token, unmarked_holder(holder.clone()).token));
-        let Some((stored, granted)) = tokens.find(|(stored, granted)| [stored, granted].contains(&token))
-        else {
-            let by = seen.holder().cloned().map(Box::new);
+        self.notes()?;
+        let mut seen = Holders::from(self.inspect(name).await?);
+        let is_plain = |holder: &Holder| holder.mode == HoldMode::Exclusive && holder.has_token(*token);
+        if !seen.holders.iter().any(is_plain) {
+            seen = self.holders(name).await?;
+        }
+        // A token that nobody was granted would shut the holder out of its own values.
+        let (asked, others): (Vec<_>, Vec<_>) =
+            seen.holders.into_iter().partition(|holder| holder.has_token(*token));
+        if asked.is_empty() {
+            let by = others.into_iter().next().map(|other| Box::new(other.view));
             return Err(RevokeError::NotHeld { name: name.clone(), token: *token, by });
-        };
-        let id = OwnerId::random().to_hex();
-        let written = Written {
-            format: FORMAT,
-            id: id.clone(),
-            by: by.clone(),
-            reason: reason.clone(),
-            within_ms: crate::events::ms(*within),
-        };
-        let text = serde_json::to_vec(&written).unwrap_or_default();
-        let put = notes.put(name, REQUEST, &text, granted);
-        self.bounded("revoke", Effect::Unknown, put).await?.accepted()?;
-        self.ring(&id).await?;
-        // Counted from here: whoever hears it counts from before.
-        let until = self.now() + *within;
-        let request = RevokeRequest { token: stored, ..request.clone() };
-        Ok(PendingRevoke { client: self.clone(), request, granted, id, until })
+        }
+        let mut pending = self.revocation(asked, *within, by, reason);
+        pending.notify().await?;
+        Ok(pending)
+    }
+
+    /// Starts a revocation of [`holders`](LeaseClient::holders). It never affects a later holder. Nothing is sent until
+    /// [`PendingRevoke::notify`].
+    pub fn revocation(
+        &self,
+        holders: Vec<Holder>,
+        within: Duration,
+        by: &str,
+        reason: &str,
+    ) -> PendingRevoke {
+        let (by, reason, until) = (by.to_owned(), reason.to_owned(), self.now() + within);
+        PendingRevoke { client: self.clone(), holders, within, by, reason, id: String::new(), until }
     }
 
     /// Starts a revocation for a holder that [cannot be notified](RevokeError::is_untold). The grace period
     /// still applies, and no request is sent to the store yet.
     pub fn untold_revoke(&self, request: RevokeRequest) -> PendingRevoke {
-        let until = self.now() + request.within;
-        PendingRevoke { client: self.clone(), granted: request.token, request, id: String::new(), until }
+        let view = HolderView::new(&OwnerId::from_bytes([0; 16]), request.token);
+        let holder = Holder::new(&request.name, &view, HoldMode::Exclusive, None);
+        self.revocation(vec![holder], request.within, &request.by, &request.reason)
     }
 
-    fn notes(&self) -> Result<&dyn FencedStore, BackendError> {
+    pub(super) fn notes(&self) -> Result<&dyn FencedStore, BackendError> {
         let message = "this store keeps no fenced values, which a revocation needs; nothing was written. Force the release, or stop the holder";
         self.backend().facets().fenced.ok_or_else(|| self.unsupported("revoke", message))
     }
 
-    /// Changes the value that every holder looks at.
-    async fn ring(&self, id: &str) -> Result<(), BackendError> {
-        let (notes, bell) = (self.notes()?, bell());
-        let mut token = Token::FIRST;
+    /// Writes one of leasehold's own values under `token`, or under its mark if that is higher.
+    pub(super) async fn put_unfenced(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        value: &[u8],
+        mut token: Token,
+    ) -> Result<(), BackendError> {
+        let notes = self.notes()?;
         for _ in 0..RINGS_MAX {
-            let put = notes.put(&bell, BELL_KEY, id.as_bytes(), token);
-            match self.bounded("revoke", Effect::Unknown, put).await? {
+            match self.bounded("revoke", Effect::Unknown, notes.put(name, key, value, token)).await? {
                 Fenced::Accepted => return Ok(()),
                 // A fleet that moved to another store has closed the marks of this one.
                 Fenced::Stale(stale) => token = stale.highest,
@@ -323,16 +338,16 @@ impl LeaseClient {
 #[derive(Clone, Debug)]
 pub struct PendingRevoke {
     client: LeaseClient,
-    /// With the token that the store shows.
-    request: RevokeRequest,
-    /// The token that the holder has: another one only where a migration has carried its lease.
-    granted: Token,
+    holders: Vec<Holder>,
+    within: Duration,
+    by: String,
+    reason: String,
     /// Empty where nobody was told.
     id: String,
     until: BootTime,
 }
 
-/// The state of a revocation.
+/// The state of a revocation. Of several holders, one that refuses or remains decides it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RevokeStanding {
@@ -355,6 +370,112 @@ impl PendingRevoke {
         self.until
     }
 
+    /// Sends the request to each holder, and restarts the grace period.
+    ///
+    /// # Errors
+    /// As [`LeaseClient::request_revoke`]. If one holder [cannot be notified](RevokeError::is_untold), the others were.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the request may have been written.
+    pub async fn notify(&mut self) -> Result<(), RevokeError> {
+        check_text(&self.by)?;
+        check_text(&self.reason)?;
+        let (client, id) = (&self.client, OwnerId::random().to_hex());
+        let notes = client.notes()?;
+        let text = |is_copy| {
+            let (id, by, reason) = (id.clone(), self.by.clone(), self.reason.clone());
+            let within_ms = crate::events::ms(self.within);
+            let written = Written { format: FORMAT, id, by, reason, within_ms, is_copy };
+            serde_json::to_string(&written).unwrap_or_default()
+        };
+        let (request, copy) = (text(false), text(true));
+        let (mut told, mut shared) = (Ok(()), Vec::new());
+        for holder in &self.holders {
+            let token = granted(&holder.view);
+            if holder.is_reader() {
+                ReaderNotes::of(client, holder).put(REQUEST, request.clone(), token).await?;
+                if !shared.contains(&&holder.name) {
+                    shared.push(&holder.name);
+                }
+                continue;
+            }
+            let put = notes.put(&holder.lease, REQUEST, request.as_bytes(), token);
+            if let Fenced::Stale(stale) = client.bounded("revoke", Effect::Unknown, put).await?
+                && holder.is_among(&self.leases().await?)
+            {
+                told = Err(stale.into());
+            }
+        }
+        for name in shared {
+            if let Some(token) = self.token_of_copy(name).await? {
+                // If it is stale, only readers of earlier releases miss the request.
+                client
+                    .bounded("revoke", Effect::Unknown, notes.put(name, REQUEST, copy.as_bytes(), token))
+                    .await?;
+            }
+        }
+        client.put_unfenced(&bell(), BELL_KEY, id.as_bytes(), Token::FIRST).await?;
+        // Counted from here: whoever hears it counts from before.
+        (self.until, self.id) = (client.now() + self.within, id);
+        told
+    }
+
+    /// The oldest token of the readers of `name`, if all who have it are asked. A later one would fence them out.
+    async fn token_of_copy(&self, name: &LeaseName) -> Result<Option<Token>, BackendError> {
+        let readers = self.client.lock_holders(name).await?.holders;
+        let oldest = readers.iter().map(|reader| granted(&reader.view)).min();
+        let is_asked = |reader: &Holder| {
+            self.holders.iter().any(|asked| asked.view.fingerprint == reader.view.fingerprint)
+        };
+        let are_all_asked =
+            readers.iter().filter(|reader| Some(granted(&reader.view)) == oldest).all(is_asked);
+        Ok(oldest.filter(|_| are_all_asked))
+    }
+
+    /// The current state of the holders' leases.
+    async fn leases(&self) -> Result<Vec<Inspection>, BackendError> {
+        let grants = self.holders.iter().flat_map(|holder| &holder.grants);
+        let mut names: Vec<LeaseName> = grants.map(|(lease, _)| lease.clone()).collect();
+        names.dedup();
+        if let Some(observe) = self.client.backend().facets().observe.filter(|_| names.len() > 1) {
+            return self.client.bounded("inspect", Effect::None, observe.inspect_many(&names)).await;
+        }
+        let mut leases = Vec::new();
+        for name in &names {
+            leases.push(self.client.inspect(name).await?);
+        }
+        Ok(leases)
+    }
+
+    /// The holders that have not left.
+    ///
+    /// # Errors
+    /// As [`PendingRevoke::look`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn remaining(&self) -> Result<Vec<&Holder>, BackendError> {
+        let leases = self.leases().await?;
+        Ok(self.holders.iter().filter(|holder| holder.is_among(&leases)).collect())
+    }
+
+    /// The reason, if `holder` has refused this request.
+    async fn refusal(&self, holder: &Holder) -> Result<Option<String>, BackendError> {
+        let why = |text: &[u8]| {
+            let refusal = serde_json::from_slice::<Refusal>(text).ok()?;
+            (refusal.id == self.id && check_text(&refusal.why).is_ok()).then_some(refusal.why)
+        };
+        let mut beside = &holder.lease;
+        if holder.is_reader() {
+            let answer = ReaderNotes::of(&self.client, holder).get(ANSWER).await?;
+            if let Some(why) = answer.and_then(|text| why(text.as_bytes())) {
+                return Ok(Some(why));
+            }
+            beside = &holder.name;
+        }
+        Ok(self.client.note(beside, granted(&holder.view), ANSWER).await?.and_then(|text| why(&text)))
+    }
+
     /// Polls the store once.
     ///
     /// # Errors
@@ -363,17 +484,15 @@ impl PendingRevoke {
     /// # Cancel safety
     /// Dropping the future has no side effects.
     pub async fn look(&self) -> Result<RevokeStanding, BackendError> {
-        let RevokeRequest { name, token, .. } = &self.request;
-        let seen = self.client.inspect(name).await?;
-        if !seen.holders.iter().any(|holder| holder.token == *token) {
+        let remaining = self.remaining().await?;
+        if remaining.is_empty() {
             return Ok(RevokeStanding::Ended);
         }
         if !self.id.is_empty() {
-            let answer = self.client.note(name, self.granted, ANSWER).await?;
-            let refusal = answer.and_then(|text| serde_json::from_slice::<Refusal>(&text).ok());
-            let refusal = refusal.filter(|refusal| refusal.id == self.id && check_text(&refusal.why).is_ok());
-            if let Some(Refusal { why, .. }) = refusal {
-                return Ok(RevokeStanding::Refused { why });
+            for holder in remaining {
+                if let Some(why) = self.refusal(holder).await? {
+                    return Ok(RevokeStanding::Refused { why });
+                }
             }
         }
         let is_over = self.client.now() >= self.until;
@@ -388,7 +507,7 @@ impl PendingRevoke {
     /// # Cancel safety
     /// It is safe to drop the future and call this again.
     pub async fn wait(&self) -> Result<RevokeStanding, BackendError> {
-        let pause = (self.request.within / 20).clamp(WAIT_PAUSE_MIN, WAIT_PAUSE_MAX);
+        let pause = (self.within / 20).clamp(WAIT_PAUSE_MIN, WAIT_PAUSE_MAX);
         loop {
             match self.look().await {
                 Ok(RevokeStanding::Waiting) => {}
@@ -412,17 +531,23 @@ impl PendingRevoke {
     pub async fn force_until_deadline(&self) -> Result<(Released, Duration), BackendError> {
         let (profile, mut keep_for) = (self.client.profile(), Duration::ZERO);
         if profile.keep_for == Declared::Yes {
-            let seen = self.client.inspect(&self.request.name).await?;
-            let holder = seen.holders.iter().find(|holder| holder.token == self.request.token);
-            let remaining = holder.and_then(|holder| holder.remaining).or(seen.free_in).unwrap_or_default();
+            let leases = self.leases().await?;
+            let left = |seen: &Inspection| {
+                let views = seen.holders.iter().filter_map(|view| view.remaining);
+                views.max().or(seen.free_in).unwrap_or_default()
+            };
+            let is_asked = |seen: &&Inspection| {
+                self.holders.iter().any(|holder| holder.is_among(std::slice::from_ref(*seen)))
+            };
+            let remaining = leases.iter().filter(is_asked).map(left).max().unwrap_or_default();
             keep_for = remaining.saturating_add(profile.ttl_granularity).min(profile.ttl_max);
         }
-        Ok((self.force(keep_for).await?, keep_for))
+        self.force_out(keep_for).await
     }
 
     /// Ends the grant if it still has the requested token, whether or not the grace period has ended. The
     /// name stays unavailable for `keep_for`. The old holder is notified of the requester and the reason, and
-    /// the store's fenced values reject its token from now on.
+    /// the store's fenced values reject its token from now on: a reader's, once no other reader has it.
     ///
     /// # Errors
     /// As [`LeaseAdmin::force_release`](crate::LeaseAdmin::force_release).
@@ -430,21 +555,20 @@ impl PendingRevoke {
     /// # Cancel safety
     /// If the future is dropped, the grant may have been ended.
     pub async fn force(&self, keep_for: Duration) -> Result<Released, BackendError> {
-        const OP: &str = "force_release";
-        let Facets { admin, fenced, .. } = self.client.backend().facets();
-        let message = "this store has no admin operations; nothing was released";
-        let admin = admin.ok_or_else(|| self.client.unsupported(OP, message))?;
-        let RevokeRequest { name, token, by, reason, .. } = &self.request;
-        let mut request = ForceRelease::new(name.clone(), *token, by, reason, self.client.now());
-        request.keep_for = keep_for;
-        let released = self.client.bounded(OP, Effect::Unknown, admin.force_release(&request)).await?;
-        if let (Released::Released, Some(fenced), Ok(next)) =
-            (&released, fenced, Token::new(self.granted.get().saturating_add(1)))
-        {
-            // No later token is smaller. Should it fail, the first write of the next holder does the same.
-            let _ = self.client.bounded(OP, Effect::Unknown, fenced.advance(name, next)).await;
-        }
-        Ok(released)
+        Ok(self.force_out(keep_for).await?.0)
+    }
+
+    /// As [`PendingRevoke::force`], and also returns how long the leases are kept, as [`LeaseClient::force_out`] does.
+    ///
+    /// # Errors
+    /// As [`PendingRevoke::force`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some grants may have been ended.
+    pub async fn force_out(&self, keep_for: Duration) -> Result<(Released, Duration), BackendError> {
+        let force =
+            Force { client: &self.client, by: &self.by, reason: &self.reason, keep_for, fences: true };
+        force.out(&self.holders).await
     }
 }
 
@@ -460,6 +584,8 @@ pub struct RevokeRequested {
     /// release may be forced, and can be earlier by up to one interval of [`Lease::plan`].
     pub until: BootTime,
     id: String,
+    /// Whether it came in the notes of this reader, where the answer belongs too.
+    is_addressed: bool,
 }
 
 /// Receives the requests to release a lease. See [`Lease::revokes`].
@@ -470,8 +596,8 @@ pub struct Revokes {
     heard: Option<Vec<u8>>,
     /// Whatever was not told yet was asked for after this time.
     clear_at: BootTime,
-    /// The request that was told last.
-    told: Option<String>,
+    /// The requests that were told last: from beside the lease, and from a reader's notes.
+    told: [Option<String>; 2],
     /// When to look next.
     due: BootTime,
 }
@@ -510,7 +636,7 @@ impl Lease {
     pub fn revokes(&self) -> Revokes {
         let (cell, since) = (Arc::clone(&self.cell), self.cell.since);
         let due = since + interval(&cell);
-        Revokes { cell, client: self.client.clone(), heard: None, clear_at: since, told: None, due }
+        Revokes { cell, client: self.client.clone(), heard: None, clear_at: since, told: [None, None], due }
     }
 }
 
@@ -550,19 +676,46 @@ impl Revokes {
         let rung = rung.inspect_err(|_| self.due = soon)?;
         let mut read = None;
         if rung.is_some() && rung != self.heard {
-            let note = self.client.note(&self.cell.name, self.cell.token, REQUEST).await;
-            read = note.inspect_err(|_| self.due = soon)?;
-            self.heard = rung;
+            read = self.untold().await.inspect_err(|_| self.due = soon)?;
+            // A reader may have another request in the other place.
+            if read.is_none() || !self.cell.is_shared {
+                self.heard = rung;
+            }
         }
         let clear_at = self.clear_at;
         (self.clear_at, self.due) = (clear_at.max(at), next);
-        let written = read.as_deref().and_then(Written::parse);
-        let Some(written) = written.filter(|written| self.told.as_ref() != Some(&written.id)) else {
-            return Ok(None);
+        let Some((Written { id, by, reason, within_ms, .. }, is_addressed)) = read else { return Ok(None) };
+        self.told[usize::from(is_addressed)] = Some(id.clone());
+        let until = clear_at + Duration::from_millis(within_ms);
+        Ok(Some(RevokeRequested { by, reason, until, id, is_addressed }))
+    }
+
+    fn reader_notes(&self) -> ReaderNotes<'_> {
+        ReaderNotes {
+            client: &self.client,
+            name: &self.cell.name,
+            fingerprint: self.cell.owner.fingerprint(),
+        }
+    }
+
+    /// A request that was not told yet, and whether it is in this reader's notes.
+    async fn untold(&self) -> Result<Option<(Written, bool)>, BackendError> {
+        let new = |text: &[u8], is_addressed: bool| {
+            let told = self.told[usize::from(is_addressed)].as_ref();
+            let written = Written::parse(text).filter(|written| told != Some(&written.id))?;
+            (!written.is_copy || mutant!(RevokeReachesEveryReader)).then_some((written, is_addressed))
         };
-        let Written { id, by, reason, within_ms, .. } = written;
-        self.told = Some(id.clone());
-        Ok(Some(RevokeRequested { by, reason, until: clear_at + Duration::from_millis(within_ms), id }))
+        if self.cell.is_shared
+            && let Some(found) =
+                self.reader_notes().get(REQUEST).await?.and_then(|text| new(text.as_bytes(), true))
+        {
+            return Ok(Some(found));
+        }
+        Ok(self
+            .client
+            .note(&self.cell.name, self.cell.token, REQUEST)
+            .await?
+            .and_then(|text| new(&text, false)))
     }
 
     /// Reports to the requester that the holder continues, and why. The release may still be forced.
@@ -575,8 +728,11 @@ impl Revokes {
     pub async fn refuse(&self, request: &RevokeRequested, why: &str) -> Result<(), RevokeError> {
         check_text(why)?;
         let answer = Refusal { id: request.id.clone(), why: why.to_owned() };
-        let text = serde_json::to_vec(&answer).unwrap_or_default();
-        let put = self.client.notes()?.put(&self.cell.name, ANSWER, &text, self.cell.token);
+        let text = serde_json::to_string(&answer).unwrap_or_default();
+        if request.is_addressed {
+            return Ok(self.reader_notes().put(ANSWER, text, self.cell.token).await?);
+        }
+        let put = self.client.notes()?.put(&self.cell.name, ANSWER, text.as_bytes(), self.cell.token);
         Ok(self.client.bounded("revoke", Effect::Unknown, put).await?.accepted()?)
     }
 }
@@ -596,7 +752,8 @@ mod tests {
         // Golden: what a released version wrote must be readable for ever.
         let text = r#"{"format":1,"id":"a1","by":"alice","reason":"an update","within_ms":30000}"#;
         let (by, reason) = ("alice".to_owned(), "an update".to_owned());
-        let written = Written { format: 1, id: "a1".to_owned(), by, reason, within_ms: 30_000 };
+        let written =
+            Written { format: 1, id: "a1".to_owned(), by, reason, within_ms: 30_000, is_copy: false };
         assert_eq!(serde_json::to_string(&written).expect("JSON"), text);
         assert_eq!(Written::parse(text.as_bytes()), Some(written));
         for other in [

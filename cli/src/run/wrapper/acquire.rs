@@ -245,6 +245,9 @@ impl Wrapper<'_> {
             return lock.try_acquire().await.map_err(|e| self.not_acquired(e));
         }
         let began = Instant::now();
+        if let Some(lease) = self.refuse_deadlock(client, &lock).await? {
+            return Ok(lease);
+        }
         let mut told = None;
         let mut late = 0;
         loop {

@@ -1,7 +1,7 @@
-//! `leasehold elect`: a run that campaigns again when it loses its lease.
+//! `leasehold elect`: a run that campaigns again when it loses its lease, or gives it up for a revocation.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leasehold::{Lease, LeaseClient, Settings, Watchdog};
 use serde_json::json;
@@ -13,6 +13,10 @@ use crate::args::{OnLost, RunArgs};
 use crate::config::Store;
 use crate::exit::{Exit, Failure};
 use crate::run::report::Weight;
+
+/// How long a leader that was asked to step down leaves the free name to others. A candidate that polls needs a second.
+const STAND_BACK: Duration = Duration::from_secs(2);
+const STAND_BACK_POLL: Duration = Duration::from_millis(200);
 
 static IS_SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
 
@@ -54,7 +58,9 @@ impl Wrapper<'_> {
             let result = self.hold(client, lease, watchdog, store).await;
             let was_deposed = match &result {
                 // Processes that could not be killed must not run beside those of a new term.
-                Ok(outcome) => outcome.ending() == Exit::Lost.into() && !outcome.runs_on(),
+                Ok(outcome) => {
+                    (outcome.ending() == Exit::Lost.into() || outcome.was_revoked) && !outcome.runs_on()
+                }
                 // The lease ran short before the command started.
                 Err(failure) => failure.ending == Exit::Unavailable.into(),
             };
@@ -64,9 +70,26 @@ impl Wrapper<'_> {
             let name = &self.args.name;
             let line = format!("no longer the leader of {name:?}; campaigning again");
             self.reporter.say(Weight::Progress, "campaign", json!({ "lease": name.as_str() }), &line);
+            if result.is_ok_and(|outcome| outcome.was_revoked) {
+                self.unless_interrupted(self.stand_back(client)).await?;
+            }
             let mut waited = Duration::ZERO;
             lease = self.acquired(client, watchdog, settings, &mut waited).await?;
             self.observers.flush().await;
+        }
+    }
+
+    /// Waits until another candidate leads, or none has taken the free name in time. Not every store serves waiters in order.
+    async fn stand_back(&self, client: &LeaseClient) {
+        let mut free_since = Instant::now();
+        while free_since.elapsed() < STAND_BACK {
+            tokio::time::sleep(STAND_BACK_POLL).await;
+            match client.inspect(&self.args.name).await {
+                Ok(seen) if seen.holder().is_some() => return,
+                // A lock delay or a minimum hold.
+                Ok(seen) if seen.free_in.is_some() => free_since = Instant::now(),
+                _ => {}
+            }
         }
     }
 }

@@ -67,6 +67,7 @@ impl Wrapper<'_> {
                 job: JobEnd::Unguarded(errno),
                 loss: None,
                 was_stopped: false,
+                was_revoked: false,
                 left: 0,
                 unknown: 0,
             });
@@ -134,9 +135,12 @@ impl Wrapper<'_> {
 
     /// What the command learns about its lease.
     fn environment(&self, lease: &Lease, store: &Store) -> Vec<(&'static str, Option<String>)> {
+        let name = &self.args.name;
         let mut environment = vec![
             ("LEASEHOLD_HELD", Some("1".to_owned())),
-            ("LEASEHOLD_NAME", Some(lease.name().to_string())),
+            ("LEASEHOLD_NAME", Some(name.to_string())),
+            (crate::job_env::LEASE_VAR, Some(lease.name().to_string())),
+            (crate::job_env::RUNS_VAR, Some(crate::job_env::runs_with(lease))),
             ("LEASEHOLD_TOKEN", Some(lease.token().to_string())),
             ("LEASEHOLD_OWNER", Some(lease.fingerprint())),
             ("LEASEHOLD_BACKEND", Some(store.url.scheme().to_owned())),

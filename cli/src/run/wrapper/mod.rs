@@ -10,6 +10,7 @@ pub(super) mod elect;
 mod handle;
 pub(super) mod job;
 mod mode;
+mod nested;
 mod outcome;
 mod pairs;
 pub(super) mod parent;

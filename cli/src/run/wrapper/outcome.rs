@@ -44,6 +44,8 @@ pub(crate) struct Outcome {
     pub(crate) loss: Option<LeaseState>,
     /// It was told to stop, so an exit code of 0 does not show that it finished.
     pub(crate) was_stopped: bool,
+    /// It was stopped to obey a revocation.
+    pub(crate) was_revoked: bool,
     /// How many of its processes run on.
     pub(crate) left: usize,
     /// How many processes may be the command's, and were left alone because nobody can tell.

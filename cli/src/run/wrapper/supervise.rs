@@ -542,7 +542,8 @@ impl<'a> Supervisor<'a> {
             self.told.left_behind(LeftoverAction::Kill, killed.count, &killed.who, self.plan);
         }
         self.told.run_on(left, unknown);
-        Outcome { job, loss: self.watch.loss().cloned(), was_stopped: self.was_stopped, left, unknown }
+        let (was_stopped, was_revoked) = (self.was_stopped, self.is_given_back);
+        Outcome { job, loss: self.watch.loss().cloned(), was_stopped, was_revoked, left, unknown }
     }
 }
 

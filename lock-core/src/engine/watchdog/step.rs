@@ -163,11 +163,11 @@ impl State {
         elections: &mut std::collections::BTreeMap<crate::LeaseName, bool>,
     ) -> std::collections::BTreeMap<&'static str, crate::metrics::Standing> {
         let mut all = std::collections::BTreeMap::<_, crate::metrics::Standing>::new();
-        for entry in self.entries.iter().flatten() {
+        for entry in self.entries.iter().flatten().filter(|entry| !entry.cell.name.is_reserved()) {
             let Some(deadline) = entry.cell.deadline() else { continue };
             let standing = all.entry(entry.cell.backend).or_default();
             let left = deadline.since(now);
-            if let Some(is_led) = elections.get_mut(&entry.cell.name) {
+            if let Some(is_led) = elections.get_mut(&entry.cell.name.given()) {
                 *is_led |= !left.is_zero();
             }
             standing.held += 1;

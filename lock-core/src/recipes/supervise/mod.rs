@@ -18,16 +18,18 @@ mod decide;
 mod rule;
 
 use std::collections::{HashMap, HashSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::contract::movable::unmarked_holder;
+use crate::recipes::holders::granted;
+use crate::recipes::reader_notes::ReaderNotes;
 use crate::recipes::revoke::check_text;
 use crate::recipes::steps::count_records;
 use crate::{
-    AcquireError, BackendError, BootTime, Effect, Expiry, HolderInfo, HolderView, Inspection, Lease,
-    LeaseClient, LeaseName, OwnerId, PendingRevoke, Released, RevokeError, RevokeRequest, RevokeStanding,
-    Settings, StepError, Token, TryAcquire,
+    AcquireError, BackendError, BootTime, Effect, Expiry, HoldMode, Holder, HolderInfo, HolderView, Lease,
+    LeaseClient, LeaseName, OwnerId, PendingRevoke, Released, RevokeError, RevokeStanding, Settings,
+    StepError, Token, TryAcquire,
 };
 
 pub use decide::{Complaint, Health};
@@ -51,8 +53,10 @@ const EVERY_MIN: Duration = Duration::from_millis(10);
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Notice {
-    /// The name.
+    /// The holder's lease in the store. [`LeaseName::given`] is the name that the user gave.
     pub name: LeaseName,
+    /// How it holds the name.
+    pub mode: HoldMode,
     /// The current or most recent holder.
     pub holder: HolderView,
     /// What happened.
@@ -163,9 +167,16 @@ pub struct Supervisor {
     due: BootTime,
     /// When the last successful poll began.
     polled_at: Option<BootTime>,
-    watched: HashMap<LeaseName, Watched>,
+    watched: HashMap<Key, Watched>,
     /// What the store does not show, and was told.
     unseen: HashSet<&'static str>,
+}
+
+/// A lease, and for a reader its fingerprint: readers share a token, and on some stores a lease.
+type Key = (LeaseName, Option<String>);
+
+fn key(holder: &Holder) -> Key {
+    (holder.lease.clone(), holder.is_reader().then(|| holder.view.fingerprint.clone()))
 }
 
 /// A name with a holder, and what was done about it.
@@ -249,53 +260,58 @@ impl Supervisor {
         let rules = Arc::clone(&self.rules);
         let (began, mut taken) = (self.client.now(), Vec::new());
         for prefix in rule::roots(&rules) {
-            taken.extend(self.client.taken(prefix).await?);
+            taken.extend(self.client.list_holders(prefix).await?);
         }
         let (mut notices, mut held) = (Vec::new(), HashSet::new());
-        for seen in &taken {
-            let (Some(rule), Some(holder)) = (rule_of(&rules, &seen.name), seen.holder()) else { continue };
-            held.insert(&seen.name);
-            self.see(rule, seen, holder, &mut notices).await;
+        for holder in taken.iter().flat_map(|name| &name.holders) {
+            let Some(rule) = rule_of(&rules, &holder.lease) else { continue };
+            held.insert(key(holder));
+            self.see(rule, holder, &mut notices).await;
         }
         self.polled_at = Some(began);
         let now = self.client.now();
-        self.watched.retain(|name, watched| {
-            held.contains(name) || {
+        self.watched.retain(|key, watched| {
+            held.contains(key) || {
                 (watched.asked, watched.vote) = (None, None);
-                rule_of(&rules, name).is_some_and(|rule| watched.chart.left(rule, now))
+                rule_of(&rules, &key.0).is_some_and(|rule| watched.chart.left(rule, now))
             }
         });
         Ok(notices)
     }
 
-    async fn see(&mut self, rule: &Rule, seen: &Inspection, holder: &HolderView, notices: &mut Vec<Notice>) {
-        let known = self.watched.get(&seen.name).filter(|watched| watched.holder == holder.token);
-        let age = match known {
+    async fn see(&mut self, rule: &Rule, holder: &Holder, notices: &mut Vec<Notice>) {
+        let (key, token) = (key(holder), holder.view.token);
+        let age = match self.watched.get(&key).filter(|watched| watched.holder == token) {
             Some(watched) => watched.age,
-            None if rule.held.is_some() => self.age(&seen.name, holder).await.unwrap_or_default(),
+            None if rule.held.is_some() => self.age(holder).await.unwrap_or_default(),
             None => Duration::ZERO,
         };
         let sight = Sight {
-            token: holder.token,
+            token,
             age,
-            remaining: holder.remaining,
-            is_waited_for: seen.waiting.is_some_and(|waiting| waiting > 0),
-            progress: self.progress(rule, &seen.name).await,
+            remaining: holder.view.remaining,
+            is_waited_for: holder.waiting.is_some_and(|waiting| waiting > 0),
+            progress: self.progress(rule, holder).await,
         };
         let now = self.client.now();
-        let mut watched = match self.watched.remove(&seen.name) {
-            Some(watched) if watched.holder == holder.token => watched,
-            Some(watched) => Watched::new(watched.chart, holder.token, age),
-            None => Watched::new(Chart::new(now), holder.token, age),
+        let mut watched = match self.watched.remove(&key) {
+            Some(watched) if watched.holder == token => watched,
+            Some(watched) => Watched::new(watched.chart, token, age),
+            None => Watched::new(Chart::new(now), token, age),
         };
         let verdict = watched.chart.see(&sight, rule, self.every, now);
-        let tell = |what| Notice { name: seen.name.clone(), holder: holder.clone(), what };
-        notices.extend(self.not_shown(rule, seen).map(|what| tell(Happening::Unseen { what })));
+        let tell = |what| Notice {
+            name: holder.lease.clone(),
+            mode: holder.mode,
+            holder: holder.view.clone(),
+            what,
+        };
+        notices.extend(self.not_shown(rule, holder).map(|what| tell(Happening::Unseen { what })));
         if verdict.has_turned {
             let (health, complaint) = (verdict.health, verdict.complaint);
             notices.push(tell(Happening::Turned { health, complaint }));
         }
-        match self.treat(&mut watched, rule, &seen.name, holder, &verdict).await {
+        match self.treat(&mut watched, rule, holder, &verdict).await {
             Ok(done) => {
                 watched.is_failing = false;
                 notices.extend(done.map(tell));
@@ -306,16 +322,16 @@ impl Supervisor {
                 }
             }
         }
-        self.watched.insert(seen.name.clone(), watched);
+        self.watched.insert(key, watched);
     }
 
     /// How long a holder that is new to this supervisor has held the name.
-    async fn age(&self, name: &LeaseName, holder: &HolderView) -> Option<Duration> {
+    async fn age(&self, holder: &Holder) -> Option<Duration> {
         let now_ms = self.client.0.watchdog.context().clock().unix_micros() / 1_000;
         let since_ms = match self.client.profile().expiry {
             // A session's record may date from when the holder joined the queue.
-            Expiry::Session | Expiry::Mixed => self.first_seen(name, holder, now_ms).await?,
-            _ => holder.acquired_unix_ms?,
+            Expiry::Session | Expiry::Mixed => self.first_seen(holder, now_ms).await?,
+            _ => holder.view.acquired_unix_ms?,
         };
         let age = Duration::from_millis(now_ms.saturating_sub(since_ms));
         // The last poll did not show it, whatever the wall clocks say.
@@ -323,8 +339,16 @@ impl Supervisor {
     }
 
     /// When any supervisor first saw this holder. Records `now_ms` if none has.
-    async fn first_seen(&self, name: &LeaseName, holder: &HolderView, now_ms: u64) -> Option<u64> {
-        let (values, token) = (self.client.backend().facets().fenced?, unmarked_holder(holder.clone()).token);
+    async fn first_seen(&self, holder: &Holder, now_ms: u64) -> Option<u64> {
+        let (name, token) = (&holder.lease, granted(&holder.view));
+        if holder.is_reader() {
+            let notes = ReaderNotes::of(&self.client, holder);
+            return match notes.get(FIRST_SEEN).await.ok()? {
+                Some(found) => found.parse().ok(),
+                None => notes.put(FIRST_SEEN, now_ms.to_string(), token).await.ok().map(|()| now_ms),
+            };
+        }
+        let values = self.client.backend().facets().fenced?;
         match values.get(name, FIRST_SEEN).await.ok()?.filter(|found| found.token == token) {
             Some(found) => std::str::from_utf8(&found.value).ok()?.parse().ok(),
             None => {
@@ -334,13 +358,13 @@ impl Supervisor {
     }
 
     /// What the rule wants to see of a name and the store does not show, unless that was told.
-    fn not_shown(&mut self, rule: &Rule, seen: &Inspection) -> impl Iterator<Item = &'static str> {
+    fn not_shown(&mut self, rule: &Rule, holder: &Holder) -> impl Iterator<Item = &'static str> {
         let is_noted = self.client.backend().facets().fenced.is_some();
         let is_renewed = !matches!(self.client.profile().expiry, Expiry::Session | Expiry::Mixed);
         let wanted = [
             (rule.renewed.is_some() && !is_renewed, "renewals"),
             (rule.progress.is_some() && !is_noted, "progress"),
-            (rule.waiting.is_some() && seen.waiting.is_none(), "who waits"),
+            (rule.waiting.is_some() && holder.waiting.is_none(), "who waits"),
         ];
         let told = &mut self.unseen;
         wanted
@@ -349,8 +373,15 @@ impl Supervisor {
     }
 
     /// A text that changes with each sign of progress: how many steps are recorded, and what the holder says.
-    async fn progress(&self, rule: &Rule, name: &LeaseName) -> Option<String> {
+    async fn progress(&self, rule: &Rule, holder: &Holder) -> Option<String> {
         let values = self.client.backend().facets().fenced.filter(|_| rule.progress.is_some())?;
+        if holder.is_reader()
+            && let Some(said) = ReaderNotes::of(&self.client, holder).get(PROGRESS).await.ok()?
+        {
+            return Some(said);
+        }
+        // Readers of earlier releases all publish under the name.
+        let name = if holder.is_reader() { &holder.name } else { &holder.lease };
         let keys = values.list(name, "").await.ok()?;
         let said = values.get(name, PROGRESS).await.ok()?;
         let steps = count_records(values, name, &keys).await.ok()?;
@@ -363,8 +394,7 @@ impl Supervisor {
         &self,
         watched: &mut Watched,
         rule: &Rule,
-        name: &LeaseName,
-        holder: &HolderView,
+        holder: &Holder,
         verdict: &Verdict,
     ) -> Result<Option<Happening>, BackendError> {
         if verdict.health == Health::Healthy {
@@ -380,20 +410,19 @@ impl Supervisor {
         if order == Sanction::Nothing {
             return Self::refusal(watched).await;
         }
-        if !self.is_agreed(watched, rule, holder).await? {
+        if !self.is_agreed(watched, rule, &holder.view).await? {
             return Ok(None);
         }
         match (order, &watched.asked) {
             (Sanction::Ask(within), _) => {
                 let why = complaint.to_string();
-                let request = RevokeRequest::new(name.clone(), holder.token, within, &*self.by, why);
-                let asked = match self.client.request_revoke(&request).await {
-                    Ok(asked) => asked,
-                    Err(e) if e.is_untold() => self.client.untold_revoke(request),
+                let mut asked = self.client.revocation(vec![holder.clone()], within, &self.by, &why);
+                match asked.notify().await {
+                    Err(e) if e.is_untold() => {}
                     Err(RevokeError::Backend(e)) => return Err(e),
-                    // It has let go: the next look shows it.
-                    Err(_) => return Ok(None),
-                };
+                    // Both texts are known to be legal.
+                    _ => {}
+                }
                 let until = asked.until();
                 watched.asked = Some(asked);
                 Ok(Some(Happening::Asked { until, complaint }))
@@ -450,7 +479,7 @@ impl Supervisor {
 
 impl Lease {
     /// Publishes progress for a [`Supervisor`] with [`Rule::progress_within`]: any text that differs from the last one. Costs one
-    /// write to the store's fenced values. [`Lease::report_progress`] notifies only this process's watchdog, and costs nothing.
+    /// write to the store's fenced values, and for a reader also one read. [`Lease::report_progress`] notifies only this process's watchdog, and costs nothing.
     ///
     /// # Errors
     /// [`StepError::Stale`], and [`StepError::Backend`] with
@@ -463,6 +492,14 @@ impl Lease {
         let message = "this store does not support fenced values, which publishing progress requires";
         let values =
             self.client.backend().facets().fenced.ok_or_else(|| self.client.unsupported(OP, message))?;
+        if self.is_shared() {
+            // Readers share values of a limited size, and only a change matters.
+            let mut hasher = DefaultHasher::new();
+            said.hash(&mut hasher);
+            let notes =
+                ReaderNotes { client: &self.client, name: self.name(), fingerprint: self.fingerprint() };
+            return Ok(notes.put(PROGRESS, format!("{:x}", hasher.finish()), self.token()).await?);
+        }
         let put = values.put(self.name(), PROGRESS, said.as_bytes(), self.token());
         Ok(self.client.bounded(OP, Effect::Unknown, put).await?.accepted()?)
     }

@@ -1,0 +1,187 @@
+//! The operator commands on readers and permits, and runs inside runs.
+
+#![cfg(feature = "sqlite")]
+
+use std::io::{BufRead, BufReader};
+
+use leasehold_testkit::{Proc, eventually};
+use serde_json::Value;
+
+use crate::common::{Bench, SOON, field, finish_started};
+
+const LEASEHOLD: &str = env!("CARGO_BIN_EXE_leasehold");
+
+/// Starts a run of `j` labelled `label`. Its job writes its fingerprint to that file, and runs `then` once `stop` exists.
+fn hold(bench: &Bench, label: &str, flags: &[&str], then: &str) -> (Proc, String) {
+    let job = format!("echo $LEASEHOLD_OWNER >{label}; until [ -e stop ]; do sleep 0.05; done; {then}");
+    let run = bench.start(&[flags, &["--owner", label, "j", "sh", "-c", &job, LEASEHOLD]].concat());
+    (run, bench.written(label))
+}
+
+fn stop(bench: &Bench) {
+    std::fs::write(bench.path("stop"), "").expect("written");
+}
+
+fn json(bench: &Bench, args: &[&str]) -> Value {
+    serde_json::from_str(&bench.ran(&[args, &["-o", "json"]].concat()).stdout).expect("JSON")
+}
+
+#[test]
+fn each_holder_is_shown_under_the_given_name() {
+    for (flag, mode) in [("--shared", "shared"), ("--limit=2", "permit")] {
+        let bench = Bench::new();
+        let holders = ["a", "b"].map(|label| hold(&bench, label, &[flag, "--history", "auto"], ""));
+        // A waiter holds one of leasehold's own leases.
+        let _waiter = bench.start(&[if mode == "shared" { "-x" } else { flag }, "j", "true"]);
+        eventually(SOON, "the waiter is counted", || {
+            bench.ran(&["top"]).stdout.contains("2 held, 0 kept, 1 waiting").then_some(())
+        });
+        for command in [&["list"][..], &["top"], &["inspect", "j"], &["history", "j"]] {
+            let text = bench.ran(command).stdout;
+            let rows: Vec<Vec<_>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
+            assert_eq!(rows.iter().filter(|row| row.contains(&mode)).count(), 2, "{text}");
+            for (_, fingerprint) in &holders {
+                let row = rows.iter().find(|row| row.contains(&&*format!("#{fingerprint}"))).expect(&text);
+                assert!(row.contains(if command[0] == "history" { &"held" } else { &"j" }), "{text}");
+            }
+            assert!(!text.contains("leasehold:"), "{text}");
+        }
+        let seen = json(&bench, &["inspect", "j"]);
+        let held_by = seen["held_by"].as_array().expect("a list");
+        assert!(held_by.len() == 2 && held_by.iter().all(|holder| holder["mode"] == mode), "{seen}");
+        let listed = json(&bench, &["list", "j#"]);
+        assert!(listed[0]["given_name"] == "j" && listed[0]["held_by"][0]["mode"] == mode, "{listed}");
+    }
+}
+
+#[test]
+fn revoke_succeeds_only_when_all_holders_have_left() {
+    for flag in ["--shared", "--limit=2"] {
+        let bench = Bench::new();
+        let (obeys, _) = hold(&bench, "a", &[flag, "--ttl=3s", "--on-revoke=stop"], "");
+        let (deaf, fingerprint) = hold(&bench, "b", &[flag, "--ttl=3s"], "");
+        let revoke = |args: &[&str]| bench.ran(&[&["revoke", "j", "--reason", "test"], args].concat());
+        let asked = revoke(&["--within", "4s"]);
+        assert!(asked.code == 75 && asked.stderr.contains(&fingerprint), "{asked:?}");
+        assert_eq!(finish_started(obeys).code, 143);
+        let forced = revoke(&["--within", "0", "--force", "--keep-for", "0"]);
+        assert_eq!(forced.code, 0, "{forced:?}");
+        assert_eq!(json(&bench, &["list", "j"]), serde_json::json!([]));
+        assert_eq!(finish_started(deaf).code, 76);
+    }
+}
+
+#[test]
+fn one_holder_is_forced_out_and_only_its_check_fails() {
+    for flag in ["--shared", "--limit=2"] {
+        let bench = Bench::new();
+        let (forced, fingerprint) = hold(&bench, "a", &[flag, "--ttl=5m"], "$0 check; echo $? >checked");
+        let (other, _) = hold(&bench, "b", &[flag, "--ttl=5m"], "$0 check && $0 fence $LEASEHOLD_NAME");
+        let ran = bench.ran(&["force-release", "j", "--holder", &fingerprint, "--reason", "test"]);
+        assert_eq!(ran.code, 0, "{ran:?}");
+        let again = bench.ran(&["force-release", "j", "--holder", &fingerprint, "--reason", "test"]);
+        assert_eq!(again.code, 76, "{again:?}");
+        stop(&bench);
+        assert_eq!(bench.written("checked"), "76");
+        assert_eq!((finish_started(forced).code, finish_started(other).code), (76, 0));
+    }
+}
+
+#[test]
+fn permits_fence_separately_under_the_given_name() {
+    let bench = Bench::new();
+    let job = "[ $LEASEHOLD_NAME = j ] && $0 fence j && $0 check $LEASEHOLD_LEASE";
+    let (older, _) = hold(&bench, "a", &["--limit=2"], job);
+    let newer = bench.ran(&["run", "--limit=2", "j", "sh", "-c", job, LEASEHOLD]);
+    stop(&bench);
+    assert_eq!((newer.code, finish_started(older).code), (0, 0), "{newer:?}");
+}
+
+#[test]
+fn the_supervisor_evicts_only_the_reader_without_progress() {
+    let bench = Bench::new();
+    let job = "echo up >up; until [ -e stop ]; do echo . >&3; sleep 0.1; done";
+    let working =
+        bench.start(&["--shared", "--ttl=6s", "--progress-every=8s", "--progress-fd=3", "j", "-c", job]);
+    bench.written("up");
+    let (hung, fingerprint) = hold(&bench, "a", &["--shared", "--ttl=6s"], "");
+    let limits = "progress_within = \"4s\"\nill_after = 0\nask = 0\nforce = true\n";
+    std::fs::write(bench.path("rules"), format!("every = 0.2\n[[rule]]\nprefix = \"j\"\n{limits}"))
+        .expect("written");
+    let mut supervisor =
+        Proc::spawn(bench.program().args(["supervise", "rules", "-o", "json"])).expect("it starts");
+    let mut lines = BufReader::new(supervisor.child_mut().stdout.take().expect("piped")).lines();
+    for event in ["ill", "asked", "forced"] {
+        let line = lines.next().expect("a notice").expect("text");
+        let told = ["event", "given_name", "mode", "fingerprint"].map(|name| field(&line, name).expect(name));
+        assert_eq!(told, [event, "j", "shared", &fingerprint]);
+    }
+    assert_eq!(finish_started(hung).code, 76);
+    stop(&bench);
+    assert_eq!(finish_started(working).code, 0);
+}
+
+#[test]
+fn a_revoked_leader_campaigns_again_after_the_others() {
+    let bench = Bench::new();
+    let elect = |label: &str| {
+        let job = format!("echo {label} >>terms; exec sleep 60");
+        Proc::spawn(bench.program().args(["elect", "--ttl=3s", "--on-revoke=stop", "j", "-c", &job]))
+            .expect("it starts")
+    };
+    let _first = elect("a");
+    bench.written("terms");
+    let _second = elect("b");
+    bench.wait_for_waiters(&bench.url(), "j", 1);
+    for terms in ["a\nb", "a\nb\na"] {
+        assert_eq!(bench.ran(&["revoke", "j", "--reason", "test"]).code, 0);
+        eventually(SOON, terms, || (bench.written("terms") == terms).then_some(()));
+    }
+}
+
+#[test]
+fn a_run_that_would_wait_for_an_ancestor_fails_at_once() {
+    let bench = Bench::new();
+    let other_store = format!("-x j, --store sqlite://{} j", bench.path("other.db"));
+    for (runs, code) in [
+        ("-x j, --shared j", 64),
+        ("--shared j, -x j", 64),
+        ("-x j, -x k, -x j", 64),
+        ("--limit=2 j, --limit=2 j, --limit=2 j", 64),
+        ("-x j, -n j", 75),
+        ("--shared j, --shared j", 0),
+        ("--limit=2 j, --limit=2 j", 0),
+        ("-x j, --limit=2 j", 0),
+        (&other_store, 0),
+    ] {
+        let nested = runs.split(", ").flat_map(|run| [LEASEHOLD, "run"].into_iter().chain(run.split(' ')));
+        let ran = bench.ran(&nested.skip(1).chain(["true"]).collect::<Vec<_>>());
+        assert!(ran.code == code && ran.stderr.contains("wait forever") == (code == 64), "{runs}: {ran:?}");
+    }
+}
+
+#[test]
+fn a_nested_reader_does_not_wait_behind_a_writer() {
+    let bench = Bench::new();
+    let job = "while $0 run --shared j true; c=$?; [ $c = 0 ]; do sleep 0.1; done; exit $c";
+    let (reader, _) = hold(&bench, "a", &["--shared"], job);
+    let writer = bench.start(&["j", "true"]);
+    stop(&bench);
+    let ran = finish_started(reader);
+    assert!(ran.code == 64 && ran.stderr.contains("a writer waits"), "{ran:?}");
+    assert_eq!(finish_started(writer).code, 0);
+}
+
+#[test]
+fn a_reader_keeps_its_duration_beside_a_shorter_one() {
+    let bench = Bench::new();
+    let (long, _) = hold(&bench, "a", &["--shared", "--history", "auto"], "");
+    assert_eq!(bench.ran(&["run", "--shared", "--history", "auto", "j", "true"]).code, 0);
+    stop(&bench);
+    assert_eq!(finish_started(long).code, 0);
+    let holds = json(&bench, &["history", "j"])["holds"].take();
+    assert!(
+        holds[0]["until"].as_str() > holds[1]["until"].as_str() && holds[1]["end"] == "released",
+        "{holds}"
+    );
+}

@@ -1,0 +1,309 @@
+//! Resolves the stored leases of a name to its holders.
+//!
+//! | Holder | Stored as |
+//! |---|---|
+//! | exclusive, or a reader on a store with a shared mode | a grant of `NAME` |
+//! | any other reader | `NAME#reader-K`, while its group holds `NAME` |
+//! | a holder of permits | one or more `NAME#permit-K` with the same fingerprint |
+
+use std::collections::BTreeMap;
+
+use crate::contract::movable::unmarked_holder;
+use crate::engine::acquire::readers::Group;
+use crate::{BackendError, ErrorKind, HoldMode, HolderView, Inspection, LeaseClient, LeaseName, Token};
+
+/// One holder of a name: an exclusive holder, a reader, or a holder of permits.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Holder {
+    /// The name that the user gave.
+    pub name: LeaseName,
+    /// How it holds the name.
+    pub mode: HoldMode,
+    /// Its lease in the store; of several permits, the one with the lowest index.
+    pub lease: LeaseName,
+    /// Its fingerprint, token, label and times. A reader has the token of its group.
+    pub view: HolderView,
+    /// The number of waiters for the name in this mode, if the store knows it.
+    pub waiting: Option<u64>,
+    /// Whether this entry stands for all readers of a group, because they could not be listed.
+    pub is_group: bool,
+    /// Its grants as the store shows them, that of `lease` first.
+    pub(crate) grants: Vec<(LeaseName, HolderView)>,
+}
+
+impl Holder {
+    pub(crate) fn new(lease: &LeaseName, view: &HolderView, mode: HoldMode, waiting: Option<u64>) -> Self {
+        let grants = vec![(lease.clone(), view.clone())];
+        let (name, lease, view) = (lease.given(), lease.clone(), view.clone());
+        Holder { name, mode, lease, view, waiting, is_group: false, grants }
+    }
+
+    /// How many permits it holds; zero in the other modes.
+    pub fn permits(&self) -> usize {
+        if self.mode == HoldMode::Permit { self.grants.len() } else { 0 }
+    }
+
+    /// Whether it holds with `token`, or the store shows that token for one of its leases.
+    pub fn has_token(&self, token: Token) -> bool {
+        let mut views = self.grants.iter().map(|(_, view)| view).chain([&self.view]);
+        views.any(|view| view.token == token || granted(view) == token)
+    }
+
+    /// Whether this is one reader, which only its fingerprint identifies.
+    pub(crate) fn is_reader(&self) -> bool {
+        self.mode == HoldMode::Shared && !self.is_group
+    }
+
+    fn has_lease(&self, lease: &LeaseName) -> bool {
+        self.grants.iter().any(|(name, _)| name == lease)
+    }
+
+    /// Whether `leases` show one of its grants.
+    pub(crate) fn is_among(&self, leases: &[Inspection]) -> bool {
+        self.grants.iter().any(|(lease, own)| {
+            leases.iter().filter(|seen| seen.name == *lease).flat_map(|seen| &seen.holders).any(|view| {
+                let has_token = view.token == own.token || granted(view) == granted(own);
+                has_token && (!own.is_shared || view.fingerprint == own.fingerprint)
+            })
+        })
+    }
+}
+
+/// The token that the holder has. The store shows another one for a lease that a migration has carried.
+pub(crate) fn granted(view: &HolderView) -> Token {
+    unmarked_holder(view.clone()).token
+}
+
+/// A name with all its holders. See [`LeaseClient::holders`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Holders {
+    /// The name that the user gave.
+    pub name: LeaseName,
+    /// Its holders. A reader that is about to be refused can appear for a moment.
+    pub holders: Vec<Holder>,
+    /// The stored leases that were read.
+    pub leases: Vec<Inspection>,
+    /// The limit of its semaphore, if it has one and that was read.
+    pub limit: Option<usize>,
+}
+
+/// The holders that one lease shows by itself. A group of readers is one entry.
+impl From<Inspection> for Holders {
+    fn from(seen: Inspection) -> Self {
+        Holders::resolve(seen.name.given(), vec![seen], false)
+    }
+}
+
+impl Holders {
+    /// `has_readers`: whether `leases` include all slots of readers.
+    fn resolve(name: LeaseName, mut leases: Vec<Inspection>, has_readers: bool) -> Self {
+        leases.sort_by_cached_key(|seen| seen.name.slot().map(|(_, mode, index)| (mode.word(), index)));
+        leases.dedup_by(|a, b| a.name == b.name);
+        let own = leases.iter().find(|seen| seen.name == name);
+        let group = own.filter(|own| Group::of(own.holder()).is_some());
+        let mut holders: Vec<Holder> = Vec::new();
+        for (seen, view) in leases.iter().flat_map(|seen| seen.holders.iter().map(move |view| (seen, view))) {
+            let holder = |mode| Holder::new(&seen.name, view, mode, seen.waiting);
+            match (seen.name.slot_of().map(|(_, mode)| mode), group) {
+                (Some(HoldMode::Permit), _) => {
+                    let is_same = |known: &&mut Holder| {
+                        known.mode == HoldMode::Permit && known.view.fingerprint == view.fingerprint
+                    };
+                    match holders.iter_mut().find(is_same) {
+                        Some(known) => known.grants.push((seen.name.clone(), view.clone())),
+                        None => holders.push(holder(HoldMode::Permit)),
+                    }
+                }
+                (Some(_), Some(group)) => {
+                    let mut reader = Holder { waiting: group.waiting, ..holder(HoldMode::Shared) };
+                    // The slot's note of a migration would hide the group's token.
+                    reader.view = unmarked_holder(reader.view);
+                    reader.view.token = granted(&group.holders[0]);
+                    holders.push(reader);
+                }
+                // A slot without a group: its reader is not admitted, or has lost the name.
+                (Some(_), None) => {}
+                (None, Some(_)) if has_readers && !mutant!(ReadersShownAsOne) => {}
+                (None, Some(_)) => holders.push(Holder { is_group: true, ..holder(HoldMode::Shared) }),
+                (None, None) if view.is_shared => holders.push(holder(HoldMode::Shared)),
+                (None, None) => holders.push(holder(HoldMode::Exclusive)),
+            }
+        }
+        Holders { name, holders, leases, limit: None }
+    }
+
+    /// Resolves a listing, which must be complete for each name in it. Sorted by name.
+    pub fn of_listing(listed: Vec<Inspection>) -> Vec<Holders> {
+        by_name(listed).into_iter().map(|(name, leases)| Holders::resolve(name, leases, true)).collect()
+    }
+
+    /// The stored lease with this name, if it was read.
+    pub fn lease(&self, name: &LeaseName) -> Option<&Inspection> {
+        self.leases.iter().find(|seen| seen.name == *name)
+    }
+
+    /// The leases that are taken and belong to no holder, such as a name in its lock delay.
+    pub fn kept(&self) -> impl Iterator<Item = &Inspection> {
+        self.leases.iter().filter(|seen| {
+            let is_its = |holder: &Holder| {
+                holder.has_lease(&seen.name) || (holder.mode == HoldMode::Shared && holder.name == seen.name)
+            };
+            is_taken(seen) && !self.holders.iter().any(is_its)
+        })
+    }
+}
+
+fn is_taken(seen: &Inspection) -> bool {
+    seen.holder().is_some() || seen.free_in.is_some()
+}
+
+fn by_name(listed: Vec<Inspection>) -> BTreeMap<LeaseName, Vec<Inspection>> {
+    let mut names = BTreeMap::<_, Vec<_>>::new();
+    for seen in listed {
+        names.entry(seen.name.given()).or_default().push(seen);
+    }
+    names
+}
+
+impl LeaseClient {
+    /// Reads who holds `name`: its exclusive holder or each of its readers, and each holder of its permits. For
+    /// `NAME#permit-K` or `NAME#reader-K`, only the holder of that lease.
+    ///
+    /// Readers that share one grant are found by a listing. If the store has none, or denies it, they are
+    /// [one entry](Holder::is_group). The reads are not a snapshot, but miss nobody who holds throughout.
+    ///
+    /// # Errors
+    /// The backend's error, or a timeout.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn holders(&self, name: &LeaseName) -> Result<Holders, BackendError> {
+        let given = name.given();
+        let (mut leases, has_readers) = self.with_slots(&given).await?;
+        let permits = self.inspect_permits(&given).await?;
+        let limit = Some(permits.len()).filter(|limit| *limit > 0);
+        leases.extend(permits.into_iter().filter(is_taken));
+        if !leases.iter().any(|seen| seen.name == *name) {
+            leases.push(self.inspect(name).await?);
+        }
+        let mut seen = Holders { limit, ..Holders::resolve(given, leases, has_readers) };
+        if seen.name != *name {
+            seen.holders.retain(|holder| holder.has_lease(name));
+            seen.leases.retain(|lease| lease.name == *name);
+        }
+        Ok(seen)
+    }
+
+    /// As [`LeaseClient::holders`], for all taken names that start with `prefix`, sorted. leasehold's own leases are left
+    /// out, unless `prefix` is [reserved](LeaseName::RESERVED).
+    ///
+    /// # Errors
+    /// As [`LeaseClient::taken`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn list_holders(&self, prefix: &str) -> Result<Vec<Holders>, BackendError> {
+        self.holders_among(prefix, self.taken(prefix).await?).await
+    }
+
+    /// As [`LeaseClient::list_holders`], for a caller that has listed `prefix` itself.
+    ///
+    /// # Errors
+    /// As [`LeaseClient::inspect`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn holders_among(
+        &self,
+        prefix: &str,
+        mut listed: Vec<Inspection>,
+    ) -> Result<Vec<Holders>, BackendError> {
+        listed.retain(|seen| !seen.name.is_reserved() || prefix.starts_with(LeaseName::RESERVED));
+        let mut all = Vec::new();
+        for (name, mut leases) in by_name(listed) {
+            let has = |mode| leases.iter().any(|seen| seen.name.slot_of().is_some_and(|(_, of)| of == mode));
+            let (has_permits, has_slots) = (has(HoldMode::Permit), has(HoldMode::Shared));
+            if has_slots && !name.as_str().starts_with(prefix) {
+                leases.push(self.inspect(&name).await?);
+            }
+            let mut seen = Holders::resolve(name, leases, true);
+            // Waiters queue for the semaphore, not for a permit. A login that cannot read it still sees the holders.
+            if has_permits && let Ok(permits) = self.inspect_permits(&seen.name).await {
+                seen.limit = Some(permits.len()).filter(|limit| *limit > 0);
+                for holder in seen.holders.iter_mut().filter(|holder| holder.mode == HoldMode::Permit) {
+                    holder.waiting = permits.first().map_or(holder.waiting, |permit| permit.waiting);
+                }
+            }
+            all.push(seen);
+        }
+        Ok(all)
+    }
+
+    /// As [`LeaseClient::holders`], without permits.
+    pub(crate) async fn lock_holders(&self, name: &LeaseName) -> Result<Holders, BackendError> {
+        let (leases, has_readers) = self.with_slots(name).await?;
+        Ok(Holders::resolve(name.clone(), leases, has_readers))
+    }
+
+    /// The lease `name`, and the slots of its readers if a group holds it; and whether those could be listed.
+    async fn with_slots(&self, name: &LeaseName) -> Result<(Vec<Inspection>, bool), BackendError> {
+        let mut leases = vec![self.inspect(name).await?];
+        if Group::of(leases[0].holder()).is_some() {
+            match self.taken(&format!("{name}#reader-")).await {
+                Ok(slots) => leases.extend(slots.into_iter().filter(|slot| slot.name.given() == *name)),
+                Err(e) if matches!(e.kind(), ErrorKind::Unsupported | ErrorKind::PermissionDenied) => {
+                    return Ok((leases, false));
+                }
+                Err(e) => return Err(e),
+            }
+        }
+        Ok((leases, true))
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::OwnerId;
+
+    fn held(name: &str, owner: OwnerId, token: u64) -> Inspection {
+        let mut seen = Inspection::free(name.parse().expect("legal"));
+        seen.holders.push(HolderView::new(&owner, Token::new(token).expect("legal")));
+        seen
+    }
+
+    #[test]
+    fn leases_resolve_to_holders() {
+        let [a, b, c] = [(); 3].map(|()| OwnerId::random());
+        let mut group = held("r", c, 5);
+        group.holders[0].info = Group::info(c, Duration::from_secs(1));
+        let all = Holders::of_listing(vec![
+            held("p#permit-10", a, 1),
+            held("p#permit-2", a, 2),
+            held("p#permit-3", b, 3),
+            held("p#permit-office", b, 4),
+            group,
+            held("r#reader-0", a, 6),
+            held("x", b, 7),
+            held("x#reader-0", a, 8),
+        ]);
+        let line =
+            |h: &Holder| format!("{} {} {} {} {}", h.name, h.mode.word(), h.lease, h.view.token, h.permits());
+        assert_eq!(
+            all.iter().flat_map(|name| &name.holders).map(line).collect::<Vec<_>>(),
+            [
+                "p permit p#permit-2 2 2",
+                "p permit p#permit-3 3 1",
+                "p#permit-office exclusive p#permit-office 4 0",
+                "r shared r#reader-0 5 0",
+                "x exclusive x 7 0",
+            ]
+        );
+        let kept: Vec<_> = all.iter().flat_map(Holders::kept).map(|seen| seen.name.as_str()).collect();
+        assert_eq!(kept, ["x#reader-0"]);
+    }
+}
