@@ -4,7 +4,7 @@
 //! |---|---|
 //! | exclusive, or a reader on a store with a shared mode | a grant of `NAME` |
 //! | any other reader | `NAME#reader-K`, while its group holds `NAME` |
-//! | a holder of permits | one or more `NAME#permit-K` with the same fingerprint |
+//! | a holder of permits | one or more `NAME#permit-K`, of which the others carry the first one's fingerprint |
 
 use std::collections::BTreeMap;
 
@@ -108,12 +108,16 @@ impl Holders {
             let holder = |mode| Holder::new(&seen.name, view, mode, seen.waiting);
             match (seen.name.slot_of().map(|(_, mode)| mode), group) {
                 (Some(HoldMode::Permit), _) => {
+                    let mut permit = holder(HoldMode::Permit);
+                    if let Some(first) = permit.view.info.take_note("leasehold.with") {
+                        permit.view.fingerprint = first;
+                    }
                     let is_same = |known: &&mut Holder| {
-                        known.mode == HoldMode::Permit && known.view.fingerprint == view.fingerprint
+                        known.mode == HoldMode::Permit && known.view.fingerprint == permit.view.fingerprint
                     };
                     match holders.iter_mut().find(is_same) {
-                        Some(known) => known.grants.push((seen.name.clone(), view.clone())),
-                        None => holders.push(holder(HoldMode::Permit)),
+                        Some(known) => known.grants.append(&mut permit.grants),
+                        None => holders.push(permit),
                     }
                 }
                 (Some(_), Some(group)) => {
@@ -132,11 +136,6 @@ impl Holders {
             }
         }
         Holders { name, holders, leases, limit: None }
-    }
-
-    /// Resolves a listing, which must be complete for each name in it. Sorted by name.
-    pub fn of_listing(listed: Vec<Inspection>) -> Vec<Holders> {
-        by_name(listed).into_iter().map(|(name, leases)| Holders::resolve(name, leases, true)).collect()
     }
 
     /// The stored lease with this name, if it was read.
@@ -281,8 +280,10 @@ mod tests {
         let [a, b, c] = [(); 3].map(|()| OwnerId::random());
         let mut group = held("r", c, 5);
         group.holders[0].info = Group::info(c, Duration::from_secs(1));
-        let all = Holders::of_listing(vec![
-            held("p#permit-10", a, 1),
+        let mut further = held("p#permit-10", c, 1);
+        further.holders[0].info = crate::HolderInfo::default().with_note("leasehold.with", a.fingerprint());
+        let listed = vec![
+            further,
             held("p#permit-2", a, 2),
             held("p#permit-3", b, 3),
             held("p#permit-office", b, 4),
@@ -290,7 +291,9 @@ mod tests {
             held("r#reader-0", a, 6),
             held("x", b, 7),
             held("x#reader-0", a, 8),
-        ]);
+        ];
+        let resolve = |(name, leases)| Holders::resolve(name, leases, true);
+        let all: Vec<_> = by_name(listed).into_iter().map(resolve).collect();
         let line =
             |h: &Holder| format!("{} {} {} {} {}", h.name, h.mode.word(), h.lease, h.view.token, h.permits());
         assert_eq!(
