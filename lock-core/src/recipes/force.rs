@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::holders::granted;
-use crate::engine::acquire::readers::Group;
+use crate::kit::readers::Group;
 use crate::{
     BackendError, Effect, Fenced, ForceRelease, HoldMode, Holder, HolderView, LeaseClient, LeaseName,
     Released, Token,

@@ -9,8 +9,10 @@
 use std::collections::BTreeMap;
 
 use crate::contract::movable::unmarked_holder;
-use crate::engine::acquire::readers::Group;
-use crate::{BackendError, ErrorKind, HoldMode, HolderView, Inspection, LeaseClient, LeaseName, Token};
+use crate::kit::readers::Group;
+use crate::{
+    BackendError, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName, Token,
+};
 
 /// One holder of a name: an exclusive holder, a reader, or a holder of permits.
 #[derive(Clone, Debug)]
@@ -85,7 +87,7 @@ pub struct Holders {
     pub holders: Vec<Holder>,
     /// The stored leases that were read.
     pub leases: Vec<Inspection>,
-    /// The limit of its semaphore, if it has one and that was read.
+    /// The limit of its semaphore, if it has one. A listing does not read it.
     pub limit: Option<usize>,
 }
 
@@ -109,7 +111,7 @@ impl Holders {
             match (seen.name.slot_of().map(|(_, mode)| mode), group) {
                 (Some(HoldMode::Permit), _) => {
                     let mut permit = holder(HoldMode::Permit);
-                    if let Some(first) = permit.view.info.take_note("leasehold.with") {
+                    if let Some(first) = permit.view.info.take_note(HolderInfo::BUNDLE_KEY) {
                         permit.view.fingerprint = first;
                     }
                     let is_same = |known: &&mut Holder| {
@@ -149,13 +151,9 @@ impl Holders {
             let is_its = |holder: &Holder| {
                 holder.has_lease(&seen.name) || (holder.mode == HoldMode::Shared && holder.name == seen.name)
             };
-            is_taken(seen) && !self.holders.iter().any(is_its)
+            seen.is_taken() && !self.holders.iter().any(is_its)
         })
     }
-}
-
-fn is_taken(seen: &Inspection) -> bool {
-    seen.holder().is_some() || seen.free_in.is_some()
 }
 
 fn by_name(listed: Vec<Inspection>) -> BTreeMap<LeaseName, Vec<Inspection>> {
@@ -182,8 +180,10 @@ impl LeaseClient {
         let given = name.given();
         let (mut leases, has_readers) = self.with_slots(&given).await?;
         let permits = self.inspect_permits(&given).await?;
-        let limit = Some(permits.len()).filter(|limit| *limit > 0);
-        leases.extend(permits.into_iter().filter(is_taken));
+        // After a limit was lowered, there can be more permits than that.
+        let limit = if permits.is_empty() { None } else { self.limit_of(&given).await? };
+        let limit = limit.map(|(limit, _)| limit as usize);
+        leases.extend(permits.into_iter().filter(Inspection::is_taken));
         if !leases.iter().any(|seen| seen.name == *name) {
             leases.push(self.inspect(name).await?);
         }
@@ -230,7 +230,6 @@ impl LeaseClient {
             let mut seen = Holders::resolve(name, leases, true);
             // Waiters queue for the semaphore, not for a permit. A login that cannot read it still sees the holders.
             if has_permits && let Ok(permits) = self.inspect_permits(&seen.name).await {
-                seen.limit = Some(permits.len()).filter(|limit| *limit > 0);
                 for holder in seen.holders.iter_mut().filter(|holder| holder.mode == HoldMode::Permit) {
                     holder.waiting = permits.first().map_or(holder.waiting, |permit| permit.waiting);
                 }
@@ -281,7 +280,7 @@ mod tests {
         let mut group = held("r", c, 5);
         group.holders[0].info = Group::info(c, Duration::from_secs(1));
         let mut further = held("p#permit-10", c, 1);
-        further.holders[0].info = crate::HolderInfo::default().with_note("leasehold.with", a.fingerprint());
+        further.holders[0].info = HolderInfo::default().with_note(HolderInfo::BUNDLE_KEY, a.fingerprint());
         let listed = vec![
             further,
             held("p#permit-2", a, 2),

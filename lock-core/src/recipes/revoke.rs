@@ -437,14 +437,10 @@ impl PendingRevoke {
         let grants = self.holders.iter().flat_map(|holder| &holder.grants);
         let mut names: Vec<LeaseName> = grants.map(|(lease, _)| lease.clone()).collect();
         names.dedup();
-        if let Some(observe) = self.client.backend().facets().observe.filter(|_| names.len() > 1) {
-            return self.client.bounded("inspect", Effect::None, observe.inspect_many(&names)).await;
+        match &names[..] {
+            [name] => Ok(vec![self.client.inspect(name).await?]),
+            names => self.client.inspect_many(names).await,
         }
-        let mut leases = Vec::new();
-        for name in &names {
-            leases.push(self.client.inspect(name).await?);
-        }
-        Ok(leases)
     }
 
     /// The holders that have not left.
