@@ -399,7 +399,7 @@ pub const CASES: &[Case] = cases! {
         => movable::fenced_names_lists_values_and_marks;
     "movable/fenced_names_go_beyond_one_page" needs [Need::MOVABLE, Fenced, Need::ISOLATED] proven_by [FencedNamesStopAtOnePage]
         => large::fenced_names_go_beyond_one_page;
-    "movable/clients_move_out_of_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch]
+    "movable/clients_move_out_of_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [TokenOverflowsItsEpoch, ReaderCarriedAsWriter]
         => migrate::clients_move_out_of_the_store;
     "movable/clients_move_into_the_store" needs [Need::MOVABLE, Admin, Fenced, Need::ISOLATED] proven_by [FenceAcceptsLower]
         => migrate::clients_move_into_the_store;

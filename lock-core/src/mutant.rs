@@ -89,6 +89,8 @@ mutants! {
     WatchOnlyPolls,
     /// The `max_hold` of a set of names includes the wait for its later names.
     HoldStartsAtFirstName,
+    /// A migration carries a read lock into the target as an exclusive one.
+    ReaderCarriedAsWriter,
     /// A waiting writer does not stop new readers.
     WriterStarves,
     /// Several names are acquired in the caller's order.

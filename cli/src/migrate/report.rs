@@ -116,6 +116,9 @@ pub(super) fn plan_text(plan: &DryRun) -> String {
             "\nthe source shows no sign of use: check its URL. If it is only idle: --allow-unused-source",
         );
     }
+    for primitive in &plan.unavailable {
+        text.push_str(&format!("\nunavailable: {primitive}"));
+    }
     for lost in &plan.lost {
         text.push_str(&format!("\nlost: {lost}"));
     }
@@ -129,11 +132,14 @@ pub(super) fn plan_text(plan: &DryRun) -> String {
 pub(super) fn plan_json(plan: &DryRun) -> Value {
     let lost =
         |lost: &leasehold::migrate::Loss| json!({ "property": lost.property.word(), "what": lost.what });
+    let unavailable =
+        |one: &leasehold::migrate::Unavailable| json!({ "primitive": one.primitive, "what": one.what });
     json!({
         "names": plan.names,
         "waiting": plan.waiting,
         "fenced_names": plan.fenced_names,
         "source_used": plan.is_source_used,
         "lost": plan.lost.iter().map(lost).collect::<Vec<_>>(),
+        "unavailable": plan.unavailable.iter().map(unavailable).collect::<Vec<_>>(),
     })
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use leasehold_core::migrate::{Goal, MigratingBackend, Migration, MigrationError, Moved, Property};
 use leasehold_core::{
-    Attempt, BackendContext, ErrorKind, Fenced, FencedValue, Lease, LeaseBackend, LeaseName, MemoryBackend,
-    Token, TokenSource,
+    Attempt, BackendContext, Declared, Error, ErrorKind, Fenced, FencedValue, Lease, LeaseBackend, LeaseName,
+    MemoryBackend, Token, TokenSource,
 };
 
 use crate::case::{check, in_time};
+use crate::failure::answered;
 use crate::{Bench, Failed, Node};
 
 const KEY: &str = "state";
@@ -18,12 +19,12 @@ const HELD_TTLS: u32 = 4;
 /// The migration waits for at most this many of those TTLs. Clients follow each phase with their next renewal.
 const DONE_WITHIN_TTLS: u32 = 4;
 
-/// A live migration out of the store keeps its holders, tokens and fenced values, and leaves it sealed.
+/// A live migration out of the store keeps its holders, readers, tokens and fenced values, and leaves it sealed.
 pub(crate) async fn clients_move_out_of_the_store(bench: Bench) -> Result<(), Failed> {
     migrate(&bench, true).await
 }
 
-/// A live migration into the store keeps its holders and fenced values, and continues above all earlier tokens.
+/// A live migration into the store keeps its holders, readers and fenced values, and continues above all earlier tokens.
 pub(crate) async fn clients_move_into_the_store(bench: Bench) -> Result<(), Failed> {
     migrate(&bench, false).await
 }
@@ -57,12 +58,18 @@ async fn migrate(bench: &Bench, is_source: bool) -> Result<(), Failed> {
     bench.flowing(whole).await
 }
 
+async fn read(node: &Node, name: &LeaseName) -> Result<Lease, Error> {
+    node.client.lock(name).ttl(node.ttl() * HELD_TTLS).shared().try_acquire().await
+}
+
 /// Two clients: one holds a lease throughout, and both take turns with another name.
 struct Fleet<'a> {
     bench: &'a Bench,
     holder: &'a Node,
     rival: &'a Node,
     lease: Lease,
+    /// A read lock that is held throughout, if both stores have shared locks, and the token of the writer before it.
+    reading: Option<(Lease, Token)>,
     busy: LeaseName,
     first: Token,
     last: Token,
@@ -76,7 +83,22 @@ impl<'a> Fleet<'a> {
         rival.fenced()?.put(&grant.name, KEY, b"idle", grant.token).await?;
         rival.release(&grant.claim()).await?;
         holder.fenced()?.put(lease.name(), KEY, b"held", lease.token()).await?;
-        Ok(Fleet { bench, holder, rival, lease, busy: grant.name, first: grant.token, last: grant.token })
+        let mut reading = None;
+        if holder.profile().shared == Declared::Yes {
+            let writer = rival.grant(&bench.name(), rival.ttl() * HELD_TTLS).await?;
+            rival.release(&writer.claim()).await?;
+            reading = Some((read(holder, &writer.name).await?, writer.token));
+        }
+        Ok(Fleet {
+            bench,
+            holder,
+            rival,
+            lease,
+            reading,
+            busy: grant.name,
+            first: grant.token,
+            last: grant.token,
+        })
     }
 
     /// Finishes the migration, and works after every step.
@@ -109,7 +131,28 @@ impl<'a> Fleet<'a> {
         }
     }
 
+    /// Another reader can join the one that holds throughout, and no writer can.
+    async fn share(&self, when: &str) -> Result<(), Failed> {
+        let Some((reading, written)) = &self.reading else { return Ok(()) };
+        let name = reading.name();
+        let second = answered(read(self.rival, name).await)?;
+        reading.check()?;
+        check!(
+            second.as_ref().is_ok_and(|second| second.token() > *written),
+            "expected a second reader of {name} with a token above {written} {when}, but got {second:?}"
+        );
+        second?.release().await?;
+        let granted = self.rival.is_free(name).await?;
+        reading.check()?;
+        check!(
+            granted.is_none(),
+            "expected {name} to stay with its reader {when}, but a writer was granted it"
+        );
+        Ok(())
+    }
+
     async fn work(&mut self, when: &str) -> Result<(), Failed> {
+        self.share(when).await?;
         let held = self.lease.name();
         let granted = self.rival.is_free(held).await?;
         self.lease.check()?;
@@ -167,6 +210,9 @@ impl<'a> Fleet<'a> {
             "expected the holder of {held} to write after the move, but got {written:?}"
         );
         self.lease.release().await?;
+        if let Some((reading, _)) = self.reading {
+            reading.release().await?;
+        }
         match source.acquire(&self.rival.request(busy, self.rival.ttl())).await {
             Err(error) if error.kind() == ErrorKind::TokenRegression => Ok(()),
             Err(error) => Err(error.into()),

@@ -66,7 +66,7 @@ const fn deployment(
 const DEPLOYMENTS: &[Deployment] = &[
     deployment("memory", &[Movable, Member, Fifo, SharedLocks], &[CLOCK, STALL, NO_REPLY]),
     deployment("quorum", &[Examine, Movable], COMPOSED),
-    deployment("migrating-", &[Examine], COMPOSED),
+    deployment("migrating-", &[Examine, SharedLocks], COMPOSED),
     deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks], &[CLOCK, STALL]),
     deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK, NO_REPLY]),
     deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK]),

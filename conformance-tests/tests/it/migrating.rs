@@ -8,6 +8,8 @@
 mod mortal;
 #[path = "paired.rs"]
 mod paired;
+#[path = "moving_readers.rs"]
+mod readers;
 #[path = "unsealed.rs"]
 mod unsealed;
 

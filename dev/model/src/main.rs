@@ -10,7 +10,7 @@ fn main() -> ExitCode {
     for argument in std::env::args().skip(1) {
         if let Err(why) = set(&mut scope, &argument) {
             eprintln!(
-                "{argument}: {why}. Write clients=, strangers=, attempts=, steps=, aborts=, coordinators=, repeats=, lossy=, drain= or without="
+                "{argument}: {why}. Write clients=, strangers=, readers=, attempts=, steps=, aborts=, coordinators=, repeats=, lossy=, drain= or without="
             );
             return ExitCode::from(64);
         }
@@ -52,6 +52,7 @@ fn set(scope: &mut Scope, argument: &str) -> Result<(), String> {
     *match name {
         "clients" => &mut scope.clients,
         "strangers" => &mut scope.strangers,
+        "readers" => &mut scope.readers,
         "attempts" => &mut scope.attempts,
         "steps" => &mut scope.steps,
         "aborts" => &mut scope.aborts,

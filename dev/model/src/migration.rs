@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use leasehold_core::Token;
 use leasehold_core::migrate::decide::{
     AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Seal, Side, Situation, Stage, Verdict,
-    carry, epoch_without_source, floor_after_switch, next_move, next_step_in, seal, verdict,
+    carry, epoch_without_source, floor_after_switch, next_move, next_step_in, reader_token, seal, verdict,
 };
 use stateright::{Model, Property};
 
@@ -69,6 +69,14 @@ pub enum Mutant {
     SourceRaisedAtStart,
     /// A client writes back every token of an epoch later than the source's.
     SharedEpochIgnored,
+    /// A reader that joins readers from before the switch returns their token in the target.
+    OldGroupTokenKept,
+    /// A reader whose acquire spans the switch returns the source's token.
+    ReaderMissesSwitch,
+    /// The switch waits for no reader.
+    NoReaderAwaited,
+    /// The switch waits for every reader in the source, as if none followed the migration.
+    EveryReaderAwaited,
 }
 
 /// Without the seal: presences alone keep clients apart.
@@ -76,7 +84,7 @@ pub const NO_SEAL: [Mutant; 2] = [Mutant::NotSealed, Mutant::StrangersNotAwaited
 
 impl Mutant {
     /// All of them.
-    pub const ALL: [Mutant; 22] = [
+    pub const ALL: [Mutant; 26] = [
         Mutant::ClientsNotAwaited,
         Mutant::NoSecondLook,
         Mutant::GrantOutlivesPresence,
@@ -99,6 +107,10 @@ impl Mutant {
         Mutant::DrainTakenBack,
         Mutant::SourceRaisedAtStart,
         Mutant::SharedEpochIgnored,
+        Mutant::OldGroupTokenKept,
+        Mutant::ReaderMissesSwitch,
+        Mutant::NoReaderAwaited,
+        Mutant::EveryReaderAwaited,
     ];
 }
 
@@ -109,6 +121,10 @@ pub struct Scope {
     pub clients: u8,
     /// Clients that know the source alone.
     pub strangers: u8,
+    /// One bit for each client that takes read locks. Strangers are numbered after the others.
+    pub readers: u8,
+    /// Readers never end a lock that they hold.
+    pub readers_stay: bool,
     /// Attempts of each client.
     pub attempts: u8,
     /// Steps that coordinators begin, together; [`Scope::ENDLESS`]: any number.
@@ -131,12 +147,16 @@ pub struct Scope {
 
 /// An attempt: client, and which one of its attempts.
 type Owner = (u8, u8);
+/// The owner of the grant that overlapping readers share.
+const GROUP: Owner = (u8::MAX, 0);
 
 /// The name in one store. Its floor is the last token that was issued, or was imposed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Store {
     lock: Option<(Owner, Token)>,
     floor: Option<Token>,
+    /// One bit for each member of the group.
+    readers: u8,
 }
 
 impl Store {
@@ -150,12 +170,21 @@ impl Store {
         }
         // A sealed store has no larger token.
         let token = Token::next(self.floor, 0, floor).ok()?;
-        *self = Store { lock: Some((owner, token)), floor: Some(token) };
+        *self = Store { lock: Some((owner, token)), floor: Some(token), readers: 0 };
+        Some(token)
+    }
+
+    /// Starts or joins the group. A seal stops only the former: the reader may have got its slot before.
+    fn read(&mut self, (c, _): Owner, floor: Option<Token>) -> Option<Token> {
+        let token = self.acquire(GROUP, floor.filter(|_| self.readers == 0))?;
+        self.readers |= 1 << c;
         Some(token)
     }
 
     fn release(&mut self, owner: Owner) {
-        self.lock = self.lock.filter(|(holder, _)| *holder != owner);
+        self.readers &= !(1 << owner.0);
+        self.lock =
+            self.lock.filter(|(holder, _)| *holder != owner && (*holder != GROUP || self.readers != 0));
     }
 
     fn epoch(&self) -> u64 {
@@ -247,7 +276,9 @@ pub struct State {
     /// Whether there are presences that nobody relies on any more, by phase.
     ghosts: [bool; 3],
     highest: Option<Token>,
-    /// A grant whose token was not above all before it.
+    /// The highest token of a writer.
+    written: Option<Token>,
+    /// A grant whose token was not above all before it that it excludes.
     went_back: bool,
 }
 
@@ -309,6 +340,8 @@ impl Scope {
     pub const SMALL: Scope = Scope {
         clients: 2,
         strangers: 0,
+        readers: 0,
+        readers_stay: false,
         attempts: 1,
         steps: 4,
         aborts: 0,
@@ -322,6 +355,29 @@ impl Scope {
 
     fn lacks(&self, mutant: Mutant) -> bool {
         self.without.contains(&mutant)
+    }
+
+    fn is_reader(&self, c: usize) -> bool {
+        self.readers & (1 << c) != 0
+    }
+
+    fn lock(&self, store: &mut Store, owner: Owner, floor: Option<Token>) -> Option<Token> {
+        if self.is_reader(owner.0.into()) { store.read(owner, floor) } else { store.acquire(owner, floor) }
+    }
+
+    /// Whether a client relies on its lock in a store.
+    fn believes(client: &Client, is_source: bool) -> bool {
+        match client.at {
+            At::Away | At::Read(_) | At::Registered(_) => false,
+            At::Acting(_, locks) => if is_source { locks.source } else { locks.target }.is_some(),
+            At::Holding(..) | At::Carrying(..) => true,
+        }
+    }
+
+    /// The members of a store's group that rely on it.
+    fn live_readers(state: &State, store: &Store, is_source: bool) -> u8 {
+        let live = state.clients.iter().enumerate().filter(|(_, client)| Self::believes(client, is_source));
+        store.readers & live.fold(0, |all, (c, _)| all | (1 << c))
     }
 
     fn read(&self, state: &State, source_answers: bool) -> Option<Phase> {
@@ -362,16 +418,21 @@ impl Scope {
             AcquireStep::Lock(Side::Source) if draining.is_some() && state.source.is_sealed() => {
                 locks.seal = Seal::Met
             }
-            AcquireStep::Lock(Side::Source) => match state.source.acquire(owner, None) {
+            AcquireStep::Lock(Side::Source) => match self.lock(&mut state.source, owner, None) {
                 None => return,
                 token => locks.source = token,
             },
             AcquireStep::InspectSource => {
-                let is_taken = state.source.lock.is_some_and(|(holder, _)| holder != owner);
+                let own = if self.is_reader(c) { GROUP } else { owner };
+                let is_taken = state.source.lock.is_some_and(|(holder, _)| holder != own);
                 if is_taken && !self.lacks(Mutant::SourceNotInspected) {
                     return;
                 }
                 locks.seal = Seal::Passed;
+            }
+            AcquireStep::ReadRecord if self.is_reader(c) => {
+                let is_missed = self.lacks(Mutant::ReaderMissesSwitch);
+                locks.reread_by_reader(if is_missed { Phase::Both } else { state.stage.phase() });
             }
             AcquireStep::ReadRecord => {
                 let is_draining = state.stage == Stage::Draining;
@@ -385,7 +446,7 @@ impl Scope {
                 // Without an epoch of its own the target has no such floor either.
                 let is_told = !self.lacks(Mutant::OldTokenKept) && !self.lacks(Mutant::EpochNotRaised);
                 let floor = floor_after_switch(phase, lifted).filter(|_| is_told);
-                match state.target.acquire(owner, floor) {
+                match self.lock(&mut state.target, owner, floor) {
                     None => return,
                     token => locks.target = token,
                 }
@@ -396,8 +457,17 @@ impl Scope {
                     state.source.floor = state.source.floor.max(Some(token));
                 }
             }
-            AcquireStep::Grant(token) => {
-                state.went_back |= Some(token) <= state.highest;
+            AcquireStep::Grant(mut token) => {
+                if self.is_reader(c) {
+                    let lifted = Token::from_parts(draining.unwrap_or(state.epoch), 0).ok();
+                    let lifted = lifted.filter(|_| !self.lacks(Mutant::OldGroupTokenKept));
+                    token = reader_token(token, locks.seal.phase(phase), lifted);
+                    state.went_back |= Some(token) <= state.written;
+                } else {
+                    state.went_back |= Some(token) <= state.highest;
+                    // Only readers are compared with it, and it would multiply the states of scopes without them.
+                    state.written = state.written.max(Some(token).filter(|_| self.readers != 0));
+                }
                 state.highest = state.highest.max(Some(token));
                 state.clients[c].at = At::Holding(locks.seal.phase(phase), token);
                 return;
@@ -433,7 +503,13 @@ impl Scope {
             return Move::Open;
         }
         let holder = |store: &Store| store.lock.map(|(owner, _)| owner);
-        let is_stranger = state.source.lock.is_some() && holder(&state.source) != holder(&state.target);
+        let is_stranger = match holder(&state.source) {
+            Some(GROUP) if self.lacks(Mutant::NoReaderAwaited) => false,
+            Some(GROUP) => {
+                self.lacks(Mutant::EveryReaderAwaited) || state.source.readers >> self.clients != 0
+            }
+            here => here.is_some() && here != holder(&state.target),
+        };
         let strangers = usize::from(is_stranger && !self.lacks(Mutant::StrangersNotAwaited));
         // Nobody raises an epoch by hand here, and the protocol must not need that check.
         next_move(goal, &Situation { stage, present: &present, strangers, is_seal_broken: false })
@@ -513,7 +589,7 @@ impl Model for Scope {
         clients.extend(vec![client(true); usize::from(self.strangers)]);
         vec![State {
             source: Store::default(),
-            target: Store { lock: None, floor: Token::from_parts(self.target_epoch, 0).ok() },
+            target: Store { floor: Token::from_parts(self.target_epoch, 0).ok(), ..Store::default() },
             stage: Stage::Source,
             epoch: 0,
             is_final: false,
@@ -526,6 +602,7 @@ impl Model for Scope {
             coordinators: vec![Coordinator::Idle; usize::from(self.coordinators)],
             ghosts: [false; 3],
             highest: None,
+            written: None,
             went_back: false,
         }]
     }
@@ -551,7 +628,9 @@ impl Model for Scope {
                     }
                 }
                 At::Holding(phase, _) => {
-                    actions.extend([Action::End(c, true), Action::End(c, false)]);
+                    if !(self.readers_stay && self.is_reader(c.into())) {
+                        actions.extend([Action::End(c, true), Action::End(c, false)]);
+                    }
                     if !client.is_stranger && phase != state.stage.phase() && phase != Phase::Target {
                         actions.push(Action::Follow(c));
                     }
@@ -563,20 +642,12 @@ impl Model for Scope {
             }
         }
         for (is_source, store) in [(true, &state.source), (false, &state.target)] {
-            let believed = store.lock.is_some_and(|((c, attempt), _)| {
-                let client = &state.clients[usize::from(c)];
-                client.attempt == attempt
-                    && match client.at {
-                        At::Away | At::Read(_) | At::Registered(_) => false,
-                        At::Acting(_, Locks { source, target, .. }) => {
-                            if is_source {
-                                source.is_some()
-                            } else {
-                                target.is_some()
-                            }
-                        }
-                        At::Holding(..) | At::Carrying(..) => true,
-                    }
+            let believed = store.lock.is_some_and(|owner| match owner.0 {
+                GROUP => Self::live_readers(state, store, is_source) == store.readers,
+                (c, attempt) => {
+                    let client = &state.clients[usize::from(c)];
+                    client.attempt == attempt && Self::believes(client, is_source)
+                }
             });
             if store.lock.is_some() && !believed {
                 actions.push(Action::Expire(is_source));
@@ -717,7 +788,7 @@ impl Model for Scope {
                 let arrived = match carry(held, next) {
                     Carry::Keep => held,
                     Carry::Add(_) => {
-                        state.target.acquire(owner, None)?;
+                        self.lock(&mut state.target, owner, None)?;
                         Phase::Both
                     }
                     Carry::Drop(Side::Source) => {
@@ -734,15 +805,17 @@ impl Model for Scope {
                     state.clients[usize::from(c)].at = At::Carrying(arrived, token, next);
                 }
             }
-            Action::Strange(_) if before.is_lost => return None,
+            Action::Strange(_) if before.is_lost || before.source.is_sealed() => return None,
             Action::Strange(c) => {
-                let token = state.source.acquire((c, state.clients[usize::from(c)].attempt), None)?;
+                let token =
+                    self.lock(&mut state.source, (c, before.clients[usize::from(c)].attempt), None)?;
                 let locks = Locks { source: Some(token), ..Locks::default() };
                 self.step(&mut state, usize::from(c), Phase::Source, locks);
             }
             Action::Expire(is_source) => {
                 let store = if is_source { &mut state.source } else { &mut state.target };
-                store.lock = None;
+                store.readers = Self::live_readers(before, store, is_source);
+                store.lock = store.lock.filter(|_| store.readers != 0);
             }
             Action::Vanish(phase) => state.ghosts[usize::from(phase)] = false,
             Action::Spill => state.target.lift(state.epoch + 1),
@@ -810,17 +883,22 @@ impl Model for Scope {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        fn tokens(state: &State) -> impl Iterator<Item = Token> + '_ {
-            state.clients.iter().filter_map(|client| match client.at {
+        /// The tokens of the readers that hold the name, or of the writers.
+        fn tokens(scope: &Scope, state: &State, of_readers: bool) -> impl Iterator<Item = Token> {
+            let clients =
+                state.clients.iter().enumerate().filter(move |(c, _)| scope.is_reader(*c) == of_readers);
+            clients.filter_map(|(_, client)| match client.at {
                 At::Holding(_, token) | At::Carrying(_, token, _) => Some(token),
                 _ => None,
             })
         }
         vec![
-            Property::always("one holder", |_, state: &State| tokens(state).count() <= 1),
+            Property::always("one holder", |scope: &Scope, state: &State| {
+                tokens(scope, state, false).count() + tokens(scope, state, true).take(1).count() <= 1
+            }),
             Property::always("tokens rise", |_, state: &State| !state.went_back),
-            Property::always("the holder has the highest token", |_, state: &State| {
-                tokens(state).all(|token| Some(token) == state.highest)
+            Property::always("the holder has the highest token", |scope: &Scope, state: &State| {
+                tokens(scope, state, false).all(|token| Some(token) == state.highest)
             }),
             // Otherwise a source that loses its data after an abort would restart below its own tokens.
             Property::always("an abort leaves the source's epoch alone", |scope: &Scope, state: &State| {

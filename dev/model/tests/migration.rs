@@ -57,6 +57,32 @@ fn each_rule_of_the_drain_is_needed() {
     fails(Scope { without: &[Mutant::AnySealPassed], aborts: 1, ..MIXED });
 }
 
+#[test]
+fn readers_and_writers_exclude_each_other_in_every_phase() {
+    for readers in [0b01, 0b10] {
+        holds(Scope { readers, steps: 6, aborts: 1, ..MIXED });
+        holds(Scope { readers, attempts: 2, ..DRAINED });
+    }
+    holds(Scope { readers: 0b01, clients: 2, strangers: 0, ..DRAINED });
+}
+
+#[test]
+fn each_rule_for_readers_is_needed() {
+    const READER: Scope = Scope { readers: 0b01, ..DRAINED };
+    fails(Scope { without: &[Mutant::SourceNotInspected], ..READER });
+    fails(Scope { without: &[Mutant::OldGroupTokenKept], attempts: 2, ..READER });
+    fails(Scope { without: &[Mutant::ReaderMissesSwitch], clients: 2, strangers: 0, ..READER });
+    fails(Scope { without: &[Mutant::NoReaderAwaited], readers: 0b10, ..READER });
+}
+
+#[test]
+fn readers_that_never_leave_let_a_migration_finish() {
+    const STAYING: Scope =
+        Scope { readers: 0b01, readers_stay: true, steps: Scope::ENDLESS, aborts: 1, ..DRAINED };
+    can_always_finish(STAYING).unwrap_or_else(|told| panic!("{told}"));
+    assert!(can_always_finish(Scope { without: &[Mutant::EveryReaderAwaited], ..STAYING }).is_err());
+}
+
 /// A quorum, or a store that an earlier migration has left, is in a later epoch than the source.
 #[test]
 fn the_sources_epoch_stays_while_an_abort_is_possible() {

@@ -7,9 +7,12 @@ use futures_util::future::try_join;
 
 use super::backend::{MigratingBackend, one_view, released, unmarked};
 use super::decide::{self, Phase, Side};
+use super::groups::is_reader_slot;
 use super::record::RESERVED;
+use crate::contract::movable::TOKEN_KEY;
 use crate::{
-    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
+    BackendError, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page, Released,
+    Token,
 };
 
 impl MigratingBackend {
@@ -27,9 +30,8 @@ impl MigratingBackend {
     /// its seal is completed first.
     async fn granting(&self) -> Result<impl Iterator<Item = Side>, BackendError> {
         let told = self.desk.told().await?;
-        let epoch =
-            told.lifted.filter(|_| told.is_draining()).and_then(|lifted| lifted.epoch().checked_sub(1));
-        let Some(seal) = epoch.and_then(decide::seal) else { return Ok(sides(told.phase)) };
+        let lifted = told.lifted.filter(|_| told.is_draining());
+        let Some(seal) = lifted.and_then(decide::seal_below) else { return Ok(sides(told.phase)) };
         self.admin(Side::Source).raise_floor(None, seal).await?;
         Ok(sides(Phase::Target))
     }
@@ -46,6 +48,15 @@ pub(super) async fn names(
     prefix: &str,
     page: &Page,
 ) -> Result<Vec<Inspection>, BackendError> {
+    names_without(admin, prefix, page, |_| false).await
+}
+
+async fn names_without(
+    admin: &dyn LeaseAdmin,
+    prefix: &str,
+    page: &Page,
+    is_left_out: impl Fn(&Inspection) -> bool,
+) -> Result<Vec<Inspection>, BackendError> {
     let limit = page.limit.min(Page::LIMIT_MAX);
     let (mut found, mut next) = (Vec::new(), page.clone());
     while found.len() < limit {
@@ -54,7 +65,7 @@ pub(super) async fn names(
         // stopped there would switch the fleet while somebody still holds a name.
         let Some(last) = piece.last() else { break };
         next.after = Some(last.name.clone());
-        found.extend(piece.into_iter().filter(|i| !i.name.as_str().starts_with(RESERVED)));
+        found.extend(piece.into_iter().filter(|i| !i.name.as_str().starts_with(RESERVED) && !is_left_out(i)));
     }
     found.truncate(limit);
     Ok(found)
@@ -64,7 +75,15 @@ pub(super) async fn names(
 impl LeaseAdmin for MigratingBackend {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         let phase = self.desk.phase().await?;
+        // The source already shows a reader that locks both stores, and may do so under another name.
+        let is_second_slot = |seen: &Inspection| {
+            let is_marked = |holder: &HolderView| holder.info.meta().any(|(key, _)| key == TOKEN_KEY);
+            phase == Phase::Both && is_reader_slot(&seen.name) && seen.holder().is_some_and(is_marked)
+        };
         let listed = async |side| match phase.locks(side) {
+            true if side == Side::Target => {
+                names_without(self.admin(side), prefix, page, is_second_slot).await
+            }
             true => names(self.admin(side), prefix, page).await,
             false => Ok(Vec::new()),
         };

@@ -14,14 +14,15 @@ use super::facets::found_at_connect;
 use super::presence::{Acting, Desk, Stores};
 use super::reader::{OPTIONAL_WITHIN, Told};
 use super::record::RESERVED;
+use super::sharing::has_shared_locks;
 use super::store::{Connector, SideStore};
 use super::waiter::MigratingWaiter;
 use crate::contract::movable::{TOKEN_KEY, unmarked_holder};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Effect,
     ErrorKind, Expiry, Facets, Finding, Grant, HolderInfo, HolderView, Inspection, LeaseBackend, LeaseName,
-    Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenSource, TtlChange, WaitMode,
-    Waiter,
+    Mode, Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenSource, TtlChange,
+    WaitMode, Waiter,
 };
 
 /// A backend for clients that migrate from one store to another under load, while keeping mutual exclusion.
@@ -36,6 +37,7 @@ use crate::{
 /// * While the source [drains](super::Stage::Draining), an acquire of a sealed name costs one more call, and
 ///   a client's first such acquire costs three. At [`Stage::Sealed`](super::Stage::Sealed) it is refused as
 ///   if the name were held, and waiters keep waiting.
+/// * It has [`Mode::Shared`] if both stores have shared locks. It cannot downgrade a writer.
 /// * Names that begin with `leasehold:migration` are refused.
 ///
 /// While clients lock both stores, fenced values are written to both. Older ones are copied before the switch.
@@ -150,11 +152,16 @@ impl MigratingBackend {
     }
 
     pub(super) fn at(&self, side: Side) -> &dyn LeaseBackend {
-        self.desk.stores.at(side)
+        &self.desk.sharing[side as usize]
     }
 
     /// Locks the name as the phase asks for.
     async fn lock(&self, request: &AcquireRequest, acting: Acting) -> Result<Tried, BackendError> {
+        let is_reader = request.mode == Mode::Shared;
+        if is_reader {
+            self.refuse_unshared_target(request, acting.phase).await?;
+            self.desk.update(&request.claim(), |held| held.mode = request.mode);
+        }
         let mut locks = Locks::default();
         let mut countdowns: [Option<Countdown>; 2] = [None, None];
         let mut sent_at = request.sent_at;
@@ -213,20 +220,32 @@ impl MigratingBackend {
                         return Ok(Tried::Sealed);
                     }
                 }
-                AcquireStep::InspectSource => match self.left_in_source(request).await? {
-                    Some(contention) => return Ok(Tried::Answered(Attempt::Held(contention))),
-                    None => locks.seal = Seal::Passed,
-                },
+                AcquireStep::InspectSource => {
+                    let left = match is_reader {
+                        true => self.writer_left_in_source(request, acting).await?,
+                        false => self.left_in_source(request).await?,
+                    };
+                    match left {
+                        Some(contention) => return Ok(Tried::Answered(Attempt::Held(contention))),
+                        None => locks.seal = Seal::Passed,
+                    }
+                }
                 AcquireStep::ReadRecord => {
                     let told = self.desk.read(false).await.map_err(|e| unclear(e, &locks))?;
-                    locks.is_still_draining = Some(told.is_draining());
+                    match is_reader {
+                        true => locks.reread_by_reader(told.phase),
+                        false => locks.is_still_draining = Some(told.is_draining()),
+                    }
                 }
                 AcquireStep::WriteBack { side, token } => {
                     let told = self.write_back(request, side, token).await;
                     countdowns[0] = told.map_err(|e| unclear(e, &locks))?.or(countdowns[0]);
                     locks.written_back = true;
                 }
-                AcquireStep::Grant(token) => {
+                AcquireStep::Grant(mut token) => {
+                    if is_reader {
+                        token = decide::reader_token(token, locks.seal.phase(acting.phase), acting.lifted);
+                    }
                     let grant = self.granted(request, token, acting.until, countdowns)?;
                     self.desk.update(&request.claim(), |held| held.phase = locks.seal.phase(acting.phase));
                     return Ok(Tried::Answered(Attempt::Granted(grant)));
@@ -247,9 +266,14 @@ impl MigratingBackend {
             self.desk.update(&request.claim(), |held| held.touch(Side::Source, false));
             return Ok(None);
         }
+        Ok(Some(self.held_behind_seal(request, &seen)))
+    }
+
+    /// The refusal by whoever has a sealed name in the source.
+    pub(super) fn held_behind_seal(&self, request: &AcquireRequest, seen: &Inspection) -> Contention {
         // A sealed store may have no place in its queue.
         self.desk.refusals.note(request, None, &Contention::new(None, Some(self.desk.pause_while_sealed())));
-        Ok(Some(Contention::new(holder.cloned(), seen.free_in)))
+        Contention::new(seen.holder().cloned(), seen.free_in)
     }
 
     /// The grant, if there is time left after the last answer.
@@ -364,6 +388,9 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
         .with_keep_for(both(source.keep_for, target.keep_for));
     // Whoever is first in one store's line is refused by the other one.
     profile.order = Order::Unordered;
+    if has_shared_locks(source) && has_shared_locks(target) {
+        profile.shared = Declared::Yes;
+    }
     if source.wait == WaitMode::Notify && target.wait == WaitMode::Notify {
         profile.wait = WaitMode::Notify;
     }

@@ -171,6 +171,14 @@ impl Locks {
     pub const fn is_any(&self) -> bool {
         self.source.is_some() || self.target.is_some()
     }
+
+    /// Notes the phase that a reader found at [`AcquireStep::ReadRecord`].
+    ///
+    /// A reader cannot write a token back, because it may share its grant, and it need not. Before the switch no writer
+    /// skips a name that is locked in the source, so the source's token is in order. After it the source is sealed.
+    pub fn reread_by_reader(&mut self, phase: Phase) {
+        (self.is_still_draining, self.written_back) = (Some(phase != Phase::Target), true);
+    }
 }
 
 /// What a client has learned of one name in the source, after it read [`Stage::Draining`]. An earlier seal
@@ -265,6 +273,14 @@ pub fn floor_after_switch(phase: Phase, lifted: Option<Token>) -> Option<Token> 
     lifted.filter(|_| phase == Phase::Target)
 }
 
+/// The token of a reader that was granted `token` in `phase`.
+///
+/// In the target alone it may have joined readers from before the switch, whose token there can be below an earlier
+/// writer's. No writer has had the name since, so `lifted` is above all earlier writers and below all later ones.
+pub fn reader_token(token: Token, phase: Phase, lifted: Option<Token>) -> Token {
+    floor_after_switch(phase, lifted).map_or(token, |floor| floor.max(token))
+}
+
 /// What to do with a held lease when its holder enters another phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Carry {
@@ -313,6 +329,11 @@ pub fn may_move(to: Phase, mut present: impl Iterator<Item = Phase>) -> bool {
 /// abort could then reopen the source below tokens that it has granted.
 pub fn seal(epoch: u64) -> Option<Token> {
     Token::from_parts(epoch + 1, Token::NATIVE_MAX).ok()
+}
+
+/// The seal of a source whose target is raised to `lifted`.
+pub(super) fn seal_below(lifted: Token) -> Option<Token> {
+    seal(lifted.epoch().checked_sub(1)?)
 }
 
 /// The number of epochs between a seal and the reopened source.

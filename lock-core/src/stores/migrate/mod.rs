@@ -16,6 +16,7 @@
 //! * Sealing takes time per name, so the record says `draining` first, and a name that is sealed and free in the source is
 //!   locked in the target alone ([`Stage::Draining`]). Only a finish over unmigrated clients seals first, which pauses all
 //!   grants ([`Stage::Sealed`]).
+//! * A reader takes a read lock wherever a writer takes the lock (`shared.rs`).
 //!
 //! # Failure modes
 //! * The coordinator dies: every step is idempotent, and all but the last can be aborted.
@@ -37,19 +38,24 @@ mod coordinator;
 pub mod decide;
 mod facets;
 mod fenced;
+mod group_store;
+mod groups;
 mod guard;
 mod movable;
 mod presence;
 mod reader;
 mod record;
 mod renew;
+mod shared;
+mod sharing;
 mod store;
 mod waiter;
 
 pub use crate::contract::movable::{Movable, NameStream};
 pub use backend::{MigratingBackend, granted_token};
 pub use coordinator::{
-    DryRun, Loss, Migration, MigrationError, MigrationStatus, Moved, PresentClient, Property, Waiting,
+    DryRun, Loss, Migration, MigrationError, MigrationStatus, Moved, PresentClient, Property, Unavailable,
+    Waiting,
 };
 pub use decide::{Goal, Phase, Stage};
 pub use facets::DIAGNOSES;

@@ -17,13 +17,14 @@ use std::time::Duration;
 use super::decide::{Phase, Side};
 use super::reader::{Reader, Told, closed};
 use super::record::{Place, RESERVED};
+use super::sharing::Sharing;
 use super::store::SideStore;
 use super::waiter::Refusals;
 use crate::deadline::valid_until;
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, ErrorKind, HolderInfo,
-    LeaseBackend, LeaseName, OwnerId, ReleaseRequest, RenewAnswer, Renewal, Token, TtlChange,
+    LeaseBackend, LeaseName, Mode, OwnerId, ReleaseRequest, RenewAnswer, Renewal, Token, TtlChange,
 };
 
 /// How old the last look at the record may be.
@@ -94,6 +95,7 @@ pub(super) struct Held {
     /// It is over by then at the latest.
     pub(super) until: BootTime,
     pub(super) info: HolderInfo,
+    pub(super) mode: Mode,
     /// Its release has begun, and may have reached only the target so far.
     pub(super) is_releasing: bool,
 }
@@ -132,6 +134,8 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Desk {
     pub(super) stores: Stores,
+    /// By [`Side`]: the stores as leases are taken in them.
+    pub(super) sharing: [Sharing; 2],
     pub(super) reader: Reader,
     pub(super) refusals: Refusals,
     state: Mutex<State>,
@@ -184,6 +188,7 @@ impl State {
             token: None,
             until,
             info: info.clone(),
+            mode: Mode::Exclusive,
             is_releasing: false,
         };
         let held = self.held.entry(key).or_insert(fresh);
@@ -204,6 +209,7 @@ pub(super) fn ttl_max_under_presence(source: &crate::Profile) -> Duration {
 impl Desk {
     pub(super) fn new(stores: Stores, id: Option<String>) -> Self {
         Desk {
+            sharing: [Side::Source, Side::Target].map(|side| Sharing::new(side, &stores)),
             stores,
             reader: Reader::new(id),
             refusals: Refusals::default(),

@@ -186,6 +186,9 @@ impl MigratingBackend {
             Carry::Keep | Carry::Drop(_) => None,
             Carry::Add(side) => {
                 let mut ask = AcquireRequest::new(claim.name.clone(), claim.owner, renewal.store_ttl, now);
+                if !mutant!(ReaderCarriedAsWriter) {
+                    ask.mode = held.mode;
+                }
                 ask.holder_info =
                     held.token.map_or_else(|| held.info.clone(), |token| marked(&held.info, token));
                 self.desk.update(claim, |held| held.touch(side, true));

@@ -75,7 +75,7 @@ impl MigratingWaiter {
 
     async fn subscribe(&mut self, side: Side) -> Result<(), BackendError> {
         self.subscription = None;
-        self.subscription = match self.desk.stores.at(side).waiter(&self.request).await {
+        self.subscription = match self.desk.sharing[side as usize].waiter(&self.request).await {
             // Where a place in the queue takes a token, a sealed store refuses the place.
             Err(e) if is_sealed(&e, &self.request) => None,
             subscribed => Some((side, subscribed?)),

@@ -10,7 +10,9 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::{Migration, MigrationError, PresentClient};
 use crate::migrate::decide::{Phase, Side};
 use crate::stores::migrate::admin::names;
+use crate::stores::migrate::groups::{is_bookkeeping, is_group};
 use crate::stores::migrate::presence::presence_prefix;
+use crate::stores::migrate::sharing::is_migrating_reader;
 use crate::{
     AcquireRequest, Attempt, BackendError, Declared, Inspection, LeaseAdmin, LeaseName, OwnerId, Page,
     ReleaseRequest,
@@ -67,7 +69,9 @@ impl Migration {
                 try_join(here.fetch(), there.fetch()).await?;
             }
             let Some(taken) = here.ahead.pop_front() else { break };
-            if !there.find(&taken.name).await?.is_some_and(|beside| is_same(&taken, &beside)) {
+            if !is_of_migrating_readers(&taken)
+                && !there.find(&taken.name).await?.is_some_and(|beside| is_same(&taken, &beside))
+            {
                 suspects.push(taken.name);
             }
             if suspects.len() == SUSPECTS_MAX {
@@ -103,7 +107,7 @@ impl Migration {
     async fn is_stranger(&self, name: LeaseName) -> Result<Option<LeaseName>, MigrationError> {
         let (source, target) = (self.at(Side::Source)?, self.at(Side::Target)?);
         let (here, there) = try_join(source.inspect(&name), target.inspect(&name)).await?;
-        let is_over = here.free_in.is_none() || is_same(&here, &there);
+        let is_over = here.free_in.is_none() || is_of_migrating_readers(&here) || is_same(&here, &there);
         Ok((!is_over && !self.keep_there(&here).await?).then_some(name))
     }
 
@@ -188,6 +192,15 @@ impl<'a> Walk<'a> {
         }
         Ok(count)
     }
+}
+
+/// Whether a name in the source shows no sign of an unmigrated reader or writer. A migrating reader has other owners in the
+/// target, so it is recognised by its mark: its presence holds the switch back until it has locked the target. A group
+/// is judged by its members' slots.
+fn is_of_migrating_readers(here: &Inspection) -> bool {
+    is_bookkeeping(&here.name)
+        || (!here.holders.is_empty()
+            && here.holders.iter().all(|holder| is_group(holder) || is_migrating_reader(holder)))
 }
 
 /// Whether a name is taken by one holder in both stores, or kept without one in both.

@@ -29,7 +29,7 @@ use crate::{BackendContext, BackendError, FencedStore, LeaseAdmin, LeaseBackend,
 use census::Strangers;
 use epochs::{floor, seal};
 pub use error::MigrationError;
-pub use plan::{DryRun, Loss, Property};
+pub use plan::{DryRun, Loss, Property, Unavailable};
 pub use status::{MigrationStatus, PresentClient};
 
 /// Moves [`MigratingBackend`](super::MigratingBackend) clients from one store to another.

@@ -7,7 +7,8 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::census::Walk;
 use super::{Migration, MigrationError, values};
 use crate::migrate::decide::Side;
-use crate::{Declared, Durability, Expiry, Inspection, Order, Profile, TtlChange, WaitMode};
+use crate::stores::migrate::sharing::has_shared_locks;
+use crate::{Declared, Durability, Expiry, Inspection, LeaseBackend, Order, Profile, TtlChange, WaitMode};
 
 /// Names that are looked up in the target at the same time.
 const NAMES_AT_ONCE: usize = 32;
@@ -122,6 +123,43 @@ pub(super) fn losses(from: &Profile, to: &Profile) -> Vec<Loss> {
     Property::ALL.into_iter().filter_map(lost).collect()
 }
 
+/// A primitive that is refused during a migration, or after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unavailable {
+    /// `shared-lock` or `downgrade`.
+    pub primitive: &'static str,
+    /// When it is refused, and why.
+    pub what: &'static str,
+}
+
+impl fmt::Display for Unavailable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.primitive, self.what)
+    }
+}
+
+/// The source's primitives that a migration does not carry. The others need only leases and fenced values.
+fn unavailable(from: &dyn LeaseBackend, to: &dyn LeaseBackend) -> Vec<Unavailable> {
+    let mut found = Vec::new();
+    if has_shared_locks(from.profile()) && !has_shared_locks(to.profile()) {
+        let what = "the target has no shared locks, so its URL and the migration URL refuse them";
+        found.push(Unavailable { primitive: "shared-lock", what });
+    }
+    if from.facets().convert.is_some() {
+        let what = match to.facets().convert {
+            Some(_) => {
+                "the migration URL refuses to turn a writer into a reader; the target's URL allows it again"
+            }
+            None => {
+                "the target cannot turn a writer into a reader, so its URL and the migration URL refuse that"
+            }
+        };
+        found.push(Unavailable { primitive: "downgrade", what });
+    }
+    found
+}
+
 /// The result of a dry run of a migration.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -136,6 +174,8 @@ pub struct DryRun {
     pub is_source_used: bool,
     /// The guarantees that clients lose. Each has to be accepted.
     pub lost: Vec<Loss>,
+    /// The source's primitives that clients cannot use during the migration, or after it.
+    pub unavailable: Vec<Unavailable>,
 }
 
 impl Migration {
@@ -186,6 +226,7 @@ impl Migration {
             fenced_names,
             is_source_used: self.is_source_used().await?,
             lost: self.losses()?,
+            unavailable: unavailable(self.at(Side::Source)?, target),
         })
     }
 

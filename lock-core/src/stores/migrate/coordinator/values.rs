@@ -25,6 +25,7 @@ use crate::kit::fence::high_water_mark;
 use crate::migrate::decide::Side;
 use crate::migrate::granted_token;
 use crate::migrate::{Movable, NameStream};
+use crate::stores::migrate::groups::is_bookkeeping;
 use crate::stores::migrate::record::{Change, Place, RESERVED, reserved};
 use crate::{BackendError, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, Token};
 
@@ -62,9 +63,11 @@ impl Kept {
     }
 }
 
-/// The names whose values move: not those that migrations keep for themselves.
+/// The names whose values move: not those that migrations keep for themselves, nor those of a group of readers. Each
+/// store has groups of its own, and a copy would close them or hide their members.
 pub(super) fn moving(store: &dyn Movable) -> NameStream<'_> {
-    store.fenced_names().try_filter(|name| ready(!name.as_str().starts_with(RESERVED))).boxed()
+    let stays = |name: &LeaseName| name.as_str().starts_with(RESERVED) || is_bookkeeping(name);
+    store.fenced_names().try_filter(move |name| ready(!stays(name))).boxed()
 }
 
 /// Writes to the target that may be in flight.

@@ -1,0 +1,95 @@
+//! A store as one migrating reader's group protocol sees it.
+//!
+//! A reader that already holds the source differs in the target in two ways:
+//! * It ignores waiting writers. They wait for it anyway, and the migration could not finish while they kept it out.
+//! * A group that it starts gets a token above the source's. Clients of the plain target URL may join that group later,
+//!   and their token must exceed those of earlier writers.
+
+use std::sync::Mutex;
+
+use async_trait::async_trait;
+
+use super::backend::marked;
+use super::groups::is_gate;
+use super::store::SideStore;
+use crate::contract::movable::TOKEN_KEY;
+use crate::types::sync::MutexExt;
+use crate::{
+    AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, LeaseName, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
+};
+
+#[derive(Debug)]
+pub(super) struct GroupStore {
+    store: SideStore,
+    attempt: Mutex<Tokens>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Tokens {
+    /// The reader's token in the source, if this is the target.
+    source: Option<Token>,
+    /// The floor of a new group.
+    floor: Option<Token>,
+}
+
+impl GroupStore {
+    pub(super) fn new(store: SideStore) -> Self {
+        GroupStore { store, attempt: Mutex::default() }
+    }
+
+    /// Takes the floor out of the reader's next request: it binds a new group, and must not keep the reader from joining one.
+    pub(super) fn prepare(&self, request: &mut AcquireRequest) {
+        let noted = request.holder_info.meta().find(|(key, _)| *key == TOKEN_KEY);
+        let source = noted.and_then(|(_, token)| token.parse().ok());
+        *self.attempt.locked() = Tokens { source, floor: request.token_floor.take().max(source) };
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for GroupStore {
+    fn profile(&self) -> &Profile {
+        self.store.profile()
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        let (mut request, Tokens { source, floor }) = (request.clone(), *self.attempt.locked());
+        if request.is_joint {
+            request.token_floor = request.token_floor.max(floor);
+            if let Some(token) = source {
+                request.holder_info = marked(&request.holder_info, token);
+            }
+        }
+        self.store.acquire(&request).await
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        self.store.renew(renewals).await
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.store.release(request).await
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        if self.attempt.locked().source.is_none() {
+            return self.store.inspect(name).await;
+        }
+        if is_gate(name) {
+            return Ok(Inspection::free(name.clone()));
+        }
+        Ok(Inspection { waiting: Some(0), ..self.store.inspect(name).await? })
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        self.store.waiter(request).await
+    }
+
+    /// Without `observe`, which would bypass [`GroupStore::inspect`].
+    fn facets(&self) -> Facets<'_> {
+        Facets { observe: None, ..self.store.facets() }
+    }
+
+    /// The store belongs to the migrating backend.
+    async fn close(&self) {}
+}

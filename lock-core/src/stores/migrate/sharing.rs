@@ -1,0 +1,269 @@
+//! Gives one store of a migration [`Mode::Shared`], through the protocol that its own clients use for read locks.
+//!
+//! A store with a native shared mode gets the request as it is. On any other store, each shared owner has a reader of its
+//! own, which joins that store's group. So readers of the migration URL and of a plain URL share a name.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use futures_util::future::{join, join_all};
+
+use super::decide::Side;
+use super::group_store::GroupStore;
+use super::presence::Stores;
+use super::store::SideStore;
+use crate::kit::readers::reader_of;
+use crate::types::sync::MutexExt;
+use crate::{
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, ErrorKind,
+    Facets, Grant, HolderView, Inspection, LeaseBackend, LeaseName, Mode, OwnerId, Profile, ReleaseRequest,
+    Released, RenewAnswer, Renewal, Waiter,
+};
+
+/// The holder metadata by which the coordinator tells a migrating reader in the source from an unmigrated one.
+const MIGRATING_KEY: &str = "leasehold:migrating";
+/// The number of members below which expired ones are not swept.
+const SWEEP_MIN: usize = 64;
+
+/// Whether a holder in the source is a reader that follows the migration.
+pub(super) fn is_migrating_reader(holder: &HolderView) -> bool {
+    holder.info.meta().any(|(key, _)| key == MIGRATING_KEY)
+}
+
+/// Whether a store has shared locks. Every store of a migration has the fenced values that a group needs.
+pub(super) fn has_shared_locks(store: &Profile) -> bool {
+    store.shared == Declared::Yes || store.joint_renewal == Declared::Yes
+}
+
+/// One store, as the migrating backend locks it.
+#[derive(Debug)]
+pub(super) struct Sharing {
+    side: Side,
+    store: SideStore,
+    context: BackendContext,
+    members: Mutex<Members>,
+}
+
+#[derive(Debug, Default)]
+struct Members {
+    by_owner: HashMap<(LeaseName, OwnerId), Arc<Member>>,
+    sweep_at: usize,
+}
+
+/// One owner's reader in a group.
+#[derive(Debug)]
+struct Member {
+    reader: Arc<dyn LeaseBackend>,
+    store: Arc<GroupStore>,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Debug)]
+struct State {
+    /// An attempt is under way, or has failed.
+    is_unclear: bool,
+    grant: Option<Grant>,
+    /// Without a further call, the store has nothing of it after this time.
+    until: BootTime,
+}
+
+impl Member {
+    async fn renew(&self, renewal: &Renewal) -> Option<Result<RenewAnswer, BackendError>> {
+        let claim = {
+            let mut state = self.state.locked();
+            state.until = renewal.sent_at + renewal.store_ttl * 2;
+            state.grant.as_ref()?.claim()
+        };
+        self.reader.renew(&[Renewal { claim, ..renewal.clone() }]).await.pop()
+    }
+}
+
+fn key(claim: &Claim) -> (LeaseName, OwnerId) {
+    (claim.name.clone(), claim.owner)
+}
+
+impl Sharing {
+    pub(super) fn new(side: Side, stores: &Stores) -> Self {
+        let (store, context) = (stores.at(side).clone(), stores.context.clone());
+        Sharing { side, store, context, members: Mutex::default() }
+    }
+
+    fn find(&self, claim: &Claim) -> Option<Arc<Member>> {
+        self.members.locked().by_owner.get(&key(claim)).cloned()
+    }
+
+    /// The member of a request's owner, which is created if there is none.
+    fn member(&self, request: &AcquireRequest) -> Result<Arc<Member>, BackendError> {
+        if let Some(member) = self.find(&request.claim()) {
+            return Ok(member);
+        }
+        let store = Arc::new(GroupStore::new(self.store.clone()));
+        let reader = reader_of(Arc::clone(&store) as _, self.context.clone(), &request.name)?;
+        let state = Mutex::new(State { is_unclear: false, grant: None, until: BootTime::ZERO });
+        let (now, mut members) = (self.context.now(), self.members.locked());
+        if members.by_owner.len() > members.sweep_at {
+            // A waiter, or a call in flight, has another reference.
+            members.by_owner.retain(|_, one| Arc::strong_count(one) > 1 || one.state.locked().until > now);
+            members.sweep_at = (members.by_owner.len() * 2).max(SWEEP_MIN);
+        }
+        let entry = members.by_owner.entry(key(&request.claim()));
+        Ok(Arc::clone(entry.or_insert(Arc::new(Member { reader, store, state }))))
+    }
+
+    /// A shared request as this store gets it, and whether it needs a group.
+    async fn shared(&self, request: &AcquireRequest) -> Result<(AcquireRequest, bool), BackendError> {
+        let mut request = request.clone();
+        if self.side == Side::Source {
+            request.holder_info = request.holder_info.with_note(MIGRATING_KEY, "1".to_owned());
+        }
+        let is_group = self.store.connect().await?.profile().shared == Declared::No;
+        if is_group {
+            request.mode = Mode::Exclusive;
+        }
+        Ok((request, is_group))
+    }
+
+    /// The grant of an owner that asks again. A reader that is lost, or whose state is unknown, is released instead.
+    async fn repeated(&self, request: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
+        let Some(member) = self.find(&request.claim()) else { return Ok(None) };
+        let State { is_unclear, grant, .. } = member.state.locked().clone();
+        let renewal = Renewal::new(request.claim(), request.store_ttl, request.sent_at);
+        match (member.renew(&renewal).await.transpose()?, grant) {
+            (Some(RenewAnswer::Renewed { anchor, ttl, .. }), Some(grant)) => {
+                Ok(Some(Grant { anchor, ttl, ..Grant::of(request, grant.token) }))
+            }
+            (_, None) if !is_unclear => Ok(None),
+            _ => self.release(&ReleaseRequest::new(request.claim(), self.context.now())).await.map(|_| None),
+        }
+    }
+
+    async fn join_group(&self, mut request: AcquireRequest) -> Result<Attempt, BackendError> {
+        if let Some(grant) = self.repeated(&request).await? {
+            return Ok(Attempt::Granted(grant));
+        }
+        let member = self.member(&request)?;
+        member.store.prepare(&mut request);
+        let until = request.sent_at + request.store_ttl * 2;
+        *member.state.locked() = State { is_unclear: true, grant: None, until };
+        match member.reader.acquire(&request).await {
+            Ok(Attempt::Granted(grant)) => {
+                *member.state.locked() = State { is_unclear: false, grant: Some(grant.clone()), until };
+                Ok(Attempt::Granted(Grant { owner: request.owner, ..grant }))
+            }
+            Ok(refused) => {
+                *member.state.locked() = State { is_unclear: false, grant: None, until: BootTime::ZERO };
+                Ok(refused)
+            }
+            // The caller takes a seal for a refusal, and does not release. The reader may have got its slot before it.
+            Err(e) if e.kind() == ErrorKind::TokenRegression => {
+                self.release(&ReleaseRequest::new(request.claim(), self.context.now())).await?;
+                Err(e)
+            }
+            Err(e) => Err(e),
+        }
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for Sharing {
+    fn profile(&self) -> &Profile {
+        self.store.profile()
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        if request.mode != Mode::Shared {
+            return self.store.acquire(request).await;
+        }
+        match self.shared(request).await? {
+            (request, true) => Box::pin(self.join_group(request)).await,
+            (request, false) => self.store.acquire(&request).await,
+        }
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        let holding = |r: &Renewal| self.find(&r.claim).filter(|one| one.state.locked().grant.is_some());
+        let members: Vec<_> = renewals.iter().map(holding).collect();
+        if members.iter().all(Option::is_none) {
+            return self.store.renew(renewals).await;
+        }
+        let (mut plain, mut joint) = (Vec::new(), Vec::new());
+        for (renewal, member) in renewals.iter().zip(&members) {
+            match member {
+                Some(member) => joint.push(member.renew(renewal)),
+                None => plain.push(renewal.clone()),
+            }
+        }
+        let (plain, joint) = join(self.store.renew(&plain), join_all(joint)).await;
+        let (mut plain, mut joint) = (plain.into_iter(), joint.into_iter());
+        let answer = |member: &Option<_>| if member.is_some() { joint.next()? } else { plain.next() };
+        // Cut short at a missing answer, so that none is taken for another lease's.
+        members.iter().map_while(answer).collect()
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        let Some(member) = self.find(&request.claim) else { return self.store.release(request).await };
+        let State { is_unclear, grant, .. } = member.state.locked().clone();
+        if grant.is_none() && !is_unclear {
+            return self.store.release(request).await;
+        }
+        let claim = grant.map_or_else(|| request.claim.clone(), |grant| grant.claim());
+        let released = match member.reader.release(&ReleaseRequest { claim, ..request.clone() }).await {
+            // A sealed store may refuse the lease under which a group is ended. The group then expires.
+            Err(e) if e.kind() == ErrorKind::TokenRegression => Released::Released,
+            released => released?,
+        };
+        self.members.locked().by_owner.remove(&key(&request.claim));
+        Ok(released)
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        self.store.inspect(name).await
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        if request.mode != Mode::Shared {
+            return self.store.waiter(request).await;
+        }
+        let (request, is_group) = self.shared(request).await?;
+        if !is_group {
+            return self.store.waiter(&request).await;
+        }
+        let member = self.member(&request)?;
+        Ok(Box::new(MemberWaiter { inner: member.reader.waiter(&request).await?, _member: member }))
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        self.store.facets()
+    }
+
+    async fn close(&self) {
+        self.store.close().await;
+    }
+}
+
+/// Keeps its member from being swept: the queue entry belongs to that reader.
+#[derive(Debug)]
+struct MemberWaiter {
+    inner: Box<dyn Waiter>,
+    _member: Arc<Member>,
+}
+
+#[async_trait]
+impl Waiter for MemberWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        self.inner.wait(seen).await;
+    }
+
+    fn lag(&self) -> Option<std::time::Duration> {
+        self.inner.lag()
+    }
+
+    fn is_first(&self) -> bool {
+        self.inner.is_first()
+    }
+
+    async fn leave(&mut self) {
+        self.inner.leave().await;
+    }
+}
