@@ -1,6 +1,6 @@
 //! Read locks in each stage of a migration between two stores whose readers form groups.
 
-use leasehold_core::{Grant, Inspection, LeaseAdmin, Mode};
+use leasehold_core::{ForceRelease, Grant, Inspection, LeaseAdmin, Mode};
 
 use super::*;
 
@@ -158,6 +158,17 @@ async fn a_waiting_writer_does_not_keep_a_reader_from_being_carried() {
     assert!(matches!(fleet.client.renew(&[renewal]).await[..], [Ok(RenewAnswer::Renewed { .. })]));
     let slots = taken(&fleet.stores.target, "job#").await;
     assert_eq!(slots.len(), 2, "{slots:?}");
+}
+
+#[tokio::test]
+async fn a_forced_release_of_the_readers_frees_the_name_in_both_stores() {
+    let fleet = Fleet::new();
+    fleet.write_in_source().await;
+    let held = fleet.read().await.expect("it is free");
+    fleet.step(FINISH, Stage::Both, &held).await;
+    let force = ForceRelease::new(name("job"), held.token, "operator", "stuck", fleet.stores.context.now());
+    assert!(matches!(fleet.client.force_release(&force).await, Ok(Released::Released)));
+    assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use futures_util::future::try_join;
 
-use super::backend::{MigratingBackend, one_view, released, unmarked};
+use super::backend::{MigratingBackend, granted_token, one_view, released, unmarked};
 use super::decide::{self, Phase, Side};
 use super::groups::is_reader_slot;
 use super::record::RESERVED;
@@ -102,10 +102,14 @@ impl LeaseAdmin for MigratingBackend {
 
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         let told = self.desk.told().await?;
-        let (mut phase, mut source, mut fingerprint) = (told.phase, None, None);
+        let (mut phase, mut source, mut forced) = (told.phase, None, None);
+        let is_meant = |holder: &HolderView| {
+            let is_named = request.fingerprint.as_ref().is_none_or(|one| *one == holder.fingerprint);
+            granted_token(holder) == request.token && (is_named || !holder.is_shared)
+        };
         if phase == Phase::Both {
             let here = self.at(Side::Source).inspect(&request.name).await?;
-            fingerprint = here.holder().map(|holder| holder.fingerprint.clone());
+            forced = here.holders.iter().find(|holder| is_meant(holder)).or(here.holder()).cloned();
             if told.is_draining() && here.free_in.is_none() {
                 phase = Phase::Target;
             }
@@ -118,14 +122,24 @@ impl LeaseAdmin for MigratingBackend {
         }
         // The target may have numbered the same holder otherwise.
         let there = self.at(Side::Target).inspect(&request.name).await?;
-        let mut own = request.clone();
-        if let Some(holder) = there.holder().cloned()
-            && (Some(&holder.fingerprint) == fingerprint.as_ref()
-                || unmarked(there).holder().is_some_and(|holder| holder.token == request.token))
-        {
-            own.token = holder.token;
+        let is_same = |holder: &&HolderView| match &forced {
+            // If the target has this reader in a group, the others still need that. It leaves when it sees its loss.
+            Some(forced) if forced.is_shared => holder.fingerprint == forced.fingerprint,
+            Some(forced) => {
+                holder.fingerprint == forced.fingerprint || granted_token(holder) == request.token
+            }
+            None => is_meant(holder),
+        };
+        let own = |holder: &HolderView| {
+            let fingerprint = holder.is_shared.then(|| holder.fingerprint.clone());
+            ForceRelease { token: holder.token, fingerprint, ..request.clone() }
+        };
+        let mut owns: Vec<ForceRelease> = there.holders.iter().filter(is_same).map(own).collect();
+        let last = owns.pop().unwrap_or_else(|| request.clone());
+        for own in &owns {
+            self.admin(Side::Target).force_release(own).await?;
         }
-        let target = self.admin(Side::Target).force_release(&own).await?;
+        let target = self.admin(Side::Target).force_release(&last).await?;
         Ok(match source {
             Some(source) => released(phase, source, target),
             None => target,
