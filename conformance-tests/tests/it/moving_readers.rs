@@ -161,6 +161,57 @@ async fn a_waiting_writer_does_not_keep_a_reader_from_being_carried() {
 }
 
 #[tokio::test]
+async fn the_last_reader_frees_the_name_in_a_sealed_source() {
+    let fleet = Fleet::new();
+    let held = fleet.read().await.expect("it is free");
+    for stage in [Stage::Both, Stage::Draining] {
+        fleet.step(FINISH, stage, &held).await;
+    }
+    fleet.stores.seal().await;
+    fleet.release(&held).await;
+    assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
+}
+
+/// With two writers, the readers are overtaken, and join the store's queue.
+#[tokio::test]
+async fn readers_that_wait_behind_writers_hold_the_name_together() {
+    for writers in [1, 2] {
+        let watchdog = Watchdog::start().expect("threads");
+        let stores = Stores::new(&watchdog);
+        go(&stores.migration(), Goal::Start).await.expect("answered");
+        let lock = || LeaseClient::new(stores.client(), &watchdog).lock("job").wait(Duration::from_secs(20));
+        let mut writer = lock().acquire().await.expect("it is free");
+        let readers = [(); 3].map(|()| {
+            let lock = lock().shared();
+            tokio::spawn(async move { lock.acquire().await })
+        });
+        let queued = async |count| {
+            while stores.source.inspect(&name("job")).await.expect("answered").waiting != Some(count) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let within = Duration::from_secs(20);
+        if writers == 2 {
+            let next = lock();
+            let next = tokio::spawn(async move { next.acquire().await });
+            tokio::time::timeout(within, queued(1)).await.expect("only the writer queues");
+            // Time for the readers to see the first writer.
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            writer.release().await.expect("answered");
+            writer = next.await.expect("no panic").expect("it is first");
+            tokio::time::timeout(within, queued(3)).await.expect("the readers queue");
+        }
+        let written = writer.token();
+        writer.release().await.expect("answered");
+        let mut held = Vec::new();
+        for reader in readers {
+            held.push(reader.await.expect("no panic").expect("only readers hold it"));
+        }
+        assert!(held.iter().all(|reader| reader.check().is_ok() && reader.token() > written), "{held:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_forced_release_of_the_readers_frees_the_name_in_both_stores() {
     let fleet = Fleet::new();
     fleet.write_in_source().await;

@@ -160,7 +160,9 @@ impl MigratingBackend {
         let is_reader = request.mode == Mode::Shared;
         if is_reader {
             self.refuse_unshared_target(request, acting.phase).await?;
-            self.desk.update(&request.claim(), |held| held.mode = request.mode);
+            self.desk.update(&request.claim(), |held| {
+                (held.mode, held.lock_delay) = (request.mode, request.lock_delay)
+            });
         }
         let mut locks = Locks::default();
         let mut countdowns: [Option<Countdown>; 2] = [None, None];

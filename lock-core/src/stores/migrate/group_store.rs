@@ -9,13 +9,13 @@ use std::sync::Mutex;
 
 use async_trait::async_trait;
 
-use super::backend::marked;
-use super::groups::is_gate;
+use super::backend::{is_sealed, marked};
+use super::groups::{is_bookkeeping, is_gate};
 use super::store::SideStore;
 use crate::contract::movable::TOKEN_KEY;
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, LeaseName, Profile,
+    AcquireRequest, Attempt, BackendError, Facets, Grant, Inspection, LeaseBackend, LeaseName, Profile,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
 };
 
@@ -60,7 +60,13 @@ impl LeaseBackend for GroupStore {
                 request.holder_info = marked(&request.holder_info, token);
             }
         }
-        self.store.acquire(&request).await
+        match self.store.acquire(&request).await {
+            // The last reader must still end its group. This lease only keeps new readers away, as the seal does.
+            Err(e) if is_bookkeeping(&request.name) && is_sealed(&e, &request) => {
+                Ok(Attempt::Granted(Grant::of(&request, Token::FIRST)))
+            }
+            attempt => attempt,
+        }
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {

@@ -39,6 +39,7 @@ pub mod decide;
 mod facets;
 mod fenced;
 mod group_store;
+mod group_waiter;
 mod groups;
 mod guard;
 mod movable;

@@ -96,6 +96,8 @@ pub(super) struct Held {
     pub(super) until: BootTime,
     pub(super) info: HolderInfo,
     pub(super) mode: Mode,
+    /// A reader's lock delay, which decides whether it can join a group.
+    pub(super) lock_delay: Duration,
     /// Its release has begun, and may have reached only the target so far.
     pub(super) is_releasing: bool,
 }
@@ -189,6 +191,7 @@ impl State {
             until,
             info: info.clone(),
             mode: Mode::Exclusive,
+            lock_delay: Duration::ZERO,
             is_releasing: false,
         };
         let held = self.held.entry(key).or_insert(fresh);

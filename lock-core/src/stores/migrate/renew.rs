@@ -187,7 +187,7 @@ impl MigratingBackend {
             Carry::Add(side) => {
                 let mut ask = AcquireRequest::new(claim.name.clone(), claim.owner, renewal.store_ttl, now);
                 if !mutant!(ReaderCarriedAsWriter) {
-                    ask.mode = held.mode;
+                    (ask.mode, ask.lock_delay) = (held.mode, held.lock_delay);
                 }
                 ask.holder_info =
                     held.token.map_or_else(|| held.info.clone(), |token| marked(&held.info, token));

@@ -11,14 +11,15 @@ use futures_util::future::{join, join_all};
 
 use super::decide::Side;
 use super::group_store::GroupStore;
+use super::group_waiter::GroupWaiter;
 use super::presence::Stores;
 use super::store::SideStore;
 use crate::kit::readers::reader_of;
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, ErrorKind,
-    Facets, Grant, HolderView, Inspection, LeaseBackend, LeaseName, Mode, OwnerId, Profile, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Waiter,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Declared, ErrorKind, Facets,
+    Grant, HolderView, Inspection, LeaseBackend, LeaseName, Mode, OwnerId, Profile, ReleaseRequest, Released,
+    RenewAnswer, Renewal, Waiter,
 };
 
 /// The holder metadata by which the coordinator tells a migrating reader in the source from an unmigrated one.
@@ -53,8 +54,8 @@ struct Members {
 
 /// One owner's reader in a group.
 #[derive(Debug)]
-struct Member {
-    reader: Arc<dyn LeaseBackend>,
+pub(super) struct Member {
+    pub(super) reader: Arc<dyn LeaseBackend>,
     store: Arc<GroupStore>,
     state: Mutex<State>,
 }
@@ -208,11 +209,7 @@ impl LeaseBackend for Sharing {
             return self.store.release(request).await;
         }
         let claim = grant.map_or_else(|| request.claim.clone(), |grant| grant.claim());
-        let released = match member.reader.release(&ReleaseRequest { claim, ..request.clone() }).await {
-            // A sealed store may refuse the lease under which a group is ended. The group then expires.
-            Err(e) if e.kind() == ErrorKind::TokenRegression => Released::Released,
-            released => released?,
-        };
+        let released = member.reader.release(&ReleaseRequest { claim, ..request.clone() }).await?;
         self.members.locked().by_owner.remove(&key(&request.claim));
         Ok(released)
     }
@@ -230,7 +227,7 @@ impl LeaseBackend for Sharing {
             return self.store.waiter(&request).await;
         }
         let member = self.member(&request)?;
-        Ok(Box::new(MemberWaiter { inner: member.reader.waiter(&request).await?, _member: member }))
+        Ok(Box::new(GroupWaiter::new(member, request, self.context.clone())))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -239,31 +236,5 @@ impl LeaseBackend for Sharing {
 
     async fn close(&self) {
         self.store.close().await;
-    }
-}
-
-/// Keeps its member from being swept: the queue entry belongs to that reader.
-#[derive(Debug)]
-struct MemberWaiter {
-    inner: Box<dyn Waiter>,
-    _member: Arc<Member>,
-}
-
-#[async_trait]
-impl Waiter for MemberWaiter {
-    async fn wait(&mut self, seen: &Contention) {
-        self.inner.wait(seen).await;
-    }
-
-    fn lag(&self) -> Option<std::time::Duration> {
-        self.inner.lag()
-    }
-
-    fn is_first(&self) -> bool {
-        self.inner.is_first()
-    }
-
-    async fn leave(&mut self) {
-        self.inner.leave().await;
     }
 }
