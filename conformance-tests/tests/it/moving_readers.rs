@@ -161,6 +161,19 @@ async fn a_waiting_writer_does_not_keep_a_reader_from_being_carried() {
 }
 
 #[tokio::test]
+async fn no_reader_joins_a_group_in_the_target_that_a_writer_has_passed_in_the_source() {
+    let fleet = Fleet::new();
+    let lost = fleet.read().await.expect("it is free");
+    fleet.step(FINISH, Stage::Both, &lost).await;
+    fleet.stores.source.lose_record(&lost.name);
+    let written = fleet.write_in_source().await;
+    assert!(fleet.read().await.is_none());
+    fleet.clock.advance(TTL * 2);
+    assert!(fleet.read().await.is_some());
+    assert!(fleet.read_in(&fleet.stores.target).await.token() > written);
+}
+
+#[tokio::test]
 async fn the_last_reader_frees_the_name_in_a_sealed_source() {
     let fleet = Fleet::new();
     let held = fleet.read().await.expect("it is free");

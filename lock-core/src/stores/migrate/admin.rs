@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use futures_util::future::try_join;
 
-use super::backend::{MigratingBackend, granted_token, one_view, released, unmarked};
+use super::backend::{MigratingBackend, granted_token, one_view, released, source_token, unmarked};
 use super::decide::{self, Phase, Side};
 use super::groups::is_reader_slot;
 use super::record::RESERVED;
-use crate::contract::movable::TOKEN_KEY;
 use crate::{
     BackendError, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page, Released,
     Token,
@@ -77,7 +76,7 @@ impl LeaseAdmin for MigratingBackend {
         let phase = self.desk.phase().await?;
         // The source already shows a reader that locks both stores, and may do so under another name.
         let is_second_slot = |seen: &Inspection| {
-            let is_marked = |holder: &HolderView| holder.info.meta().any(|(key, _)| key == TOKEN_KEY);
+            let is_marked = |holder: &HolderView| source_token(&holder.info).is_some();
             phase == Phase::Both && is_reader_slot(&seen.name) && seen.holder().is_some_and(is_marked)
         };
         let listed = async |side| match phase.locks(side) {

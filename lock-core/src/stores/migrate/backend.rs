@@ -180,6 +180,9 @@ impl MigratingBackend {
                     // Beside the source's, the target's token is nobody's. And a floor could lift a source that drains.
                     ask.token_floor = if locks.source.is_some() || drains {
                         None
+                    } else if is_reader && acting.phase == Phase::Target {
+                        // The switch has raised the target.
+                        request.token_floor
                     } else {
                         let phase = locks.seal.phase(acting.phase);
                         request.token_floor.max(decide::floor_after_switch(phase, acting.lifted))
@@ -552,6 +555,11 @@ pub(super) fn released(phase: Phase, source: Released, target: Released) -> Rele
 /// found by it after the switch.
 pub(super) fn marked(info: &HolderInfo, token: Token) -> HolderInfo {
     info.with_note(TOKEN_KEY, token.to_string())
+}
+
+/// The token with which `info` was [`marked`].
+pub(super) fn source_token(info: &HolderInfo) -> Option<Token> {
+    info.meta().find(|(key, _)| *key == TOKEN_KEY)?.1.parse().ok()
 }
 
 /// The token that a holder was granted. For a lease that a migration carried into a store, it differs from

@@ -1,18 +1,15 @@
 //! A store as one migrating reader's group protocol sees it.
 //!
-//! A reader that already holds the source differs in the target in two ways:
-//! * It ignores waiting writers. They wait for it anyway, and the migration could not finish while they kept it out.
-//! * A group that it starts gets a token above the source's. Clients of the plain target URL may join that group later,
-//!   and their token must exceed those of earlier writers.
+//! A reader that already holds the source ignores waiting writers in the target. They wait for it anyway, and the migration
+//! could not finish while they kept it out.
 
 use std::sync::Mutex;
 
 use async_trait::async_trait;
 
-use super::backend::{is_sealed, marked};
+use super::backend::{is_sealed, marked, source_token};
 use super::groups::{is_bookkeeping, is_gate};
 use super::store::SideStore;
-use crate::contract::movable::TOKEN_KEY;
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendError, Facets, Grant, Inspection, LeaseBackend, LeaseName, Profile,
@@ -40,9 +37,8 @@ impl GroupStore {
 
     /// Takes the floor out of the reader's next request: it binds a new group, and must not keep the reader from joining one.
     pub(super) fn prepare(&self, request: &mut AcquireRequest) {
-        let noted = request.holder_info.meta().find(|(key, _)| *key == TOKEN_KEY);
-        let source = noted.and_then(|(_, token)| token.parse().ok());
-        *self.attempt.locked() = Tokens { source, floor: request.token_floor.take().max(source) };
+        let source = source_token(&request.holder_info);
+        *self.attempt.locked() = Tokens { source, floor: request.token_floor.take() };
     }
 }
 

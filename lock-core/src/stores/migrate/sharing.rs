@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 use futures_util::future::{join, join_all};
 
+use super::backend::source_token;
 use super::decide::Side;
 use super::group_store::GroupStore;
 use super::group_waiter::GroupWaiter;
@@ -17,9 +18,9 @@ use super::store::SideStore;
 use crate::kit::readers::reader_of;
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Declared, ErrorKind, Facets,
-    Grant, HolderView, Inspection, LeaseBackend, LeaseName, Mode, OwnerId, Profile, ReleaseRequest, Released,
-    RenewAnswer, Renewal, Waiter,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, ErrorKind,
+    Facets, Grant, HolderView, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Mode, OwnerId, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
 };
 
 /// The holder metadata by which the coordinator tells a migrating reader in the source from an unmigrated one.
@@ -125,6 +126,34 @@ impl Sharing {
         Ok((request, is_group))
     }
 
+    /// Overlapping readers share the first one's token. In the target, that has to exceed the token in the source: clients of
+    /// the plain target URL may join them after the switch, and must get a token above those of earlier writers.
+    async fn read_lock(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        let (mut request, is_group) = self.shared(request).await?;
+        let (claim, source) = (request.claim(), source_token(&request.holder_info));
+        request.token_floor = request.token_floor.max(source);
+        let attempt = if is_group {
+            self.join_group(request).await?
+        } else {
+            // As part of the request, the floor would keep this reader from joining others.
+            if let Some(floor) =
+                request.token_floor.take_if(|floor| self.side == Side::Target && !floor.is_seal())
+            {
+                self.store.raise_floor(Some(&request.name), floor).await?;
+            }
+            self.store.acquire(&request).await?
+        };
+        match attempt {
+            // It has joined what is left of readers that have lost the source. A writer may have been there since.
+            Attempt::Granted(grant) if Some(grant.token) <= source => {
+                let release = ReleaseRequest::new(claim, self.context.now());
+                self.release(&release).await.map_err(BackendError::with_unknown_effect)?;
+                Ok(Attempt::Held(Contention { is_transient: true, ..Contention::default() }))
+            }
+            attempt => Ok(attempt),
+        }
+    }
+
     /// The grant of an owner that asks again. A reader that is lost, or whose state is unknown, is released instead.
     async fn repeated(&self, request: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
         let Some(member) = self.find(&request.claim()) else { return Ok(None) };
@@ -176,10 +205,7 @@ impl LeaseBackend for Sharing {
         if request.mode != Mode::Shared {
             return self.store.acquire(request).await;
         }
-        match self.shared(request).await? {
-            (request, true) => Box::pin(self.join_group(request)).await,
-            (request, false) => self.store.acquire(&request).await,
-        }
+        Box::pin(self.read_lock(request)).await
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
