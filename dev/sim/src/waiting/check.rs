@@ -1,10 +1,7 @@
-//! The properties of a history. The README derives the time bounds and lists the known faults.
+//! The properties of a history. The README derives the time bounds.
 
-use leasehold_core::Token;
-
-use super::history::{Api, End, History, Hold, Kind, NEVER, Request, Seconds};
+use super::history::{End, History, Hold, Kind, NEVER, Request, Seconds};
 use super::plan::{Host, Workload};
-use super::store::Store;
 use crate::counts::Counts;
 use crate::plan::{MS, Plan, SECOND};
 
@@ -22,31 +19,6 @@ macro_rules! ensure {
             return Err(Violation { at: $at, what: format!($($what)+) });
         }
     };
-}
-
-/// Faults of the product that a search counts and does not fail on.
-#[derive(Clone, Copy)]
-enum Known {
-    ClosedGroup,
-    MixedTtls,
-    WriterUnaware,
-    PermitOvertakes,
-    UnconfirmedPermit,
-    EmptyGroup,
-}
-
-impl Known {
-    fn count(self) {
-        let name = match self {
-            Known::ClosedGroup => "closed group refuses a reader",
-            Known::MixedTtls => "reader with another TTL refuses a reader",
-            Known::WriterUnaware => "readers pass a writer that has not seen them",
-            Known::PermitOvertakes => "new caller passes a semaphore's waiter",
-            Known::UnconfirmedPermit => "unconfirmed permit keeps an unused limit",
-            Known::EmptyGroup => "group without readers keeps the name",
-        };
-        Counts::add_for("known fault", name);
-    }
 }
 
 /// Time bounds, in nanoseconds.
@@ -98,6 +70,9 @@ pub(super) fn safety(history: &History) -> Checked {
             Kind::All if request.served != NEVER => {
                 let holds =
                     |name: &&str| held().any(|hold| hold.name.as_str() == *name && hold.deadline > hold.from);
+                if request.reads_too {
+                    Counts::add("read lock in a set");
+                }
                 ensure!(
                     request.names.iter().all(holds),
                     request.served,
@@ -120,28 +95,53 @@ pub(super) fn safety(history: &History) -> Checked {
 
 fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
     let (request, at) = (history.request_of(hold), hold.from);
-    let mut permits = 1;
+    let mut permits = request.permits;
     for before in earlier {
         let (other, overlaps) = (history.request_of(before), before.is_valid_at(at));
         if overlaps && request.kind == Kind::Permit && other.kind == Kind::Permit {
-            permits += 1;
+            permits += other.permits;
             ensure!(other.limit == request.limit, at, "limit: {other} and {request} hold under two limits");
-            ensure!(permits <= request.limit, at, "limit: {request} holds permit number {permits}");
         }
-        if before.name != hold.name {
+        // A grant that arrives after its deadline is not relied on.
+        if before.name != hold.name || hold.deadline <= at {
             continue;
         }
-        if request.kind != Kind::Reader || other.kind != Kind::Reader {
+        if !hold.is_shared || !before.is_shared {
             ensure!(!overlaps, at, "exclusion: {other} and {request} hold {:?} together", hold.name);
-            ensure!(before.token < hold.token, at, "tokens: that of {request} is not above that of {other}");
+            let is_downgrade = hold.is_shared && other.kind == Kind::Writer && other.reads_too;
+            let is_above = before.token < hold.token || (is_downgrade && before.token == hold.token);
+            ensure!(is_above, at, "tokens: that of {request} is not above that of {other}");
         } else if overlaps {
+            ensure!(before.token == hold.token, at, "tokens: {other} and {request} read with two tokens");
             Counts::add("readers overlapped");
         }
     }
-    if permits > 1 && permits == request.limit {
-        Counts::add("semaphore full");
+    if request.kind == Kind::Permit {
+        let limit = highest_limit(history, request);
+        ensure!(permits <= limit, at, "limit: {request} holds permit number {permits}");
+        if permits > 1 && permits == limit {
+            Counts::add("semaphore full");
+        }
+        if request.permits > 1 {
+            Counts::add("several permits held");
+        }
     }
     Ok(())
+}
+
+/// The highest limit that may have applied while `request` waited.
+fn highest_limit(history: &History, request: &Request) -> u32 {
+    let changes =
+        || history.requests.iter().filter(|it| it.kind == Kind::SetLimit && it.began < request.served);
+    let was_replaced = |change: &Request| {
+        changes().any(|next| next.end == End::Done && change.ended < next.began && next.ended < request.began)
+    };
+    let limit = changes().filter(|change| !was_replaced(change)).map(|change| change.limit);
+    let limit = limit.fold(request.limit, u32::max);
+    if changes().any(|change| change.limit > limit) {
+        Counts::add("permit granted beside a lowered limit");
+    }
+    limit
 }
 
 fn once_per_period(history: &History, job: &Request) -> Checked {
@@ -162,16 +162,6 @@ fn once_per_period(history: &History, job: &Request) -> Checked {
     Ok(())
 }
 
-/// Accepts a delay or a refusal that a group without readers has caused.
-pub(super) fn unless_group_was_empty(violation: Violation, bounds: &Bounds, store: &Store) -> Checked {
-    let is_delay = ["cleanup:", "progress:", "tries:"].iter().any(|rule| violation.what.starts_with(rule));
-    if !is_delay || !store.had_empty_group(violation.at, bounds.handover) {
-        return Err(violation);
-    }
-    Known::EmptyGroup.count();
-    Ok(())
-}
-
 /// Explains why a phase did not end.
 pub(super) fn never_served(history: &History, bounds: &Bounds) -> Violation {
     let last_end = history.requests.iter().map(|request| request.ended).filter(|at| *at != NEVER).max();
@@ -181,9 +171,14 @@ pub(super) fn never_served(history: &History, bounds: &Bounds) -> Violation {
 }
 
 /// What must happen in time. All requests have ended.
-pub(super) fn liveness(history: &History, bounds: &Bounds, store: &Store) -> Checked {
-    let check = Liveness { history, bounds, closed_groups: store.closed_groups() };
+pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
+    let check = Liveness { history, bounds };
     for request in &history.requests {
+        if request.kind == Kind::SetLimit {
+            let has_failed = request.began >= history.quiet_from && request.end == End::Outage;
+            ensure!(!has_failed, request.ended, "errors: {request} failed without a fault");
+            continue;
+        }
         let gave_up = request.wait == NEVER
             && request.served == NEVER
             && matches!(request.end, End::Outage | End::Held(_));
@@ -206,13 +201,15 @@ pub(super) fn liveness(history: &History, bounds: &Bounds, store: &Store) -> Che
 struct Liveness<'a> {
     history: &'a History,
     bounds: &'a Bounds,
-    closed_groups: Vec<(u64, Token)>,
 }
 
 impl Liveness<'_> {
     /// The other requests for a name of `request`.
     fn rivals<'a>(&'a self, request: &'a Request) -> impl Iterator<Item = &'a Request> {
-        self.history.requests.iter().filter(|other| other.shares_a_name(request))
+        self.history
+            .requests
+            .iter()
+            .filter(|other| other.shares_a_name(request) && other.kind != Kind::SetLimit)
     }
 
     /// Until when the store may have a grant or a queue entry of the request.
@@ -251,9 +248,14 @@ impl Liveness<'_> {
             let holders = || holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0]));
             // The limit may have changed while the request waited.
             let limit = holders().next().map_or(request.limit, |hold| self.history.request_of(hold).limit);
+            // The first waiter may need several permits.
+            let waits = |other: &&Request| (other.began..other.waited_until()).contains(&pair[0]);
+            let needed =
+                self.rivals(request).filter(waits).map(|it| it.permits).fold(request.permits, u32::max);
+            let held: u32 = holders().map(|hold| self.history.request_of(hold).permits).sum();
             let (start, length) = (Seconds(pair[0]), Seconds(pair[1] - pair[0]));
             ensure!(
-                holders().count() >= limit.min(request.limit) as usize,
+                held > 0 && held + needed > limit.min(request.limit),
                 pair[1],
                 "progress: {request} waited for an unused lock for {length} s from {start}"
             );
@@ -284,16 +286,9 @@ impl Liveness<'_> {
 
     /// A limit is refused only while a permit is taken under another one.
     fn limit_mismatch(&self, request: &Request) -> Checked {
-        let present = || self.rivals(request).filter(|other| self.overlaps(other, request));
-        if present().any(|other| other.limit != request.limit) {
-            return Ok(());
-        }
-        // A waiter that has slept through a change of the limit takes a permit before it notices, and gives it back.
-        let has_slept = |waiter: &Request| {
-            self.rivals(waiter).any(|other| other.limit != waiter.limit && self.overlaps(other, waiter))
-        };
-        ensure!(present().any(has_slept), request.ended, "limit: {request} saw a limit that nobody used");
-        Known::UnconfirmedPermit.count();
+        let mut present = self.rivals(request).filter(|other| self.overlaps(other, request));
+        let has_reason = present.any(|other| other.limit != request.limit);
+        ensure!(has_reason, request.ended, "limit: {request} saw a limit that nobody used");
         Ok(())
     }
 
@@ -304,54 +299,26 @@ impl Liveness<'_> {
 
     /// A try is refused only for a holder or a waiter that conflicts with it.
     fn refusal(&self, request: &Request) -> Checked {
-        let End::Held(seen) = request.end else { return Ok(()) };
+        let End::Held(_) = request.end else { return Ok(()) };
         Counts::add("checked: refused try");
-        let rivals: Vec<&Request> =
-            self.rivals(request).filter(|other| self.overlaps(other, request)).collect();
-        // A refusal by the queue names no holder.
-        let waits = |other: &&Request| {
-            !other.is_try() && request.began <= other.waited_until() + self.bounds.round_trip * 4
-        };
+        let mut rivals = self.rivals(request).filter(|other| self.overlaps(other, request));
         let has_reason = match request.kind {
-            Kind::Reader => {
-                rivals.iter().any(|other| other.kind != Kind::Reader || (seen.is_none() && waits(other)))
+            Kind::Reader => rivals.any(|other| other.kind != Kind::Reader),
+            // A waiter that has just been served counts twice, until it has left the queue.
+            Kind::Permit => {
+                let needs = |other: &Request| other.permits * if other.is_try() { 1 } else { 2 };
+                rivals.map(needs).sum::<u32>() + request.permits > request.limit
             }
-            // A waiter queues for every permit.
-            Kind::Permit => rivals.len() >= request.limit as usize || rivals.iter().any(waits),
-            _ => !rivals.is_empty(),
+            _ => rivals.next().is_some(),
         };
-        if has_reason {
-            return Ok(());
-        }
-        let met_closed = |&(at, token): &(u64, Token)| {
-            at <= request.ended && seen.map_or(at >= request.began, |seen| seen == token)
-        };
-        // The group's TTL is that of its first reader, which may have left.
-        let group = self.history.holds.iter().filter(|hold| Some(hold.token) == seen);
-        let mut readers = rivals.iter().copied().chain(group.map(|hold| self.history.request_of(hold)));
-        // Such a reader closes the gate, and keeps it closed after that group has ended.
-        let met_shorter = |waiter: &Request| {
-            let is_shorter = |other: &&Request| other.kind == Kind::Reader && other.ttl < waiter.ttl;
-            self.rivals(waiter).filter(is_shorter).any(|other| self.overlaps(other, waiter))
-        };
-        let is_among_readers = request.kind == Kind::Reader && !rivals.is_empty();
-        if is_among_readers && self.closed_groups.iter().any(met_closed) {
-            Known::ClosedGroup.count();
-        } else if is_among_readers
-            && readers.any(|other| other.ttl < request.ttl || (waits(&other) && met_shorter(other)))
-        {
-            Known::MixedTtls.count();
-        } else {
-            let what = format!("tries: {request} was refused without a holder or a waiter");
-            return Err(Violation { at: request.ended, what });
-        }
+        ensure!(has_reason, request.ended, "tries: {request} was refused without a holder or a waiter");
         Ok(())
     }
 
     /// From when `request` contends in the store: a client's tasks do so one at a time.
     fn contends_from(&self, request: &Request) -> u64 {
         let ahead = self.rivals(request).filter(|other| other.process == request.process && !other.is_try());
-        // Permits are scanned before the local queue is entered, so close calls can enter it in either order.
+        // The limit is read before the local queue is entered, so close calls can enter it in either order.
         let overtook = |other: &Request| {
             other.kind == Kind::Permit
                 && other.began <= request.began + self.bounds.cleanup
@@ -382,43 +349,23 @@ impl Liveness<'_> {
 
     /// A reader that arrives after a writer is not served before it.
     fn no_starvation(&self, writer: &Request) -> Checked {
-        let (queued, handover) = (self.contends_from(writer) + self.bounds.handover, self.bounds.handover);
-        let arrives_later = |other: &&Request| {
-            other.kind == Kind::Reader && (queued..writer.waited_until()).contains(&other.began)
-        };
-        for reader in self.rivals(writer).filter(arrives_later).filter(|_| writer.api != Api::Run) {
+        let waits = self.contends_from(writer) + self.bounds.handover..writer.waited_until();
+        for reader in self.rivals(writer).filter(|it| it.kind == Kind::Reader && waits.contains(&it.began)) {
             Counts::add("checked: reader behind a waiting writer");
-            let hold = self.history.holds.iter().find(|hold| hold.request == reader.id);
-            let Some(hold) = hold.filter(|_| self.passes(reader, writer)) else { continue };
-            let first_refusal = writer.refusals.iter().find(|(_, token)| *token == Some(hold.token));
-            let noticed = first_refusal.map_or(NEVER, |(at, _)| at + handover);
-            // The writer stops readers by taking their gate. It gets that after those who queued for it earlier.
-            let is_gate_in_use = self.rivals(writer).any(|other| {
-                let until = other.waited_until();
-                let is_ahead = other.id != reader.id && !other.is_try() && other.began < noticed;
-                is_ahead
-                    && reader.began <= until + handover
-                    && (other.kind == Kind::Reader || until <= reader.served)
-            });
-            let was_refused_before =
-                writer.refusals.first().is_some_and(|(_, token)| *token != Some(hold.token));
-            if reader.began < noticed && (was_refused_before || noticed != NEVER) {
-                Known::WriterUnaware.count();
-            } else {
-                ensure!(is_gate_in_use, reader.served, "starvation: {reader} passed {writer}");
-            }
+            ensure!(!self.passes(reader, writer), reader.served, "starvation: {reader} passed {writer}");
         }
         Ok(())
     }
 
     /// Permits go to waiters in the order of their arrival.
     fn permit_order(&self, waiter: &Request) -> Checked {
-        let queued = self.contends_from(waiter) + self.bounds.handover;
-        for later in self.rivals(waiter).filter(|later| later.began > queued && self.passes(later, waiter)) {
-            // A caller scans the permits before it queues.
-            let has_queued = !later.refusals.is_empty() || later.served > later.began + self.bounds.cleanup;
-            ensure!(!has_queued, later.served, "order: {later} passed {waiter}");
-            Known::PermitOvertakes.count();
+        let waits = self.contends_from(waiter) + self.bounds.handover..waiter.waited_until();
+        for later in self.rivals(waiter).filter(|later| waits.contains(&later.began)) {
+            Counts::add("checked: order of two permits");
+            // A try, or a wait that ends, takes a permit that no waiter needs.
+            let is_spare = later.wait != NEVER
+                && waiter.waited_until() < later.served.saturating_add(self.bounds.handover);
+            ensure!(!self.passes(later, waiter) || is_spare, later.served, "order: {later} passed {waiter}");
         }
         Ok(())
     }

@@ -17,6 +17,8 @@ pub(super) enum Kind {
     Writer,
     Reader,
     Permit,
+    /// A change of the semaphore's limit while it is in use.
+    SetLimit,
     All,
     Election,
     Periodic,
@@ -28,6 +30,7 @@ impl Kind {
             Kind::Writer => "writer",
             Kind::Reader => "reader",
             Kind::Permit => "permit",
+            Kind::SetLimit => "set_limit",
             Kind::All => "lock_all",
             Kind::Election => "election",
             Kind::Periodic => "periodic job",
@@ -38,7 +41,7 @@ impl Kind {
 /// The entry point of a writer, a reader or a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Api {
-    /// `run`, which reports no refusals.
+    /// `run`.
     Run,
     /// `Lock::acquire_observed`.
     Guard,
@@ -101,11 +104,13 @@ pub(super) struct Request {
     pub(super) wait: u64,
     /// How many may hold it: one, except for a permit.
     pub(super) limit: u32,
+    /// How many permits it takes.
+    pub(super) permits: u32,
+    /// A writer downgrades after its work, and `lock_all` reads its first name.
+    pub(super) reads_too: bool,
     pub(super) period: Option<Period>,
     pub(super) began: u64,
-    /// When its observer was told of a refusal, and the holder's token.
-    pub(super) refusals: Vec<(u64, Option<Token>)>,
-    /// When its work last started.
+    /// When its work started; for a leader, in its last term.
     pub(super) served: u64,
     /// When its work reported success.
     pub(super) succeeded: u64,
@@ -135,6 +140,7 @@ pub(super) struct Hold {
     /// The lease's name: for a permit, not that of the request.
     pub(super) name: LeaseName,
     pub(super) token: Token,
+    pub(super) is_shared: bool,
     pub(super) from: u64,
     /// The last deadline that the work saw.
     pub(super) deadline: u64,
@@ -210,10 +216,13 @@ impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "calm from {}, quiet from {}", Seconds(self.calm_from), Seconds(self.quiet_from))?;
         for request in &self.requests {
-            let Request { api, limit, period, end, .. } = request;
+            let Request { api, limit, permits, reads_too, period, end, .. } = request;
             let [ttl, wait, began, ended] =
                 [request.ttl, request.wait, request.began, request.ended].map(Seconds);
-            write!(f, "{began}..{ended} {request} {api:?} ttl {ttl} timeout {wait} limit {limit}")?;
+            write!(
+                f,
+                "{began}..{ended} {request} {api:?} ttl {ttl} timeout {wait} permits {permits}/{limit} {reads_too}"
+            )?;
             period.iter().try_for_each(|period| write!(f, " {period:?}"))?;
             if request.ended == NEVER { writeln!(f) } else { writeln!(f, ": {end:?}") }?;
             for hold in self.holds.iter().filter(|hold| hold.request == request.id) {

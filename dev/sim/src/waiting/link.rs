@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Declared, Facets, Fenced,
-    FencedStore, FencedValue, Inspection, LeaseBackend, LeaseName, Order, Profile, QueueEntries, QueueEntry,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue, Waiter, Wakeup, Wakeups,
-    async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Facets,
+    Fenced, FencedStore, FencedValue, Grant, Inspection, LeaseBackend, LeaseName, Observe, Order, Profile,
+    QueueEntries, QueueEntry, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue,
+    Waiter, Wakeup, Wakeups, Watcher, async_trait,
 };
 
+use super::plan::Workload;
 use super::store::{Server, Store, Subscriber, ready};
 use crate::net::Net;
 
@@ -29,6 +30,8 @@ pub(super) struct Link {
     store: Store,
     context: BackendContext,
     timeout: Duration,
+    /// Whether it offers [`Observe`].
+    observes: bool,
 }
 
 impl Link {
@@ -37,10 +40,19 @@ impl Link {
         net: &Net,
         store: &Store,
         context: BackendContext,
-        timeout: Duration,
+        workload: &Workload,
     ) -> Self {
+        let Workload { timeout, observes, .. } = *workload;
         let subscriber = Subscriber { process, wakeups: Wakeups::new() };
-        Link { subscriber, entries: Arc::default(), net: net.clone(), store: store.clone(), context, timeout }
+        Link {
+            subscriber,
+            entries: Arc::default(),
+            net: net.clone(),
+            store: store.clone(),
+            context,
+            timeout,
+            observes,
+        }
     }
 
     /// Sends `input` to the server, which applies it when it arrives.
@@ -88,7 +100,7 @@ impl LeaseBackend for Link {
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        self.ask("inspect", name.clone(), |server, name| ready(server.memory.inspect(name))).await
+        self.ask("inspect", name.clone(), |server, name| server.inspect(name)).await
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
@@ -100,6 +112,8 @@ impl LeaseBackend for Link {
     fn facets(&self) -> Facets<'_> {
         let mut facets = Facets::default();
         facets.fenced = Some(self);
+        facets.convert = Some(self);
+        facets.observe = self.observes.then_some(self);
         facets
     }
 
@@ -134,7 +148,8 @@ impl FencedStore for Link {
         token: Token,
     ) -> Result<Fenced, BackendError> {
         let (place, value) = ((name.clone(), key.to_owned()), value.to_vec());
-        self.ask("put", place, move |server, (name, key)| server.put(name, key, &value, token)).await
+        self.ask("put", place, move |server, (name, key)| ready(server.memory.put(name, key, &value, token)))
+            .await
     }
 
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
@@ -149,6 +164,45 @@ impl FencedStore for Link {
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
         self.ask("purge", name.clone(), move |server, name| ready(server.memory.purge(name, token))).await
+    }
+}
+
+#[async_trait]
+impl Convert for Link {
+    async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
+        let to = to.clone();
+        self.ask("convert", from.clone(), move |server, from| server.convert(from, &to)).await
+    }
+}
+
+#[async_trait]
+impl Observe for Link {
+    async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
+        self.ask("inspect", names.to_vec(), |server, names| server.inspect_many(names, None)).await
+    }
+
+    async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
+        let wakeup = self.subscriber.wakeups.watch(names.iter().map(LeaseName::as_str));
+        Ok(Box::new(Watching { link: self.clone(), names: names.to_vec(), wakeup }))
+    }
+}
+
+#[derive(Debug)]
+struct Watching {
+    link: Link,
+    names: Vec<LeaseName>,
+    wakeup: Wakeup,
+}
+
+#[async_trait]
+impl Watcher for Watching {
+    async fn inspect(&mut self) -> Result<Vec<Inspection>, BackendError> {
+        let watcher = Some(self.link.subscriber.clone());
+        self.link.ask("watch", self.names.clone(), |server, names| server.inspect_many(names, watcher)).await
+    }
+
+    async fn changed(&mut self) {
+        self.wakeup.woken().await;
     }
 }
 

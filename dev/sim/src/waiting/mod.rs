@@ -39,6 +39,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "request lost: put",
     "request lost: release",
     "reply lost: acquire",
+    "reply lost: convert",
     "reply lost: join",
     "reply lost: put",
     "request overtook another",
@@ -67,12 +68,18 @@ pub(crate) const REQUIRED: &[&str] = &[
     "readers overlapped",
     "semaphore full",
     "limit mismatch",
+    "several permits held",
+    "permit granted beside a lowered limit",
+    "downgraded",
+    "read lock in a set",
+    "reader joined a shorter TTL",
     "leader elected again",
     "period skipped",
     "failed job ran again",
     // Checks that had something to check.
     "checked: refused try",
     "checked: order of two writers",
+    "checked: order of two permits",
     "checked: reader behind a waiting writer",
 ];
 
@@ -101,8 +108,7 @@ fn simulate(seed: u64, wrap: Wrap, logs_calls: bool) -> Outcome {
     let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
     let history = run.recorder.lock().clone();
-    let live = ran.and_then(|()| check::liveness(&history, &run.bounds, &run.store));
-    let live = live.or_else(|violation| check::unless_group_was_empty(violation, &run.bounds, &run.store));
+    let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
     let checked = check::safety(&history).and(live);
     let violation = checked.err().map(|Violation { at, what }| {
         let mut text = format!("{what}\n{:?}\n{:?}\n{:?}\n", run.cluster.plan, run.workload, run.bounds);
@@ -134,7 +140,7 @@ impl Run {
                 clock.step_wall(host.wall_error_us);
             }
             let (mut process, ()) = Process::start(clock, workload.timeout, |context| {
-                (wrap(Arc::new(Link::new(number, &net, &store, context, workload.timeout))), ())
+                (wrap(Arc::new(Link::new(number, &net, &store, context, &workload))), ())
             });
             work::spawn_tasks(&mut process, number, &workload, &recorder);
             process

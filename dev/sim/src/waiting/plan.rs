@@ -21,6 +21,8 @@ pub(super) struct Workload {
     /// Of a hundred requests, how many are cancelled.
     pub(super) cancels: u32,
     pub(super) timeout: Duration,
+    /// Whether the store can inspect and watch several names at once.
+    pub(super) observes: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +48,7 @@ const SLOW_LINK: u64 = 15 * MS;
 
 /// Most runs have one kind of lock, so that their few requests meet. Readers have the most races.
 const MIXES: &[&[Kind]] = {
-    use Kind::{All, Election, Periodic, Permit, Reader, Writer};
+    use Kind::{All, Election, Periodic, Permit, Reader, SetLimit, Writer};
     &[
         &[Writer],
         &[Reader],
@@ -55,6 +57,7 @@ const MIXES: &[&[Kind]] = {
         &[Reader, Reader, Reader, Writer],
         &[Permit],
         &[Permit],
+        &[Permit, Permit, Permit, Permit, SetLimit],
         &[All, All, Writer],
         &[Election],
         &[Periodic],
@@ -91,7 +94,11 @@ pub(super) fn draw(rng: &mut Rng) -> (Plan, Workload) {
         cancels: pick(rng, &[0, 10, 30]),
         // A reader makes dozens of calls within one operation timeout.
         timeout: Duration::from_secs(rng.u64(3..=4)),
+        observes: rng.u32(..3) > 0,
     };
+    if kinds.contains(&Kind::SetLimit) {
+        workload.limits = [limit; 2];
+    }
     if rng.u32(..25) == 0 {
         workload = slow_reader(workload);
     }

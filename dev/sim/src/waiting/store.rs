@@ -1,15 +1,14 @@
 //! The server: the product's memory backend on the store's clock, with notifications that cross the network.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, BootTime, Claim, Clock, Effect, ErrorKind, Fenced, FencedStore,
-    LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released, Token,
+    AcquireRequest, Attempt, BackendError, BootTime, Claim, Clock, Convert, Effect, ErrorKind, Grant,
+    Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released,
     WaitQueue, Wakeups, queue_ticket,
 };
 
@@ -21,8 +20,6 @@ use crate::net::Net;
 
 /// How many calls before a violation are printed.
 const CALLS_SHOWN: usize = 300;
-/// Follows the name in a reader's slot.
-const SLOT: &str = "#reader-";
 
 /// The one store of a run. Clones share it.
 #[derive(Clone)]
@@ -37,12 +34,8 @@ pub(super) struct Server {
     entries: Vec<Entry>,
     /// Owners that were released: an attempt of theirs that arrives late is refused (I7).
     released: HashSet<OwnerId>,
-    /// When each group of readers was closed.
-    closed_groups: Vec<(u64, Token)>,
-    /// The slots that are taken, by owner: their name without the index, and the group that began beside them.
-    slots: HashMap<OwnerId, (String, Option<Token>)>,
-    /// Groups that a slow reader's slot has outlasted, and the time from then until they expire.
-    empty_groups: Vec<(Token, RangeInclusive<u64>)>,
+    /// The watched names, each with its process.
+    watches: Vec<(LeaseName, Subscriber)>,
     calls: Option<Vec<(u64, String)>>,
 }
 
@@ -73,9 +66,7 @@ impl Store {
             net: cluster.net.clone(),
             entries: Vec::new(),
             released: HashSet::new(),
-            closed_groups: Vec::new(),
-            slots: HashMap::new(),
-            empty_groups: Vec::new(),
+            watches: Vec::new(),
             calls: logs_calls.then(Vec::new),
         })))
     }
@@ -91,16 +82,6 @@ impl Store {
         let waiting = server.entries.iter().find(|entry| server.clock.now() < entry.expires);
         let taken = taken.first().map(|taken| format!("{:?} is taken", taken.name));
         taken.or(waiting.map(|entry| format!("{:?} has a waiter", entry.claim.name)))
-    }
-
-    /// When each group of readers was closed, with its token.
-    pub(super) fn closed_groups(&self) -> Vec<(u64, Token)> {
-        self.lock().closed_groups.clone()
-    }
-
-    /// Whether a group without readers, which was never released, had a name at `at` or up to `slack` before.
-    pub(super) fn had_empty_group(&self, at: u64, slack: u64) -> bool {
-        self.lock().empty_groups.iter().any(|(_, time)| (*time.start()..=time.end() + slack).contains(&at))
     }
 
     /// The last calls that arrived by `end`, if calls are logged.
@@ -128,13 +109,12 @@ impl Server {
         }
         let attempt = ready(self.memory.acquire(request))?;
         match &attempt {
-            Attempt::Granted(grant) => {
+            Attempt::Granted(_) => {
                 let first = self.entries.iter().find(|entry| entry.claim.name == request.name);
                 if first.is_some_and(|first| first.expires <= self.clock.now()) {
                     Counts::add("expired queue entry passed");
                 }
                 self.forget(request.owner);
-                self.note_grant(request, grant.token);
             }
             Attempt::Held(seen) if seen.holder.is_none() => {
                 Counts::add("free name refused for an earlier waiter")
@@ -151,10 +131,10 @@ impl Server {
         let released = ready(self.memory.release(&ReleaseRequest::new(claim.clone(), self.clock.now())))?;
         ready(self.memory.leave(claim))?;
         if matches!(released, Released::Released) {
-            self.note_empty_group(claim)?;
+            self.notify_watchers(&claim.name);
         }
         if self.forget(claim.owner) || matches!(released, Released::Released) {
-            self.notify_first(&claim.name);
+            self.notify_if_free(&claim.name);
         }
         Ok(released)
     }
@@ -176,51 +156,39 @@ impl Server {
     pub(super) fn leave(&mut self, claim: &Claim) -> Result<(), BackendError> {
         ready(self.memory.leave(claim))?;
         if self.forget(claim.owner) {
-            self.notify_first(&claim.name);
+            self.notify_if_free(&claim.name);
         }
         Ok(())
     }
 
-    pub(super) fn put(
+    pub(super) fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        let mut found = ready(self.memory.inspect(name))?;
+        found.waiting = Some(self.live_entries(name).count() as u64);
+        Ok(found)
+    }
+
+    /// Inspects `names`. The next release of each that is held notifies the `watcher`, if there is one.
+    pub(super) fn inspect_many(
         &mut self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        let answer = ready(self.memory.put(name, key, value, token))?;
-        if answer == Fenced::Accepted && name.as_str().contains("readers-closed") {
-            self.closed_groups.push((self.time.get(), token));
+        names: &[LeaseName],
+        watcher: Option<Subscriber>,
+    ) -> Result<Vec<Inspection>, BackendError> {
+        let found: Vec<_> = names.iter().map(|name| self.inspect(name)).collect::<Result<_, _>>()?;
+        if let Some(watcher) = watcher {
+            let held = found.iter().filter(|found| found.holder().is_some());
+            self.watches.extend(held.map(|held| (held.name.clone(), watcher.clone())));
         }
-        Ok(answer)
+        Ok(found)
     }
 
-    /// Notes a slot, or the slots beside which a group begins if its first reader's is not the only one.
-    fn note_grant(&mut self, request: &AcquireRequest, token: Token) {
-        let name = request.name.as_str();
-        if let Some((name, _)) = name.split_once(SLOT) {
-            self.slots.insert(request.owner, (name.to_owned(), None));
-        } else if request.is_joint && self.slots.values().filter(|(of, _)| of == name).count() > 1 {
-            self.slots.values_mut().filter(|(of, _)| of == name).for_each(|(_, group)| *group = Some(token));
-        }
-    }
-
-    /// Notes the group that is left when the last slot is one of those.
-    fn note_empty_group(&mut self, released: &Claim) -> Result<(), BackendError> {
-        let Some((name, Some(token))) = self.slots.remove(&released.owner) else {
-            self.empty_groups
-                .retain(|(token, _)| Some(*token) != released.token || released.name.as_str().contains(SLOT));
-            return Ok(());
-        };
-        // The name and its slots.
-        let taken = ready(LeaseAdmin::list(&self.memory, &name, &Page::first()))?;
-        if let [only] = &taken[..]
-            && let Some(group) = only.holder().filter(|group| group.token == token)
-        {
-            let (now, left) = (self.time.get(), group.remaining.unwrap_or_default().as_nanos() as u64);
-            self.empty_groups.push((group.token, now..=now + left));
-        }
-        Ok(())
+    pub(super) fn convert(
+        &mut self,
+        from: &Claim,
+        to: &AcquireRequest,
+    ) -> Result<Option<Grant>, BackendError> {
+        let grant = ready(self.memory.convert(from, to))?;
+        self.notify_first(&to.name);
+        Ok(grant)
     }
 
     /// Whether the owner had an entry.
@@ -228,18 +196,28 @@ impl Server {
         self.entries.extract_if(.., |entry| entry.claim.owner == owner).count() > 0
     }
 
-    /// Notifies the first live waiter, if the name is free.
-    fn notify_first(&self, name: &LeaseName) {
-        let now = self.clock.now();
-        let Some(first) = self.entries.iter().find(|entry| entry.claim.name == *name && now < entry.expires)
-        else {
-            return;
-        };
+    fn live_entries<'a>(&'a self, name: &'a LeaseName) -> impl Iterator<Item = &'a Entry> {
+        self.entries.iter().filter(move |entry| entry.claim.name == *name && self.clock.now() < entry.expires)
+    }
+
+    fn notify_if_free(&self, name: &LeaseName) {
         if ready(self.memory.inspect(name)).is_ok_and(|found| found.free_in.is_none()) {
-            let (Subscriber { process, wakeups }, claim) = (first.subscriber.clone(), first.claim.clone());
-            self.net.notify(process, move || {
-                wakeups.wake_ticket(claim.name.as_str(), &queue_ticket(&claim.owner))
-            });
+            self.notify_first(name);
+        }
+    }
+
+    fn notify_first(&self, name: &LeaseName) {
+        let Some(first) = self.live_entries(name).next() else { return };
+        let (Subscriber { process, wakeups }, claim) = (first.subscriber.clone(), first.claim.clone());
+        self.net
+            .notify(process, move || wakeups.wake_ticket(claim.name.as_str(), &queue_ticket(&claim.owner)));
+    }
+
+    fn notify_watchers(&mut self, name: &LeaseName) {
+        for (name, Subscriber { process, wakeups }) in
+            self.watches.extract_if(.., |(watched, _)| watched == name)
+        {
+            self.net.notify(process, move || wakeups.wake(&name));
         }
     }
 }

@@ -81,7 +81,7 @@ impl Task {
         let kind = pick(rng, kinds);
         let names = match kind {
             Kind::Writer | Kind::Reader => vec![pick(rng, names)],
-            Kind::Permit => vec!["pool"],
+            Kind::Permit | Kind::SetLimit => vec!["pool"],
             Kind::Election => vec!["leader"],
             Kind::Periodic => vec!["job"],
             Kind::All => {
@@ -101,6 +101,11 @@ impl Task {
             Kind::Reader | Kind::Permit => pick(rng, &[Api::Run, Api::Guard]),
             _ => Api::Run,
         };
+        let limit = match kind {
+            Kind::Permit => limits[usize::from(rng.u32(..4) == 0)],
+            Kind::SetLimit => limits[0] + rng.u32(..=2),
+            _ => 1,
+        };
         Request {
             id: self.recorder.lock().requests.len(),
             process: self.process,
@@ -109,11 +114,12 @@ impl Task {
             names,
             ttl: ttls[usize::from(rng.u32(..4) == 0)],
             wait,
-            limit: if kind == Kind::Permit { limits[usize::from(rng.u32(..4) == 0)] } else { 1 },
+            limit,
+            permits: if kind == Kind::Permit && rng.u32(..4) == 0 { rng.u32(1..=limit) } else { 1 },
+            reads_too: (kind == Kind::All || (kind, api) == (Kind::Writer, Api::Guard)) && rng.u32(..4) == 0,
             // A job without a key takes its period from the clock when it starts.
             period: (kind == Kind::Periodic && rng.bool()).then(|| Period::Key(rng.u32(..4))),
             began: self.recorder.now(),
-            refusals: Vec::new(),
             served: NEVER,
             succeeded: NEVER,
             ended: NEVER,
@@ -176,12 +182,20 @@ impl Call {
         let lock = client.lock(name).settings(settings.clone()).wait(wait);
         match request.kind {
             Kind::Writer if request.api == Api::Client => self.through_client(name, settings, wait).boxed(),
+            Kind::Writer if request.reads_too => self.downgrade(lock).boxed(),
             Kind::Writer => self.lock(lock, request.api).boxed(),
             Kind::Reader => self.lock(lock.shared(), request.api).boxed(),
-            Kind::Permit => self.lock(lock.limit(request.limit), request.api).boxed(),
+            Kind::Permit => {
+                self.lock(lock.limit(request.limit).permits(request.permits), request.api).boxed()
+            }
+            Kind::SetLimit => {
+                async move { client.set_limit(&name.parse()?, request.limit).await.map(|()| End::Done) }
+                    .boxed()
+            }
             Kind::Periodic => self.periodic(lock, request.period).boxed(),
             Kind::All => async move {
-                let all = client.lock_all(request.names).settings(settings).wait(wait);
+                let (read, written) = request.names.split_at(request.reads_too.into());
+                let all = client.lock_all(written).shared(read).settings(settings).wait(wait);
                 all.run(async move |leases: &Leases| self.work(leases.iter().collect()).await).await?;
                 Ok(End::Done)
             }
@@ -195,8 +209,12 @@ impl Call {
         }
     }
 
-    fn observe(&self, seen: &Contention) {
-        self.update(|request, now| request.refusals.push((now, holder_token(seen))));
+    async fn downgrade(self, lock: Lock) -> Result<End, Error> {
+        let mut lease = lock.acquire().await?;
+        lease.run(self.work(vec![&lease])).await?;
+        lease.downgrade().await?;
+        Counts::add("downgraded");
+        self.under_guard(lease).await
     }
 
     async fn through_client(
@@ -213,7 +231,7 @@ impl Call {
             }
         } else {
             let wait = if wait == Duration::MAX { Wait::Forever } else { Wait::AtMost(wait) };
-            client.acquire_observed(&name, &settings, wait, |seen| self.observe(seen)).await?
+            client.acquire_observed(&name, &settings, wait, |_| {}).await?
         };
         self.under_guard(lease).await
     }
@@ -223,7 +241,7 @@ impl Call {
             lock.run(async move |lease: &Lease| self.work(vec![lease]).await).await?;
             return Ok(End::Done);
         }
-        let lease = lock.acquire_observed(|seen| self.observe(seen)).await?;
+        let lease = lock.acquire_observed(|_| {}).await?;
         self.under_guard(lease).await
     }
 
@@ -255,15 +273,27 @@ impl Call {
         Ok(ran.await?.map_or(End::Skipped, |()| End::Done))
     }
 
+    fn shortest_ttl(&self) -> Duration {
+        Duration::from_nanos(self.task.workload.ttls[0])
+    }
+
     /// Relies on the leases for the length of the work, and records each deadline that it sees.
     async fn work(&self, leases: Vec<&Lease>) {
         let Task { context, clock, recorder, .. } = &*self.task;
-        self.update(|request, now| request.served = now);
+        self.update(|request, now| {
+            if request.served == NEVER || request.kind == Kind::Election {
+                request.served = now;
+            }
+            if leases.iter().any(|lease| lease.ttl() < Duration::from_nanos(request.ttl)) {
+                Counts::add("reader joined a shorter TTL");
+            }
+        });
         let (request, from, first) = (self.id, recorder.now(), recorder.lock().holds.len());
         recorder.lock().holds.extend(leases.iter().map(|lease| Hold {
             request,
             name: lease.name().clone(),
             token: lease.token(),
+            is_shared: lease.is_shared(),
             from,
             deadline: 0,
             ended: NEVER,
@@ -279,7 +309,7 @@ impl Call {
             if context.now() >= end {
                 return;
             }
-            context.sleep_until(end.min(context.now() + leases[0].ttl() / 4)).await;
+            context.sleep_until(end.min(context.now() + self.shortest_ttl() / 4)).await;
         }
     }
 }
