@@ -416,6 +416,8 @@ pub const CASES: &[Case] = cases! {
         => observe::many_names_are_shown_in_order;
     "observe/release_signals_a_watcher" needs [Need::OBSERVE] proven_by [WatcherSeesFirstNameOnly]
         => observe::release_signals_a_watcher;
+    "observe/waiters_and_observers_are_notified" needs [Fenced, Need::OBSERVE, ContextClock] proven_by [WatchOnlyPolls]
+        => observe::waiters_and_observers_are_notified;
     "convert/grant_passes_to_the_new_owner" needs [Need::CONVERT] proven_by [ConversionKeepsTheOwner]
         => convert::grant_passes_to_the_new_owner;
     "convert/ended_grant_is_not_converted" needs [Need::CONVERT] proven_by [ConversionIsBlind]
@@ -427,6 +429,8 @@ pub const CASES: &[Case] = cases! {
         => lock::deposed_leader_stops_early_and_campaigns_again;
     "lock/several_names_are_all_or_nothing" needs [] proven_by [PartialSetKept, NamesUnsorted]
         => lock::several_names_are_all_or_nothing;
+    "lock/max_hold_of_a_set_starts_at_its_last_grant" needs [] proven_by [HoldStartsAtFirstName]
+        => lock::max_hold_of_a_set_starts_at_its_last_grant;
     "lock/period_is_completed_once" needs [Fenced] proven_by [FailedRunCounts, PeriodNotRechecked]
         => lock::period_is_completed_once;
     "lock/skewed_clock_repeats_no_period" needs [Fenced] proven_by [SlowClockRepeatsPeriod]
@@ -435,12 +439,26 @@ pub const CASES: &[Case] = cases! {
         => semaphore::limit_is_never_exceeded;
     "semaphore/limit_changes_only_while_idle" needs [Fenced] proven_by [LimitChangesWhileInUse, LimitNotConfirmed]
         => semaphore::limit_changes_only_while_idle;
+    "semaphore/later_caller_does_not_pass_a_waiter" needs [Fenced] proven_by [PermitPassesWaiters]
+        => semaphore::later_caller_does_not_pass_a_waiter;
+    "semaphore/several_permits_are_all_or_nothing" needs [Fenced] proven_by [BundleIsPartial]
+        => semaphore::several_permits_are_all_or_nothing;
+    "semaphore/set_limit_stops_no_holder" needs [Fenced] proven_by [LoweredLimitForgetsHolders]
+        => semaphore::set_limit_stops_no_holder;
     "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderKeepsItsLongerTtl]
         => shared::readers_and_writers_exclude_each_other;
     "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]
         => shared::delayed_release_ends_no_new_reader;
     "shared/waiting_writer_stops_new_readers" needs [Fenced] proven_by [WriterStarves]
         => shared::waiting_writer_stops_new_readers;
+    "shared/reader_that_joins_during_a_leave_admits_others" needs [Fenced] proven_by [GroupClosesWithoutRecheck]
+        => shared::reader_that_joins_during_a_leave_admits_others;
+    "shared/queued_writer_is_not_overtaken" needs [Fenced] proven_by [ReaderIgnoresTheQueue]
+        => shared::queued_writer_is_not_overtaken;
+    "shared/downgrade_admits_readers_and_no_writer" needs [Fenced, Need::CONVERT] proven_by [ConversionKeepsTheOwner]
+        => shared::downgrade_admits_readers_and_no_writer;
+    "shared/collection_removes_only_ended_groups" needs [Fenced, Admin, Need::MOVABLE, Need::ISOLATED] proven_by [LiveGroupIsForgotten]
+        => shared::collection_removes_only_ended_groups;
 
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]
         => model::random_calls_agree_with_the_model;

@@ -73,8 +73,8 @@ mutants! {
     ReaderJoinsClosedGroup,
     /// A reader that has joined a group with a shorter TTL renews too rarely for it.
     ReaderKeepsItsLongerTtl,
-    /// The last reader closes its group without stopping others from joining.
-    GroupClosesUnannounced,
+    /// The last reader closes its group although another one has joined since its first check.
+    GroupClosesWithoutRecheck,
     /// A reader joins a group although a writer is in the name's queue.
     ReaderIgnoresTheQueue,
     /// Garbage collection removes the records of a group that still has readers.

@@ -47,6 +47,8 @@ impl Store {
                 looks.push(Look { queue: Queue::read(row, self.unix_ms()), ..look });
             }
         }
+        // Without a sighting, a grant from before a reboot would never expire. If this fails, the next inspection repeats it.
+        let _ = self.sight(OP, file, &looks, self.now(), self.give_up(Some(PATIENCE))).await;
         Ok(looks)
     }
 
@@ -107,8 +109,6 @@ impl Watcher for SqliteWatcher {
         self.signals.wakeup.woken().now_or_never();
         let looks = store.looks(&file, &self.names).await?;
         let now = store.now();
-        // Without a sighting, a grant from before a reboot would never expire. If this fails, the next inspection repeats it.
-        let _ = store.sight(OP, &file, &looks, now, store.give_up(Some(PATIENCE))).await;
         let taken: Vec<Value> = looks
             .iter()
             .flat_map(|look| &look.row)

@@ -1,6 +1,6 @@
 //! Garbage collection removes only what no longer matters.
 
-use leasehold_core::{Fenced, Token};
+use leasehold_core::{ErrorKind, Fenced, Token};
 
 use super::{FLOOR_AHEAD, SOON};
 use crate::case::check;
@@ -64,7 +64,11 @@ pub(crate) async fn fenced_values_are_forgotten_only_at_their_mark(bench: Bench)
     let mark = Token::new(a.grant(&name, a.ttl()).await?.token.get() + 2)?;
     a.fenced()?.put(&name, "key", b"value", mark).await?;
     for given in [Token::FIRST, Token::new(mark.get() + 1)?, mark] {
-        let is_forgotten = b.admin()?.forget_fenced(&name, given).await?;
+        let is_forgotten = match b.admin()?.forget_fenced(&name, given).await {
+            // An application's role need not be allowed to.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => false,
+            forgotten => forgotten?,
+        };
         check!(!is_forgotten || given == mark, "expected {given} not to remove the mark {mark} of {name}");
         let has_value = a.fenced()?.get(&name, "key").await?.is_some();
         let has_mark = a.fenced()?.advance(&name, Token::FIRST).await? != Fenced::Accepted;

@@ -150,6 +150,30 @@ pub(crate) async fn several_names_are_all_or_nothing(bench: Bench) -> Result<(),
     Ok(())
 }
 
+/// The `max_hold` of a set of names starts with the grant of the last one.
+pub(crate) async fn max_hold_of_a_set_starts_at_its_last_grant(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let (first, second, max_hold) = (bench.name(), bench.name(), SOON * 2);
+    let held = lock(&b, &second).acquire().await?;
+    let both = a.client.lock_all([&first, &second]).ttl(a.long_ttl()).max_hold(max_hold);
+    let waiting = tokio::spawn(async move { both.acquire().await });
+    bench.until_true("the second name is requested", SOON, || a.store.count(Op::Acquire) >= 2).await?;
+    bench.pass(SOON / 4).await;
+    let freed_at = a.context().now();
+    held.release().await?;
+    let leases = joined(&bench, "both names are granted", waiting).await??;
+    for lease in leases.iter() {
+        let left = lease.limit().map(|(end, _)| end.since(freed_at));
+        check!(
+            left >= Some(max_hold),
+            "expected {lease:?} to last for {max_hold:?}, but it lasts for {left:?}"
+        );
+    }
+    let have_ended = || leases.iter().all(|lease| lease.cancelled().is_cancelled());
+    bench.until_true("the limit ends both leases", max_hold + SOON, have_ended).await?;
+    Ok(())
+}
+
 /// A once-per-period job runs again after a failure, and is skipped by a host that waited during a successful run.
 pub(crate) async fn period_is_completed_once(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use leasehold_core::{Inspection, LeaseBackend, LeaseName, Observe, Token};
+use futures_util::{FutureExt, StreamExt};
+use leasehold_core::{Inspection, LeaseBackend, LeaseName, Observe, Token, WaitMode};
 
 use super::SOON;
-use super::lock::joined;
+use super::lock::{joined, lock};
 use crate::case::check;
 use crate::{Bench, Failed, Node};
 
@@ -78,4 +78,25 @@ pub(crate) async fn release_signals_a_watcher(bench: Bench) -> Result<(), Failed
         watcher = joined(&bench, "the release signals the watcher", signalled).await?;
     }
     Ok(())
+}
+
+/// A semaphore's waiter and an election's observer learn of a release without any time passing.
+pub(crate) async fn waiters_and_observers_are_notified(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let (pool, office) = (bench.name(), bench.name());
+    let permit = lock(&a, &pool).limit(1).try_acquire().await?;
+    let term = a.client.election(&office).ttl(a.long_ttl()).campaign().await?;
+    let (waiter, leaders) = (lock(&b, &pool).limit(1), b.client.election(&office).observe());
+    let waiting = tokio::spawn(async move { waiter.acquire().await });
+    let observing = tokio::spawn(async move { leaders.skip(1).next().await });
+    bench.pass(SOON).await;
+    permit.complete().await?;
+    term.resign().await?;
+    let within = if b.profile().wait == WaitMode::Notify { Duration::ZERO } else { SOON };
+    bench
+        .until_true("both learn of the release", within, || waiting.is_finished() && observing.is_finished())
+        .await?;
+    let leader = observing.await?.transpose()?;
+    check!(matches!(leader, Some(None)), "expected no leader after the resignation, got {leader:?}");
+    Ok(waiting.await??.complete().await?)
 }

@@ -1,6 +1,6 @@
 //! Semaphores.
 
-use leasehold_core::{Error, Lock, WaitMode};
+use leasehold_core::{Error, InvalidLock, Lease, LeaseName, Lock};
 
 use super::SOON;
 use super::lock::{joined, lock};
@@ -8,10 +8,9 @@ use super::wait::still_waiting;
 use crate::case::{check, in_time};
 use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
-use crate::{Bench, Failed, Fate, Op};
+use crate::{Bench, Failed, Fate, Node, Op};
 
-/// A semaphore never has more holders than its limit, and a release admits a waiter. The waiter does not poll if the
-/// store notifies.
+/// A semaphore never has more holders than its limit, and a release admits a waiter.
 pub(crate) async fn limit_is_never_exceeded(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
@@ -23,18 +22,17 @@ pub(crate) async fn limit_is_never_exceeded(bench: Bench) -> Result<(), Failed> 
         "expected `Held` for a third permit with a limit of two, got {third:?}"
     );
 
+    let before = b.store.count(Op::Acquire);
     let waiting = tokio::spawn(async move { of_b.acquire().await });
-    // Two for the try, two for the scan, the gate, and two for each permit: before and after subscribing.
-    let asked = 9;
-    bench
-        .until_true("the waiter has tried every permit", SOON * 2, || b.store.count(Op::Acquire) >= asked)
-        .await?;
+    // One for a random permit, and one for the gate.
+    let asked = before + 2;
+    bench.until_true("the waiter has the gate", SOON * 2, || b.store.count(Op::Acquire) >= asked).await?;
     bench.pass(SOON / 4).await;
     let waiting = still_waiting(waiting, "while both permits are held").await?;
-    let polls = b.store.count(Op::Acquire) - asked;
+    let attempts = b.store.count(Op::Acquire) - asked;
     in_time!(
-        b.profile().wait == WaitMode::Poll || polls <= 2,
-        "expected a notified waiter not to poll, but it made {polls} more attempts"
+        attempts == 0,
+        "expected a waiter not to try permits that are held, but it made {attempts} attempts"
     );
     let (freed, token) = (first.name().clone(), first.token());
     first.release().await?;
@@ -90,4 +88,95 @@ pub(crate) async fn limit_changes_only_while_idle(bench: Bench) -> Result<(), Fa
         Err(error) => Err(error.into()),
         Ok(lease) => Err(Failed::new(format!("expected `LimitMismatch` for the old limit, got {lease:?}"))),
     }
+}
+
+async fn taken(node: &Node, name: &LeaseName) -> Result<usize, Failed> {
+    Ok(node.client.inspect_permits(name).await?.iter().filter(|permit| permit.holder().is_some()).count())
+}
+
+/// A permit that a waiter needs is not given to a later caller.
+pub(crate) async fn later_caller_does_not_pass_a_waiter(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let (one, both) = (lock(&a, &name).limit(2), lock(&b, &name).limit(2).permits(2));
+    let held = one.try_acquire().await?;
+    let waiting = tokio::spawn(async move { both.acquire().await });
+    let gate = format!("{}permit-gate/{name}", LeaseName::RESERVED).parse()?;
+    let is_first = async || Ok(a.store_inspect(&gate).await?.holder().map(drop));
+    bench.until("the waiter is the first in the queue", SOON * 2, is_first).await?;
+    // A caller begins with a random permit.
+    for _ in 0..12 {
+        let later = answered(one.try_acquire().await)?;
+        check!(matches!(later, Err(Error::Held { .. })), "expected `Held` behind a waiter, got {later:?}");
+    }
+    held.complete().await?;
+    let both = joined(&bench, "the waiter gets both permits", waiting).await??;
+    let count = taken(&a, &name).await?;
+    check!(count == 2, "expected both permits to be taken, got {count}");
+    Ok(both.complete().await?)
+}
+
+/// A call for several permits gets all of them or none, and holds them beyond their first TTL.
+pub(crate) async fn several_permits_are_all_or_nothing(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let (one, both) = (lock(&a, &name).limit(2), lock(&b, &name).limit(2).permits(2));
+    let too_many = both.clone().permits(3).acquire().await;
+    check!(
+        matches!(too_many, Err(Error::Invalid(InvalidLock::Permits { .. }))) && b.store.calls() == 0,
+        "expected three permits of two to be rejected before any request, got {too_many:?}"
+    );
+    let all = both.clone().ttl(b.ttl()).try_acquire().await?;
+    bench.pass(b.ttl() * 5 / 4).await;
+    let count = taken(&a, &name).await?;
+    all.complete().await?;
+    check!(count == 2, "expected both permits to be renewed, but {count} are taken");
+
+    let asked = b.store.count(Op::Acquire) + 2;
+    b.store.set_times(Op::Acquire, Fate::Pass, 1);
+    b.store.then(Op::Acquire, Fate::HoldRequest);
+    let racing = tokio::spawn(async move { both.try_acquire().await });
+    bench.until_true("the second permit is requested", SOON, || b.store.count(Op::Acquire) >= asked).await?;
+    let rival = one.try_acquire().await?;
+    b.store.set(Op::Acquire, Fate::Pass);
+    b.store.open();
+    let refused = answered(joined(&bench, "the call for both permits ends", racing).await?)?;
+    check!(
+        matches!(refused, Err(Error::Held { .. })),
+        "expected `Held` beside a rival's permit, got {refused:?}"
+    );
+    let count = taken(&a, &name).await?;
+    check!(count == 1, "expected only the rival's permit to be taken, got {count}");
+    Ok(rival.complete().await?)
+}
+
+/// A limit that is set while permits are held applies to all later callers, and stops no holder.
+pub(crate) async fn set_limit_stops_no_holder(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let (of_a, of_b) = (lock(&a, &name).limit(2), lock(&b, &name).limit(2));
+    let mut held: Vec<Lease> = vec![of_a.try_acquire().await?, of_a.try_acquire().await?];
+    held.sort_by(|a, b| b.name().cmp(a.name()));
+    b.client.set_limit(&name, 1).await?;
+    // The permit that stays is above the new limit.
+    held.remove(1).complete().await?;
+    let refused = answered(of_b.try_acquire().await)?;
+    check!(
+        matches!(refused, Err(Error::Held { .. })),
+        "expected `Held` at the lowered limit, got {refused:?}"
+    );
+    b.client.set_limit(&name, 3).await?;
+    held.push(of_b.clone().permits(2).try_acquire().await?);
+    let count = taken(&b, &name).await?;
+    check!(count == 3, "expected three permits to be taken at the raised limit, got {count}");
+    b.client.reset_limit(&name).await?;
+    let other = answered(of_b.try_acquire().await)?;
+    check!(
+        matches!(other, Err(Error::LimitMismatch { in_use: 3, .. })),
+        "expected `LimitMismatch` once the limit is no longer set, got {other:?}"
+    );
+    for lease in held {
+        lease.complete().await?;
+    }
+    Ok(())
 }

@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_core::{Declared, Error, ErrorKind, Wait};
+use futures_util::TryStreamExt;
+use leasehold_core::{Declared, Error, ErrorKind, Lease, LeaseBackend, LeaseName, Order, Wait};
+use tokio::task::JoinHandle;
 
 use super::SOON;
+use super::convert::excuse_conversion;
 use super::lock::{joined, lock};
 use super::wait::still_waiting;
 use crate::case::check;
@@ -48,7 +51,8 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
     );
     writer.release(&before.claim()).await?;
 
-    let (first, second) = (reader(&a).try_acquire().await?, reader(&b).try_acquire().await?);
+    // Readers share a name whatever their TTLs.
+    let (first, second) = (reader(&a).try_acquire().await?, reader(&b).ttl(b.ttl() * 8).try_acquire().await?);
     first.check()?;
     let token = second.token();
     check!(
@@ -60,12 +64,6 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
         check!(
             first.token() == token,
             "expected overlapping readers to share a token, got {first:?} and {second:?}"
-        );
-        let longer = answered(reader(&a).ttl(a.ttl() * 4).try_acquire().await)?;
-        first.check()?;
-        check!(
-            matches!(longer, Err(Error::Held { .. })),
-            "expected `Held` for a reader with a longer TTL than the group's, got {longer:?}"
         );
     }
     first.complete().await?;
@@ -108,7 +106,7 @@ pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(
     };
     let leaving = tokio::spawn(first.release());
     bench.until_true("the delayed release is sent", SOON, || a.store.count(Op::Release) == releases).await?;
-    let second = lock(&b, &name).shared().try_acquire().await?;
+    let second = bench.flowing(lock(&b, &name).shared().try_acquire()).await?;
     a.store.set(Op::Release, Fate::Pass);
     a.store.open();
     joined(&bench, "the first reader has left", leaving).await??;
@@ -127,7 +125,7 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
     let first = reader.try_acquire().await?;
     let (client, of, settings) = (b.client.clone(), name.clone(), b.settings().ttl(b.long_ttl()));
     let writing = tokio::spawn(async move { client.acquire(&of, &settings, Wait::Forever).await });
-    let is_refused = async || match reader.try_run(async |_| ()).await {
+    let is_refused = async || match bench.flowing(reader.try_run(async |_| ())).await {
         Err(Error::Held { .. }) => Ok(Some(())),
         other => other.map(|()| None).map_err(Failed::from),
     };
@@ -169,4 +167,128 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
         "expected a free name after the last reader, but it is taken",
     )?;
     Ok(())
+}
+
+/// A reader that joins while the last one leaves does not keep later readers out.
+pub(crate) async fn reader_that_joins_during_a_leave_admits_others(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    if !is_supported(&bench, &a).await? {
+        return Ok(());
+    }
+    let name = bench.name();
+    let first = lock(&a, &name).shared().try_acquire().await?;
+    // The last reader of a group acquires a lease before it closes the group.
+    let asked = a.store.count(Op::Acquire);
+    a.store.set(Op::Acquire, Fate::HoldRequest);
+    let leaving = tokio::spawn(first.release());
+    let is_closing = || a.store.count(Op::Acquire) > asked || leaving.is_finished();
+    bench.until_true("the first reader is about to end the group", SOON, is_closing).await?;
+    let second = bench.flowing(lock(&b, &name).shared().try_acquire()).await?;
+    a.store.set(Op::Acquire, Fate::Pass);
+    a.store.open();
+    joined(&bench, "the first reader has left", leaving).await??;
+    let third = bench.flowing(lock(&a, &name).shared().try_acquire()).await?;
+    second.complete().await?;
+    Ok(third.complete().await?)
+}
+
+/// Starts a waiter, and returns once the store shows `waiting` waiters.
+async fn queue_up(
+    bench: &Bench,
+    node: &Node,
+    (name, is_shared): (&LeaseName, bool),
+    waiting: u64,
+) -> Result<JoinHandle<Result<Lease, Error>>, Failed> {
+    let lock = if is_shared { lock(node, name).shared() } else { lock(node, name) };
+    let task = tokio::spawn(async move { lock.acquire().await });
+    let is_queued = async || Ok((node.store_inspect(name).await?.waiting >= Some(waiting)).then_some(()));
+    bench.until("the waiter is in the queue", SOON * 2, is_queued).await?;
+    Ok(task)
+}
+
+/// A writer that queued before readers got the name is not overtaken by a later reader.
+pub(crate) async fn queued_writer_is_not_overtaken(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    if !is_supported(&bench, &a).await? {
+        return Ok(());
+    }
+    let (c, name) = (bench.node().await?, bench.name());
+    let before = lock(&a, &name).try_acquire().await?;
+    if a.profile().order != Order::Fifo || a.store_inspect(&name).await?.waiting.is_none() {
+        return Ok(before.complete().await?);
+    }
+    let reading = queue_up(&bench, &b, (&name, true), 1).await?;
+    let writing = queue_up(&bench, &c, (&name, false), 2).await?;
+    before.complete().await?;
+    let reader = joined(&bench, "the first waiter reads", reading).await??;
+    let later = answered(bench.flowing(lock(&a, &name).shared().try_acquire()).await)?;
+    check!(
+        matches!(later, Err(Error::Held { .. })),
+        "expected `Held` for a reader behind a writer, got {later:?}"
+    );
+    reader.complete().await?;
+    Ok(joined(&bench, "the writer is granted", writing).await??.complete().await?)
+}
+
+/// A downgraded writer keeps the name and its token, admits readers, and lets no writer in until they have left.
+pub(crate) async fn downgrade_admits_readers_and_no_writer(bench: Bench) -> Result<(), Failed> {
+    excuse_conversion(&bench);
+    let (a, b) = bench.pair().await?;
+    if !is_supported(&bench, &a).await? {
+        return Ok(());
+    }
+    let name = bench.name();
+    let mut lease = lock(&a, &name).try_acquire().await?;
+    let token = lease.token();
+    lease.downgrade().await?;
+    check!(
+        lease.is_shared() && lease.token() == token,
+        "expected a read lock with token {token}, got {lease:?}"
+    );
+    let reader = answered(bench.flowing(lock(&b, &name).shared().try_acquire()).await)?;
+    let reader =
+        reader.map_err(|e| Failed::new(format!("expected a reader to join the downgraded one, got {e}")))?;
+    lease.complete().await?;
+    b.refused(&name, b.ttl()).await?;
+    reader.complete().await?;
+
+    let mut lease = lock(&a, &name).try_acquire().await?;
+    let writer = lock(&b, &name);
+    let writing = tokio::spawn(async move { writer.acquire().await });
+    bench.pass(SOON / 4).await;
+    lease.downgrade().await?;
+    bench.pass(SOON / 4).await;
+    let writing = still_waiting(writing, "beside a downgraded writer").await?;
+    let token = lease.token();
+    lease.complete().await?;
+    let next = joined(&bench, "the waiting writer is granted", writing).await??;
+    check!(next.token() > token, "expected a token above {token} for the next writer, got {next:?}");
+    Ok(next.complete().await?)
+}
+
+/// Garbage collection removes what readers have left, and nothing that current readers rely on.
+pub(crate) async fn collection_removes_only_ended_groups(bench: Bench) -> Result<(), Failed> {
+    bench.isolate().await?;
+    // A forgotten mark accepts a lower token.
+    bench.excuse(crate::checker::Property::H3);
+    let (a, b) = bench.pair().await?;
+    if !is_supported(&bench, &a).await? {
+        return Ok(());
+    }
+    let name = bench.name();
+    let first = lock(&a, &name).shared().try_acquire().await?;
+    let second = lock(&b, &name).shared().try_acquire().await?;
+    let forgotten = b.client.forget_readers().await?;
+    first.complete().await?;
+    check!(forgotten == 0, "expected the records of current readers to stay, but {forgotten} were removed");
+    a.refused(&name, a.ttl()).await?;
+    second.complete().await?;
+    // A store need not be able to forget, but it must not stop halfway.
+    if b.client.forget_readers().await? > 0 {
+        let movable = b.store.facets().movable.ok_or_else(|| Failed::new("no movable facet"))?;
+        let mut left: Vec<LeaseName> = movable.fenced_names().try_collect().await?;
+        left.retain(|left| left.as_str().ends_with(name.as_str()));
+        check!(left.is_empty(), "expected no fenced values of {name} after its last reader, got {left:?}");
+    }
+    Ok(lock(&a, &name).shared().try_run(async |_| ()).await?)
 }

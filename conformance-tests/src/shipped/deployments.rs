@@ -5,7 +5,7 @@
 
 use leasehold_core::{Declared, LeaseBackend, Order};
 
-use self::Capability::{Audit, Examine, Fifo, Member, Movable, SharedLocks};
+use self::Capability::{Audit, Convert, Examine, Fifo, Member, Movable, Observe, SharedLocks};
 use crate::presence::Presence;
 use crate::{Fault, Harness, Need};
 
@@ -17,6 +17,8 @@ enum Capability {
     Audit,
     Fifo,
     SharedLocks,
+    Observe,
+    Convert,
 }
 
 impl Capability {
@@ -27,6 +29,8 @@ impl Capability {
             Movable => facets.movable.is_some(),
             Member => facets.member.is_some(),
             Audit => facets.audit.is_some(),
+            Observe => facets.observe.is_some(),
+            Convert => facets.convert.is_some(),
             Fifo => profile.order == Order::Fifo,
             SharedLocks => profile.shared == Declared::Yes || profile.joint_renewal == Declared::Yes,
         }
@@ -64,24 +68,24 @@ const fn deployment(
 
 #[rustfmt::skip]
 const DEPLOYMENTS: &[Deployment] = &[
-    deployment("memory", &[Movable, Member, Fifo, SharedLocks], &[CLOCK, STALL, NO_REPLY]),
+    deployment("memory", &[Movable, Member, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL, NO_REPLY]),
     deployment("quorum", &[Examine, Movable], COMPOSED),
     deployment("migrating-", &[Examine, SharedLocks], COMPOSED),
-    deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks], &[CLOCK, STALL]),
-    deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK, NO_REPLY]),
-    deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK]),
-    deployment("redis-sentinel", &[Examine, Movable, Member, Fifo, SharedLocks], &[LINK]),
-    deployment("redis-cluster", &[Examine, Movable, Fifo, SharedLocks], &[]),
-    deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks], &[LINK, NO_REPLY]),
-    deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks], &[LINK, NO_REPLY]),
-    deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks], &[LINK, NO_REPLY]),
-    deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo], &[LINK]),
-    deployment("etcd", &[Examine, Movable, Fifo, SharedLocks], &[LINK, NO_REPLY]),
-    deployment("etcd-tls", &[Examine, Movable, Fifo, SharedLocks], &[LINK]),
-    deployment("etcd-cluster", &[Examine, Movable, Fifo, SharedLocks], &[LINK]),
-    deployment("zk", &[Examine, Movable, Fifo, SharedLocks], &[LINK, NO_REPLY]),
-    deployment("zk-tls", &[Examine, Movable, Fifo, SharedLocks], &[LINK]),
-    deployment("zk-cluster", &[Examine, Movable, Fifo, SharedLocks], &[LINK]),
+    deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL]),
+    deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert], &[LINK]),
+    deployment("redis-sentinel", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert], &[LINK]),
+    deployment("redis-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[]),
+    deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe], &[LINK]),
+    deployment("etcd", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("etcd-tls", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),
+    deployment("etcd-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),
+    deployment("zk", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("zk-tls", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),
+    deployment("zk-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),
 ];
 
 impl Deployment {

@@ -49,7 +49,7 @@ mod prove {
         Mutant::ReaderIgnoresOtherReaders,
         Mutant::ReaderJoinsClosedGroup,
         Mutant::ReaderKeepsItsLongerTtl,
-        Mutant::GroupClosesUnannounced,
+        Mutant::GroupClosesWithoutRecheck,
         Mutant::ReaderIgnoresTheQueue,
         Mutant::PermitPassesWaiters,
         Mutant::LoweredLimitForgetsHolders,

@@ -26,6 +26,6 @@ pub trait Convert: Debug + Send + Sync {
     /// As [`acquire`](crate::LeaseBackend::acquire). If the effect is unknown, either owner may hold the name.
     ///
     /// # Cancel safety
-    /// If the future is dropped, either owner may hold the name. Release both.
+    /// If the future is dropped, either owner may hold the name. Release `from`, and then `to`.
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError>;
 }

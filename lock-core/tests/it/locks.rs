@@ -313,3 +313,87 @@ mod counted {
         Ok(())
     }
 }
+
+#[tokio::test]
+async fn a_leaders_work_keeps_state_that_cannot_be_cloned() -> Result<(), Error> {
+    struct Terms(Vec<Token>);
+    let client = TestStore::new()?.client();
+    let (election, mut terms) = (client.election("n").max_hold(S / 10), Terms(Vec::new()));
+    let leading = async move {
+        let lead = async |lease: &Lease| {
+            terms.0.push(lease.token());
+            if terms.0.len() < 2 {
+                std::future::pending::<()>().await;
+            }
+        };
+        election.run_mut(lead).await.map(|()| terms.0)
+    };
+    let terms = tokio::spawn(leading).await.unwrap()?;
+    assert!(terms.len() == 2 && terms[0] < terms[1], "{terms:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_set_has_read_locks_and_write_locks() -> Result<(), Error> {
+    let client = TestStore::new()?.client();
+    let leases = client.lock_all(["to"]).shared(["from"]).acquire().await?;
+    assert_eq!(leases.iter().map(Lease::is_shared).collect::<Vec<_>>(), [true, false]);
+    client.lock("from").shared().try_run(async |_| ()).await?;
+    assert!(client.lock("from").try_acquire().await.unwrap_err().is_held());
+    assert!(client.lock("to").shared().try_acquire().await.unwrap_err().is_held());
+    leases.complete().await?;
+    assert_eq!(taken(&client).await, [""; 0]);
+    let twice = client.lock_all(["n"]).shared(["n"]).acquire().await;
+    assert!(matches!(twice, Err(Error::Invalid(InvalidLock::DuplicateName { .. }))), "{twice:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_refused_downgrade_leaves_the_lease_unchanged() -> Result<(), Error> {
+    let client = TestStore::new()?.client();
+    let with_min_hold = client.lock("kept").settings(Settings::new().min_hold(S));
+    for lock in [client.lock("read").shared(), client.lock("pool").limit(2), with_min_hold] {
+        let mut lease = lock.acquire().await?;
+        let refused = lease.downgrade().await;
+        assert!(
+            matches!(refused, Err(Error::Invalid(InvalidLock::NotExclusive) | Error::Backend(_))),
+            "{refused:?}"
+        );
+        lease.complete().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_downgrade_keeps_the_hold_limit_and_cancels_the_writers_tasks() -> Result<(), Error> {
+    let client = TestStore::new()?.client();
+    let mut lease = client.lock("n").max_hold(HOUR).acquire().await?;
+    let (writing, (end, _)) = (lease.cancelled(), lease.limit().unwrap());
+    lease.downgrade().await?;
+    assert!(writing.is_cancelled() && !lease.cancelled().is_cancelled());
+    assert!(lease.limit().is_some_and(|(kept, _)| kept.since(end) < S && end.since(kept) < S));
+    lease.complete().await?;
+    assert_eq!(taken(&client).await, [""; 0]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn bad_numbers_of_permits_are_rejected() -> Result<(), Error> {
+    let client = TestStore::new()?.client();
+    for lock in [
+        client.lock("n").permits(1),
+        client.lock("n").limit(2).permits(0),
+        client.lock("n").limit(2).permits(3),
+    ] {
+        assert!(matches!(lock.acquire().await, Err(Error::Invalid(_))));
+    }
+    assert!(matches!(client.set_limit(&name("n"), 0).await, Err(Error::Invalid(InvalidLock::Limit { .. }))));
+    assert_eq!(client.limit_of(&name("n")).await?, None);
+    client.set_limit(&name("n"), 1).await?;
+    let above_the_set_limit = client.lock("n").limit(5).permits(2).acquire().await;
+    assert!(matches!(
+        above_the_set_limit,
+        Err(Error::Invalid(InvalidLock::Permits { permits: 2, limit: 1 }))
+    ));
+    Ok(())
+}

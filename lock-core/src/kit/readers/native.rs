@@ -48,6 +48,10 @@ impl LeaseBackend for NativeReader {
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        if let (Some(from), None) = (&self.converts, request.claim.token) {
+            // First, so that a late conversion cannot follow the release below.
+            self.store.release(&ReleaseRequest::new(from.clone(), request.sent_at)).await?;
+        }
         self.store.release(request).await
     }
 

@@ -75,6 +75,8 @@ struct State {
     is_owner_used: bool,
     is_queued: bool,
     slot: Option<Slot>,
+    /// It has taken a slot since its last refusal.
+    had_slot: bool,
     membership: Option<Membership>,
     /// A group that was found closed.
     closed: Option<Group>,
@@ -110,6 +112,7 @@ impl Reader {
             is_owner_used: false,
             is_queued: false,
             slot: None,
+            had_slot: false,
             membership: None,
             closed: None,
             has_met_writers: false,
@@ -153,7 +156,7 @@ impl Reader {
         };
         let mut state = self.state.locked();
         let queued = name.waiting.unwrap_or(0).saturating_sub(u64::from(state.is_queued));
-        let queued = if mutant!(ReaderIgnoresTheQueue) { 0 } else { queued };
+        let queued = if mutant!(ReaderIgnoresTheQueue) || mutant!(WriterStarves) { 0 } else { queued };
         let writers = match (&self.stance, queued) {
             (Stance::AtHead { is_early: true }, _) | (Stance::AtHead { .. }, 0) => Writers::None,
             _ if gate.holder().is_some_and(|gate| is_blocking(&gate.info)) => Writers::Waiting,
@@ -164,7 +167,9 @@ impl Reader {
             _ => Writers::Waiting,
         };
         state.has_met_writers |= writers != Writers::None;
-        Ok(View { group: Group::of(name.holder()), name, writers, is_closing: closing.is_taken() })
+        let group = Group::of(name.holder());
+        let is_closing = group.is_some_and(|group| Roster::is_closing(&closing, group));
+        Ok(View { name, group, writers, is_closing })
     }
 
     /// Takes a slot unless it has one, and returns its index.
@@ -177,6 +182,7 @@ impl Reader {
         if let Some(slot) = &self.state.locked().slot {
             return Ok(slot.index);
         }
+        self.state.locked().had_slot = true;
         for tries in 0..SLOT_TRIES {
             let index = if tries == 0 { first } else { fastrand::u32(..1 << (tries * 2).min(SLOT_BITS_MAX)) };
             let (name, owner) = (self.roster.names.slot("reader", index), OwnerId::random());
@@ -309,10 +315,10 @@ impl Reader {
                 && group.has_room(request.store_ttl, request.lock_delay)
         };
         match group.filter(is_joinable) {
-            Some(group) if Some(group) == closed => {
+            // The client that closed it may be slow or dead.
+            Some(group) if Some(group) == closed || (is_closing && !self.roster.is_open(group).await?) => {
                 self.release_slot().await?;
-                self.roster.end_empty_group(&[]).await?;
-                transient(seen)
+                if self.roster.release_closed(group).await? { Ok(Round::Again) } else { transient(seen) }
             }
             Some(_) if is_closing => transient(seen),
             Some(group) => match self.membership(group) {
@@ -320,10 +326,8 @@ impl Reader {
                 // The next round reads `closing` after this registration.
                 None => self.enrol(request, group, None).await.map(|_| Round::Again),
             },
-            // A queued reader needs a refused attempt, or the store may not announce the release.
-            None if !is_queued && (name.is_taken() || is_behind_writer) => {
-                Ok(Round::Ended(Attempt::Held(seen)))
-            }
+            // A taken name is attempted all the same: only then may a store announce a release, or notice an expiry.
+            None if !is_queued && is_behind_writer => Ok(Round::Ended(Attempt::Held(seen))),
             None => self.start(request, &name).await,
         }
     }
@@ -357,7 +361,9 @@ impl Reader {
         let Some(member) = self.enrol(request, group, renewed).await? else { return Ok(Round::Again) };
         // It has waited for its turn, so only a client that is closing the group can stop it.
         let mut pause = PAUSE_MIN;
-        while pause < PATIENCE && self.roster.store.inspect(&self.roster.closing()).await?.is_taken() {
+        while pause < PATIENCE
+            && Roster::is_closing(&self.roster.store.inspect(&self.roster.closing()).await?, group)
+        {
             self.roster.context.sleep(pause).await;
             pause *= 2;
         }
@@ -384,8 +390,9 @@ impl Reader {
 
     async fn refused(&self, seen: Contention) -> Result<Attempt, BackendError> {
         self.state.locked().membership = None;
-        // The slot may have kept the last reader from ending the group.
-        if self.release_slot().await?.is_some() {
+        self.release_slot().await?;
+        // A slot may have kept the last reader from ending the group.
+        if std::mem::take(&mut self.state.locked().had_slot) {
             self.roster.end_empty_group(&[]).await?;
         }
         Ok(Attempt::Held(seen))
@@ -422,6 +429,10 @@ impl Reader {
             let state = self.state.locked();
             (state.membership.clone(), state.left.clone())
         };
+        if let (Stance::Converting(from), None) = (&self.stance, &member) {
+            // First, so that a late conversion cannot start a group after the check below.
+            self.roster.release(from.clone()).await?;
+        }
         let mut outcome = left;
         if let (Some(member), None) = (&member, &outcome) {
             // Before the slot is released: from then on, another reader may rightly end the group.

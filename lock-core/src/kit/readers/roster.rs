@@ -12,7 +12,7 @@ use crate::kit::watch::inspect_many;
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Effect, ErrorKind, Fenced, FencedStore,
-    Inspection, LeaseBackend, LeaseName, OwnerId, ReleaseRequest, Released, Token,
+    HolderInfo, Inspection, LeaseBackend, LeaseName, OwnerId, ReleaseRequest, Released, Token,
 };
 
 /// Fenced values whose keys are the registered slots. Slot 0 needs no registration.
@@ -108,7 +108,7 @@ impl Roster {
         loop {
             let Census { group, mut taken, .. } = self.census().await?;
             let Some(group) = group.filter(|group| Some(*group) != ended) else { return Ok(Vec::new()) };
-            if !taken.is_empty() || !self.start_closing().await? {
+            if !taken.is_empty() || !self.start_closing(group).await? {
                 fastrand::shuffle(&mut taken);
                 taken.truncate(SAMPLE_MAX);
                 return Ok(taken);
@@ -122,13 +122,17 @@ impl Roster {
         }
     }
 
-    async fn start_closing(&self) -> Result<bool, BackendError> {
-        if mutant!(GroupClosesUnannounced) {
-            return Ok(true);
-        }
+    /// Whether the lease `closing`, as it was `seen`, keeps readers from joining `group`.
+    pub(super) fn is_closing(seen: &Inspection, group: Group) -> bool {
+        let is_closing = seen.holder().is_some_and(|closer| closer.info.label() == group.token.to_string());
+        is_closing && !mutant!(ReaderJoinsClosedGroup)
+    }
+
+    async fn start_closing(&self, group: Group) -> Result<bool, BackendError> {
         let (owner, profile) = (*self.closer.locked().insert(OwnerId::random()), self.store.profile());
         let ttl = CLOSING_TTL.max(profile.ttl_min).min(profile.ttl_max);
-        let request = AcquireRequest::new(self.closing(), owner, ttl, self.context.now());
+        let mut request = AcquireRequest::new(self.closing(), owner, ttl, self.context.now());
+        request.holder_info = HolderInfo::new(group.token.to_string(), [("", ""); 0]).unwrap_or_default();
         let is_granted = matches!(self.store.acquire(&request).await?, Attempt::Granted(_));
         *self.closer.locked() = is_granted.then_some(owner);
         Ok(is_granted)
@@ -143,7 +147,7 @@ impl Roster {
 
     /// Closes and releases the group unless a slot is taken. Returns whether nothing is left to do for this group.
     async fn close(&self, group: Group) -> Result<bool, BackendError> {
-        if !mutant!(GroupClosesUnannounced) && !self.census().await?.taken.is_empty() {
+        if !mutant!(GroupClosesWithoutRecheck) && !self.census().await?.taken.is_empty() {
             return Ok(false);
         }
         let (values, closed) = (self.values()?, self.names.internal(CLOSED));
@@ -152,13 +156,18 @@ impl Roster {
         {
             return Ok(true);
         }
+        self.release_closed(group).await
+    }
+
+    /// Releases a closed group unless a slot is taken, and returns whether it did.
+    pub(super) async fn release_closed(&self, group: Group) -> Result<bool, BackendError> {
         let census = self.census().await?;
         if !census.taken.is_empty() {
             return Ok(false);
         }
         if census.has_registrations {
             // Stale, and so without effect, once a later group has registered a slot.
-            values.purge(&self.names.internal(MEMBERS), group.token).await?;
+            self.values()?.purge(&self.names.internal(MEMBERS), group.token).await?;
         }
         self.release(group.claim(self.names.name())).await?;
         Ok(true)

@@ -67,7 +67,7 @@ pub(super) async fn acquire(
     let has_waiters = needed_by(&queue) > 0 || client.0.queues.has_waiters(&gate);
     // While most permits are free, a random one is.
     if (!has_waiters || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
-        let index = fastrand::u32(..limit.limit + u32::from(mutant!(PermitBeyondLimit)));
+        let index = if mutant!(PermitBeyondLimit) { limit.limit } else { fastrand::u32(..limit.limit) };
         if let Taken::Granted(lease) =
             semaphore.take(vec![semaphore.record.names.slot("permit", index)], &mut None).await?
         {
@@ -118,9 +118,11 @@ impl Semaphore<'_> {
         let give_up = client.now() + client.0.operation_timeout;
         let mut backoff = PollWaiter::new(client.0.watchdog.context());
         loop {
-            let (permits, gate) = (self.record.permits(self.limit), self.record.gate());
-            let (permits, gate) = try_join(client.inspect_many(&permits), client.inspect(&gate)).await?;
-            match self.take_free(&permits, needed_by(&gate), &mut None).await? {
+            let mut names = self.record.permits(self.limit);
+            names.push(self.record.gate());
+            let mut permits = client.inspect_many(&names).await?;
+            let spared = permits.pop().map_or(0, |gate| needed_by(&gate));
+            match self.take_free(&permits, spared, &mut None).await? {
                 Taken::Granted(lease) => return Ok(Some(lease)),
                 Taken::Full => return Ok(None),
                 Taken::Missed if client.now() < give_up => backoff.wait(&Contention::default()).await,

@@ -159,17 +159,16 @@ impl Lease {
 }
 
 impl LeaseClient {
-    /// Removes the leftover records of free names, including those that readers leave, and returns their number.
+    /// Removes the fenced values that [readers](super::Lock::shared) have left for names that are free, and returns their
+    /// number. `leasehold gc` calls this after [`LeaseAdmin::collect_garbage`](crate::LeaseAdmin::collect_garbage). It
+    /// removes nothing on a store without [`forget_fenced`](crate::LeaseAdmin::forget_fenced).
     ///
     /// # Errors
-    /// As [`LeaseAdmin::collect_garbage`](crate::LeaseAdmin::collect_garbage), and
-    /// [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) if the store has no admin operations.
+    /// The store's error. A retry removes the rest.
     ///
     /// # Cancel safety
-    /// If the future is dropped, some records may be gone. No lease is touched.
-    pub async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        let message = "this store has no admin operations, so it cannot collect garbage";
-        let admin = self.backend().facets().admin.ok_or_else(|| self.unsupported("gc", message))?;
-        Ok(admin.collect_garbage().await? + forget_ended_groups(&**self.backend()).await?)
+    /// If the future is dropped, some values may be gone. No lease is touched.
+    pub async fn forget_readers(&self) -> Result<u64, BackendError> {
+        forget_ended_groups(&**self.backend()).await
     }
 }
