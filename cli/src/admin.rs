@@ -397,7 +397,18 @@ pub(crate) fn raise_epoch(target: Target<'_>, above: Option<Token>) -> Result<En
 }
 
 pub(crate) async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
-    match admin(client)?.collect_garbage().await? {
+    let of_leases = admin(client)?.collect_garbage().await?;
+    let of_readers = match client.forget_readers().await {
+        Err(e) if e.kind() == leasehold::ErrorKind::PermissionDenied => {
+            print(format!(
+                "The records of shared locks were kept: {}\n",
+                crate::text::plain(&e.to_string())
+            ))?;
+            0
+        }
+        forgotten => forgotten?,
+    };
+    match of_leases + of_readers {
         0 => print("Nothing to remove.\n"),
         removed => {
             print(format!("Records of free names removed: {removed}. Later tokens are larger than theirs.\n"))

@@ -54,6 +54,8 @@ pub(crate) enum Command {
     Periods(crate::period::PeriodsArgs),
     /// Forget finished periods and keys, so that the job runs again
     ResetPeriods(crate::period::ResetArgs),
+    /// Show a semaphore's limit, or change it while it is in use
+    Limit(crate::limit::LimitArgs),
     /// Release another holder's lease, by token or fingerprint
     ForceRelease(ForceReleaseArgs),
     /// Ask all current holders of a name to release it, and wait for them
@@ -145,6 +147,10 @@ pub(crate) struct RunArgs {
 
     #[command(flatten)]
     pub(crate) mode: ModeArgs,
+
+    /// Take N of the --limit permits at once
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(Lock::LIMIT_MAX)), help_heading = "Sharing")]
+    pub(crate) permits: Option<u32>,
 
     /// Time zone of a calendar period, such as Europe/Athens; the same on every host [default: the local zone]
     #[arg(long, value_name = "ZONE", value_parser = crate::period::zone, help_heading = "Sharing")]
@@ -288,7 +294,7 @@ pub(crate) struct ModeArgs {
     #[arg(long, conflicts_with = "min_hold", help_heading = "Sharing")]
     pub(crate) shared: bool,
 
-    /// Allow N runs at a time. All of them must give the same N
+    /// Allow N runs at a time. All of them must give the same N, unless `leasehold limit` has set one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(Lock::LIMIT_MAX)), help_heading = "Sharing")]
     pub(crate) limit: Option<u32>,
 

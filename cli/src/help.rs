@@ -12,7 +12,7 @@ use crate::exit::{self, Ending, Exit, Failure};
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run jobs", &["run", "elect", "check", "fence", "step"]),
     ("Observe leases", &["list", "inspect", "watch", "top", "history", "timeline", "periods"]),
-    ("Manage holders", &["revoke", "force-release", "supervise", "reset-periods"]),
+    ("Manage holders", &["revoke", "force-release", "supervise", "limit", "reset-periods"]),
     ("Manage stores", &["init", "doctor", "conformance", "migrate", "epoch", "gc"]),
     ("Reference", &["explain", "completions", "man"]),
 ];
@@ -31,6 +31,7 @@ const EXAMPLES: &[&str] = &[
     "list jobs/ --json",
     "inspect nightly",
     "history nightly -f web-1.jsonl -f web-2.jsonl",
+    "limit encode 8",
     "periods report",
     "reset-periods --once-per day report",
     "revoke backup --within 5m --reason maintenance",

@@ -48,6 +48,7 @@ mod exit;
 mod explain;
 mod help;
 mod job_env;
+mod limit;
 mod migrate;
 mod period;
 mod pin;
@@ -128,6 +129,7 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Fai
         Command::Top(args) => top::run(target, &args),
         Command::History(args) => trail::list(target, &args),
         Command::Timeline(args) => trail::timeline(target, &args),
+        Command::Limit(args) => target.session(async |client, _| limit::run(client, &args).await),
         Command::Periods(args) => period::show(target, &args),
         Command::ResetPeriods(args) => period::reset(target, &args),
         Command::Completions { shell } => Ok(help::completions(shell)),

@@ -141,3 +141,36 @@ fn a_url_in_place_of_a_name_or_a_placeholder_in_a_url_is_pointed_out() {
     let ran = bench.ran(&["--store", &url, "run", "j", "true"]);
     assert!(ran.code == 78 && ran.stderr.contains("placeholder SOURCE_URL"), "{ran:?}");
 }
+
+#[test]
+fn several_permits_count_against_a_limit_that_changes_while_in_use() {
+    let bench = Bench::new();
+    let holder = bench.start(&["--limit", "3", "--permits", "2", "j", "sh", "-c", HOLD, "a"]);
+    bench.written("a");
+    let try_for = |permits| bench.ran(&["run", "-n", "--limit", "3", "--permits", permits, "j", "true"]);
+    assert_eq!([try_for("1").code, try_for("2").code, try_for("4").code], [0, 75, 64]);
+    assert_eq!(bench.ran(&["limit", "j", "4"]).code, 0);
+    assert_eq!(try_for("2").code, 0);
+    assert_eq!(bench.ran(&["limit", "j", "1"]).code, 0);
+    let full = try_for("1");
+    assert!(full.code == 75 && full.stderr.contains("at its limit of 1"), "{full:?}");
+    stop(&bench, [holder]);
+    assert_eq!([try_for("1").code, try_for("2").code], [0, 64]);
+    assert_eq!(bench.ran(&["limit", "j", "0"]).code, 64);
+    assert_eq!(bench.ran(&["run", "--permits", "1", "j", "true"]).code, 64);
+    assert_eq!(bench.ran(&["limit", "j", "--reset"]).code, 0);
+    assert_eq!(try_for("3").code, 0);
+}
+
+#[test]
+fn a_reader_with_a_long_ttl_outlasts_the_short_ttl_that_it_joins() {
+    let bench = Bench::new();
+    let first = bench.start(&["--shared", "--ttl", "3s", "j", "sh", "-c", HOLD, "a"]);
+    bench.written("a");
+    let second = bench.ran(&["run", "-n", "--shared", "--ttl", "10m", "j", "-c", "touch stop; sleep 4"]);
+    assert_eq!(second.code, 0, "{second:?}");
+    stop(&bench, [first]);
+    bench.assert_free("j");
+    assert!(bench.ran(&["gc"]).stdout.contains("removed: "));
+    assert_eq!(bench.ran(&["gc"]).stdout, "Nothing to remove.\n");
+}

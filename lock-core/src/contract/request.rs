@@ -161,6 +161,8 @@ pub struct Contention {
     pub is_sealed: bool,
     /// The client that timed out holds the name itself. The client sets this, not the backend.
     pub is_own: bool,
+    /// The limit of a semaphore that has too few free permits. The client sets this, not the backend.
+    pub limit: Option<u32>,
     /// No writer is the cause: other readers are joining or leaving, and the caller retries.
     pub(crate) is_transient: bool,
 }

@@ -261,7 +261,10 @@ impl Wrapper<'_> {
             };
             match lock.acquire_observed(observe).await {
                 // A link that was silent for a while: who waits is granted the name anew.
-                Ok(lease) if late < LATE_GRANTS_MAX && lease.ensure(self.plan.least()).is_err() => {
+                Ok(lease)
+                    if late < LATE_GRANTS_MAX
+                        && lease.ensure(self.plan.within(lease.ttl()).least()).is_err() =>
+                {
                     drop(lease)
                 }
                 Err(Error::Acquire(AcquireError::GrantedTooLate { .. })) if late < LATE_GRANTS_MAX => {}
@@ -280,7 +283,7 @@ impl Wrapper<'_> {
         match error {
             Error::Held { waited, seen, .. } => {
                 let why = match self.args.mode.limit {
-                    Some(limit) => format!("at its limit of {limit}"),
+                    Some(limit) => format!("at its limit of {}", seen.limit.unwrap_or(limit)),
                     None => held_by(&seen),
                 };
                 self.busy(&if waited.is_zero() { why } else { format!("{why}; waited for {}", show(waited)) })

@@ -48,8 +48,8 @@ impl Wrapper<'_> {
         watchdog: &Watchdog,
         store: &Store,
     ) -> Result<Outcome, Failure> {
-        let context = watchdog.context();
-        lease.ensure(self.plan.least()).map_err(|over| {
+        let (context, plan) = (watchdog.context(), self.plan.within(lease.ttl()));
+        lease.ensure(plan.least()).map_err(|over| {
             Failure::new(
                 Exit::Unavailable,
                 format_args!("the store took so long to grant {:?} that too little of it is left ({}): nothing was started", over.name, in_words(&over.state)),
@@ -73,7 +73,7 @@ impl Wrapper<'_> {
             });
         }
         self.await_renewal(lease, &context).await?;
-        lease.ensure(self.plan.least()).map_err(|over| {
+        lease.ensure(plan.least()).map_err(|over| {
             Failure::new(
                 Exit::Unavailable,
                 format_args!("too little of {:?} was left when its guardian process was ready ({}): nothing was started", over.name, in_words(&over.state)),
@@ -85,7 +85,7 @@ impl Wrapper<'_> {
         lease.report_progress();
         let told = JobReporter { reporter: self.reporter, lease, idle_max: self.args.progress_every };
         let supervisor =
-            Supervisor::new(lease, &context, self.plan, told, self.senses, guardian, self.args.on_revoke);
+            Supervisor::new(lease, &context, plan, told, self.senses, guardian, self.args.on_revoke);
         supervisor.run(&argv(self.args), self.caller, self.progress.descriptor()).await.map_err(|e| {
             Failure::new(
                 Exit::Internal,
@@ -124,7 +124,7 @@ impl Wrapper<'_> {
     /// Waits while the lease is too short to start under, and a renewal can still lengthen it. That renewal is under way:
     /// the grant came late, or the guardian did.
     async fn await_renewal(&self, lease: &Lease, context: &BackendContext) -> Result<(), Failure> {
-        let least = self.plan.least();
+        let least = self.plan.within(lease.ttl()).least();
         let is_limited = || lease.limit().is_some_and(|(end, _)| end < context.now() + least);
         while lease.ensure(least).is_err() && lease.check().is_ok() && !is_limited() {
             self.refuse_if_interrupted()?;

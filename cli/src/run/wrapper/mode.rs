@@ -23,6 +23,9 @@ pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
             "--tz needs --once-per hour, day, week or month; a duration such as 1d is counted in UTC",
         ));
     }
+    if args.permits > args.mode.limit {
+        return Err(Failure::usage("--permits needs a --limit that is at least as large"));
+    }
     if args.steps.is_some() && (args.mode.shared || args.mode.limit.is_some()) {
         return Err(Failure::usage(
             "--steps needs an exclusive lease, or runs would skip and repeat each other's steps: remove --shared or --limit, and give each job its own name",
@@ -35,7 +38,7 @@ impl Wrapper<'_> {
     pub(super) fn lock(&self, client: &LeaseClient, settings: &Settings) -> Lock {
         let lock = client.lock(&self.args.name).settings(settings.clone());
         match self.args.mode.limit {
-            Some(limit) => lock.limit(limit),
+            Some(limit) => lock.limit(limit).permits(self.args.permits.unwrap_or(1)),
             None if self.args.mode.shared => lock.shared(),
             None => lock,
         }

@@ -22,11 +22,13 @@ impl Wrapper<'_> {
         let holds = |mode| seen.holders.iter().any(|holder| holder.mode == mode);
         let why = if let Some(limit) = wanted.limit {
             let held: usize = seen.holders.iter().map(leasehold::Holder::permits).sum();
-            // The acquire reports a limit that differs from the store's.
-            if held < seen.limit.unwrap_or(0).max(limit as usize) {
+            // Without a held permit, the acquire reports a request that the stored limit cannot meet.
+            if held == 0
+                || held + self.args.permits.unwrap_or(1) as usize <= seen.limit.unwrap_or(limit as usize)
+            {
                 return Ok(None);
             }
-            "has all its permits held by the runs that this command is part of"
+            "has too few permits beside those of the runs that this command is part of"
         } else if holds(HoldMode::Exclusive) || (holds(HoldMode::Shared) && !wanted.shared) {
             "is held by the run that this command is part of"
         } else if holds(HoldMode::Shared) {

@@ -20,6 +20,8 @@ pub(crate) struct StopPlan {
     pub(crate) signal: Signal,
     pub(crate) kill_after: Duration,
     pub(crate) margin: Duration,
+    /// The TTL or hold that these times are meant for.
+    base: Duration,
 }
 
 impl StopPlan {
@@ -59,7 +61,16 @@ impl StopPlan {
                 show(base),
             )));
         }
-        Ok(StopPlan { on_lost, signal, kill_after, margin })
+        Ok(StopPlan { on_lost, signal, kill_after, margin, base })
+    }
+
+    /// The plan for a lease that was granted `ttl`. A reader gets less than it asked for if earlier readers did.
+    pub(crate) fn within(self, ttl: Duration) -> Self {
+        if ttl >= self.base {
+            return self;
+        }
+        let margin = self.margin.min(ttl / 10);
+        StopPlan { kill_after: self.kill_after.min(ttl / 3), margin, base: ttl, ..self }
     }
 
     /// What must be left of a lease for a command to be started under it.

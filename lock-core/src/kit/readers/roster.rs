@@ -19,6 +19,8 @@ use crate::{
 const MEMBERS: &str = "readers";
 /// The fenced value with the owner ID and token of the last closed group.
 const CLOSED: &str = "readers-closed";
+/// The fenced values with revocations and progress of single readers.
+pub(crate) const NOTES: &str = "reader-notes";
 /// How long a client that dies while it closes a group keeps new readers waiting.
 const CLOSING_TTL: Duration = Duration::from_secs(2);
 /// How many slots of other readers a leaving reader tries before it lists them all.
@@ -183,7 +185,7 @@ pub(crate) async fn forget_ended_groups(store: &dyn LeaseBackend) -> Result<u64,
     };
     let locked_name = |record: &LeaseName| {
         let (kind, name) = record.as_str().strip_prefix(LeaseName::RESERVED)?.split_once('/')?;
-        LeaseName::new(name).ok().filter(|_| [MEMBERS, CLOSED].contains(&kind))
+        LeaseName::new(name).ok().filter(|_| [MEMBERS, CLOSED, NOTES].contains(&kind))
     };
     let (mut records, mut found) = (movable.fenced_names(), Vec::new());
     while let Some(record) = records.try_next().await? {

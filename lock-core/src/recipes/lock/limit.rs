@@ -22,7 +22,7 @@ pub(super) struct Limit {
     is_changing: bool,
     /// It was [set](LeaseClient::set_limit), and applies whatever limit a caller gives.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_set: bool,
+    pub(super) is_set: bool,
     /// The earlier, higher limit, while permits above the current one may be held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lowered_from: Option<u32>,

@@ -85,7 +85,9 @@ pub(super) async fn acquire(
     // Also after a wait, which may have ended behind a caller that needed only a moment.
     match semaphore.take_spare().await? {
         Some(lease) => Ok(lease),
-        None => Err(waiting.timed_out(name, semaphore.seen).into()),
+        None => Err(waiting
+            .timed_out(name, Contention { limit: Some(semaphore.limit.limit), ..semaphore.seen })
+            .into()),
     }
 }
 
@@ -257,14 +259,14 @@ impl Semaphore<'_> {
                 return Ok(Taken::Missed);
             }
         };
-        // Under a lowered limit, the next waiter has to see whether these permits are kept.
-        let gate = gate.take_if(|_| self.limit.lowered_from.is_none());
+        // A limit that changes while in use may not admit these permits, and this waiter then keeps its place.
+        let gate = gate.take_if(|_| !self.limit.is_set && self.limit.lowered_from.is_none());
         let leaving = async {
             if let Some(gate) = gate {
                 gate.release_unused().await;
             }
         };
-        match join(self.is_confirmed(), leaving).await.0 {
+        match join(self.is_confirmed(&permits), leaving).await.0 {
             Ok(true) => Ok(Taken::Granted(lease)),
             unconfirmed => {
                 lease.release_unused().await;
@@ -274,16 +276,21 @@ impl Semaphore<'_> {
         }
     }
 
-    /// Whether the limit counts the permits that this caller has just taken.
-    async fn is_confirmed(&self) -> Result<bool, Error> {
-        if self.record.read().await? != Some(self.limit) && !mutant!(LimitNotConfirmed) {
+    /// Whether the current limit admits the permits that this caller has just `taken`, in ascending order.
+    async fn is_confirmed(&self, taken: &[LeaseName]) -> Result<bool, Error> {
+        let read = self.record.read().await?;
+        let current = if mutant!(LimitNotConfirmed) { Some(self.limit) } else { read };
+        let last = taken.last().and_then(LeaseName::slot).map(|(_, _, index)| index);
+        let is_within = |current: &Limit| *current == self.limit || last < Some(current.limit);
+        let Some(current) = current.filter(|current| current.admits(self.wanted) && is_within(current))
+        else {
             return Ok(false);
-        }
-        if self.limit.lowered_from.is_none() {
+        };
+        if current.lowered_from.is_none() {
             return Ok(true);
         }
-        let permits = self.client.inspect_many(&self.record.permits(self.limit)).await?;
-        let limit = self.limit.limit as usize;
+        let permits = self.client.inspect_many(&self.record.permits(current)).await?;
+        let limit = current.limit as usize;
         if !permits.iter().skip(limit).any(Inspection::is_taken) {
             self.record.forget_higher_limit().await;
         }

@@ -1,0 +1,53 @@
+//! `leasehold limit`: shows or sets the limit of a semaphore.
+
+use clap::Args;
+use leasehold::{Error, LeaseClient, LeaseName, Lock};
+use serde_json::json;
+
+use crate::admin::print;
+use crate::exit::{Ending, Exit, Failure};
+use crate::show::to_json_text;
+
+#[derive(Debug, Args)]
+pub(crate) struct LimitArgs {
+    /// Name of the semaphore
+    #[arg(value_name = "NAME", value_parser = crate::args::name)]
+    name: LeaseName,
+    /// The new limit, which applies whatever --limit says. A lower one stops no running job
+    #[arg(value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(Lock::LIMIT_MAX)))]
+    limit: Option<u32>,
+    /// Let --limit decide again
+    #[arg(long, conflicts_with = "limit")]
+    reset: bool,
+    /// Write one JSON object
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) async fn run(client: &LeaseClient, args: &LimitArgs) -> Result<Ending, Failure> {
+    let name = &args.name;
+    match args.limit {
+        Some(limit) => client.set_limit(name, limit).await.map_err(failed)?,
+        None if args.reset => client.reset_limit(name).await.map_err(failed)?,
+        None => {}
+    }
+    let found = client.limit_of(name).await?;
+    print(match found {
+        _ if args.json => to_json_text(&json!({
+            "name": name.as_str(),
+            "limit": found.map(|(limit, _)| limit),
+            "is_set": found.is_some_and(|(_, is_set)| is_set),
+        })),
+        Some((limit, true)) => format!("{name:?} has a limit of {limit}, whatever --limit says\n"),
+        Some((limit, false)) => format!("{name:?} has a limit of {limit}\n"),
+        None => format!("{name:?} has not been used as a semaphore\n"),
+    })
+}
+
+fn failed(error: Error) -> Failure {
+    match error {
+        Error::Backend(e) => Failure::of_store(&e, &e),
+        Error::Invalid(_) => Failure::usage(error),
+        _ => Failure::new(Exit::Internal, error),
+    }
+}
