@@ -11,7 +11,8 @@ pub enum Mode {
     /// One holder.
     #[default]
     Exclusive,
-    /// Any number of shared holders, and no exclusive holder at the same time.
+    /// Any number of shared holders, and no exclusive holder at the same time. Those that overlap should have the same
+    /// token, which fences and migrations rely on.
     Shared,
     /// At most `of` holders.
     Permit {

@@ -319,16 +319,14 @@ async fn a_leaders_work_keeps_state_that_cannot_be_cloned() -> Result<(), Error>
     struct Terms(Vec<Token>);
     let client = TestStore::new()?.client();
     let (election, mut terms) = (client.election("n").max_hold(S / 10), Terms(Vec::new()));
-    let leading = async move {
-        let lead = async |lease: &Lease| {
-            terms.0.push(lease.token());
-            if terms.0.len() < 2 {
-                std::future::pending::<()>().await;
-            }
-        };
-        election.run_mut(lead).await.map(|()| terms.0)
+    let lead = async move |lease: &Lease| {
+        terms.0.push(lease.token());
+        if terms.0.len() < 2 {
+            std::future::pending::<()>().await;
+        }
+        terms.0.clone()
     };
-    let terms = tokio::spawn(leading).await.unwrap()?;
+    let terms = tokio::spawn(async move { election.run_mut(lead).await }).await.unwrap()?;
     assert!(terms.len() == 2 && terms[0] < terms[1], "{terms:?}");
     Ok(())
 }
