@@ -188,8 +188,17 @@ pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs)
     if Holders::from(own.clone()).holders.iter().any(is_plain) {
         return force_grant(client, args, by, &own).await;
     }
-    let seen = holders(client, name).await?;
+    let seen = match client.holders(name).await {
+        // The name's own lease needs no further permission. If it is free, an unread permit may be meant.
+        Err(e) if !e.is_retryable() && is_taken(&own) => Holders::from(own.clone()),
+        seen => seen?,
+    };
     let (meant, others): (Vec<_>, Vec<_>) = seen.holders.iter().cloned().partition(is_meant);
+    if meant.is_empty()
+        && let Some(ending) = force_kept_permit(client, args, &by, &seen).await?
+    {
+        return Ok(ending);
+    }
     let is_own = |view: &leasehold::HolderView| args.holder.as_ref() == Some(&view.fingerprint);
     if meant.is_empty() && !others.is_empty() && !own.holders.iter().any(is_own) {
         // The name itself may be kept beside the holders of its permits.
@@ -201,10 +210,10 @@ pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs)
         }
     }
     let is_group = seen.name == *name && args.token.is_some_and(|token| is_held_with(&own, token));
-    if meant.is_empty() || (is_group && own.holders.iter().all(|view| !view.is_shared)) {
+    if meant.is_empty() || is_group {
         // One step ends all readers with this token, also one that has just joined. Their slots go afterwards.
         let ending = force_grant(client, args, by.clone(), &own).await?;
-        let readers: Vec<_> = meant.into_iter().filter(|holder| !holder.is_group).collect();
+        let readers: Vec<_> = meant.into_iter().filter(|holder| holder.lease != *name).collect();
         client.force_out(&readers, &by, &args.reason, Duration::ZERO).await?;
         return Ok(ending);
     }
@@ -215,6 +224,58 @@ pub(crate) async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs)
         if kept.is_zero() { String::new() } else { format!("; its lease stays taken for {}", show(kept)) };
     let (forced, others) = (meant.len(), others.len());
     print(format!("Forced {forced} holder(s) of {name:?} out, and left {others}{kept}.\n{FINDS_OUT}\n"))
+}
+
+/// Clears the reservation of the permit that is kept with `--token`. None if the name's own lease may be meant.
+async fn force_kept_permit(
+    client: &LeaseClient,
+    args: &ForceReleaseArgs,
+    by: &str,
+    seen: &Holders,
+) -> Result<Option<Ending>, Failure> {
+    let (name, Some(token)) = (&args.name, args.token) else { return Ok(None) };
+    let is_permit = |lease: &&LeaseName| lease.slot_of() == Some((name.clone(), HoldMode::Permit));
+    let kept: Vec<_> = seen.kept().map(|lease| &lease.name).filter(is_permit).collect();
+    let listed = |but: Option<&LeaseName>| {
+        let rest = kept.iter().filter(|permit| Some(**permit) != but);
+        rest.map(|permit| format!("{permit:?}")).collect::<Vec<_>>().join(", ")
+    };
+    // A kept lease does not show its token, but the store compares it.
+    for &permit in &kept {
+        let mut request = ForceRelease::new(
+            permit.clone(),
+            token,
+            by,
+            args.reason.clone(),
+            leasehold::Clock::now(&leasehold::SystemClock),
+        );
+        request.keep_for = args.keep_for;
+        if matches!(admin(client)?.force_release(&request).await?, Released::Released) {
+            let mut text = format!(
+                "{permit:?} had no holder, and its reservation was cleared; {}.\n",
+                afterwards(args.keep_for)
+            );
+            if kept.len() > 1 {
+                text.push_str(&format!("Still kept, with other tokens: {}.\n", listed(Some(permit))));
+            }
+            return print(text).map(Some);
+        }
+    }
+    if kept.is_empty() || seen.lease(name).is_some_and(is_taken) {
+        return Ok(None);
+    }
+    let message = format!(
+        "{name:?} is not held with token {token}; kept with other tokens: {}. Nothing changed",
+        listed(None)
+    );
+    Err(Failure::new(Exit::Lost, message))
+}
+
+fn afterwards(keep_for: Duration) -> String {
+    match keep_for {
+        Duration::ZERO => "it is free now".to_owned(),
+        keep_for => format!("it stays taken for {}", show(keep_for)),
+    }
 }
 
 /// Ends the grant of the stored lease, or its reservation.
@@ -248,10 +309,7 @@ async fn force_grant(
     request.keep_for = args.keep_for;
     match admin.force_release(&request).await? {
         Released::Released => {
-            let kept = match args.keep_for {
-                Duration::ZERO => "it is free now".to_owned(),
-                keep_for => format!("it stays taken for {}", show(keep_for)),
-            };
+            let kept = afterwards(args.keep_for);
             if inspection.holders.is_empty() {
                 return print(format!("{name:?} had no holder, and its reservation was cleared; {kept}.\n"));
             }
@@ -325,9 +383,15 @@ pub(crate) fn check(
 
 pub(crate) fn fence(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failure> {
     let token = args.token.map_or_else(token_of_job, Ok)?;
-    let (name, quiet) = (&crate::job_env::lease(&args.name, token), args.quiet);
+    let (lease, quiet) = (&crate::job_env::lease(&args.name, token), args.quiet);
+    if crate::job_env::is_one_of_several(lease, token) {
+        return Err(Failure::usage(
+            "a job with several permits cannot be fenced: its token orders only the holders of its first permit. Use --permits 1, or an exclusive lease",
+        ));
+    }
+    // Under a permit, earlier releases used the name's own mark for `fence NAME`, and the permit's for `fence $LEASEHOLD_NAME`.
     if let Some(path) = &args.replace {
-        return replace(path, name, token, quiet);
+        return replace(path, if is_marked_by(path, lease) { lease } else { &args.name }, token, quiet);
     }
     ask_store(&target.resolve()?, target.op_timeout, async |client, context| {
         let give_up = context.now() + target.op_timeout;
@@ -335,7 +399,7 @@ pub(crate) fn fence(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Fail
             Failure::config(format_args!("{} stores do not support fences", client.profile().name))
         })?;
         // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
-        let answer = loop {
+        let advance = async |name: &LeaseName, token: Token| loop {
             match fenced.advance(name, token).await {
                 Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
                     context.sleep(RETRY_AFTER).await;
@@ -343,14 +407,27 @@ pub(crate) fn fence(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Fail
                 answer => break answer,
             }
         };
-        match answer? {
-            Fenced::Accepted => Ok(Exit::Ok.into()),
-            Fenced::Stale(e) => {
+        let mut names = vec![lease];
+        // A mark that the name already has stays in force. Any mark rejects the smallest token.
+        if *lease != args.name && advance(&args.name, Token::FIRST).await? != Fenced::Accepted {
+            names.push(&args.name);
+        }
+        for name in names {
+            if let Fenced::Stale(e) = advance(name, token).await? {
                 crate::trail::refused(name, &e, name.as_str());
-                stale(quiet, format_args!("{name:?}: {e}"))
+                return stale(quiet, format_args!("{name:?}: {e}"));
             }
         }
+        Ok(Exit::Ok.into())
     })
+}
+
+/// Whether the file's mark belongs to `lease`. [`FencedFile`] checks that again under its lock.
+fn is_marked_by(path: &Path, lease: &LeaseName) -> bool {
+    let mut mark = path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string();
+    mark.push(".fence");
+    *lease != lease.given()
+        && std::fs::read_to_string(mark).is_ok_and(|text| text.lines().nth(2) == Some(lease.as_str()))
 }
 
 /// Replaces a file by stdin, if its mark lets the token pass.

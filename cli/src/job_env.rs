@@ -4,6 +4,8 @@ use leasehold::{HoldMode, Lease, LeaseName, Token};
 
 /// The job's lease in the store: `NAME#permit-K` under a permit.
 pub(crate) const LEASE_VAR: &str = "LEASEHOLD_LEASE";
+/// How many permits the job holds. Unset without `--limit`.
+pub(crate) const PERMITS_VAR: &str = "LEASEHOLD_PERMITS";
 /// `FINGERPRINT:NAME` of each run around the job, outermost first. Names are percent-encoded, and spaces separate the runs.
 pub(crate) const RUNS_VAR: &str = "LEASEHOLD_RUNS";
 
@@ -38,4 +40,11 @@ pub(crate) fn lease(name: &LeaseName, token: Token) -> LeaseName {
     lease
         .filter(|lease| lease.slot_of() == Some((name.clone(), HoldMode::Permit)))
         .unwrap_or_else(|| name.clone())
+}
+
+/// Whether `lease` and `token` are those of the first of the job's several permits.
+pub(crate) fn is_one_of_several(lease: &LeaseName, token: Token) -> bool {
+    is_own(token)
+        && var(LEASE_VAR) == lease.as_str()
+        && var(PERMITS_VAR).parse::<u32>().is_ok_and(|count| count > 1)
 }

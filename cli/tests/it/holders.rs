@@ -22,6 +22,12 @@ fn stop(bench: &Bench) {
     std::fs::write(bench.path("stop"), "").expect("written");
 }
 
+fn wait_for_first_waiter(bench: &Bench) {
+    eventually(SOON, "a waiter holds the gate", || {
+        field(&bench.ran(&["inspect", "leasehold:permit-gate/j", "-o", "json"]).stdout, "fingerprint")
+    });
+}
+
 fn json(bench: &Bench, args: &[&str]) -> Value {
     serde_json::from_str(&bench.ran(&[args, &["-o", "json"]].concat()).stdout).expect("JSON")
 }
@@ -184,4 +190,61 @@ fn a_reader_keeps_its_duration_beside_a_shorter_one() {
         holds[0]["until"].as_str() > holds[1]["until"].as_str() && holds[1]["end"] == "released",
         "{holds}"
     );
+}
+
+#[test]
+fn a_nested_run_does_not_wait_behind_a_waiter_for_its_parents_permit() {
+    let bench = Bench::new();
+    let (parent, _) = hold(&bench, "a", &["--limit=2"], "$0 run --limit=2 j true");
+    let waiter = bench.start(&["--limit=2", "--permits=2", "j", "true"]);
+    wait_for_first_waiter(&bench);
+    stop(&bench);
+    let ran = finish_started(parent);
+    assert!(ran.code == 64 && ran.stderr.contains("has a waiter"), "{ran:?}");
+    assert_eq!(finish_started(waiter).code, 0);
+}
+
+#[test]
+fn a_nested_run_warns_that_other_waiters_go_first() {
+    let bench = Bench::new();
+    let (parent, _) = hold(&bench, "a", &["--limit=2"], "$0 run --limit=2 -w 1s j true");
+    let _other = bench.start(&["--limit=2", "j", "-c", "echo up >up; exec sleep 60"]);
+    bench.written("up");
+    let _waiter = bench.start(&["--limit=2", "j", "true"]);
+    wait_for_first_waiter(&bench);
+    stop(&bench);
+    let ran = finish_started(parent);
+    assert!(ran.code == 75 && ran.stderr.contains("other waiters go first"), "{ran:?}");
+}
+
+#[test]
+fn a_job_with_several_permits_cannot_fence() {
+    let bench = Bench::new();
+    for job in ["$0 fence j", "$0 fence $LEASEHOLD_LEASE", "$0 fence j --replace file"] {
+        let ran = bench.ran(&["run", "--limit=2", "--permits=2", "j", "sh", "-c", job, LEASEHOLD]);
+        assert!(ran.code == 64 && ran.stderr.contains("several permits"), "{job}: {ran:?}");
+    }
+}
+
+#[test]
+fn existing_marks_stay_in_force_under_a_permit() {
+    let bench = Bench::new();
+    let under_permit = |job: &str| bench.ran(&["run", "--limit=1", "j", "sh", "-c", job, LEASEHOLD]).code;
+    let fence = |args: &[&str]| bench.ran(&[&["fence", "--token", "2"], args].concat()).code;
+    assert_eq!([fence(&["j"]), under_permit("$0 fence j"), fence(&["j"])], [0, 0, 76]);
+    for (name, file) in [("j", "one"), ("j#permit-0", "two")] {
+        let (old, new) = ([name, "--replace", file], format!("$0 fence j --replace {file}"));
+        assert_eq!([fence(&old), under_permit(&new), fence(&old)], [0, 0, 76], "{name}");
+    }
+}
+
+#[test]
+fn a_kept_permit_is_cleared_by_its_token() {
+    let bench = Bench::new();
+    let ran = bench.ran(&["run", "--limit=1", "--min-hold=5m", "j", "-c", "echo $LEASEHOLD_TOKEN"]);
+    let force = |token: &str| bench.ran(&["force-release", "j", "--token", token, "--reason", "test"]);
+    let missed = force("1");
+    assert!(missed.code == 76 && missed.stderr.contains("j#permit-0"), "{missed:?}");
+    assert_eq!(force(ran.stdout.trim()).code, 0);
+    assert_eq!(bench.ran(&["run", "-n", "--limit=1", "j", "true"]).code, 0);
 }

@@ -386,12 +386,26 @@ impl Hold {
     }
 }
 
+/// Whether `hold` is a writer that became the reader whose grant begins `records`. Its end then follows at once, which
+/// tells it from a reader of an earlier release, whose record has no mode either.
+fn is_downgraded(hold: &Hold, records: &[AuditRecord]) -> bool {
+    const WITHIN_MS: u64 = 1_000;
+    let until = records.first().map_or(0, |grant| grant.unix_ms.saturating_add(WITHIN_MS));
+    let is_its_end =
+        |record: &AuditRecord| matches!(&record.event, Event::Ended { owner, .. } if *owner == hold.owner);
+    let mut of_lease = records.iter().filter(|record| record.lease == hold.lease);
+    hold.mode == HoldMode::Exclusive
+        && of_lease
+            .find(|record| record.unix_ms > until || is_its_end(record))
+            .is_some_and(|end| end.unix_ms <= until)
+}
+
 /// The holds that `records` tell of, oldest first.
 pub fn holds(records: &[AuditRecord]) -> Vec<Hold> {
     let mut holds: Vec<Hold> = Vec::new();
     // The holds of each lease that no later grant has bounded.
     let mut latest: BTreeMap<&LeaseName, Vec<usize>> = BTreeMap::new();
-    for AuditRecord { unix_ms, lease, event, is_shared } in records {
+    for (at, AuditRecord { unix_ms, lease, event, is_shared }) in records.iter().enumerate() {
         match event {
             // Earlier releases recorded leasehold's own leases.
             Event::Granted { .. } if lease.is_reserved() => {}
@@ -403,6 +417,9 @@ pub fn holds(records: &[AuditRecord]) -> Vec<Hold> {
                     let earlier = &mut holds[earlier];
                     // Earlier releases recorded no mode, but only readers share a token.
                     if earlier.token == *token && earlier.owner != *owner && earlier.end.is_none() {
+                        if *is_shared && earlier.by == *by && is_downgraded(earlier, &records[at..]) {
+                            return false;
+                        }
                         (earlier.mode, mode) = (HoldMode::Shared, HoldMode::Shared);
                     }
                     let overlap = earlier.mode == HoldMode::Shared && mode == HoldMode::Shared;
@@ -622,6 +639,24 @@ mod tests {
         history.note(&name("n"), ended("in a new file"));
         assert_eq!((words(&path), history.missed()), (vec!["in a new file".to_owned()], 1));
         assert!(fs::metadata(&path).expect("there").len() < 1_000);
+    }
+
+    #[test]
+    fn a_downgraded_writer_stays_exclusive() {
+        let record = |unix_ms, event, is_shared| AuditRecord { unix_ms, lease: name("n"), event, is_shared };
+        let (owner, by, backend) = ("reader".to_owned(), "web".to_owned(), "memory".to_owned());
+        let reader = Event::Granted { token: Token::new(7).expect("legal"), owner, by, backend };
+        let end = Event::Ended { owner: "00000007".to_owned(), how: "released".to_owned() };
+        // A hold that goes on beside the reader is a reader of an earlier release.
+        for (ended_ms, mode) in [(21, HoldMode::Exclusive), (5_000, HoldMode::Shared)] {
+            let holds = holds(&[
+                record(10, granted(7, "web"), false),
+                record(20, reader.clone(), true),
+                record(ended_ms, end.clone(), false),
+            ]);
+            let told: Vec<_> = holds.iter().map(|hold| (hold.mode, hold.until_ms())).collect();
+            assert_eq!(told, [(mode, Some(ended_ms)), (HoldMode::Shared, None)]);
+        }
     }
 
     #[test]

@@ -1,15 +1,24 @@
 //! Forces holders out, one by one, and frees the name after its last reader.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::holders::granted;
-use crate::kit::readers::Group;
+use crate::kit::names::Names;
+use crate::kit::readers::{Group, Roster};
 use crate::{
-    BackendError, Effect, Fenced, ForceRelease, HoldMode, Holder, HolderView, LeaseClient, LeaseName,
-    Released, Token,
+    BackendError, Contention, Effect, Fenced, ForceRelease, HoldMode, Holder, HolderView, Holders,
+    LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
 };
 
 const OP: &str = "force_release";
+
+impl Holder {
+    /// Whether this is one exclusive holder, whose token passes to readers if it downgrades its lease.
+    pub(super) fn is_writer(&self) -> bool {
+        self.mode == HoldMode::Exclusive && !self.is_group
+    }
+}
 
 /// One forced release of several holders.
 pub(crate) struct Force<'a> {
@@ -23,7 +32,8 @@ pub(crate) struct Force<'a> {
 
 impl LeaseClient {
     /// Ends the grants of `holders`, and no other. Returns [`Released::Released`] if any of them still held, and how
-    /// long their leases stay unavailable: `keep_for`, or zero for a reader beside others on a store with a shared mode.
+    /// long their leases stay unavailable: `keep_for`, but for a reader beside others at most their TTL, and zero on a store
+    /// with a shared mode. A writer that has [downgraded](crate::Lease::downgrade) its lease is left alone.
     ///
     /// # Errors
     /// As [`LeaseAdmin::force_release`](crate::LeaseAdmin::force_release). Some grants may have been ended.
@@ -47,14 +57,29 @@ impl Force<'_> {
         let mut groups = Vec::new();
         for holder in holders {
             for (lease, view) in &holder.grants {
+                if holder.is_writer() && self.has_readers(lease).await? {
+                    if !matches!(outcome, Released::Released) {
+                        outcome = Released::NotHeld { by: None };
+                    }
+                    continue;
+                }
                 // Readers that remain keep the name taken, and need their token.
                 let has_peers = view.is_shared && {
                     let seen = self.client.inspect(lease).await?;
                     seen.holders.iter().any(|other| other.fingerprint != view.fingerprint)
                 };
-                let keep_for = if has_peers { Duration::ZERO } else { self.keep_for };
-                let released = self.end(lease, view, keep_for).await?;
                 let is_slot = holder.is_reader() && !view.is_shared;
+                let keep_for = if is_slot {
+                    // A kept slot stops the group's release, but not its expiry. It would also stop later groups' releases.
+                    let group = Group::of(self.client.inspect(&holder.name).await?.holder());
+                    group.map_or(Duration::ZERO, |group| group.ttl.min(self.keep_for))
+                } else if has_peers {
+                    Duration::ZERO
+                } else {
+                    self.keep_for
+                };
+                let is_one = view.is_shared || holder.is_writer();
+                let released = self.end(lease, view, keep_for, is_one).await?;
                 if matches!(released, Released::Released) {
                     kept = kept.max(keep_for);
                     if !has_peers && !is_slot {
@@ -69,25 +94,33 @@ impl Force<'_> {
                 }
             }
         }
+        let keep_for = if matches!(outcome, Released::Released) { self.keep_for } else { Duration::ZERO };
         for (name, token) in groups {
-            self.end_group(name, token).await?;
+            kept = kept.max(self.end_group(name, token, keep_for).await?);
         }
         Ok((outcome, kept))
     }
 
+    /// After a downgrade, readers have the writer's token, which is all that a forced release compares.
+    async fn has_readers(&self, name: &LeaseName) -> Result<bool, BackendError> {
+        let seen = Holders::from(self.client.inspect(name).await?);
+        Ok(seen.holders.iter().any(|holder| holder.mode == HoldMode::Shared))
+    }
+
+    /// `is_one`: whether native readers with the same token and another fingerprint are spared.
     async fn end(
         &self,
         lease: &LeaseName,
         view: &HolderView,
         keep_for: Duration,
+        is_one: bool,
     ) -> Result<Released, BackendError> {
         let message = "this store has no admin operations; nothing was released";
         let admin =
             self.client.backend().facets().admin.ok_or_else(|| self.client.unsupported(OP, message))?;
         let mut request =
             ForceRelease::new(lease.clone(), view.token, self.by, self.reason, self.client.now());
-        (request.keep_for, request.fingerprint) =
-            (keep_for, view.is_shared.then(|| view.fingerprint.clone()));
+        (request.keep_for, request.fingerprint) = (keep_for, is_one.then(|| view.fingerprint.clone()));
         self.client.bounded(OP, Effect::Unknown, admin.force_release(&request)).await
     }
 
@@ -99,21 +132,65 @@ impl Force<'_> {
         }
     }
 
-    /// Ends the group with `token` if it has no readers. As a leaving reader does, it closes the group before it looks at
-    /// the slots again, so a reader that joins meanwhile is either seen or refused.
-    async fn end_group(&self, name: &LeaseName, token: Token) -> Result<(), BackendError> {
-        let Some((view, _)) = self.empty_group(name, token).await? else { return Ok(()) };
-        let closed = LeaseName::new(format!("{}readers-closed/{name}", LeaseName::RESERVED));
-        let (Some(group), Ok(closed)) = (Group::of(Some(&view)), closed) else { return Ok(()) };
+    /// Ends the group with `token` if it has no readers, and returns how long the name is kept. As a leaving reader does,
+    /// it holds the lease `closing` meanwhile, so that no reader is left in a closed group.
+    async fn end_group(
+        &self,
+        name: &LeaseName,
+        token: Token,
+        keep_for: Duration,
+    ) -> Result<Duration, BackendError> {
+        let client = self.client;
+        let Some(names) = Names::new(name) else { return Ok(Duration::ZERO) };
+        let roster = Roster::new(Arc::clone(client.backend()), client.0.watchdog.context(), names);
+        let give_up = client.now() + client.0.operation_timeout;
+        let mut backoff = PollWaiter::new(client.0.watchdog.context());
+        // A reader that leaves while this client holds `closing` relies on it to check again.
+        while let Some((view, _)) = self.empty_group(name, token).await? {
+            let Some(group) = Group::of(Some(&view)) else { break };
+            if client.bounded(OP, Effect::Unknown, roster.start_closing(group)).await? {
+                let closed = self.close(name, group, token, keep_for).await;
+                // Should this fail, the lease expires soon.
+                let _ = client.bounded(OP, Effect::Unknown, roster.stop_closing()).await;
+                if let Some(kept) = closed? {
+                    return Ok(kept);
+                }
+            }
+            if client.now() >= give_up {
+                return Err(client.contended(name, "a reader has not finished joining or leaving"));
+            }
+            backoff.wait(&Contention::default()).await;
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Closes the group before it looks at the slots again, so a reader that joins meanwhile is either seen or refused.
+    /// Returns how long the name is kept, or none if the group has a reader or has ended.
+    async fn close(
+        &self,
+        name: &LeaseName,
+        group: Group,
+        token: Token,
+        keep_for: Duration,
+    ) -> Result<Option<Duration>, BackendError> {
+        if self.empty_group(name, token).await?.is_none() {
+            return Ok(None);
+        }
+        let Ok(closed) = LeaseName::new(format!("{}readers-closed/{name}", LeaseName::RESERVED)) else {
+            return Ok(Some(Duration::ZERO));
+        };
         let owner = group.owner.to_hex();
         let put = self.client.notes()?.put(&closed, "group", owner.as_bytes(), token);
-        if self.client.bounded(OP, Effect::Unknown, put).await? == Fenced::Accepted
-            && let Some((view, kept)) = self.empty_group(name, token).await?
-            && matches!(self.end(name, &view, kept).await?, Released::Released)
-        {
-            self.fence(name, &view).await;
+        if self.client.bounded(OP, Effect::Unknown, put).await? != Fenced::Accepted {
+            return Ok(Some(Duration::ZERO));
         }
-        Ok(())
+        let Some((view, of_slots)) = self.empty_group(name, token).await? else { return Ok(None) };
+        let kept = keep_for.max(of_slots).min(self.client.profile().ttl_max);
+        if !matches!(self.end(name, &view, kept, false).await?, Released::Released) {
+            return Ok(Some(Duration::ZERO));
+        }
+        self.fence(name, &view).await;
+        Ok(Some(kept))
     }
 
     /// The grant of the group with `token` if it has no readers, and how long slots are kept for readers that were forced out.
@@ -128,7 +205,7 @@ impl Force<'_> {
             return Ok(None);
         }
         let slots = seen.kept().filter(|slot| slot.name != *name).filter_map(|slot| slot.free_in);
-        let kept = slots.max().unwrap_or_default().min(self.client.profile().ttl_max);
+        let kept = slots.max().unwrap_or_default();
         let group = seen.lease(name).and_then(|own| own.holder()).filter(|view| granted(view) == token);
         Ok(group.map(|view| (view.clone(), kept)))
     }

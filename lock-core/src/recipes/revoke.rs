@@ -19,6 +19,7 @@
 //! * The clocks of two machines differ: no point in time is written. The holder counts from its last look before the
 //!   request, and so never believes that it has longer than who asks gives it.
 //! * The holder hears too late, or does not listen: it is forced out all the same. From then on its token is stale.
+//! * A writer downgrades its lease: readers ignore its request and are not forced out. It counts as remaining while they have its token.
 //! * Two ask for one lease: its holder is told of the later request, and of the earlier one if it hears in between.
 
 use std::fmt;
@@ -146,6 +147,9 @@ struct Written {
     /// A copy for readers of earlier releases, which the others ignore.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_copy: bool,
+    /// It is for an exclusive holder. Readers ignore it: they have the same token after a downgrade.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_exclusive: bool,
 }
 
 impl Written {
@@ -256,7 +260,9 @@ impl LeaseClient {
     /// still applies, and no request is sent to the store yet.
     pub fn untold_revoke(&self, request: RevokeRequest) -> PendingRevoke {
         let view = HolderView::new(&OwnerId::from_bytes([0; 16]), request.token);
-        let holder = Holder::new(&request.name, &view, HoldMode::Exclusive, None);
+        // Only the token is known, so this stands for all who have it.
+        let holder =
+            Holder { is_group: true, ..Holder::new(&request.name, &view, HoldMode::Exclusive, None) };
         self.revocation(vec![holder], request.within, &request.by, &request.reason)
     }
 
@@ -382,13 +388,13 @@ impl PendingRevoke {
         check_text(&self.reason)?;
         let (client, id) = (&self.client, OwnerId::random().to_hex());
         let notes = client.notes()?;
-        let text = |is_copy| {
+        let text = |is_copy, is_exclusive| {
             let (id, by, reason) = (id.clone(), self.by.clone(), self.reason.clone());
             let within_ms = crate::events::ms(self.within);
-            let written = Written { format: FORMAT, id, by, reason, within_ms, is_copy };
+            let written = Written { format: FORMAT, id, by, reason, within_ms, is_copy, is_exclusive };
             serde_json::to_string(&written).unwrap_or_default()
         };
-        let (request, copy) = (text(false), text(true));
+        let (request, copy, exclusive) = (text(false, false), text(true, false), text(false, true));
         let (mut told, mut shared) = (Ok(()), Vec::new());
         for holder in &self.holders {
             let token = granted(&holder.view);
@@ -399,6 +405,7 @@ impl PendingRevoke {
                 }
                 continue;
             }
+            let request = if holder.is_writer() { &exclusive } else { &request };
             let put = notes.put(&holder.lease, REQUEST, request.as_bytes(), token);
             if let Fenced::Stale(stale) = client.bounded("revoke", Effect::Unknown, put).await?
                 && holder.is_among(&self.leases().await?)
@@ -699,6 +706,9 @@ impl Revokes {
         let new = |text: &[u8], is_addressed: bool| {
             let told = self.told[usize::from(is_addressed)].as_ref();
             let written = Written::parse(text).filter(|written| told != Some(&written.id))?;
+            if written.is_exclusive && self.cell.is_shared {
+                return None;
+            }
             (!written.is_copy || mutant!(RevokeReachesEveryReader)).then_some((written, is_addressed))
         };
         if self.cell.is_shared
@@ -748,8 +758,15 @@ mod tests {
         // Golden: what a released version wrote must be readable for ever.
         let text = r#"{"format":1,"id":"a1","by":"alice","reason":"an update","within_ms":30000}"#;
         let (by, reason) = ("alice".to_owned(), "an update".to_owned());
-        let written =
-            Written { format: 1, id: "a1".to_owned(), by, reason, within_ms: 30_000, is_copy: false };
+        let written = Written {
+            format: 1,
+            id: "a1".to_owned(),
+            by,
+            reason,
+            within_ms: 30_000,
+            is_copy: false,
+            is_exclusive: false,
+        };
         assert_eq!(serde_json::to_string(&written).expect("JSON"), text);
         assert_eq!(Written::parse(text.as_bytes()), Some(written));
         for other in [

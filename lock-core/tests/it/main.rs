@@ -9,6 +9,7 @@ mod bounds;
 mod calendar;
 mod callbacks;
 mod events;
+mod forcing;
 mod handshake;
 mod holding;
 mod liveness;

@@ -245,7 +245,7 @@ impl Wrapper<'_> {
             return lock.try_acquire().await.map_err(|e| self.not_acquired(e));
         }
         let began = Instant::now();
-        if let Some(lease) = self.refuse_deadlock(client, &lock).await? {
+        if let Some(lease) = self.refuse_deadlock(client, &lock, wait.saturating_sub(waited)).await? {
             return Ok(lease);
         }
         let mut told = None;

@@ -150,6 +150,10 @@ impl Wrapper<'_> {
         let span = self.period().and_then(|period| period.unix_ms.as_ref());
         // Not those of a run around this one.
         environment.extend([
+            (
+                crate::job_env::PERMITS_VAR,
+                self.args.mode.limit.map(|_| self.args.permits.unwrap_or(1).to_string()),
+            ),
             (crate::step::JOB_VAR, self.steps_job()),
             ("LEASEHOLD_PERIOD", self.period().map(|period| period.label.clone())),
             ("LEASEHOLD_PERIOD_START_UNIX_MS", span.map(|span| span.start.to_string())),

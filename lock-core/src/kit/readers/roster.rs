@@ -27,7 +27,7 @@ const CLOSING_TTL: Duration = Duration::from_secs(2);
 const SAMPLE_MAX: usize = 4;
 
 #[derive(Debug)]
-pub(super) struct Roster {
+pub(crate) struct Roster {
     pub(super) store: Arc<dyn LeaseBackend>,
     pub(super) context: BackendContext,
     pub(super) names: Names,
@@ -43,7 +43,7 @@ struct Census {
 }
 
 impl Roster {
-    pub(super) fn new(store: Arc<dyn LeaseBackend>, context: BackendContext, names: Names) -> Self {
+    pub(crate) fn new(store: Arc<dyn LeaseBackend>, context: BackendContext, names: Names) -> Self {
         Roster { store, context, names, closer: Mutex::default() }
     }
 
@@ -130,7 +130,7 @@ impl Roster {
         is_closing && !mutant!(ReaderJoinsClosedGroup)
     }
 
-    async fn start_closing(&self, group: Group) -> Result<bool, BackendError> {
+    pub(crate) async fn start_closing(&self, group: Group) -> Result<bool, BackendError> {
         let (owner, profile) = (*self.closer.locked().insert(OwnerId::random()), self.store.profile());
         let ttl = CLOSING_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let mut request = AcquireRequest::new(self.closing(), owner, ttl, self.context.now());
@@ -140,7 +140,7 @@ impl Roster {
         Ok(is_granted)
     }
 
-    async fn stop_closing(&self) -> Result<(), BackendError> {
+    pub(crate) async fn stop_closing(&self) -> Result<(), BackendError> {
         let Some(owner) = *self.closer.locked() else { return Ok(()) };
         self.release(Claim::new(self.closing(), owner, None)).await?;
         *self.closer.locked() = None;

@@ -13,6 +13,8 @@ use crate::{
 
 /// How many permits are acquired or released concurrently.
 const CONCURRENT_MAX: usize = 32;
+/// How much of the holder's label the further permits carry.
+const LABEL_CHARS_MAX: usize = 256;
 
 /// A backend for one try, which applies each call to the other permits too.
 #[derive(Debug)]
@@ -39,7 +41,10 @@ impl Bundle {
             Attempt::Granted(grant) => grant,
             refused => return Ok(refused),
         };
-        let holder_info = request.holder_info.with_note(HolderInfo::BUNDLE_KEY, request.owner.fingerprint());
+        // The first permit has the metadata, which may leave no room for the link to it.
+        let label: String = request.holder_info.label().chars().take(LABEL_CHARS_MAX).collect();
+        let link = [(HolderInfo::BUNDLE_KEY, request.owner.fingerprint())];
+        let holder_info = HolderInfo::new(label, link).unwrap_or_default();
         let (asked, mut granted) = (self.others.locked().clone(), Vec::new());
         for claims in asked.chunks(CONCURRENT_MAX) {
             let acquire = async |Claim { name, owner, .. }| {

@@ -1,0 +1,75 @@
+//! Revoking and forcing out readers, downgraded writers and holders of several permits.
+
+use std::time::Duration;
+
+use leasehold_core::testing::TestStore;
+use leasehold_core::{
+    AcquireRequest, Error, HolderInfo, LeaseClient, MemoryBackend, OwnerId, Released, RevokeStanding,
+    Settings, Watchdog,
+};
+
+use crate::support::name;
+
+const S: Duration = Duration::from_secs(1);
+
+#[tokio::test]
+async fn revoking_a_writer_spares_the_readers_after_its_downgrade() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.client();
+    let mut lease = client.lock("n").acquire().await?;
+    let mut pending = client.revocation(client.holders(&name("n")).await?.holders, S, "alice", "test");
+    pending.notify().await.expect("written");
+    lease.downgrade().await?;
+    let reader = client.lock("n").shared().acquire().await?;
+    let mut revokes = reader.revokes();
+    store.pass(S * 20).await;
+    let heard = tokio::time::timeout(S / 10, revokes.next()).await;
+    assert!(heard.is_err(), "{heard:?}");
+    let forced = pending.force(Duration::ZERO).await?;
+    assert!(matches!(forced, Released::NotHeld { .. }), "{forced:?}");
+    assert_eq!(pending.look().await?, RevokeStanding::Overdue);
+    assert_eq!(client.holders(&name("n")).await?.holders.len(), 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_slot_is_kept_for_the_groups_ttl_and_the_name_for_the_whole_time() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.client();
+    let lock = client.lock("n").ttl(S * 30).shared();
+    let _readers = (lock.acquire().await?, lock.acquire().await?);
+    let holders = client.holders(&name("n")).await?.holders;
+    assert_eq!(client.force_out(&holders[..1], "alice", "test", S * 600).await?.1, S * 30);
+    assert_eq!(client.force_out(&holders[1..], "alice", "test", S * 600).await?.1, S * 600);
+    let seen = client.inspect(&name("n")).await?;
+    assert!(seen.holders.is_empty() && seen.free_in > Some(S * 500), "{seen:?}");
+    assert!(client.inspect(&holders[0].lease).await?.free_in <= Some(S * 30));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_group_is_ended_only_under_the_closing_lease() -> Result<(), Error> {
+    let watchdog = Watchdog::start()?;
+    let client = LeaseClient::new(MemoryBackend::new(watchdog.context()), &watchdog);
+    let _reader = client.lock("n").shared().acquire().await?;
+    let holders = client.holders(&name("n")).await?.holders;
+    let began = watchdog.context().now();
+    let closing = AcquireRequest::new(name("leasehold:closing/n"), OwnerId::random(), S, began);
+    let _granted = client.backend().acquire(&closing).await?;
+    client.force_out(&holders, "alice", "test", S * 60).await.map(drop)?;
+    assert!(watchdog.context().now().since(began) >= S, "it waits for the other closer");
+    assert!(client.inspect(&name("n")).await?.holders.is_empty());
+    assert!(client.inspect(&closing.name).await?.holders.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn permits_with_the_largest_label_are_one_holder() -> Result<(), Error> {
+    let client = TestStore::new()?.client();
+    let info = HolderInfo::new("x".repeat(HolderInfo::BYTES_MAX - 25), [("", ""); 0]).expect("it fits");
+    let _lease =
+        client.lock("n").settings(Settings::new().holder(info)).limit(2).permits(2).acquire().await?;
+    let holders = client.holders(&name("n")).await?.holders;
+    assert_eq!(holders.iter().map(|holder| holder.permits()).collect::<Vec<_>>(), [2]);
+    Ok(())
+}
