@@ -46,7 +46,10 @@ impl Store {
             let session = self.pool.control(&self.link, OP, give_up).await?;
             let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
             let occupant = self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)?;
-            let holders = self.holders(&session, OP, name, (&line, &occupant), give_up).await.or_error(OP)?;
+            let holders = self
+                .holders(&session, OP, name, (&line, &occupant), Some(request.token), give_up)
+                .await
+                .or_error(OP)?;
             let meant: Vec<&Found> = holders.iter().filter(|holder| is_meant(request, holder)).collect();
             if meant.is_empty() {
                 match occupant {
@@ -65,6 +68,12 @@ impl Store {
             if !has_note {
                 keeper = self.announce(request, give_up).await?;
                 has_note = true;
+            }
+            if keeper.is_some() {
+                let others = holders.iter().filter(|it| !is_meant(request, it)).cloned().collect();
+                if !self.mark_holders(&session, name, others, give_up).await.or_error(OP)? {
+                    continue;
+                }
             }
             let is_group = request.fingerprint.is_none() && meant.iter().any(|it| it.role().is_reader());
             let is_last = meant.len() <= DELETES_AT_ONCE;

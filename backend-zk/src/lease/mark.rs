@@ -8,6 +8,9 @@ const KEY: &str = "leasehold.shared";
 // One byte each, so that settling never makes the metadata too large.
 const UNSETTLED: &str = "u";
 const SETTLED: &str = "s";
+// Readers that are not settled, and held the name when a forced release kept it.
+const UNSETTLED_HOLDER: &str = "h";
+const LEGACY_HOLDER: &str = "l";
 
 /// What a node's mark says about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +28,7 @@ impl Role {
     pub(crate) fn of(info: &HolderInfo) -> Self {
         match info.meta().find(|(key, _)| *key == KEY) {
             None => Role::Writer,
-            Some((_, UNSETTLED)) => Role::Unsettled,
+            Some((_, UNSETTLED | UNSETTLED_HOLDER)) => Role::Unsettled,
             Some((_, SETTLED)) => Role::Settled,
             Some(_) => Role::LegacyReader,
         }
@@ -57,6 +60,17 @@ pub(crate) fn marked(op: &'static str, request: &AcquireRequest) -> Result<Holde
 /// The holder information of a reader whose record has its group's token.
 pub(crate) fn settled(op: &'static str, info: &HolderInfo) -> Result<HolderInfo, BackendError> {
     with_mark(info, Some(SETTLED)).map_err(|_| too_large(op))
+}
+
+/// The holder information of a reader that is not settled, and holds a name that is about to be kept.
+pub(crate) fn holding(op: &'static str, info: &HolderInfo) -> Result<HolderInfo, BackendError> {
+    let value = if Role::of(info) == Role::Unsettled { UNSETTLED_HOLDER } else { LEGACY_HOLDER };
+    with_mark(info, Some(value)).map_err(|_| too_large(op))
+}
+
+/// Whether the mark proves that the reader was admitted.
+pub(crate) fn is_holding(info: &HolderInfo) -> bool {
+    info.meta().any(|pair| matches!(pair, (KEY, SETTLED | UNSETTLED_HOLDER | LEGACY_HOLDER)))
 }
 
 /// The holder information as the holder gave it.

@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use leasehold_core::{AcquireRequest, BackendError, BootTime, Inspection, LeaseName, Mode};
+use leasehold_core::{AcquireRequest, BackendError, BootTime, Inspection, LeaseName, Mode, Token};
 
 use crate::conn::reads::{Get, Read};
 use crate::conn::session::Session;
@@ -13,7 +13,7 @@ use crate::keys::Place;
 use crate::lease::calls::shown;
 use crate::lease::decide::Line;
 use crate::lease::group::founder;
-use crate::lease::mark::Role;
+use crate::lease::mark::{self, Role};
 
 /// The records of a queue, and the queue as it was after they were read.
 pub(crate) struct Survey {
@@ -101,13 +101,42 @@ impl Store {
         Ok(self.survey(op, &request.name, (session, mine), line, give_up).await?.blocking(mine))
     }
 
+    /// The readers among `listed` that are ahead of its first writer, including nodes that were replaced since the listing.
+    async fn leading_readers(
+        &self,
+        session: &Session,
+        op: &'static str,
+        name: &LeaseName,
+        mut listed: Vec<Place>,
+        give_up: BootTime,
+    ) -> Result<Vec<Found>, Failure> {
+        while !listed.is_empty() {
+            let survey = self.read_all(session, op, name, &listed, give_up).await?;
+            // A move keeps the sequence and the tag, and a conversion the sequence and the session.
+            let is_listed = |new: &Place| {
+                listed.iter().any(|old| {
+                    old.sequence == new.sequence && (old.tag == new.tag || old.session == new.session)
+                })
+            };
+            let present: Vec<Place> = survey.line.places.iter().copied().filter(is_listed).collect();
+            if present.len() == survey.nodes.len() {
+                return Ok(survey.readers().cloned().collect());
+            }
+            listed = present;
+        }
+        Ok(Vec::new())
+    }
+
     /// All holders of a name. A reader that has not settled yet has the token that it is about to get.
+    ///
+    /// On a kept name a reader may hold without proof of it, so one with the token `sought` always counts.
     pub(crate) async fn holders(
         &self,
         session: &Session,
         op: &'static str,
         name: &LeaseName,
         (line, occupant): (&Line, &Occupant),
+        sought: Option<Token>,
         give_up: BootTime,
     ) -> Result<Vec<Found>, Failure> {
         let (mut holders, rest) = match occupant {
@@ -116,14 +145,20 @@ impl Store {
             Occupant::Holder(first) => (vec![first.clone()], line.places.get(1..).unwrap_or_default()),
             Occupant::Kept(..) => (Vec::new(), &line.places[..]),
         };
-        if !rest.is_empty() {
-            let survey = self.read_all(session, op, name, rest, give_up).await?;
-            // A name that is kept after the forced release of one reader admits no new ones, but the others still hold it.
-            holders
-                .extend(survey.readers().filter(|it| !line.is_kept || it.role() == Role::Settled).cloned());
+        let mut readers = self.leading_readers(session, op, name, rest.to_vec(), give_up).await?;
+        if let Occupant::Kept(_, last) = occupant {
+            // A kept name admits no new readers, but earlier ones still hold it. A waiter's token is above the last grant's.
+            readers.retain(|it| {
+                mark::is_holding(&it.record.info) || it.token <= *last || Some(it.token) == sought
+            });
         }
-        if let Some(token) = founder(holders.iter()).map(|founder| founder.token) {
-            holders.iter_mut().filter(|it| it.role() == Role::Unsettled).for_each(|it| it.token = token);
+        holders.append(&mut readers);
+        for at in 0..holders.len() {
+            if holders[at].role() == Role::Unsettled
+                && let Some(token) = founder(holders.iter(), holders[at].record.meta).map(|it| it.token)
+            {
+                holders[at].token = token;
+            }
         }
         Ok(holders)
     }
@@ -137,7 +172,7 @@ impl Store {
         (line, occupant): (&Line, &Occupant),
         give_up: BootTime,
     ) -> Result<Inspection, BackendError> {
-        let holders = self.holders(session, op, name, (line, occupant), give_up).await.or_error(op)?;
+        let holders = self.holders(session, op, name, (line, occupant), None, give_up).await.or_error(op)?;
         Ok(shown(name.clone(), line, occupant, &holders))
     }
 }

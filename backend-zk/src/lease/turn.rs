@@ -80,9 +80,16 @@ impl Store {
         let anchor = session.anchor();
         let reading = async {
             let (line, meta) = self.line_and_meta(entry, give_up).await?;
-            Ok((self.admit(request, entry, line, give_up).await?, meta))
+            let is_current = meta.as_ref().is_some_and(|stat| stat.mzxid == entry.meta_zxid);
+            // An outdated reader settles nobody (I2), and `hold` rejects it in its turn.
+            let admitted = match is_current {
+                true => self.admit(request, entry, line, give_up).await?,
+                false => (self.blocking(OP, request, (session, place), line, give_up).await?, entry.token),
+            };
+            Ok((admitted, meta, is_current))
         };
-        let ((line, token), meta) = reading.await.map_err(|failure| self.waiter_error(place, failure))?;
+        let ((line, token), meta, is_current) =
+            reading.await.map_err(|failure| self.waiter_error(place, failure))?;
         let entry = &Entry { token, ..entry.clone() };
         match line.decide(place) {
             Decision::Gone => {
@@ -104,7 +111,9 @@ impl Store {
                 let failed = self.occupant(session, OP, name, &line, give_up).await.err();
                 Err(failed.map_or_else(|| busy(OP), |failure| failure.into_error(OP)))
             }
-            Decision::Granted if self.link.now().since(anchor) < session.granted / RECENT_DIVISOR => {
+            Decision::Granted
+                if !is_current || self.link.now().since(anchor) < session.granted / RECENT_DIVISOR =>
+            {
                 self.hold(request, entry, (anchor, meta), give_up).await
             }
             Decision::Granted => self.take_turn(request, entry, give_up).await,

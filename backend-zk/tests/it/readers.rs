@@ -8,6 +8,8 @@ use leasehold_core::{
     AcquireRequest, Admission, Attempt, Convert, ForceRelease, HolderInfo, LeaseAdmin, LeaseBackend,
     LostCause, Mode, Released, RenewAnswer, Settings, Token,
 };
+use leasehold_testkit::proxy::{Action, When};
+use leasehold_testkit::zk::ZkOptions;
 
 use crate::support::*;
 
@@ -23,6 +25,29 @@ async fn queued(backend: &dyn LeaseBackend) -> AcquireRequest {
     request.admission = Admission::Queue;
     assert!(matches!(attempt(backend, &request).await, Attempt::Held(_)));
     request
+}
+
+/// For tests that hold a request back.
+async fn patient() -> Fixture {
+    Fixture::with(ZkOptions::new(), |config| config.op_timeout = Duration::from_secs(20)).await
+}
+
+async fn shown_tokens(backend: &dyn LeaseBackend) -> Vec<Token> {
+    backend.inspect(&name("n")).await.expect("an answer").holders.iter().map(|it| it.token).collect()
+}
+
+async fn force(backend: &dyn LeaseAdmin, token: Token, only: Option<&AcquireRequest>, keep_for: Duration) {
+    let mut forced = ForceRelease::new(name("n"), token, "operator", "test", now());
+    (forced.fingerprint, forced.keep_for) = (only.map(|it| it.owner.fingerprint()), keep_for);
+    assert!(matches!(backend.force_release(&forced).await, Ok(Released::Released)));
+}
+
+/// The nodes of the queue, in order.
+async fn nodes(operator: &Operator) -> Vec<String> {
+    let mut nodes = operator.children(&dir("n")).await;
+    nodes.retain(|node| node.contains('-'));
+    nodes.sort_by_key(|node| node.rsplit('-').next().map(str::to_owned));
+    nodes
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,4 +168,127 @@ async fn a_writer_with_a_readers_metadata_is_still_exclusive() {
     let lock = fixture.client().lock("n");
     let _writer = lock.clone().settings(Settings::new().holder(copied)).try_acquire().await.unwrap();
     assert!(lock.shared().try_acquire().await.is_err_and(|error| error.is_held()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_never_takes_the_token_of_an_outdated_waiter() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    for outdated_wakes_first in [true, false] {
+        let writer = grant(backend, "n", TTL).await;
+        let outdated = queued(backend).await;
+        let epoch = backend.raise_epoch().await.expect("raised");
+        let current = queued(backend).await;
+        release(backend, &writer).await;
+        if outdated_wakes_first {
+            assert!(try_attempt(backend, &outdated).await.is_err());
+        }
+        let (first, second) = (granted(backend, &current).await, granted(backend, &shared()).await);
+        assert_eq!((first.token.epoch(), second.token), (epoch, first.token));
+        assert!(shown_tokens(backend).await.ends_with(&[first.token; 2]));
+        if !outdated_wakes_first {
+            assert!(try_attempt(backend, &outdated).await.is_err());
+        }
+        release(backend, &first).await;
+        release(backend, &second).await;
+        let free = async || backend.inspect(&name("n")).await.unwrap().holders.is_empty().then_some(());
+        until("the outdated node is deleted", TTL, free).await;
+        let after = grant(backend, "n", TTL).await;
+        assert!(after.token > first.token);
+        release(backend, &after).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_keep_their_tokens_across_a_raised_epoch_and_later_ones_get_the_new_epoch() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    let mut tokens = vec![granted(backend, &shared()).await.token];
+    for _ in 0..2 {
+        let epoch = backend.raise_epoch().await.expect("raised");
+        let (first, second) = (granted(backend, &shared()).await, granted(backend, &shared()).await);
+        assert_eq!((first.token.epoch(), second.token), (epoch, first.token));
+        tokens.extend([first.token; 2]);
+        assert_eq!(shown_tokens(backend).await, tokens);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_copy_does_not_revive_a_revoked_token() {
+    let fixture = patient().await;
+    let rival = fixture.rival().await;
+    let (readers, late) = ([shared(), shared()], shared());
+    let revoked = granted(&rival.backend, &readers[0]).await.token;
+    granted(&rival.backend, &readers[1]).await;
+    let copy = fixture.proxy.once(When::request().containing(r#""leasehold.shared":"s""#), Action::Hold);
+    let forcing = async {
+        tokio::time::timeout(TTL, copy.hit()).await.expect("the copy is sent");
+        for reader in &readers {
+            force(&rival.backend, revoked, Some(reader), Duration::ZERO).await;
+        }
+        copy.release();
+    };
+    let (late, ()) = tokio::join!(granted(&fixture.backend, &late), forcing);
+    assert!(late.token > revoked);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kept_name_shows_and_releases_its_unsettled_and_legacy_holders() {
+    let fixture = patient().await;
+    let (backend, operator) = (&fixture.backend, fixture.operator().await);
+    let mut readers = Vec::new();
+    for at in 0..3 {
+        readers.push(granted(backend, &shared()).await);
+        if at < 2 {
+            let path = format!("{}/{}", dir("n"), nodes(&operator).await[at]);
+            let record = String::from_utf8(operator.0.get_data(&path).await.unwrap().0).unwrap();
+            operator.put(&path, &record.replace(r#":"u""#, r#":"1""#)).await;
+        }
+    }
+    force(backend, readers[0].token, None, TTL).await;
+    queued(backend).await;
+    for at in 1..3 {
+        let holding: Vec<Token> = readers[at..].iter().map(|it| it.token).collect();
+        assert_eq!(shown_tokens(backend).await, holding);
+        force(backend, readers[at].token, None, TTL).await;
+        assert!(matches!(renew(backend, &readers[at]).await, RenewAnswer::Lost(_)));
+    }
+    let seen = backend.inspect(&name("n")).await.expect("an answer");
+    assert_eq!((seen.holders.len(), seen.waiting), (0, Some(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_waited_for_the_writer_does_not_hold_the_kept_name() {
+    let fixture = patient().await;
+    let backend = &fixture.backend;
+    let writer = grant(backend, "n", TTL).await;
+    let reader = queued(backend).await;
+    force(backend, writer.token, None, TTL).await;
+    assert!(shown_tokens(backend).await.is_empty());
+    force(backend, writer.token, None, Duration::ZERO).await;
+    assert!(granted(backend, &reader).await.token > writer.token);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_behind_a_writer_that_moves_is_not_shown_as_a_holder() {
+    let fixture = patient().await;
+    let (rival, operator) = (fixture.rival().await, fixture.operator().await);
+    let holder = granted(&rival.backend, &shared()).await;
+    let mut writer = request("n", TTL);
+    writer.admission = Admission::Queue;
+    assert!(matches!(attempt(&rival.backend, &writer).await, Attempt::Held(_)));
+    queued(&rival.backend).await;
+    let node = nodes(&operator).await.remove(1);
+    let read = fixture.proxy.once(When::request().containing(&node), Action::Hold);
+    let moving = async {
+        tokio::time::timeout(TTL, read.hit()).await.expect("the writer's node is read");
+        let old = format!("{}/{node}", dir("n"));
+        let new = format!("{}/{}.{:016x}{}", dir("n"), &node[..16], 1, &node[33..]);
+        let record = String::from_utf8(operator.0.get_data(&old).await.unwrap().0).unwrap();
+        operator.put(&new, &record).await;
+        operator.0.delete(&old, None).await.unwrap();
+        read.release();
+    };
+    let (shown, ()) = tokio::join!(shown_tokens(&fixture.backend), moving);
+    assert_eq!(shown, [holder.token]);
 }
