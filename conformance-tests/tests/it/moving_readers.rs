@@ -8,6 +8,15 @@ async fn taken(store: &dyn LeaseAdmin, prefix: &str) -> Vec<Inspection> {
     store.list(prefix, &Page::first()).await.expect("answered")
 }
 
+async fn until(what: &str, is_reached: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !is_reached().await {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), polling).await.expect(what);
+}
+
 struct Fleet {
     clock: ManualClock,
     watchdog: Watchdog,
@@ -34,6 +43,34 @@ impl Fleet {
             Attempt::Granted(grant) => Some(grant),
             Attempt::Held(_) => None,
         }
+    }
+
+    async fn read_for(&self, store_ttl: Duration) -> Grant {
+        let mut request = self.request();
+        request.store_ttl = store_ttl;
+        let Ok(Attempt::Granted(grant)) = self.client.acquire(&request).await else {
+            panic!("no writer has it")
+        };
+        grant
+    }
+
+    /// Returns the countdown.
+    async fn renew(&self, held: &Grant) -> Duration {
+        let renewal = Renewal::new(held.claim(), TTL, self.stores.context.now());
+        match self.client.renew(&[renewal]).await[..] {
+            [Ok(RenewAnswer::Renewed { ttl, .. })] => ttl,
+            ref answer => panic!("it is held: {answer:?}"),
+        }
+    }
+
+    /// Starts the migration, and lets clients notice.
+    async fn start(&self) {
+        assert_eq!(self.stores.migration().step(FINISH).await.expect("answered"), Moved::To(Stage::Both));
+        self.clock.advance(Duration::from_secs(2));
+    }
+
+    fn operator(&self) -> LeaseClient {
+        LeaseClient::new(self.stores.client(), &self.watchdog)
     }
 
     async fn release(&self, grant: &Grant) {
@@ -185,7 +222,7 @@ async fn the_last_reader_frees_the_name_in_a_sealed_source() {
     assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
 }
 
-/// With two writers, the readers are overtaken, and join the store's queue.
+/// With two writers, the readers are overtaken, and one of them joins the store's queue.
 #[tokio::test]
 async fn readers_that_wait_behind_writers_hold_the_name_together() {
     for writers in [1, 2] {
@@ -212,7 +249,11 @@ async fn readers_that_wait_behind_writers_hold_the_name_together() {
             tokio::time::sleep(Duration::from_millis(500)).await;
             writer.release().await.expect("answered");
             writer = next.await.expect("no panic").expect("it is first");
-            tokio::time::timeout(within, queued(3)).await.expect("the readers queue");
+            tokio::time::timeout(within, queued(1)).await.expect("a reader queues");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            // Two entries would be taken for writers by a try.
+            assert_eq!(stores.source.inspect(&name("job")).await.expect("answered").waiting, Some(1));
+            assert_eq!(taken(&stores.source, "leasehold:gate/").await.len(), 1);
         }
         let written = writer.token();
         writer.release().await.expect("answered");
@@ -259,4 +300,162 @@ async fn a_target_without_shared_locks_is_named_by_the_plan_and_refuses_readers(
     let refused = fleet.stores.client().acquire(&fleet.request()).await.expect_err("no shared locks");
     assert_eq!(refused.kind(), ErrorKind::Unsupported);
     assert!(taken(&fleet.stores.source, "").await.is_empty());
+}
+
+#[tokio::test]
+async fn a_group_in_the_target_has_the_ttl_of_the_sources() {
+    let fleet = Fleet::new();
+    let long = fleet.read_for(TTL).await;
+    fleet.start().await;
+    fleet.read_for(TTL / 10).await;
+    assert_eq!(fleet.renew(&long).await, TTL);
+    assert_eq!(taken(&fleet.stores.target, "job#").await.len(), 2);
+}
+
+#[tokio::test]
+async fn a_reader_is_not_carried_into_a_group_with_a_shorter_ttl() {
+    let fleet = Fleet::new();
+    let long = fleet.read_for(TTL).await;
+    fleet.start().await;
+    let plain = LeaseClient::new(fleet.stores.target.clone(), &fleet.watchdog);
+    fleet.stores.target.raise_floor(Some(&long.name), long.token).await.expect("answered");
+    let short = plain.lock("job").ttl(TTL / 10).shared().try_acquire().await.expect("it is free");
+    assert_eq!(fleet.renew(&long).await, TTL);
+    assert_eq!(taken(&fleet.stores.target, "job#").await.len(), 1, "only the short reader");
+    let moved = fleet.stores.migration().step(FINISH).await.expect("answered");
+    assert!(matches!(moved, Moved::Waiting(_)), "{moved:?}");
+    short.release().await.expect("answered");
+    assert_eq!(fleet.renew(&long).await, TTL);
+    assert_eq!(taken(&fleet.stores.target, "job#").await.len(), 1, "only the long reader");
+}
+
+#[tokio::test]
+async fn a_reader_survives_the_copy_of_an_earlier_releases_coordinator() {
+    let fleet = Fleet::new();
+    fleet.start().await;
+    let (first, second) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
+    // That coordinator replaces all values whose names are not reserved for migrations.
+    let _ = fleet.stores.target.purge(&name("leasehold:readers/job"), first.token).await.expect("answered");
+    let members = FencedStore::list(&fleet.stores.target, &name("leasehold:migration:readers/job"), "").await;
+    assert_eq!(members.expect("answered").len(), 1);
+    let group = fleet.stores.target.inspect(&first.name).await.expect("answered").holders.remove(0);
+    let (_, text) = group.info.meta().find(|(key, _)| *key == "leasehold.readers").expect("a group");
+    let (_, ttl) = text.split_once('/').expect("an owner and a TTL");
+    assert!(ttl.parse::<u64>().is_err(), "an earlier release would join it: {ttl}");
+    fleet.release(&first).await;
+    assert_eq!(fleet.stores.token(&fleet.stores.target).await.expect("answered"), None);
+    fleet.release(&second).await;
+    assert!(fleet.stores.token(&fleet.stores.target).await.expect("answered").is_some());
+}
+
+#[tokio::test]
+async fn a_join_of_the_target_outlasts_the_renewal_that_began_it() {
+    let mut fleet = Fleet::new();
+    let target = Faulty::new(Arc::new(fleet.stores.target.clone()), fleet.stores.context.clone());
+    let (source, slow) = (Arc::new(fleet.stores.source.clone()), Arc::new(target.clone()));
+    fleet.client = MigratingBackend::new(source, slow, fleet.stores.context.clone()).expect("a client");
+    let held = fleet.read_for(TTL).await;
+    fleet.start().await;
+    target.set(Op::Acquire, Fate::HoldRequest);
+    let renewals = [Renewal::new(held.claim(), TTL, fleet.stores.context.now())];
+    fleet.clock.advance(TTL / 8);
+    assert!(matches!(fleet.client.renew(&renewals).await[..], [Ok(RenewAnswer::Renewed { .. })]));
+    until("the join begins", async || target.count(Op::Acquire) == 1).await;
+    target.open();
+    until("the join continues", async || taken(&fleet.stores.target, "job").await.len() == 2).await;
+    fleet.renew(&held).await;
+    assert_eq!((target.count(Op::Acquire), target.count(Op::Release)), (2, 0), "one slot and one group");
+    fleet.step(FINISH, Stage::Draining, &held).await;
+}
+
+#[tokio::test]
+async fn a_revocation_follows_a_reader_by_the_fingerprint_of_its_lease() {
+    let fleet = Fleet::new();
+    let (first, held) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
+    // So the other one gets another slot in the target.
+    fleet.release(&first).await;
+    let operator = fleet.operator();
+    let holders = operator.holders(&held.name).await.expect("answered").holders;
+    assert_eq!(
+        holders.iter().map(|one| &*one.view.fingerprint).collect::<Vec<_>>(),
+        [held.owner.fingerprint()]
+    );
+    let pending = operator.revocation(holders, TTL, "operator", "a test");
+    for stage in [Stage::Both, Stage::Draining, Stage::Target] {
+        fleet.step(FINISH, stage, &held).await;
+        assert_eq!(pending.remaining().await.expect("answered").len(), 1, "in {stage:?}");
+    }
+    assert!(matches!(pending.force(Duration::ZERO).await, Ok(Released::Released)));
+    assert!(pending.remaining().await.expect("answered").is_empty());
+}
+
+#[tokio::test]
+async fn a_reader_of_the_target_alone_is_shown_beside_one_in_the_same_slot_of_the_source() {
+    let fleet = Fleet::new();
+    go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
+    let stranger = fleet.read_in(&fleet.stores.source).await;
+    fleet.stores.seal().await;
+    let expected = [stranger.fingerprint(), fleet.read_for(TTL).await.owner.fingerprint()];
+    let operator = fleet.operator();
+    let shown = async || {
+        let holders = operator.holders(&name("job")).await.expect("answered").holders;
+        (holders.iter().map(|one| one.view.fingerprint.clone()).collect::<Vec<_>>(), holders)
+    };
+    let (fingerprints, holders) = shown().await;
+    assert_eq!(fingerprints, expected);
+    operator.force_out(&holders[1..], "operator", "a test", Duration::ZERO).await.expect("answered");
+    assert_eq!(shown().await.0, expected[..1]);
+}
+
+#[tokio::test]
+async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    let source = Faulty::new(Arc::new(stores.source.clone()), watchdog.context());
+    let client =
+        MigratingBackend::new(Arc::new(source.clone()), Arc::new(stores.target.clone()), watchdog.context());
+    let within = Duration::from_secs(20);
+    let write = || LeaseClient::new(stores.source.clone(), &watchdog).lock("job").wait(within);
+    let is_queued = async || stores.source.inspect(&name("job")).await.expect("answered").waiting == Some(1);
+    let writer = write().acquire().await.expect("it is free");
+    let read = LeaseClient::new(client.expect("a client"), &watchdog).lock("job").wait(within).shared();
+    let (reader, next) = (tokio::spawn(async move { read.acquire().await }), write());
+    // Time for the reader to see the first writer.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    let next = tokio::spawn(async move { next.acquire().await });
+    until("the second writer queues", &is_queued).await;
+    writer.release().await.expect("answered");
+    let writer = next.await.expect("no panic").expect("it is first");
+    until("the reader queues", &is_queued).await;
+    let sent = source.count(Op::Acquire);
+    source.set_times(Op::Acquire, Fate::BreakReply, 1);
+    until("it tries again", async || source.count(Op::Acquire) > sent + 1).await;
+    writer.release().await.expect("answered");
+    assert!(reader.await.expect("no panic").expect("it is free").check().is_ok());
+}
+
+#[tokio::test]
+async fn a_reader_without_room_for_the_notes_is_refused() {
+    let fleet = Fleet::new();
+    let mut request = fleet.request();
+    request.holder_info = HolderInfo::new("x".repeat(4_050), [("", ""); 0]).expect("legal");
+    assert_eq!(fleet.client.acquire(&request).await.expect_err("too large").kind(), ErrorKind::ConfigInvalid);
+    assert!(taken(&fleet.stores.source, "").await.is_empty());
+    request.mode = Mode::Exclusive;
+    assert!(matches!(fleet.client.acquire(&request).await, Ok(Attempt::Granted(_))));
+}
+
+#[tokio::test]
+async fn garbage_collection_removes_the_readers_records_in_both_stores() {
+    let fleet = Fleet::new();
+    fleet.start().await;
+    fleet.release(&fleet.read_for(TTL).await).await;
+    let are_kept = async || {
+        let here = fleet.stores.source.get(&name("leasehold:readers-closed/job"), "group").await;
+        let there = fleet.stores.target.get(&name("leasehold:migration:closed/job"), "group").await;
+        [here, there].map(|value| value.expect("answered").is_some())
+    };
+    assert_eq!(are_kept().await, [true; 2]);
+    fleet.client.collect_garbage().await.expect("answered");
+    assert_eq!(are_kept().await, [false; 2]);
 }

@@ -50,6 +50,14 @@ pub trait Movable: Debug + Send + Sync {
 /// The holder metadata in which a migration's target keeps the token that the source granted.
 pub(crate) const TOKEN_KEY: &str = "leasehold:token";
 
+/// The holder metadata with the fingerprint of a migrating reader's lease. Its slots have other owners.
+pub(crate) const READER_KEY: &str = "leasehold:reader";
+
+/// The fingerprint of the migrating reader that `holder` stands for.
+pub(crate) fn migrating_reader(holder: &HolderView) -> Option<&str> {
+    holder.info.meta().find(|(key, _)| *key == READER_KEY).map(|(_, fingerprint)| fingerprint)
+}
+
 /// A holder in the target with the token that it was granted.
 pub(crate) fn unmarked_holder(mut holder: HolderView) -> HolderView {
     if let Some(token) = holder.info.take_note(TOKEN_KEY).and_then(|token| token.parse().ok()) {

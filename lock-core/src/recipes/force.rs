@@ -176,10 +176,8 @@ impl Force<'_> {
         if self.empty_group(name, token).await?.is_none() {
             return Ok(None);
         }
-        let Ok(closed) = LeaseName::new(format!("{}readers-closed/{name}", LeaseName::RESERVED)) else {
-            return Ok(Some(Duration::ZERO));
-        };
-        let owner = group.owner.to_hex();
+        let Some(names) = Names::new(name) else { return Ok(Some(Duration::ZERO)) };
+        let (closed, owner) = (group.closed_record(&names), group.owner.to_hex());
         let put = self.client.notes()?.put(&closed, "group", owner.as_bytes(), token);
         if self.client.bounded(OP, Effect::Unknown, put).await? != Fenced::Accepted {
             return Ok(Some(Duration::ZERO));

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::contract::movable::unmarked_holder;
+use crate::contract::movable::{READER_KEY, migrating_reader, unmarked_holder};
 use crate::kit::readers::Group;
 use crate::{
     BackendError, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName, Token,
@@ -61,8 +61,18 @@ impl Holder {
         self.grants.iter().any(|(name, _)| name == lease)
     }
 
+    /// Whether this is a reader that a migration can move to another lease and token.
+    fn is_moving(&self) -> bool {
+        self.is_reader() && self.grants.iter().any(|(_, view)| migrating_reader(view).is_some())
+    }
+
     /// Whether `leases` show one of its grants.
     pub(crate) fn is_among(&self, leases: &[Inspection]) -> bool {
+        if self.is_moving() {
+            let mut views = leases.iter().flat_map(|seen| &seen.holders);
+            return views
+                .any(|view| migrating_reader(view).unwrap_or(&view.fingerprint) == self.view.fingerprint);
+        }
         self.grants.iter().any(|(lease, own)| {
             leases.iter().filter(|seen| seen.name == *lease).flat_map(|seen| &seen.holders).any(|view| {
                 let has_token = view.token == own.token || granted(view) == granted(own);
@@ -105,9 +115,18 @@ impl Holders {
         leases.dedup_by(|a, b| a.name == b.name);
         let own = leases.iter().find(|seen| seen.name == name);
         let group = own.filter(|own| Group::of(own.holder()).is_some());
+        let shared = own.filter(|own| own.holder().is_some_and(|holder| holder.is_shared));
         let mut holders: Vec<Holder> = Vec::new();
         for (seen, view) in leases.iter().flat_map(|seen| seen.holders.iter().map(move |view| (seen, view))) {
-            let holder = |mode| Holder::new(&seen.name, view, mode, seen.waiting);
+            let holder = |mode| {
+                let mut holder = Holder::new(&seen.name, view, mode, seen.waiting);
+                if let Some(fingerprint) = holder.view.info.take_note(READER_KEY) {
+                    holder.view.fingerprint = fingerprint;
+                }
+                holder
+            };
+            // The readers of a migration's source hide the group in its target.
+            let group = group.or(shared.filter(|_| migrating_reader(view).is_some()));
             match (seen.name.slot_of().map(|(_, mode)| mode), group) {
                 (Some(HoldMode::Permit), _) => {
                     let mut permit = holder(HoldMode::Permit);
@@ -131,9 +150,9 @@ impl Holders {
                 }
                 // A slot without a group: its reader is not admitted, or has lost the name.
                 (Some(_), None) => {}
+                (None, _) if view.is_shared => holders.push(holder(HoldMode::Shared)),
                 (None, Some(_)) if has_readers && !mutant!(ReadersShownAsOne) => {}
                 (None, Some(_)) => holders.push(Holder { is_group: true, ..holder(HoldMode::Shared) }),
-                (None, None) if view.is_shared => holders.push(holder(HoldMode::Shared)),
                 (None, None) => holders.push(holder(HoldMode::Exclusive)),
             }
         }
@@ -245,10 +264,34 @@ impl LeaseClient {
         Ok(Holders::resolve(name.clone(), leases, has_readers))
     }
 
+    /// Reads the names of those `holders` that a migration can move.
+    pub(crate) async fn moving_readers(&self, holders: &[Holder]) -> Result<Vec<Holders>, BackendError> {
+        let mut read: Vec<Holders> = Vec::new();
+        for holder in holders.iter().filter(|holder| holder.is_moving()) {
+            if !read.iter().any(|seen| seen.name == holder.name) {
+                read.push(self.lock_holders(&holder.name).await?);
+            }
+        }
+        Ok(read)
+    }
+
+    /// `holders`, with each reader of a migration where it is now, unless it has left.
+    pub(crate) async fn follow(&self, holders: &[Holder]) -> Result<Vec<Holder>, BackendError> {
+        let read = self.moving_readers(holders).await?;
+        let current = |holder: &Holder| {
+            let is_same = |now: &&Holder| now.view.fingerprint == holder.view.fingerprint;
+            let moved = read.iter().flat_map(|seen| &seen.holders).find(is_same);
+            if holder.is_moving() { moved.cloned() } else { Some(holder.clone()) }
+        };
+        Ok(holders.iter().filter_map(current).collect())
+    }
+
     /// The lease `name`, and the slots of its readers if a group holds it; and whether those could be listed.
     async fn with_slots(&self, name: &LeaseName) -> Result<(Vec<Inspection>, bool), BackendError> {
         let mut leases = vec![self.inspect(name).await?];
-        if Group::of(leases[0].holder()).is_some() {
+        let is_migrating = self.backend().facets().serving.is_some();
+        let may_hide_group = is_migrating && leases[0].holder().is_some_and(|holder| holder.is_shared);
+        if may_hide_group || Group::of(leases[0].holder()).is_some() {
             match self.taken(&format!("{name}#reader-")).await {
                 Ok(slots) => leases.extend(slots.into_iter().filter(|slot| slot.name.given() == *name)),
                 Err(e) if matches!(e.kind(), ErrorKind::Unsupported | ErrorKind::PermissionDenied) => {
@@ -278,7 +321,7 @@ mod tests {
     fn leases_resolve_to_holders() {
         let [a, b, c] = [(); 3].map(|()| OwnerId::random());
         let mut group = held("r", c, 5);
-        group.holders[0].info = Group::info(c, Duration::from_secs(1));
+        group.holders[0].info = Group::info(c, Duration::from_secs(1), false);
         let mut further = held("p#permit-10", c, 1);
         further.holders[0].info = HolderInfo::default().with_note(HolderInfo::BUNDLE_KEY, a.fingerprint());
         let listed = vec![

@@ -444,10 +444,14 @@ impl PendingRevoke {
         let grants = self.holders.iter().flat_map(|holder| &holder.grants);
         let mut names: Vec<LeaseName> = grants.map(|(lease, _)| lease.clone()).collect();
         names.dedup();
-        match &names[..] {
-            [name] => Ok(vec![self.client.inspect(name).await?]),
-            names => self.client.inspect_many(names).await,
-        }
+        let mut leases = match &names[..] {
+            [name] => vec![self.client.inspect(name).await?],
+            names => self.client.inspect_many(names).await?,
+        };
+        leases.extend(
+            self.client.moving_readers(&self.holders).await?.into_iter().flat_map(|seen| seen.leases),
+        );
+        Ok(leases)
     }
 
     /// The holders that have not left.
@@ -571,7 +575,7 @@ impl PendingRevoke {
     pub async fn force_out(&self, keep_for: Duration) -> Result<(Released, Duration), BackendError> {
         let force =
             Force { client: &self.client, by: &self.by, reason: &self.reason, keep_for, fences: true };
-        force.out(&self.holders).await
+        force.out(&self.client.follow(&self.holders).await?).await
     }
 }
 

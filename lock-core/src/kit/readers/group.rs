@@ -7,6 +7,8 @@ use crate::types::sync::MutexExt;
 use crate::{BootTime, Claim, HolderInfo, HolderView, LeaseName, OwnerId, Token};
 
 const BLOCKS_READERS: &str = "leasehold.blocks-readers";
+/// Follows the TTL of a group that [is apart](Group::is_apart). Earlier releases cannot parse that, and see a writer.
+const APART: &str = "/apart";
 /// How many memberships a client remembers.
 const RECENT_MAX: usize = 64;
 
@@ -16,6 +18,15 @@ pub(crate) struct Group {
     pub(crate) owner: OwnerId,
     pub(crate) token: Token,
     pub(crate) ttl: Duration,
+    /// Its fenced values have names that no release's migration overwrites with those of another store.
+    pub(crate) is_apart: bool,
+}
+
+/// How a reader starts a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Founding {
+    pub(crate) ttl_min: Duration,
+    pub(crate) is_apart: bool,
 }
 
 impl Group {
@@ -24,15 +35,22 @@ impl Group {
         let holder = holder?;
         let (owner, ttl) =
             holder.info.meta().find(|(key, _)| *key == HolderInfo::READERS_KEY)?.1.split_once('/')?;
+        let (ttl, is_apart) = ttl.strip_suffix(APART).map_or((ttl, false), |ttl| (ttl, true));
         let (owner, ttl) = (OwnerId::from_hex(owner)?, Duration::from_nanos(ttl.parse().ok()?));
         // Metadata that was copied from another grant describes no group.
-        (owner.fingerprint() == holder.fingerprint).then_some(Group { owner, token: holder.token, ttl })
+        (owner.fingerprint() == holder.fingerprint).then_some(Group {
+            owner,
+            token: holder.token,
+            ttl,
+            is_apart,
+        })
     }
 
-    pub(crate) fn info(owner: OwnerId, ttl: Duration) -> HolderInfo {
+    pub(crate) fn info(owner: OwnerId, ttl: Duration, is_apart: bool) -> HolderInfo {
+        let apart = if is_apart { APART } else { "" };
         HolderInfo::new(
             "readers",
-            [(HolderInfo::READERS_KEY, format!("{}/{}", owner.to_hex(), ttl.as_nanos()))],
+            [(HolderInfo::READERS_KEY, format!("{}/{}{apart}", owner.to_hex(), ttl.as_nanos()))],
         )
         .unwrap_or_default()
     }

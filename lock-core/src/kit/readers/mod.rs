@@ -32,10 +32,10 @@ use std::sync::Arc;
 
 #[cfg(leasehold_mutants)]
 pub(crate) use group::is_blocking;
-pub(crate) use group::{Group, Recent, marked_as_blocking};
+pub(crate) use group::{Founding, Group, Recent, marked_as_blocking};
 pub(crate) use native::NativeReader;
 pub(crate) use reader::{Reader, Stance};
-pub(crate) use roster::{NOTES, Roster, forget_ended_groups};
+pub(crate) use roster::{NOTES, Roster, forget_ended_groups, forget_groups_ended_in};
 
 use super::names::Names;
 use crate::{BackendContext, BackendError, Declared, ErrorKind, LeaseBackend, LeaseName};
@@ -52,6 +52,7 @@ pub(crate) fn reader_of(
     store: Arc<dyn LeaseBackend>,
     context: BackendContext,
     name: &LeaseName,
+    founding: Founding,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
     let refusal = |kind, message| BackendError::refusal(kind, store.profile().name, "acquire", message);
     if !is_supported(&*store) {
@@ -62,5 +63,7 @@ pub(crate) fn reader_of(
     }
     let too_long = || refusal(ErrorKind::ConfigInvalid, "the name is too long for a shared lock; shorten it");
     let names = Names::new(name).ok_or_else(too_long)?;
-    Ok(Arc::new(Reader::new(store, context, names, Stance::Trying, Arc::default())))
+    let mut reader = Reader::new(store, context, names, Stance::Trying, Arc::default());
+    reader.founding = founding;
+    Ok(Arc::new(reader))
 }

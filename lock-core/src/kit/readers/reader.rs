@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join;
 
-use super::group::{Group, Membership, Recent, is_blocking};
+use super::group::{Founding, Group, Membership, Recent, is_blocking};
 use super::roster::Roster;
 use super::waiter::ReaderWaiter;
 use crate::kit::names::Names;
@@ -93,6 +93,7 @@ pub(crate) struct Reader {
     pub(super) roster: Arc<Roster>,
     profile: Profile,
     stance: Stance,
+    pub(super) founding: Founding,
     recent: Arc<Recent>,
     state: Arc<Mutex<State>>,
 }
@@ -119,7 +120,14 @@ impl Reader {
             is_unclear: false,
             left: None,
         }));
-        Reader { roster: Arc::new(Roster::new(store, context, names)), profile, stance, recent, state }
+        Reader {
+            roster: Arc::new(Roster::new(store, context, names)),
+            profile,
+            stance,
+            founding: Founding::default(),
+            recent,
+            state,
+        }
     }
 
     /// Whether an attempt has seen a writer that may be waiting.
@@ -139,8 +147,9 @@ impl Reader {
     pub(super) fn group_request(&self, request: &AcquireRequest) -> (AcquireRequest, bool) {
         let (owner, sent_at) = (self.owner(), self.now());
         let is_new = !std::mem::replace(&mut self.state.locked().is_owner_used, true);
-        let holder_info = Group::info(owner, request.store_ttl);
-        (AcquireRequest { owner, holder_info, is_joint: true, sent_at, ..request.clone() }, is_new)
+        let store_ttl = request.store_ttl.max(self.founding.ttl_min);
+        let holder_info = Group::info(owner, store_ttl, self.founding.is_apart);
+        (AcquireRequest { owner, store_ttl, holder_info, is_joint: true, sent_at, ..request.clone() }, is_new)
     }
 
     pub(super) fn set_queued(&self, is_queued: bool) {
@@ -220,7 +229,7 @@ impl Reader {
         renewed: Option<(BootTime, Duration)>,
     ) -> Result<Option<Membership>, BackendError> {
         let index = self.take_slot(request, 0, group.ttl).await?;
-        let is_registered = self.roster.register(group.token, index).await?;
+        let is_registered = self.roster.register(group.token, group.is_apart, index).await?;
         let membership = is_registered.then_some(Membership { group, index, renewed, others: Vec::new() });
         self.state.locked().membership = membership.clone();
         Ok(membership)
@@ -265,7 +274,8 @@ impl Reader {
     fn started(&self, request: &AcquireRequest, grant: &Grant) -> Group {
         let mut state = self.state.locked();
         (state.owner, state.is_owner_used, state.is_queued) = (OwnerId::random(), false, false);
-        Group { owner: grant.owner, token: grant.token, ttl: request.store_ttl }
+        let Founding { ttl_min, is_apart } = self.founding;
+        Group { owner: grant.owner, token: grant.token, ttl: request.store_ttl.max(ttl_min), is_apart }
     }
 
     async fn attempt(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
@@ -375,7 +385,7 @@ impl Reader {
     async fn convert(&self, request: &AcquireRequest, from: &Claim) -> Result<Attempt, BackendError> {
         let index = self.take_slot(request, 0, Duration::MAX).await?;
         if let (Some(store), Some(token)) = (self.roster.store.facets().convert, from.token)
-            && self.roster.register(token, index).await?
+            && self.roster.register(token, self.founding.is_apart, index).await?
             && let Some(grant) = store.convert(from, &self.group_request(request).0).await?
         {
             let (group, renewed) = (self.started(request, &grant), Some((grant.anchor, grant.ttl)));

@@ -19,6 +19,9 @@ use crate::{
 const MEMBERS: &str = "readers";
 /// The fenced value with the owner ID and token of the last closed group.
 const CLOSED: &str = "readers-closed";
+/// The same two for a group that [is apart](Group::is_apart).
+const MEMBERS_APART: &str = "migration:readers";
+const CLOSED_APART: &str = "migration:closed";
 /// The fenced values with revocations and progress of single readers.
 pub(crate) const NOTES: &str = "reader-notes";
 /// How long a client that dies while it closes a group keeps new readers waiting.
@@ -40,6 +43,13 @@ struct Census {
     group: Option<Group>,
     has_registrations: bool,
     taken: Vec<u32>,
+}
+
+impl Group {
+    /// The fenced values in which it is closed.
+    pub(crate) fn closed_record(self, names: &Names) -> LeaseName {
+        names.internal(if self.is_apart { CLOSED_APART } else { CLOSED })
+    }
 }
 
 impl Roster {
@@ -64,15 +74,24 @@ impl Roster {
         self.store.release(&ReleaseRequest::new(claim, self.context.now())).await
     }
 
+    fn members(&self, is_apart: bool) -> LeaseName {
+        self.names.internal(if is_apart { MEMBERS_APART } else { MEMBERS })
+    }
+
     /// Registers a held slot for the group with `token`. Returns false if a later group has registered one.
-    pub(super) async fn register(&self, token: Token, index: u32) -> Result<bool, BackendError> {
-        let members = self.names.internal(MEMBERS);
+    pub(super) async fn register(
+        &self,
+        token: Token,
+        is_apart: bool,
+        index: u32,
+    ) -> Result<bool, BackendError> {
+        let members = self.members(is_apart);
         Ok(index == 0
             || self.values()?.put(&members, &index.to_string(), b"", token).await? == Fenced::Accepted)
     }
 
     pub(super) async fn is_open(&self, group: Group) -> Result<bool, BackendError> {
-        let closed = self.values()?.get(&self.names.internal(CLOSED), "group").await?;
+        let closed = self.values()?.get(&group.closed_record(&self.names), "group").await?;
         Ok(closed.filter(|_| !mutant!(ReaderJoinsClosedGroup)).is_none_or(|closed| {
             closed.token < group.token && closed.value != group.owner.to_hex().as_bytes()
         }))
@@ -88,8 +107,8 @@ impl Roster {
         Ok((group, slots.iter().zip(seen).filter(|(_, slot)| is_taken(slot)).map(|(at, _)| *at).collect()))
     }
 
-    async fn census(&self) -> Result<Census, BackendError> {
-        let keys = self.values()?.list(&self.names.internal(MEMBERS), "").await?;
+    async fn census(&self, is_apart: bool) -> Result<Census, BackendError> {
+        let keys = self.values()?.list(&self.members(is_apart), "").await?;
         let slots: Vec<u32> = [0].into_iter().chain(keys.iter().filter_map(|key| key.parse().ok())).collect();
         let (group, taken) = self.inspect(&slots).await?;
         Ok(Census { group, has_registrations: !keys.is_empty(), taken })
@@ -106,10 +125,13 @@ impl Roster {
                 return Ok(if group.is_some() { sample.to_vec() } else { Vec::new() });
             }
         }
-        let mut ended = None;
+        let (mut ended, mut is_apart) = (None, false);
         loop {
-            let Census { group, mut taken, .. } = self.census().await?;
+            let Census { group, mut taken, .. } = self.census(is_apart).await?;
             let Some(group) = group.filter(|group| Some(*group) != ended) else { return Ok(Vec::new()) };
+            if std::mem::replace(&mut is_apart, group.is_apart) != group.is_apart {
+                continue;
+            }
             if !taken.is_empty() || !self.start_closing(group).await? {
                 fastrand::shuffle(&mut taken);
                 taken.truncate(SAMPLE_MAX);
@@ -149,10 +171,10 @@ impl Roster {
 
     /// Closes and releases the group unless a slot is taken. Returns whether nothing is left to do for this group.
     async fn close(&self, group: Group) -> Result<bool, BackendError> {
-        if !mutant!(GroupClosesWithoutRecheck) && !self.census().await?.taken.is_empty() {
+        if !mutant!(GroupClosesWithoutRecheck) && !self.census(group.is_apart).await?.taken.is_empty() {
             return Ok(false);
         }
-        let (values, closed) = (self.values()?, self.names.internal(CLOSED));
+        let (values, closed) = (self.values()?, group.closed_record(&self.names));
         if values.put(&closed, "group", group.owner.to_hex().as_bytes(), group.token).await?
             != Fenced::Accepted
         {
@@ -163,13 +185,13 @@ impl Roster {
 
     /// Releases a closed group unless a slot is taken, and returns whether it did.
     pub(super) async fn release_closed(&self, group: Group) -> Result<bool, BackendError> {
-        let census = self.census().await?;
+        let census = self.census(group.is_apart).await?;
         if !census.taken.is_empty() {
             return Ok(false);
         }
         if census.has_registrations {
             // Stale, and so without effect, once a later group has registered a slot.
-            self.values()?.purge(&self.names.internal(MEMBERS), group.token).await?;
+            self.values()?.purge(&self.members(group.is_apart), group.token).await?;
         }
         self.release(group.claim(self.names.name())).await?;
         Ok(true)
@@ -179,13 +201,23 @@ impl Roster {
 /// Removes the fenced values of groups that have ended, and returns their number. A group never returns, and a later one
 /// writes under a larger token, which the removal compares.
 pub(crate) async fn forget_ended_groups(store: &dyn LeaseBackend) -> Result<u64, BackendError> {
+    forget_groups_ended_in(store, store).await
+}
+
+/// As [`forget_ended_groups`], for the names that are free in `locks`, of which `store` is a part.
+pub(crate) async fn forget_groups_ended_in(
+    store: &dyn LeaseBackend,
+    locks: &dyn LeaseBackend,
+) -> Result<u64, BackendError> {
     let facets = store.facets();
     let (Some(admin), Some(values), Some(movable)) = (facets.admin, facets.fenced, facets.movable) else {
         return Ok(0);
     };
     let locked_name = |record: &LeaseName| {
         let (kind, name) = record.as_str().strip_prefix(LeaseName::RESERVED)?.split_once('/')?;
-        LeaseName::new(name).ok().filter(|_| [MEMBERS, CLOSED, NOTES].contains(&kind))
+        LeaseName::new(name)
+            .ok()
+            .filter(|_| [MEMBERS, CLOSED, MEMBERS_APART, CLOSED_APART, NOTES].contains(&kind))
     };
     let (mut records, mut found) = (movable.fenced_names(), Vec::new());
     while let Some(record) = records.try_next().await? {
@@ -194,7 +226,7 @@ pub(crate) async fn forget_ended_groups(store: &dyn LeaseBackend) -> Result<u64,
     let mut forgotten = 0;
     for (record, name) in found {
         let mark = high_water_mark(values, &record).await?;
-        if !store.inspect(&name).await?.is_taken() || mutant!(LiveGroupIsForgotten) {
+        if !locks.inspect(&name).await?.is_taken() || mutant!(LiveGroupIsForgotten) {
             forgotten += u64::from(admin.forget_fenced(&record, mark).await?);
         }
     }

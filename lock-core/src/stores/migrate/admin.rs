@@ -1,14 +1,17 @@
 //! Operations for people on a fleet that moves: in the store that counts, or in both.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use futures_util::future::try_join;
 
 use super::backend::{MigratingBackend, granted_token, one_view, released, source_token, unmarked};
 use super::decide::{self, Phase, Side};
-use super::groups::is_reader_slot;
+use super::groups::{is_read_locked, is_reader_slot};
 use super::record::RESERVED;
+use crate::contract::movable::migrating_reader;
+use crate::kit::readers::forget_groups_ended_in;
 use crate::{
     BackendError, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page, Released,
     Token,
@@ -74,10 +77,14 @@ async fn names_without(
 impl LeaseAdmin for MigratingBackend {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         let phase = self.desk.phase().await?;
+        let has_left_out = AtomicBool::new(false);
         // The source already shows a reader that locks both stores, and may do so under another name.
         let is_second_slot = |seen: &Inspection| {
             let is_marked = |holder: &HolderView| source_token(&holder.info).is_some();
-            phase == Phase::Both && is_reader_slot(&seen.name) && seen.holder().is_some_and(is_marked)
+            let is_second =
+                phase == Phase::Both && is_reader_slot(&seen.name) && seen.holder().is_some_and(is_marked);
+            has_left_out.fetch_or(is_second, Ordering::Relaxed);
+            is_second
         };
         let listed = async |side| match phase.locks(side) {
             true if side == Side::Target => {
@@ -87,6 +94,14 @@ impl LeaseAdmin for MigratingBackend {
             false => Ok(Vec::new()),
         };
         let (here, there) = try_join(listed(Side::Source), listed(Side::Target)).await?;
+        // The phase may be a second old, and those readers gone from the source.
+        if has_left_out.load(Ordering::Relaxed) && self.has_left_the_source().await? {
+            return Ok(names(self.admin(Side::Target), prefix, page)
+                .await?
+                .into_iter()
+                .map(unmarked)
+                .collect());
+        }
         let mut found: BTreeMap<_, _> = here.into_iter().map(|here| (here.name.clone(), here)).collect();
         for there in there {
             let seen = match found.remove(&there.name) {
@@ -112,6 +127,11 @@ impl LeaseAdmin for MigratingBackend {
             if told.is_draining() && here.free_in.is_none() {
                 phase = Phase::Target;
             }
+            // A reader of the target alone can be beside others in the source.
+            let has_readers = is_reader_slot(&here.name) || is_read_locked(&here);
+            if told.is_draining() && has_readers && !here.holders.iter().any(is_meant) {
+                (phase, forced) = (Phase::Target, None);
+            }
         }
         if phase.locks(Side::Source) {
             source = Some(self.admin(Side::Source).force_release(request).await?);
@@ -124,6 +144,9 @@ impl LeaseAdmin for MigratingBackend {
         let is_same = |holder: &&HolderView| match &forced {
             // If the target has this reader in a group, the others still need that. It leaves when it sees its loss.
             Some(forced) if forced.is_shared => holder.fingerprint == forced.fingerprint,
+            Some(forced) if migrating_reader(forced).is_some() => {
+                migrating_reader(holder) == migrating_reader(forced)
+            }
             Some(forced) => {
                 holder.fingerprint == forced.fingerprint || granted_token(holder) == request.token
             }
@@ -181,6 +204,10 @@ impl LeaseAdmin for MigratingBackend {
         let mut removed = 0;
         for side in self.locked().await? {
             removed += self.admin(side).collect_garbage().await?;
+            removed += match forget_groups_ended_in(self.desk.stores.at(side), self).await {
+                Err(e) if e.kind() == ErrorKind::PermissionDenied => 0,
+                forgotten => forgotten?,
+            };
         }
         Ok(removed)
     }

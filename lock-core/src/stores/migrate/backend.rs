@@ -11,10 +11,11 @@ use futures_util::future::{Either, join, select};
 
 use super::decide::{self, AcquireStep, Locks, Phase, Seal, Side};
 use super::facets::found_at_connect;
+use super::groups::{is_read_locked, is_reader_slot};
 use super::presence::{Acting, Desk, Stores};
 use super::reader::{OPTIONAL_WITHIN, Told};
 use super::record::RESERVED;
-use super::sharing::has_shared_locks;
+use super::sharing::{has_shared_locks, refuse_full_info};
 use super::store::{Connector, SideStore};
 use super::waiter::MigratingWaiter;
 use crate::contract::movable::{TOKEN_KEY, unmarked_holder};
@@ -431,6 +432,7 @@ impl LeaseBackend for MigratingBackend {
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.profile.refuse(request)?;
         refuse_reserved(&request.name)?;
+        refuse_full_info(request)?;
         let need = request.sent_at + request.store_ttl;
         let mut refused_in = None;
         for _ in 0..2 {
@@ -469,6 +471,10 @@ impl LeaseBackend for MigratingBackend {
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         // First: from here on no renewal carries it into another phase.
         self.desk.update(&request.claim, |held| held.is_releasing = true);
+        if let Some(joining) = self.desk.held(&request.claim).and_then(|held| held.joining) {
+            // Or it would take a slot after this release.
+            joining.await;
+        }
         let (phase, sides) = self.sides(&request.claim).await?;
         // The target first: whoever is woken by the source finds it free.
         let target = if sides[1] { Some(self.at(Side::Target).release(request).await) } else { None };
@@ -503,6 +509,7 @@ impl LeaseBackend for MigratingBackend {
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         self.profile.refuse(request)?;
         refuse_reserved(&request.name)?;
+        refuse_full_info(request)?;
         let phase = self.desk.phase().await?;
         Ok(Box::new(MigratingWaiter::new(Arc::clone(&self.desk), request.clone(), phase).await?))
     }
@@ -578,6 +585,12 @@ pub(super) fn unmarked(mut target: Inspection) -> Inspection {
 pub(super) fn one_view(mut source: Inspection, target: Inspection) -> Inspection {
     if source.holders.is_empty() {
         source.holders = target.holders.into_iter().map(unmarked_holder).collect();
+    } else if is_reader_slot(&source.name) || is_read_locked(&source) {
+        // While the source drains, further readers lock the target alone.
+        let is_slot = is_reader_slot(&source.name);
+        let is_alone =
+            |holder: &HolderView| (is_slot || holder.is_shared) && source_token(&holder.info).is_none();
+        source.holders.extend(target.holders.into_iter().filter(is_alone));
     }
     source.free_in = source.free_in.max(target.free_in);
     // A waiter is in one store. Where either does not count its own, nobody knows how many there are.

@@ -17,6 +17,7 @@ use async_trait::async_trait;
 
 use super::backend::{MigratingBackend, refuse_reserved};
 use super::decide::{Phase, Side};
+use super::groups::is_bookkeeping;
 use super::presence::Acting;
 use crate::kit::fence::FencedWrite;
 use crate::{
@@ -51,7 +52,10 @@ impl MigratingBackend {
         token: Token,
         write: FencedWrite<'_>,
     ) -> Result<Fenced, BackendError> {
-        refuse_reserved(name)?;
+        // Forcing out the last reader closes its group.
+        if !is_bookkeeping(name) {
+            refuse_reserved(name)?;
+        }
         let mut acting = self.writing().await?;
         let mut has_written = false;
         if acting.phase.locks(Side::Source) {
@@ -82,7 +86,7 @@ impl MigratingBackend {
     }
 
     /// The store whose values count now. What was read in the source counts if the fleet had not left it by then.
-    async fn has_left_the_source(&self) -> Result<bool, BackendError> {
+    pub(super) async fn has_left_the_source(&self) -> Result<bool, BackendError> {
         Ok(self.desk.read(false).await?.phase == Phase::Target)
     }
 }

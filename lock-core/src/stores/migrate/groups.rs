@@ -14,7 +14,10 @@ pub(super) fn is_gate(name: &LeaseName) -> bool {
 
 /// Whether a name has the fenced values of a group, or is the lease under which one is ended.
 pub(super) fn is_bookkeeping(name: &LeaseName) -> bool {
-    matches!(kind(name), Some("readers" | "readers-closed" | "closing"))
+    matches!(
+        kind(name),
+        Some("readers" | "readers-closed" | "migration:readers" | "migration:closed" | "closing")
+    )
 }
 
 pub(super) fn is_reader_slot(name: &LeaseName) -> bool {

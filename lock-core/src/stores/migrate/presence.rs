@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, Shared};
+
 use super::decide::{Phase, Side};
 use super::reader::{Reader, Told, closed};
 use super::record::{Place, RESERVED};
@@ -23,7 +25,7 @@ use super::waiter::Refusals;
 use crate::deadline::valid_until;
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, ErrorKind, HolderInfo,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, ErrorKind, Grant, HolderInfo,
     LeaseBackend, LeaseName, Mode, OwnerId, ReleaseRequest, RenewAnswer, Renewal, Token, TtlChange,
 };
 
@@ -98,6 +100,8 @@ pub(super) struct Held {
     pub(super) mode: Mode,
     /// A reader's lock delay, which decides whether it can join a group.
     pub(super) lock_delay: Duration,
+    /// A reader's last attempt to lock the target too, which can outlast a renewal.
+    pub(super) joining: Option<Shared<BoxFuture<'static, Option<Grant>>>>,
     /// Its release has begun, and may have reached only the target so far.
     pub(super) is_releasing: bool,
 }
@@ -192,6 +196,7 @@ impl State {
             info: info.clone(),
             mode: Mode::Exclusive,
             lock_delay: Duration::ZERO,
+            joining: None,
             is_releasing: false,
         };
         let held = self.held.entry(key).or_insert(fresh);
@@ -386,6 +391,7 @@ impl Desk {
         }
         if let Some(told) = told {
             state.is_final |= told.is_final;
+            self.sharing[Side::Target as usize].set_final(state.is_final);
             // A source that was restored from older data has a way back again, and that needs presences.
             state.lifted = told.lifted.max(state.lifted.filter(|_| told.lifted.is_some()));
         }

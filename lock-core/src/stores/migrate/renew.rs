@@ -9,15 +9,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::join;
+use futures_util::{FutureExt, StreamExt};
 
 use super::backend::{MigratingBackend, marked, one_error};
 use super::decide::{self, Carry, Phase, Side};
 use super::presence::{Acting, Held};
 use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, ErrorKind, LostCause, ReleaseRequest,
-    RenewAnswer, Renewal,
+    AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, ErrorKind, Grant, LostCause, Mode,
+    ReleaseRequest, RenewAnswer, Renewal,
 };
 
 /// Leases that are carried at the same time.
@@ -142,16 +142,16 @@ impl MigratingBackend {
     async fn carry_all(&self, renewals: &[Renewal], answers: &mut [Answer], acting: Acting) {
         let moved = |renewal: &Renewal, answer: &Answer| {
             let held = self.desk.held(&renewal.claim)?;
-            let is_held = matches!(answer, Ok(RenewAnswer::Renewed { .. }));
+            let Ok(RenewAnswer::Renewed { ttl, .. }) = answer else { return None };
             let carry = decide::carry(held.phase, acting.phase);
             let is_due = carry != Carry::Keep || held.presence != acting.presence;
-            (is_held && is_due).then_some((held, carry))
+            is_due.then_some((held, carry, *ttl))
         };
         let mut carried = Vec::new();
         for (at, (renewal, answer)) in renewals.iter().zip(answers.iter()).enumerate() {
-            if let Some((held, carry)) = moved(renewal, answer) {
+            if let Some((held, carry, ttl)) = moved(renewal, answer) {
                 let renewal = renewal.clone();
-                carried.push(async move { (at, self.carry(&renewal, held, carry, acting).await) });
+                carried.push(async move { (at, self.carry(&renewal, ttl, held, carry, acting).await) });
             }
         }
         if carried.is_empty() {
@@ -172,10 +172,40 @@ impl MigratingBackend {
         self.desk.retire().await;
     }
 
-    /// Carries one lease a step; the countdown of a store that was added.
+    /// Locks `side` for a reader, for at least `ttl`: its holder relies on that long until the next renewal. Joining a group
+    /// takes many round trips, so it runs on the I/O thread. If it outlasts this call, the next one only renews the result.
+    async fn carry_reader(&self, side: Side, ask: AcquireRequest, ttl: Duration) -> Option<Grant> {
+        let claim = ask.claim();
+        if let Some(earlier) = self.desk.held(&claim)?.joining {
+            earlier.await;
+        }
+        let (this, limit, mut joining) = (self.clone(), ask.store_ttl, None);
+        let attempt = async move {
+            let Ok(Attempt::Granted(grant)) = this.at(side).acquire(&ask).await else { return None };
+            if grant.ttl >= ttl.min(ask.store_ttl) {
+                return Some(grant);
+            }
+            // The group has a shorter TTL. It must end before this reader can be carried.
+            drop(this.at(side).release(&ReleaseRequest::new(ask.claim(), this.now())).await);
+            None
+        };
+        let context = &self.desk.stores.context;
+        let timers = context.clone();
+        let attempt = async move { timers.timeout(limit, attempt).await.flatten() };
+        self.desk.update(&claim, |held| {
+            if !held.is_releasing && held.joining.as_ref().is_none_or(|other| other.peek().is_some()) {
+                joining = Some(context.io().spawn(attempt).map(|done| done.ok().flatten()).boxed().shared());
+                held.joining.clone_from(&joining);
+            }
+        });
+        joining?.await
+    }
+
+    /// Carries one lease a step, which was just renewed for `ttl`; the countdown of a store that was added.
     async fn carry(
         &self,
         renewal: &Renewal,
+        ttl: Duration,
         held: Held,
         carry: Carry,
         acting: Acting,
@@ -192,11 +222,14 @@ impl MigratingBackend {
                 ask.holder_info =
                     held.token.map_or_else(|| held.info.clone(), |token| marked(&held.info, token));
                 self.desk.update(claim, |held| held.touch(side, true));
-                match self.at(side).acquire(&ask).await {
-                    Ok(Attempt::Granted(grant)) => Some((grant.anchor, self.net_of_margin(side, grant.ttl))),
-                    // The next renewal tries again.
-                    Ok(Attempt::Held(_)) | Err(_) => return None,
-                }
+                // Without a grant, the next renewal tries again.
+                let grant = if ask.mode == Mode::Shared {
+                    self.carry_reader(side, ask, ttl).await?
+                } else {
+                    let Ok(Attempt::Granted(grant)) = self.at(side).acquire(&ask).await else { return None };
+                    grant
+                };
+                Some((grant.anchor, self.net_of_margin(side, grant.ttl)))
             }
         };
         let mut is_carried = false;

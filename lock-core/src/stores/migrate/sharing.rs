@@ -4,7 +4,9 @@
 //! own, which joins that store's group. So readers of the migration URL and of a plain URL share a name.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{join, join_all};
@@ -15,22 +17,46 @@ use super::group_store::GroupStore;
 use super::group_waiter::GroupWaiter;
 use super::presence::Stores;
 use super::store::SideStore;
-use crate::kit::readers::reader_of;
+use crate::contract::movable::READER_KEY;
+use crate::kit::readers::{Founding, Group, reader_of};
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, ErrorKind,
-    Facets, Grant, HolderView, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Mode, OwnerId, Profile,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
+    Facets, Grant, HolderInfo, HolderView, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Mode, OwnerId,
+    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
 };
 
-/// The holder metadata by which the coordinator tells a migrating reader in the source from an unmigrated one.
+/// The holder metadata by which the coordinator tells a migrating reader in the source from an unmigrated one. Its
+/// value is the reader's TTL in nanoseconds.
 const MIGRATING_KEY: &str = "leasehold:migrating";
+/// The bytes of holder metadata that a reader's notes can take: this key, its fingerprint and its token in the source.
+const NOTES_BYTES: usize = 160;
 /// The number of members below which expired ones are not swept.
 const SWEEP_MIN: usize = 64;
 
 /// Whether a holder in the source is a reader that follows the migration.
 pub(super) fn is_migrating_reader(holder: &HolderView) -> bool {
     holder.info.meta().any(|(key, _)| key == MIGRATING_KEY)
+}
+
+/// Refuses a reader whose holder metadata has no room for the notes, on which tokens and the switch depend.
+pub(super) fn refuse_full_info(request: &AcquireRequest) -> Result<(), BackendError> {
+    let most = HolderInfo::BYTES_MAX - NOTES_BYTES;
+    if request.mode != Mode::Shared || request.holder_info.to_json().len() <= most {
+        return Ok(());
+    }
+    let message = format!(
+        "on a migration URL, the label and metadata of a shared lock may have {most} bytes together (encoded); nothing was sent. Shorten them"
+    );
+    // why: refused before anything was sent.
+    Err(BackendError::refusal(ErrorKind::ConfigInvalid, "migrate", "acquire", message)
+        .with_name(&request.name))
+}
+
+/// The longest TTL that a migrating reader behind this holder of the source counts on.
+fn longest_ttl(holder: &HolderView) -> Option<Duration> {
+    let own = || holder.info.meta().find(|(key, _)| *key == MIGRATING_KEY)?.1.parse().ok();
+    Group::of(Some(holder)).map(|group| group.ttl).or_else(|| own().map(Duration::from_nanos))
 }
 
 /// Whether a store has shared locks. Every store of a migration has the fenced values that a group needs.
@@ -43,14 +69,23 @@ pub(super) fn has_shared_locks(store: &Profile) -> bool {
 pub(super) struct Sharing {
     side: Side,
     store: SideStore,
+    source: SideStore,
     context: BackendContext,
-    members: Mutex<Members>,
+    members: Arc<Mutex<Members>>,
+    /// No coordinator copies fenced values to the target any more.
+    is_final: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Members {
+pub(super) struct Members {
     by_owner: HashMap<(LeaseName, OwnerId), Arc<Member>>,
     sweep_at: usize,
+}
+
+impl Members {
+    pub(super) fn find(&self, claim: &Claim) -> Option<Arc<Member>> {
+        self.by_owner.get(&key(claim)).cloned()
+    }
 }
 
 /// One owner's reader in a group.
@@ -58,6 +93,8 @@ struct Members {
 pub(super) struct Member {
     pub(super) reader: Arc<dyn LeaseBackend>,
     store: Arc<GroupStore>,
+    /// Fixed, because a late request or a queue entry can still start a group in this way.
+    founding: Founding,
     state: Mutex<State>,
 }
 
@@ -88,38 +125,64 @@ fn key(claim: &Claim) -> (LeaseName, OwnerId) {
 impl Sharing {
     pub(super) fn new(side: Side, stores: &Stores) -> Self {
         let (store, context) = (stores.at(side).clone(), stores.context.clone());
-        Sharing { side, store, context, members: Mutex::default() }
+        let (members, is_final) = Default::default();
+        Sharing { side, store, source: stores.source.clone(), context, members, is_final }
+    }
+
+    pub(super) fn set_final(&self, is_final: bool) {
+        self.is_final.store(is_final, Ordering::Relaxed);
+    }
+
+    /// A group in the target must be able to take the readers that are still to be carried there. And it keeps its
+    /// records apart, because coordinators of earlier releases overwrite the usual ones with the source's.
+    async fn founding(&self, request: &AcquireRequest) -> Result<Founding, BackendError> {
+        let is_apart = self.side == Side::Target && !self.is_final.load(Ordering::Relaxed);
+        let mut ttl_min = Duration::ZERO;
+        if self.side == Side::Target && source_token(&request.holder_info).is_some() {
+            let here = self.source.inspect(&request.name).await?;
+            ttl_min = here.holders.iter().filter_map(longest_ttl).max().unwrap_or_default();
+        }
+        Ok(Founding { ttl_min: ttl_min.min(self.store.profile().ttl_max), is_apart })
     }
 
     fn find(&self, claim: &Claim) -> Option<Arc<Member>> {
-        self.members.locked().by_owner.get(&key(claim)).cloned()
+        self.members.locked().find(claim)
     }
 
-    /// The member of a request's owner, which is created if there is none.
-    fn member(&self, request: &AcquireRequest) -> Result<Arc<Member>, BackendError> {
-        if let Some(member) = self.find(&request.claim()) {
+    /// The member of a request's owner, which is created if there is none, or an idle one with another `founding`.
+    fn member(&self, request: &AcquireRequest, founding: Founding) -> Result<Arc<Member>, BackendError> {
+        let (now, mut members) = (self.context.now(), self.members.locked());
+        let is_kept = |member: &Arc<Member>| {
+            let state = member.state.locked();
+            member.founding == founding || state.is_unclear || state.grant.is_some()
+        };
+        if let Some(member) = members.find(&request.claim()).filter(is_kept) {
             return Ok(member);
         }
         let store = Arc::new(GroupStore::new(self.store.clone()));
-        let reader = reader_of(Arc::clone(&store) as _, self.context.clone(), &request.name)?;
+        let reader = reader_of(Arc::clone(&store) as _, self.context.clone(), &request.name, founding)?;
         let state = Mutex::new(State { is_unclear: false, grant: None, until: BootTime::ZERO });
-        let (now, mut members) = (self.context.now(), self.members.locked());
         if members.by_owner.len() > members.sweep_at {
             // A waiter, or a call in flight, has another reference.
             members.by_owner.retain(|_, one| Arc::strong_count(one) > 1 || one.state.locked().until > now);
             members.sweep_at = (members.by_owner.len() * 2).max(SWEEP_MIN);
         }
-        let entry = members.by_owner.entry(key(&request.claim()));
-        Ok(Arc::clone(entry.or_insert(Arc::new(Member { reader, store, state }))))
+        let member = Arc::new(Member { reader, store, founding, state });
+        members.by_owner.insert(key(&request.claim()), Arc::clone(&member));
+        Ok(member)
     }
 
     /// A shared request as this store gets it, and whether it needs a group.
     async fn shared(&self, request: &AcquireRequest) -> Result<(AcquireRequest, bool), BackendError> {
         let mut request = request.clone();
         if self.side == Side::Source {
-            request.holder_info = request.holder_info.with_note(MIGRATING_KEY, "1".to_owned());
+            request.holder_info =
+                request.holder_info.with_note(MIGRATING_KEY, request.store_ttl.as_nanos().to_string());
         }
         let is_group = self.store.connect().await?.profile().shared == Declared::No;
+        if is_group || self.side == Side::Source {
+            request.holder_info = request.holder_info.with_note(READER_KEY, request.owner.fingerprint());
+        }
         if is_group {
             request.mode = Mode::Exclusive;
         }
@@ -172,7 +235,7 @@ impl Sharing {
         if let Some(grant) = self.repeated(&request).await? {
             return Ok(Attempt::Granted(grant));
         }
-        let member = self.member(&request)?;
+        let member = self.member(&request, self.founding(&request).await?)?;
         member.store.prepare(&mut request);
         let until = request.sent_at + request.store_ttl * 2;
         *member.state.locked() = State { is_unclear: true, grant: None, until };
@@ -252,8 +315,8 @@ impl LeaseBackend for Sharing {
         if !is_group {
             return self.store.waiter(&request).await;
         }
-        let member = self.member(&request)?;
-        Ok(Box::new(GroupWaiter::new(member, request, self.context.clone())))
+        let (members, store) = (Arc::clone(&self.members), self.store.clone());
+        Ok(Box::new(GroupWaiter::new(members, store, request, self.context.clone())))
     }
 
     fn facets(&self) -> Facets<'_> {

@@ -226,6 +226,10 @@ impl LeaseAdmin for SideStore {
         call!(self.admin => collect_garbage())
     }
 
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        call!(self.admin => forget_fenced(name, mark))
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         call!(self.admin => prepare())
     }
