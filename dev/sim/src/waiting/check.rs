@@ -362,9 +362,9 @@ impl Liveness<'_> {
         let waits = self.contends_from(waiter) + self.bounds.handover..waiter.waited_until();
         for later in self.rivals(waiter).filter(|later| waits.contains(&later.began)) {
             Counts::add("checked: order of two permits");
-            // A try, or a wait that ends, takes a permit that no waiter needs.
-            let is_spare = later.wait != NEVER
-                && waiter.waited_until() < later.served.saturating_add(self.bounds.handover);
+            // A caller takes a permit that no waiter needs, while those are being served.
+            let is_spare = waiter.waited_until() < later.served.saturating_add(self.bounds.handover)
+                && (later.wait != NEVER || later.served < later.began + self.bounds.cleanup);
             ensure!(!self.passes(later, waiter) || is_spare, later.served, "order: {later} passed {waiter}");
         }
         Ok(())

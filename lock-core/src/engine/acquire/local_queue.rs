@@ -67,9 +67,9 @@ impl LocalQueues {
         Some(Contention::new(Some(view), remaining))
     }
 
-    /// Whether a task of this client waits for `name`, or holds it after a wait.
-    pub(crate) fn has_waiters(&self, name: &LeaseName) -> bool {
-        lock(&self.0).contains_key(name)
+    /// How many tasks of this client wait for `name`, or hold it after a wait.
+    pub(crate) fn members(&self, name: &LeaseName) -> usize {
+        lock(&self.0).get(name).map_or(0, |queue| queue.members)
     }
 
     #[cfg(test)]

@@ -26,7 +26,7 @@ pub(crate) fn internal(client: &LeaseClient, settings: &Settings) -> Settings {
 
 /// The settings of a gate that stops readers from joining.
 pub(crate) fn blocking(client: &LeaseClient, settings: &Settings) -> Settings {
-    internal(client, settings).holder(marked_as_blocking(settings.holder.label()))
+    internal(client, settings).holder(marked_as_blocking(settings.holder.label(), false))
 }
 
 /// A writer's acquire of the gate, which runs beside its wait for the name.

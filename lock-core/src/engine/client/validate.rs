@@ -46,6 +46,11 @@ impl LeaseClient {
         Ok(round_trip)
     }
 
+    /// What the handshake measured; zero before.
+    pub(crate) fn round_trip(&self) -> Duration {
+        Duration::from_nanos(self.0.round_trip_nanos.load(Ordering::Relaxed))
+    }
+
     /// Rejects a TTL that the store does not support, or that is too short to renew in time at the latency
     /// that the [handshake](LeaseClient::handshake) measured.
     ///
@@ -54,7 +59,7 @@ impl LeaseClient {
     pub fn refuse_ttl(&self, ttl: Duration) -> Result<(), BackendError> {
         let profile = self.profile();
         profile.refuse_ttl(ttl)?;
-        let round_trip = Duration::from_nanos(self.0.round_trip_nanos.load(Ordering::Relaxed));
+        let round_trip = self.round_trip();
         let least = round_trip * ROUND_TRIPS_MIN;
         if ttl >= least {
             return Ok(());

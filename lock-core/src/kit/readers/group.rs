@@ -9,6 +9,8 @@ use crate::{BootTime, Claim, HolderInfo, HolderView, LeaseName, OwnerId, Token};
 const BLOCKS_READERS: &str = "leasehold.blocks-readers";
 /// Follows the TTL of a group that [is apart](Group::is_apart). Earlier releases cannot parse that, and see a writer.
 const APART: &str = "/apart";
+/// Beside that mark: a waiting reader holds the gate, and stops only readers of release 4ac1830, which ignore the name's queue.
+const FOR_OLD_READERS: &str = "leasehold.only-old-readers";
 /// How many memberships a client remembers.
 const RECENT_MAX: usize = 64;
 
@@ -65,14 +67,16 @@ impl Group {
     }
 }
 
-/// The holder information of a gate that stops readers from joining.
-pub(crate) fn marked_as_blocking(label: &str) -> HolderInfo {
-    let marked = |label| HolderInfo::new(label, [(BLOCKS_READERS, "1")]);
+/// The holder information of a gate that stops readers from joining: all of them, or `only_old` ones.
+pub(crate) fn marked_as_blocking(label: &str, only_old: bool) -> HolderInfo {
+    let marks = [Some(BLOCKS_READERS), only_old.then_some(FOR_OLD_READERS)];
+    let marked = |label| HolderInfo::new(label, marks.into_iter().flatten().map(|key| (key, "1")));
     marked(label).or_else(|_| marked("")).unwrap_or_default()
 }
 
 pub(crate) fn is_blocking(gate: &HolderInfo) -> bool {
-    gate.meta().any(|(key, _)| key == BLOCKS_READERS)
+    let has = |mark| gate.meta().any(|(key, _)| key == mark);
+    has(BLOCKS_READERS) && !has(FOR_OLD_READERS)
 }
 
 /// A reader's place in a group.
@@ -104,10 +108,11 @@ impl Recent {
         recent.push((name.clone(), now, membership));
     }
 
-    pub(super) fn take(&self, name: &LeaseName, now: BootTime) -> Option<Membership> {
+    /// A membership of a group with at least this TTL, which the new slot will have even if that group has ended.
+    pub(super) fn take(&self, name: &LeaseName, ttl: Duration, now: BootTime) -> Option<Membership> {
         let mut recent = self.0.locked();
         recent.retain(|(_, left_at, _)| now.since(*left_at) < Self::AGE_MAX);
-        let at = recent.iter().rposition(|(of, ..)| of == name)?;
+        let at = recent.iter().rposition(|(of, _, member)| of == name && member.group.ttl >= ttl)?;
         Some(recent.remove(at).2)
     }
 }

@@ -94,6 +94,8 @@ pub(crate) struct Reader {
     profile: Profile,
     stance: Stance,
     pub(super) founding: Founding,
+    /// The shortest TTL that it adopts.
+    least_ttl: Duration,
     recent: Arc<Recent>,
     state: Arc<Mutex<State>>,
 }
@@ -125,9 +127,14 @@ impl Reader {
             profile,
             stance,
             founding: Founding::default(),
+            least_ttl: Duration::ZERO,
             recent,
             state,
         }
+    }
+
+    pub(crate) fn with_least_ttl(self, least_ttl: Duration) -> Self {
+        Reader { least_ttl, ..self }
     }
 
     /// Whether an attempt has seen a writer that may be waiting.
@@ -279,9 +286,11 @@ impl Reader {
     }
 
     async fn attempt(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        let patient_until = self.now() + PATIENCE.min(request.store_ttl / 4);
+        // A group that stays closed has a reader that slipped past a client of an earlier release.
+        let patience = if self.state.locked().closed.is_some() { Duration::ZERO } else { PATIENCE };
+        let patient_until = self.now() + patience.min(request.store_ttl / 4);
         let mut pause = PAUSE_MIN;
-        if let Some(recent) = self.recent.take(&request.name, self.now()) {
+        if let Some(recent) = self.recent.take(&request.name, request.store_ttl, self.now()) {
             self.take_slot(request, recent.index, recent.group.ttl).await?;
             self.state.locked().membership = Some(recent);
         }
@@ -310,7 +319,9 @@ impl Reader {
         let seen = Contention::new(name.holder().cloned(), name.free_in);
         let transient = |seen| Ok(Round::Ended(Attempt::Held(Contention { is_transient: true, ..seen })));
         let is_behind_writer = match writers {
-            Writers::Unclear { .. } if is_patient => return transient(seen),
+            Writers::Unclear { .. } if is_patient && (group.is_some() || !name.is_taken()) => {
+                return transient(seen);
+            }
             Writers::Unclear { is_likely } => is_likely,
             writers => writers == Writers::Waiting,
         };
@@ -322,6 +333,7 @@ impl Reader {
         let is_joinable = |group: &Group| {
             !is_behind_writer
                 && group.owner != self.owner()
+                && group.ttl >= self.least_ttl.min(request.store_ttl)
                 && group.has_room(request.store_ttl, request.lock_delay)
         };
         match group.filter(is_joinable) {

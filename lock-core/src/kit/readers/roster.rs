@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use futures_util::future::try_join;
 
 use super::Group;
 use crate::kit::fence::high_water_mark;
@@ -108,9 +109,13 @@ impl Roster {
     }
 
     async fn census(&self, is_apart: bool) -> Result<Census, BackendError> {
-        let keys = self.values()?.list(&self.members(is_apart), "").await?;
-        let slots: Vec<u32> = [0].into_iter().chain(keys.iter().filter_map(|key| key.parse().ok())).collect();
-        let (group, taken) = self.inspect(&slots).await?;
+        let members = self.members(is_apart);
+        let (keys, (group, mut taken)) =
+            try_join(self.values()?.list(&members, ""), self.inspect(&[0])).await?;
+        if !keys.is_empty() {
+            let slots: Vec<u32> = keys.iter().filter_map(|key| key.parse().ok()).collect();
+            taken.extend(self.inspect(&slots).await?.1);
+        }
         Ok(Census { group, has_registrations: !keys.is_empty(), taken })
     }
 

@@ -9,7 +9,7 @@ use crate::{AcquireRequest, BackendError, Contention, PollWaiter, Waiter};
 
 /// No store announces that a group has reopened or begun, or that a waiting writer has given up. So the reader also
 /// polls: while other readers are in its way, while readers hold the name, and while a writer does.
-const POLL_TRANSIENT: Duration = Duration::from_millis(50);
+const POLL_TRANSIENT: Duration = Duration::from_millis(200);
 const POLL_GROUP: Duration = Duration::from_millis(500);
 const POLL_WRITER: Duration = Duration::from_secs(2);
 

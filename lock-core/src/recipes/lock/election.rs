@@ -183,7 +183,8 @@ impl Observer {
     }
 
     async fn wait(mut watch: Watch, seen: &Inspection) -> Watch {
-        let expiry = seen.free_in.map_or(OBSERVE_REFRESH, |left| left + Duration::from_millis(1));
+        let expiry =
+            seen.free_in.map_or(OBSERVE_REFRESH, |left| left.saturating_add(Duration::from_millis(1)));
         match seen.holder() {
             Some(_) => watch.changed(expiry.min(OBSERVE_REFRESH)).await,
             // No store announces a grant.

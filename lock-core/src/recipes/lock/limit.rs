@@ -16,12 +16,16 @@ use crate::{
     PollWaiter, Settings, TryAcquire, Waiter,
 };
 
+const CURRENT: &str = "limit";
+/// A copy of the last limit that was set or reset. Release 4ac1830 drops the fields that it does not know from the other key.
+const LAST_SET: &str = "set";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limit {
     pub(super) limit: u32,
     is_changing: bool,
     /// It was [set](LeaseClient::set_limit), and applies whatever limit a caller gives.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub(super) is_set: bool,
     /// The earlier, higher limit, while permits above the current one may be held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -71,11 +75,25 @@ impl<'a> LimitRecord<'a> {
     }
 
     pub(super) async fn read(&self) -> Result<Option<Limit>, BackendError> {
-        let value =
-            self.client.bounded("acquire", Effect::None, self.values.get(&self.name, "limit")).await?;
+        let Some((current, is_complete)) = self.read_key(CURRENT).await? else { return Ok(None) };
+        let set = if is_complete { None } else { self.read_key(LAST_SET).await? };
+        Ok(Some(match set {
+            Some((set, _)) if set.is_set => {
+                let span = set.span().max(current.limit);
+                Limit { lowered_from: (span > set.limit).then_some(span), ..set }
+            }
+            _ => current,
+        }))
+    }
+
+    /// A stored limit, and whether it says if it was set.
+    async fn read_key(&self, key: &str) -> Result<Option<(Limit, bool)>, BackendError> {
+        let value = self.client.bounded("acquire", Effect::None, self.values.get(&self.name, key)).await?;
         let parse = |text: &[u8]| {
-            let limit = serde_json::from_slice::<Limit>(text).ok();
-            limit.filter(|it| it.limit > 0 && it.span() <= Lock::LIMIT_MAX)
+            let json: serde_json::Value = serde_json::from_slice(text).ok()?;
+            let limit =
+                Limit::deserialize(&json).ok().filter(|it| it.limit > 0 && it.span() <= Lock::LIMIT_MAX)?;
+            Some((limit, json.get("is_set").is_some()))
         };
         value.map(|value| parse(&value.value).ok_or_else(|| self.client.unreadable(&self.name))).transpose()
     }
@@ -165,8 +183,12 @@ impl<'a> LimitRecord<'a> {
     }
 
     async fn write(&self, guard: &Lease, limit: Limit) -> Result<Limit, Error> {
+        self.write_key(guard, CURRENT, limit).await
+    }
+
+    async fn write_key(&self, guard: &Lease, key: &str, limit: Limit) -> Result<Limit, Error> {
         let text = serde_json::to_vec(&limit).unwrap_or_default();
-        self.accepted(self.values.put(&self.name, "limit", &text, guard.token())).await?;
+        self.accepted(self.values.put(&self.name, key, &text, guard.token())).await?;
         Ok(limit)
     }
 
@@ -189,7 +211,7 @@ impl<'a> LimitRecord<'a> {
         let give_up = self.client.now() + self.client.0.operation_timeout;
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         let write = async |guard: &Lease, old: Option<Limit>| match change(old) {
-            Some(new) => self.write(guard, new).await.map(drop),
+            Some(new) => self.write(guard, self.write_key(guard, LAST_SET, new).await?).await.map(drop),
             None => Ok(()),
         };
         while self.guarded(write).await?.is_none() {
@@ -261,18 +283,5 @@ impl LeaseClient {
         let waiting = gate.waiting.map(|queued| queued + u64::from(gate.holder().is_some()));
         let shown = (0..).zip(permits).filter(|(index, permit)| *index < limit.limit || permit.is_taken());
         Ok(shown.map(|(_, permit)| Inspection { waiting, ..permit }).collect())
-    }
-}
-
-#[cfg(all(test, not(shuttle)))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_limit_that_was_never_set_keeps_its_released_form() {
-        let text = r#"{"limit":3,"is_changing":false}"#;
-        let limit: Limit = serde_json::from_str(text).expect("JSON");
-        assert!(limit.admits(3) && !limit.admits(4));
-        assert_eq!(serde_json::to_string(&limit).expect("JSON"), text);
     }
 }

@@ -14,8 +14,8 @@ use super::{Error, InvalidLock};
 use crate::engine::acquire::{Role, Waiting, readers};
 use crate::kit::watch::Watch;
 use crate::{
-    BootTime, Contention, Effect, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Settings,
-    TryAcquire, Wait, Waiter,
+    BootTime, Contention, Effect, HolderView, Inspection, Lease, LeaseClient, LeaseName, PollWaiter,
+    Settings, TryAcquire, Wait, Waiter,
 };
 
 /// The metadata of the gate, if its holder needs more than one permit.
@@ -64,9 +64,9 @@ pub(super) async fn acquire(
     let (read_at, reserved, seen) = (client.now(), Vec::new(), Contention::default());
     let mut semaphore = Semaphore { client, settings, record, wanted, count, limit, read_at, reserved, seen };
     semaphore.check_count()?;
-    let has_waiters = needed_by(&queue) > 0 || client.0.queues.has_waiters(&gate);
+    let needed = semaphore.needed_by(&queue);
     // While most permits are free, a random one is.
-    if (!has_waiters || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
+    if (needed == 0 || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
         let index = if mutant!(PermitBeyondLimit) { limit.limit } else { fastrand::u32(..limit.limit) };
         if let Taken::Granted(lease) =
             semaphore.take(vec![semaphore.record.names.slot("permit", index)], &mut None).await?
@@ -75,15 +75,19 @@ pub(super) async fn acquire(
         }
     }
     if !waiting.is_try() {
-        if has_waiters {
-            waiting.observe(&semaphore.seen);
+        // The gate passes one caller at a time, so it is only for those who have to wait.
+        if needed + u64::from(count) <= limit.limit.into()
+            && let Some(lease) = semaphore.take_spare(false).await?
+        {
+            return Ok(lease);
         }
+        waiting.observe(&semaphore.seen);
         if let Some(lease) = semaphore.wait(waiting).await? {
             return Ok(lease);
         }
     }
     // Also after a wait, which may have ended behind a caller that needed only a moment.
-    match semaphore.take_spare().await? {
+    match semaphore.take_spare(true).await? {
         Some(lease) => Ok(lease),
         None => Err(waiting
             .timed_out(name, Contention { limit: Some(semaphore.limit.limit), ..semaphore.seen })
@@ -91,15 +95,23 @@ pub(super) async fn acquire(
     }
 }
 
-/// The least number of permits that the gate's holder and its waiters need.
-fn needed_by(gate: &Inspection) -> u64 {
-    let count = |holder: &crate::HolderView| {
-        holder.info.meta().find(|(key, _)| *key == COUNT_KEY).and_then(|(_, count)| count.parse().ok())
-    };
-    gate.holder().map_or(0, |holder| count(holder).unwrap_or(1_u64)).saturating_add(gate.waiting.unwrap_or(0))
-}
-
 impl Semaphore<'_> {
+    /// The least number of permits that the waiters need: the gate's holder, its queue, and this client's other tasks.
+    fn needed_by(&self, gate: &Inspection) -> u64 {
+        let count = |holder: &HolderView| {
+            holder
+                .info
+                .meta()
+                .find(|(key, _)| *key == COUNT_KEY)
+                .and_then(|(_, count)| count.parse::<u32>().ok())
+        };
+        let stored =
+            gate.holder().map_or(0, |holder| count(holder).unwrap_or(1).into()) + gate.waiting.unwrap_or(0);
+        // The store may show the first of the local ones.
+        let local = self.client.0.queues.members(&gate.name) as u64;
+        stored.max(local.min(1)) + local.saturating_sub(1)
+    }
+
     fn check_count(&self) -> Result<(), InvalidLock> {
         let (permits, limit) = (self.count, self.limit.limit);
         if permits > limit { Err(InvalidLock::Permits { permits, limit }) } else { Ok(()) }
@@ -114,19 +126,22 @@ impl Semaphore<'_> {
         Ok(is_same)
     }
 
-    /// Takes permits that no waiter needs. None if there are too few.
-    async fn take_spare(&mut self) -> Result<Option<Lease>, Error> {
+    /// Takes permits that no waiter needs. None if there are too few, or if other callers are faster twice and this one does not
+    /// insist.
+    async fn take_spare(&mut self, insists: bool) -> Result<Option<Lease>, Error> {
         let (client, name) = (self.client, self.record.names.name().clone());
-        let give_up = client.now() + client.0.operation_timeout;
+        let (give_up, mut has_missed) = (client.now() + client.0.operation_timeout, false);
         let mut backoff = PollWaiter::new(client.0.watchdog.context());
         loop {
             let mut names = self.record.permits(self.limit);
             names.push(self.record.gate());
             let mut permits = client.inspect_many(&names).await?;
-            let spared = permits.pop().map_or(0, |gate| needed_by(&gate));
+            let spared = permits.pop().map_or(0, |gate| self.needed_by(&gate));
             match self.take_free(&permits, spared, &mut None).await? {
                 Taken::Granted(lease) => return Ok(Some(lease)),
                 Taken::Full => return Ok(None),
+                Taken::Missed if !insists && std::mem::replace(&mut has_missed, true) => return Ok(None),
+                Taken::Missed if !insists => {}
                 Taken::Missed if client.now() < give_up => backoff.wait(&Contention::default()).await,
                 Taken::Missed => {
                     return Err(client
@@ -147,7 +162,15 @@ impl Semaphore<'_> {
             let gate = waiting.acquire(self.client, &self.record.gate(), &of_gate, Role::Internal).await?;
             let TryAcquire::Granted(gate) = gate else { return Ok(None) };
             let mut gate = Some(gate);
-            let taken = self.wait_at_head(waiting, &mut gate).await;
+            let taken = loop {
+                // It keeps its place through an outage, for as long as it keeps the gate.
+                match self.wait_at_head(waiting, &mut gate).await {
+                    Err(Error::Backend(ref error))
+                        if gate.as_ref().is_some_and(|gate| gate.check().is_ok())
+                            && waiting.retries(self.record.names.name(), error).await => {}
+                    taken => break taken,
+                }
+            };
             if let Some(gate) = gate {
                 gate.release_unused().await;
             }
@@ -199,7 +222,8 @@ impl Semaphore<'_> {
                 continue;
             };
             waiting.observe(&self.seen);
-            let expiry = self.seen.remaining.map_or(REFRESH, |left| left + Duration::from_millis(1));
+            let expiry =
+                self.seen.remaining.map_or(REFRESH, |left| left.saturating_add(Duration::from_millis(1)));
             let longest = left.min(expiry).min(refresh_at.since(client.now()));
             // Nobody announces that a waiter has left a permit's queue.
             match std::mem::take(&mut self.reserved).is_empty() {

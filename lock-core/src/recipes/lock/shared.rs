@@ -6,15 +6,19 @@
 //!   gate, which wakes the next one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Error, InvalidLock, is_slot, names_of};
 use crate::engine::acquire::{Role, Waiting, readers};
 use crate::kit::names::Names;
-use crate::kit::readers::{Group, NativeReader, Reader, Stance, forget_ended_groups};
+use crate::kit::readers::{Group, NativeReader, Reader, Stance, forget_ended_groups, marked_as_blocking};
 use crate::{
-    BackendError, Contention, Declared, EndReason, Lease, LeaseBackend, LeaseClient, LeaseName, LeaseOver,
-    LeaseState, LostCause, PollWaiter, Settings, TryAcquire, Waiter,
+    AcquireError, BackendError, Contention, Declared, EndReason, Lease, LeaseBackend, LeaseClient, LeaseName,
+    LeaseOver, LeaseState, LostCause, PollWaiter, Settings, TryAcquire, Waiter,
 };
+
+/// A join takes half as many round trips.
+const ROUND_TRIPS_MIN: u32 = 10;
 
 pub(super) async fn acquire(
     waiting: &mut Waiting<'_>,
@@ -27,10 +31,18 @@ pub(super) async fn acquire(
             waiting.acquire(&client.over(native(client), true), name, settings, Role::Lock).await?
         }
         Declared::Yes => try_patiently(client, name, settings, || native(client)).await?,
-        Declared::No if waiting.is_try() => {
-            try_patiently(client, name, settings, || reader(client, &names, Stance::Trying)).await?
+        Declared::No => {
+            let waited =
+                if waiting.is_try() { None } else { Some(wait_at_gate(waiting, &names, settings).await?) };
+            match waited {
+                // Other readers are no reason to refuse one, however short its wait.
+                None | Some(TryAcquire::Held(Contention { is_transient: true, .. })) => {
+                    let trying = || reader(client, &names, Stance::Trying, least_ttl(client, settings)) as _;
+                    try_patiently(client, name, settings, trying).await?
+                }
+                Some(answer) => answer,
+            }
         }
-        Declared::No => wait_at_gate(waiting, &names, settings).await?,
     };
     match acquired {
         TryAcquire::Granted(lease) => Ok(lease),
@@ -58,9 +70,18 @@ fn native(client: &LeaseClient) -> Arc<dyn LeaseBackend> {
     Arc::new(NativeReader::new(Arc::clone(client.backend()), None))
 }
 
-fn reader(client: &LeaseClient, names: &Names, stance: Stance) -> Arc<Reader> {
+fn reader(client: &LeaseClient, names: &Names, stance: Stance, least_ttl: Duration) -> Arc<Reader> {
     let (store, context) = (Arc::clone(client.backend()), client.0.watchdog.context());
-    Arc::new(Reader::new(store, context, names.clone(), stance, Arc::clone(&client.0.readers)))
+    Arc::new(
+        Reader::new(store, context, names.clone(), stance, Arc::clone(&client.0.readers))
+            .with_least_ttl(least_ttl),
+    )
+}
+
+/// The shortest TTL of a group that this reader can join. It has to renew in time, and to keep its lock delay.
+fn least_ttl(client: &LeaseClient, settings: &Settings) -> Duration {
+    let least = (client.round_trip() * ROUND_TRIPS_MIN).max(settings.lock_delay.saturating_mul(2));
+    if settings.auto_renew { least.min(settings.store_ttl()) } else { settings.store_ttl() }
 }
 
 /// One attempt, through a client for this acquisition alone, so that the watchdog renews a reader like any other lease.
@@ -97,19 +118,29 @@ async fn wait_at_gate(
     settings: &Settings,
 ) -> Result<TryAcquire, Error> {
     let (client, name) = (waiting.client, names.name());
-    let arriving = reader(client, names, Stance::Arriving);
-    let seen = match try_once(client, Arc::clone(&arriving) as _, name, settings).await? {
-        TryAcquire::Held(seen) => seen,
-        granted => return Ok(granted),
+    let mut least = least_ttl(client, settings);
+    let arriving = reader(client, names, Stance::Arriving, least);
+    let (seen, has_room) = match try_once(client, Arc::clone(&arriving) as _, name, settings).await {
+        Ok(TryAcquire::Held(seen)) => {
+            let has_room = Group::of(seen.holder.as_ref()).is_none_or(|group| group.ttl >= least);
+            (seen, has_room)
+        }
+        Err(Error::Acquire(AcquireError::GrantedTooLate { ttl, .. })) if ttl < settings.store_ttl() => {
+            least = settings.store_ttl();
+            (Contention::default(), false)
+        }
+        answer => return answer,
     };
     waiting.observe(&seen);
-    // A reader whose lock delay does not fit into this group must outlast it, as a writer does.
-    let group = Group::of(seen.holder.as_ref());
-    let has_room = group.is_none_or(|group| group.has_room(settings.store_ttl(), settings.lock_delay));
-    let of_gate = if has_room { readers::internal } else { readers::blocking }(client, settings);
+    let (mut of_gate, is_early) = (readers::internal(client, settings), !arriving.has_met_writers());
+    // A reader that cannot join this group must outlast it, as a writer does. One that yields to a writer keeps that writer
+    // from the gate, and so has to stop old readers for it.
+    if !has_room || !is_early {
+        of_gate.holder = marked_as_blocking(settings.holder.label(), has_room);
+    }
     let gate = waiting.acquire(client, &names.gate(), &of_gate, Role::Internal).await?;
     let TryAcquire::Granted(gate) = gate else { return Ok(TryAcquire::Held(seen)) };
-    let head = reader(client, names, Stance::AtHead { is_early: !arriving.has_met_writers() });
+    let head = reader(client, names, Stance::AtHead { is_early }, least);
     let acquired = waiting.acquire(&client.over(head, true), name, settings, Role::Reader).await;
     gate.release_unused().await;
     Ok(acquired?)
@@ -145,7 +176,7 @@ impl Lease {
         client.refuse(&settings)?;
         let reader: Arc<dyn LeaseBackend> = match (client.profile().shared, self.cell.claim()) {
             (Declared::Yes, from) => Arc::new(NativeReader::new(Arc::clone(client.backend()), Some(from))),
-            (Declared::No, from) => reader(&client, &names, Stance::Converting(from)),
+            (Declared::No, from) => reader(&client, &names, Stance::Converting(from), Duration::ZERO),
         };
         // First, because the reader's clean-up after an unknown outcome frees the name.
         let ending = self.end_for_successor();
