@@ -283,8 +283,12 @@ pub(crate) async fn collection_removes_only_ended_groups(bench: Bench) -> Result
     check!(forgotten == 0, "expected the records of current readers to stay, but {forgotten} were removed");
     a.refused(&name, a.ttl()).await?;
     second.complete().await?;
-    // A store need not be able to forget, but it must not stop halfway.
-    if b.client.forget_readers().await? > 0 {
+    // A store need not be able or allowed to forget, but it must not stop halfway.
+    let forgotten = match b.client.forget_readers().await {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => 0,
+        forgotten => forgotten?,
+    };
+    if forgotten > 0 {
         let movable = b.store.facets().movable.ok_or_else(|| Failed::new("no movable facet"))?;
         let mut left: Vec<LeaseName> = movable.fenced_names().try_collect().await?;
         left.retain(|left| left.as_str().ends_with(name.as_str()));

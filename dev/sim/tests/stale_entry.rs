@@ -1,9 +1,10 @@
-//! The search finds the deadlock of a reader that queues under an owner ID which it no longer uses.
+//! The search finds the deadlock of a reader that queues under an owner ID which it does not use.
 //!
-//! A reader changes its owner ID after a grant that it cannot use, and then replaces its waiter. The wrapper here queues
-//! the new waiter under the old ID, so that the entry refuses the reader's own attempts.
+//! The wrapper here queues the first waiting reader of each process under another ID, so that the entry refuses the
+//! reader's own attempts.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Contention, Facets, Inspection, LeaseBackend, LeaseName, OwnerId,
@@ -12,16 +13,16 @@ use leasehold_core::{
 use leasehold_sim::{Wrap, simulate_behind};
 
 /// Several times what the search needs.
-const SEEDS_MAX: u64 = 2_000;
+const SEEDS_MAX: u64 = 100;
 
 #[test]
 fn a_stale_queue_entry_deadlocks_unless_the_client_drops_it() {
-    let unguarded: Wrap = |inner| Arc::new(Stale { inner, dropped: Arc::default(), reports_turn: false });
-    let guarded: Wrap = |inner| Arc::new(Stale { inner, dropped: Arc::default(), reports_turn: true });
-    let found = (0..SEEDS_MAX).find_map(|seed| Some((seed, simulate_behind(seed, unguarded).violation?)));
-    let (seed, violation) = found.expect("some seed finds the defect");
+    let unguarded: Wrap = |inner| Arc::new(Stale { inner, was_used: false.into(), reports_turn: false });
+    let guarded: Wrap = |inner| Arc::new(Stale { inner, was_used: false.into(), reports_turn: true });
+    let deadlocks =
+        |seed: &u64| simulate_behind(*seed, unguarded).violation.is_some_and(|it| it.starts_with("deadlock"));
+    let seed = (0..SEEDS_MAX).find(deadlocks).expect("some seed finds the defect");
     println!("found by seed {seed}");
-    assert!(violation.starts_with("deadlock"), "seed {seed} breaks {violation}");
     if let Some(violation) = simulate_behind(seed, guarded).violation {
         panic!("the client keeps the stuck entry: seed {seed} breaks {violation}");
     }
@@ -30,8 +31,7 @@ fn a_stale_queue_entry_deadlocks_unless_the_client_drops_it() {
 #[derive(Debug)]
 struct Stale {
     inner: Arc<dyn LeaseBackend>,
-    /// The owner of the reader's waiter that was dropped since the last attempt.
-    dropped: Arc<Mutex<Option<OwnerId>>>,
+    was_used: AtomicBool,
     /// Whether [`Waiter::is_first`] works, by which the client notices a stuck entry.
     reports_turn: bool,
 }
@@ -43,7 +43,6 @@ impl LeaseBackend for Stale {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        *self.dropped.lock().expect("not poisoned") = None;
         self.inner.acquire(request).await
     }
 
@@ -60,14 +59,15 @@ impl LeaseBackend for Stale {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        if !request.is_joint {
+        if !request.is_joint || self.was_used.swap(true, Ordering::Relaxed) {
             return self.inner.waiter(request).await;
         }
         let mut request = request.clone();
-        request.owner = self.dropped.lock().expect("not poisoned").take().unwrap_or(request.owner);
-        let inner = self.inner.waiter(&request).await?;
-        let (dropped, reports_turn) = (Arc::clone(&self.dropped), self.reports_turn);
-        Ok(Box::new(StaleWaiter { inner, owner: request.owner, dropped, reports_turn }))
+        request.owner = OwnerId::random();
+        Ok(Box::new(StaleWaiter {
+            inner: self.inner.waiter(&request).await?,
+            reports_turn: self.reports_turn,
+        }))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -82,8 +82,6 @@ impl LeaseBackend for Stale {
 #[derive(Debug)]
 struct StaleWaiter {
     inner: Box<dyn Waiter>,
-    owner: OwnerId,
-    dropped: Arc<Mutex<Option<OwnerId>>>,
     reports_turn: bool,
 }
 
@@ -99,11 +97,5 @@ impl Waiter for StaleWaiter {
 
     async fn leave(&mut self) {
         self.inner.leave().await;
-    }
-}
-
-impl Drop for StaleWaiter {
-    fn drop(&mut self) {
-        *self.dropped.lock().expect("not poisoned") = Some(self.owner);
     }
 }

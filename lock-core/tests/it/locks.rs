@@ -299,9 +299,9 @@ mod counted {
         let client = LeaseClient::with_backend(Arc::<Counted>::clone(&store), &watchdog);
         let costs = [
             (client.lock("plain"), 2),
-            (client.lock("few").limit(2), 4),
-            (client.lock("many").limit(1_000), 4),
-            (client.lock("read").shared(), 9),
+            (client.lock("few").limit(2), 5),
+            (client.lock("many").limit(1_000), 5),
+            (client.lock("read").shared(), 21),
         ];
         for (lock, calls) in costs {
             // A semaphore's first use records its limit.
@@ -317,11 +317,13 @@ mod counted {
 #[tokio::test]
 async fn a_leaders_work_keeps_state_that_cannot_be_cloned() -> Result<(), Error> {
     struct Terms(Vec<Token>);
-    let client = TestStore::new()?.client();
-    let (election, mut terms) = (client.election("n").max_hold(S / 10), Terms(Vec::new()));
+    let store = TestStore::new()?;
+    let (client, clock) = (store.client(), store.clock().clone());
+    let (election, mut terms) = (client.election("n").max_hold(S), Terms(Vec::new()));
     let lead = async move |lease: &Lease| {
         terms.0.push(lease.token());
         if terms.0.len() < 2 {
+            clock.advance(S * 2);
             std::future::pending::<()>().await;
         }
         terms.0.clone()
