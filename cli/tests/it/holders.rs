@@ -205,16 +205,28 @@ fn a_nested_run_does_not_wait_behind_a_waiter_for_its_parents_permit() {
 }
 
 #[test]
-fn a_nested_run_warns_that_other_waiters_go_first() {
+fn a_nested_run_fails_once_a_waiter_for_its_parents_permit_is_first() {
     let bench = Bench::new();
-    let (parent, _) = hold(&bench, "a", &["--limit=2"], "$0 run --limit=2 -w 1s j true");
-    let _other = bench.start(&["--limit=2", "j", "-c", "echo up >up; exec sleep 60"]);
+    let (parent, _) = hold(&bench, "a", &["--limit=2"], "$0 run --limit=2 j true");
+    let other = bench.start(&["--limit=2", "j", "-c", "echo up >up; until [ -e down ]; do sleep 0.05; done"]);
     bench.written("up");
-    let _waiter = bench.start(&["--limit=2", "j", "true"]);
+    let first = bench.start(&["--limit=2", "j", "true"]);
     wait_for_first_waiter(&bench);
+    let waiting = |count: u64| {
+        leasehold_testkit::eventually(crate::common::SOON, "the waiters are queued", || {
+            let json = bench.ran(&["inspect", "j", "-o", "json"]).stdout;
+            let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+            (json["permits"]["taken"][0]["waiting"] == count).then_some(())
+        })
+    };
+    let second = bench.start(&["--limit=2", "--permits=2", "j", "true"]);
+    waiting(2);
     stop(&bench);
+    waiting(3);
+    std::fs::write(bench.path("down"), "").expect("written");
     let ran = finish_started(parent);
-    assert!(ran.code == 75 && ran.stderr.contains("other waiters go first"), "{ran:?}");
+    assert!(ran.code == 64 && ran.stderr.contains("has a waiter"), "{ran:?}");
+    assert_eq!([other, first, second].map(|run| finish_started(run).code), [0; 3]);
 }
 
 #[test]

@@ -245,7 +245,7 @@ impl Wrapper<'_> {
             return lock.try_acquire().await.map_err(|e| self.not_acquired(e));
         }
         let began = Instant::now();
-        if let Some(lease) = self.refuse_deadlock(client, &lock, wait.saturating_sub(waited)).await? {
+        if let Some(lease) = self.refuse_deadlock(client, &lock).await? {
             return Ok(lease);
         }
         let mut told = None;
@@ -259,7 +259,11 @@ impl Wrapper<'_> {
                     self.reporter.waiting(name, seen);
                 }
             };
-            match lock.acquire_observed(observe).await {
+            let acquired = tokio::select! {
+                acquired = lock.acquire_observed(observe) => acquired,
+                failure = self.deadlock_in_queue(client) => return Err(failure),
+            };
+            match acquired {
                 // A link that was silent for a while: who waits is granted the name anew.
                 Ok(lease)
                     if late < LATE_GRANTS_MAX

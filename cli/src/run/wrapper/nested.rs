@@ -1,16 +1,14 @@
 //! A run inside a run of the same name, which would wait for a holder that cannot end before it does.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold::{Error, HoldMode, Holder, Holders, Lease, LeaseClient, LeaseName, Lock};
-use serde_json::json;
 
 use super::Wrapper;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 
-/// The pauses between tries for permits double within these bounds.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often a run that waits for permits checks that its wait can end.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The holders of `name` that are runs around this one.
 async fn held_by_ancestors(client: &LeaseClient, name: &LeaseName) -> Result<Holders, Failure> {
@@ -38,19 +36,18 @@ fn deadlock(name: &LeaseName, why: &str) -> Failure {
 }
 
 impl Wrapper<'_> {
-    /// Fails if the wait for `lock` could not end. Returns the lease if it took tries to find that out.
+    /// Fails if the wait for `lock` could not end. Returns the lease if it took a try to find that out.
     pub(super) async fn refuse_deadlock(
         &self,
         client: &LeaseClient,
         lock: &Lock,
-        wait: Duration,
     ) -> Result<Option<Lease>, Failure> {
         let (name, wanted) = (&self.args.name, &self.args.mode);
         if crate::job_env::ancestors(name).is_empty() {
             return Ok(None);
         }
-        if let Some(limit) = wanted.limit {
-            return self.poll_for_permits(client, lock, limit, wait).await;
+        if wanted.limit.is_some() {
+            return self.check_permits(client).await.map(|_| None);
         }
         let seen = held_by_ancestors(client, name).await?;
         let holds = |mode| seen.holders.iter().any(|holder| holder.mode == mode);
@@ -68,61 +65,41 @@ impl Wrapper<'_> {
         Err(deadlock(name, why))
     }
 
-    /// Tries for permits without queueing, because a waiter ahead may need those of the runs around this one. None once
-    /// those runs hold no permit, or `wait` is over.
-    async fn poll_for_permits(
-        &self,
-        client: &LeaseClient,
-        lock: &Lock,
-        limit: u32,
-        wait: Duration,
-    ) -> Result<Option<Lease>, Failure> {
-        let (name, began) = (&self.args.name, Instant::now());
-        let (mut pause, mut has_warned) = (PAUSE_MIN, false);
-        loop {
-            let seen = held_by_ancestors(client, name).await?;
-            let held: usize = seen.holders.iter().map(Holder::permits).sum();
-            // Without a held permit, the acquire reports a request that the stored limit cannot meet.
-            if held == 0 {
-                return Ok(None);
+    /// Completes if the wait for permits turns out to be endless: any waiter ahead may need those of the runs around this one.
+    pub(super) async fn deadlock_in_queue(&self, client: &LeaseClient) -> Failure {
+        let mut is_nested =
+            self.args.mode.limit.is_some() && !crate::job_env::ancestors(&self.args.name).is_empty();
+        while is_nested {
+            tokio::time::sleep(CHECK_EVERY).await;
+            match self.check_permits(client).await {
+                Ok(holds_permits) => is_nested = holds_permits,
+                // The wait itself deals with an outage.
+                Err(failure) if failure.ending != Exit::Usage.into() => {}
+                Err(failure) => return failure,
             }
-            let room = seen.limit.unwrap_or(limit as usize).saturating_sub(held);
-            if self.args.permits.unwrap_or(1) as usize > room {
-                return Err(deadlock(
-                    name,
-                    "has too few permits beside those of the runs that this command is part of",
-                ));
-            }
-            let contention = match lock.try_acquire().await {
-                Err(Error::Held { seen, .. }) => seen,
-                tried => return tried.map(Some).map_err(|e| self.not_acquired(e)),
-            };
-            let needed = first_waiter_needs(client, name).await?;
-            if needed.is_some_and(|needed| needed > room) {
-                return Err(deadlock(
-                    name,
-                    "has a waiter that needs a permit of the runs that this command is part of",
-                ));
-            }
-            if pause == PAUSE_MIN {
-                self.reporter.waiting(name, &contention);
-            }
-            if needed.is_some() && !std::mem::replace(&mut has_warned, true) {
-                let message = format!(
-                    "a run around this one holds a permit of {name:?}, so all other waiters go first, also later ones. Limit the wait with --wait, or take all permits at once with --permits"
-                );
-                self.reporter.warn(
-                    "warning",
-                    json!({ "lease": name.as_str(), "message": message }),
-                    &message,
-                );
-            }
-            let left = wait.saturating_sub(began.elapsed());
-            tokio::time::sleep(pause.min(left)).await;
-            if left <= pause {
-                return Ok(None);
-            }
-            pause = (pause * 2).min(PAUSE_MAX);
         }
+        std::future::pending().await
+    }
+
+    /// Fails if this run or the first waiter needs a permit of the runs around this one. Returns whether those hold any.
+    async fn check_permits(&self, client: &LeaseClient) -> Result<bool, Failure> {
+        let name = &self.args.name;
+        let seen = held_by_ancestors(client, name).await?;
+        let held: usize = seen.holders.iter().map(Holder::permits).sum();
+        let Some(limit) = seen.limit.filter(|_| held > 0) else { return Ok(false) };
+        let room = limit.saturating_sub(held);
+        if self.args.permits.unwrap_or(1) as usize > room {
+            return Err(deadlock(
+                name,
+                "has too few permits beside those of the runs that this command is part of",
+            ));
+        }
+        if first_waiter_needs(client, name).await?.is_some_and(|needed| needed > room) {
+            return Err(deadlock(
+                name,
+                "has a waiter that needs a permit of the runs that this command is part of",
+            ));
+        }
+        Ok(true)
     }
 }
