@@ -23,7 +23,7 @@ use crate::conn::link::Link;
 use crate::error::{Does, OrError, exhausted};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
-use crate::lease::joint::RecentLease;
+use crate::lease::recent::RecentLease;
 use crate::lease::record::{KeyRecord, Note, corrupt, is_same};
 use crate::lease::table::{ASIDE_TTL_S, Table};
 use crate::lease::tokens::Tokens;

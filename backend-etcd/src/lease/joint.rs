@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use etcd_client::{PutOptions, TxnOp};
 use leasehold_core::{BackendError, BootTime, Claim};
-use parking_lot::Mutex;
 
 use crate::core::{Found, Store};
 use crate::lease::adopt::Adopted;
@@ -19,25 +18,6 @@ use crate::lease::release::Ended;
 /// After two lost races, the second winner has read a revision that was written during this call. Its etcd lease was
 /// created after this call began, which is all that a renewal needs.
 const RACES_MAX: usize = 2;
-
-/// How long new joint grants reuse an etcd lease. Their deadlines are earlier by up to as much.
-const REUSE_FOR: Duration = Duration::from_millis(100);
-
-/// The last etcd lease that was created for a joint acquire, with its TTL and anchor. Nobody renews or revokes it, so
-/// sharing it ties no grant to another. A renewal must not use it: it may be older than the key's present lease.
-#[derive(Debug, Default)]
-pub(crate) struct RecentLease(Mutex<Option<(i64, u64, BootTime)>>);
-
-impl RecentLease {
-    pub(crate) fn get(&self, ttl_s: u64, now: BootTime) -> Option<(i64, BootTime)> {
-        let (lease, ttl, anchor) = (*self.0.lock())?;
-        (ttl == ttl_s && now < anchor + REUSE_FOR).then_some((lease, anchor))
-    }
-
-    pub(crate) fn forget(&self) {
-        *self.0.lock() = None;
-    }
-}
 
 impl Store {
     /// The etcd lease for a new joint grant, and its anchor.
@@ -52,7 +32,7 @@ impl Store {
             return Ok(recent);
         }
         let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
-        *self.recent.0.lock() = Some((lease, ttl_s, anchor));
+        self.recent.keep(lease, ttl_s, anchor);
         Ok((lease, anchor))
     }
 

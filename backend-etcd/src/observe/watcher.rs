@@ -14,11 +14,12 @@ use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, Watcher, async_trait};
 use tokio::sync::{oneshot, watch};
 
-use super::OP;
 use super::span::Span;
 use crate::conn::watch::{ends_record, open_watch};
 use crate::core::Store;
 use crate::error::OrError;
+
+const OP: &str = "watch";
 
 /// The polling period while the servers refuse the watch.
 const POLL_EVERY: Duration = Duration::from_millis(500);

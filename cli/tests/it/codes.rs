@@ -205,13 +205,15 @@ fn the_command_gets_nothing_of_ours_but_its_environment() {
     assert_eq!((value("LEASEHOLD_BACKEND"), value("LEASEHOLD_TTL_MS")), ("sqlite", "20000"));
     assert!(value("LEASEHOLD_TOKEN").parse::<u64>().is_ok_and(|token| token > 0));
     assert_eq!(value("LEASEHOLD_OWNER").len(), 8);
+    assert_eq!(value("LEASEHOLD_LEASE"), "j");
+    assert!(value("LEASEHOLD_RUNS").contains(value("LEASEHOLD_OWNER")));
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("now").as_millis();
     let deadline: u128 = value("LEASEHOLD_DEADLINE_UNIX_MS").parse().expect("a number");
     let took = (leasehold_testkit::boot_now() - before).as_millis();
     assert!(deadline <= now + 20_000 && deadline + took + 500 >= now + 19_000, "{deadline} at {now}");
     assert_eq!(value("LEASEHOLD_STORE"), bench.url());
     let ours = lines.iter().filter(|line| line.starts_with("LEASEHOLD_")).count();
-    assert_eq!(ours, 9 + 1, "an undocumented variable (one is the tests' own mark): {}", ran.stdout);
+    assert_eq!(ours, 11 + 1, "an undocumented variable (one is the tests' own mark): {}", ran.stdout);
 }
 
 /// Descriptors that cargo or the shell above it left open in this process without close-on-exec.

@@ -102,7 +102,7 @@ fn the_whole_table_passes_and_what_others_made_stays_byte_for_byte() {
         after["leasehold_leases"].iter().filter(|row| !before["leasehold_leases"].contains(row)).collect();
     let begins = |text: String| format!("name:TEXT={:?}", text.as_bytes()).trim_end_matches(']').to_owned();
     // Shared locks and semaphores derive the names of their internal leases from the run's.
-    let ours = ["", "leasehold:gate/", "leasehold:permit-gate/", "leasehold:limit/"]
+    let ours = ["", "leasehold:gate/", "leasehold:closing/", "leasehold:permit-gate/", "leasehold:limit/"]
         .map(|kind| begins(format!("{kind}{prefix}")));
     let strange = came.iter().find(|row| !ours.iter().any(|ours| row.starts_with(ours)));
     assert_eq!(strange, None, "of another prefix than {prefix}");

@@ -95,7 +95,9 @@ impl Recorder {
         if log.dropped > 0 {
             return Ok(None);
         }
-        let exclusive = log.events.iter().filter(|event| !log.not_exclusive.contains(&event.name));
+        // A backend with a shared mode may take its readers' slots itself, unrecorded.
+        let lock = |name: &str| name.rsplit_once("#reader-").map_or(name, |(lock, _)| lock).to_owned();
+        let exclusive = log.events.iter().filter(|event| !log.not_exclusive.contains(&lock(&event.name)));
         let events =
             exclusive.zip(1..).map(|(event, seq)| Event { seq, ..event.clone() }).collect::<Vec<_>>();
         drop(log);

@@ -1,0 +1,29 @@
+//! The etcd lease that new joint grants share for a moment.
+
+use std::time::Duration;
+
+use leasehold_core::BootTime;
+use parking_lot::Mutex;
+
+/// How long new joint grants reuse an etcd lease. Their deadlines are earlier by up to as much.
+const REUSE_FOR: Duration = Duration::from_millis(100);
+
+/// The last etcd lease that was created for a joint acquire, with its TTL and anchor. Nobody renews or revokes it, so
+/// sharing it ties no grant to another. A renewal must not use it: it may be older than the key's present lease.
+#[derive(Debug, Default)]
+pub(crate) struct RecentLease(Mutex<Option<(i64, u64, BootTime)>>);
+
+impl RecentLease {
+    pub(crate) fn get(&self, ttl_s: u64, now: BootTime) -> Option<(i64, BootTime)> {
+        let (lease, ttl, anchor) = (*self.0.lock())?;
+        (ttl == ttl_s && now < anchor + REUSE_FOR).then_some((lease, anchor))
+    }
+
+    pub(crate) fn keep(&self, lease: i64, ttl_s: u64, anchor: BootTime) {
+        *self.0.lock() = Some((lease, ttl_s, anchor));
+    }
+
+    pub(crate) fn forget(&self) {
+        *self.0.lock() = None;
+    }
+}
