@@ -78,7 +78,7 @@ impl Force<'_> {
                 } else {
                     self.keep_for
                 };
-                let is_one = view.is_shared || holder.is_writer();
+                let is_one = holder.is_reader() || holder.is_writer();
                 let released = self.end(lease, view, keep_for, is_one).await?;
                 if matches!(released, Released::Released) {
                     kept = kept.max(keep_for);

@@ -119,7 +119,9 @@ impl LeaseAdmin for MigratingBackend {
         let (mut phase, mut source, mut forced) = (told.phase, None, None);
         let is_meant = |holder: &HolderView| {
             let is_named = request.fingerprint.as_ref().is_none_or(|one| *one == holder.fingerprint);
-            granted_token(holder) == request.token && (is_named || !holder.is_shared)
+            // The two stores number their slots independently, so two readers can have one slot and token.
+            let is_reader = holder.is_shared || is_reader_slot(&request.name);
+            granted_token(holder) == request.token && (is_named || !is_reader)
         };
         if phase == Phase::Both {
             let here = self.at(Side::Source).inspect(&request.name).await?;
