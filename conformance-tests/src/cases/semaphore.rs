@@ -129,7 +129,8 @@ pub(crate) async fn several_permits_are_all_or_nothing(bench: Bench) -> Result<(
     let all = both.clone().ttl(b.ttl()).try_acquire().await?;
     bench.pass(b.ttl() * 5 / 4).await;
     let count = taken(&a, &name).await?;
-    all.complete().await?;
+    all.check()?;
+    all.release().await?;
     check!(count == 2, "expected both permits to be renewed, but {count} are taken");
 
     let asked = b.store.count(Op::Acquire) + 2;
@@ -159,7 +160,7 @@ pub(crate) async fn set_limit_stops_no_holder(bench: Bench) -> Result<(), Failed
     held.sort_by(|a, b| b.name().cmp(a.name()));
     b.client.set_limit(&name, 1).await?;
     // The permit that stays is above the new limit.
-    held.remove(1).complete().await?;
+    held.remove(1).release().await?;
     let refused = answered(of_b.try_acquire().await)?;
     check!(
         matches!(refused, Err(Error::Held { .. })),

@@ -248,9 +248,9 @@ pub(crate) async fn downgrade_admits_readers_and_no_writer(bench: Bench) -> Resu
     let reader = answered(bench.flowing(lock(&b, &name).shared().try_acquire()).await)?;
     let reader =
         reader.map_err(|e| Failed::new(format!("expected a reader to join the downgraded one, got {e}")))?;
-    lease.complete().await?;
+    lease.release().await?;
     b.refused(&name, b.ttl()).await?;
-    reader.complete().await?;
+    reader.release().await?;
 
     let mut lease = lock(&a, &name).try_acquire().await?;
     let writer = lock(&b, &name);
