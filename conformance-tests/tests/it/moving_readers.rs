@@ -8,6 +8,7 @@ async fn taken(store: &dyn LeaseAdmin, prefix: &str) -> Vec<Inspection> {
     store.list(prefix, &Page::first()).await.expect("answered")
 }
 
+#[allow(clippy::future_not_send)] // Send whenever `is_reached` is
 async fn until(what: &str, is_reached: impl AsyncFn() -> bool) {
     let polling = async {
         while !is_reached().await {
