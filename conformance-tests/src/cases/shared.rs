@@ -1,7 +1,7 @@
 //! Shared locks. A store with neither a shared mode nor joint renewal must refuse them before any write.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -200,8 +200,17 @@ async fn queue_up(
     waiting: u64,
 ) -> Result<JoinHandle<Result<Lease, Error>>, Failed> {
     let lock = if is_shared { lock(node, name).shared() } else { lock(node, name) };
-    let task = tokio::spawn(async move { lock.acquire().await });
-    let is_queued = async || Ok((node.store_inspect(name).await?.waiting >= Some(waiting)).then_some(()));
+    let refusals = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&refusals);
+    let task =
+        tokio::spawn(
+            async move { lock.acquire_observed(|_| _ = counted.fetch_add(1, Ordering::Relaxed)).await },
+        );
+    // A store may count the first attempt as a waiter while it lasts. The second refusal follows the subscription.
+    let is_queued = async || {
+        let has_subscribed = refusals.load(Ordering::Relaxed) >= 2;
+        Ok((has_subscribed && node.store_inspect(name).await?.waiting >= Some(waiting)).then_some(()))
+    };
     bench.until("the waiter is in the queue", SOON * 2, is_queued).await?;
     Ok(task)
 }
