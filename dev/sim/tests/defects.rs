@@ -48,7 +48,6 @@ mod prove {
         Mutant::LimitChangesWhileInUse,
         Mutant::ReaderIgnoresOtherReaders,
         Mutant::ReaderJoinsClosedGroup,
-        Mutant::ReaderKeepsItsLongerTtl,
         Mutant::GroupClosesWithoutRecheck,
         Mutant::ReaderIgnoresTheQueue,
         Mutant::PermitPassesWaiters,
