@@ -34,12 +34,6 @@ impl Names {
     }
 }
 
-/// Whether `name` is the lease of one permit or one reader.
-pub(crate) fn is_slot(name: &LeaseName) -> bool {
-    let slot = name.as_str().rsplit_once('#').and_then(|(_, slot)| slot.split_once('-'));
-    slot.is_some_and(|(kind, index)| matches!(kind, "permit" | "reader") && index.parse::<u32>().is_ok())
-}
-
 fn legal(text: String) -> LeaseName {
     LeaseName::new(text).unwrap_or_else(|_| unreachable!("a legal name with at most 32 more ASCII bytes"))
 }

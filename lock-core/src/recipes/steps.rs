@@ -204,7 +204,7 @@ impl StepLog {
         let mut own = seen.holders.iter().filter(|holder| holder.token == self.token);
         let is_shared =
             own.any(|it| it.is_shared || it.info.meta().any(|(key, _)| SHARED_MARKS.contains(&key)));
-        if is_shared || crate::recipes::lock::is_slot(&self.name) {
+        if is_shared || self.name.slot_of().is_some() {
             return Err(StepError::NotExclusive { name: self.name.clone() });
         }
         Ok(())

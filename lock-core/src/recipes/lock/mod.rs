@@ -32,7 +32,6 @@ pub use period_record::FinishedPeriod;
 use crate::engine::acquire::meter::Acquiring;
 use crate::engine::acquire::{Role, Waiting};
 use crate::kit::names::Names;
-pub(crate) use crate::kit::names::is_slot;
 use crate::{
     Contention, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError, Released,
     Settings,

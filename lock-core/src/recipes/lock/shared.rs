@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Error, InvalidLock, is_slot, names_of};
+use super::{Error, InvalidLock, names_of};
 use crate::engine::acquire::{Role, Waiting, readers};
 use crate::kit::names::Names;
 use crate::kit::readers::{Group, NativeReader, Reader, Stance, forget_ended_groups, marked_as_blocking};
@@ -160,7 +160,7 @@ impl Lease {
     /// If the future is dropped, the lease has ended and is released in the background.
     pub async fn downgrade(&mut self) -> Result<(), Error> {
         let (client, name, token) = (self.client.clone(), self.name().clone(), self.token());
-        if self.is_shared() || is_slot(&name) {
+        if self.is_shared() || name.slot_of().is_some() {
             return Err(InvalidLock::NotExclusive.into());
         }
         let mut settings = Settings { ttl: self.ttl(), max_hold: None, ..self.settings.clone() };
