@@ -22,7 +22,7 @@ use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
 use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
 use crate::kit::readers::Recent;
-use crate::kit::watch::inspect_many;
+use crate::kit::watch::{Watch, inspect_many};
 use crate::{
     BackendError, BootTime, Claim, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Page, Profile,
     Watchdog,
@@ -130,6 +130,12 @@ impl LeaseClient {
     /// As [`LeaseClient::inspect`] of each name, in one request if the store can.
     pub(crate) async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
         self.bounded_many(names.len(), inspect_many(&*self.0.backend, names)).await
+    }
+
+    /// Subscribes to the releases of `names`, within the operation timeout.
+    pub(crate) async fn watch(&self, names: Vec<LeaseName>) -> Result<Watch, BackendError> {
+        let watch = Watch::new(Arc::clone(&self.0.backend), self.0.watchdog.context(), names);
+        self.bounded("watch", Effect::None, async { Ok(watch.await) }).await
     }
 
     /// Lists all taken names that start with `prefix`, sorted. Sends one request per page.

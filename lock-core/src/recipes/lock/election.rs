@@ -1,6 +1,5 @@
 //! Leader election. The leader is the exclusive holder of the election's name, and a term is one lease.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -10,8 +9,7 @@ use super::{Error, Lock, Options, run_and_release};
 use crate::engine::events;
 use crate::kit::watch::Watch;
 use crate::{
-    AcquireError, Effect, HolderView, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, NameError,
-    Settings,
+    AcquireError, HolderView, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, NameError, Settings,
 };
 
 /// How long a lost notification can delay an observer.
@@ -164,11 +162,7 @@ impl Observer {
         }
         let mut watch = match (self.watch.take(), &self.seen) {
             (Some(watch), Some(seen)) => Self::wait(watch, seen).await,
-            _ => {
-                let new =
-                    Watch::new(Arc::clone(client.backend()), client.0.watchdog.context(), vec![name.clone()]);
-                client.bounded("watch", Effect::None, async { Ok(new.await) }).await?
-            }
+            _ => client.watch(vec![name.clone()]).await?,
         };
         loop {
             let seen = client.bounded_many(1, watch.inspect()).await?.pop();

@@ -14,8 +14,8 @@ use super::{Error, InvalidLock};
 use crate::engine::acquire::{Role, Waiting, readers};
 use crate::kit::watch::Watch;
 use crate::{
-    BootTime, Contention, Effect, HolderView, Inspection, Lease, LeaseClient, LeaseName, PollWaiter,
-    Settings, TryAcquire, Wait, Waiter,
+    BootTime, Contention, HolderView, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Settings,
+    TryAcquire, Wait, Waiter,
 };
 
 /// The metadata of the gate, if its holder needs more than one permit.
@@ -196,9 +196,7 @@ impl Semaphore<'_> {
         loop {
             let (limit, names) = (self.limit, self.record.permits(self.limit));
             if subscribes && watch.as_ref().is_none_or(|(watched, _)| *watched != limit) {
-                let new =
-                    Watch::new(Arc::clone(client.backend()), client.0.watchdog.context(), names.clone());
-                watch = Some((limit, client.bounded("watch", Effect::None, async { Ok(new.await) }).await?));
+                watch = Some((limit, client.watch(names.clone()).await?));
             }
             let permits = match &mut watch {
                 Some((_, watch)) => client.bounded_many(names.len(), watch.inspect()).await?,
