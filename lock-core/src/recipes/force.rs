@@ -7,8 +7,8 @@ use super::holders::granted;
 use crate::kit::names::Names;
 use crate::kit::readers::{Group, Roster};
 use crate::{
-    BackendError, Contention, Effect, Fenced, ForceRelease, HoldMode, Holder, HolderView, Holders,
-    LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
+    BackendError, Contention, Effect, ForceRelease, HoldMode, Holder, HolderView, Holders, LeaseClient,
+    LeaseName, PollWaiter, Released, Token, Waiter,
 };
 
 const OP: &str = "force_release";
@@ -149,7 +149,7 @@ impl Force<'_> {
         while let Some((view, _)) = self.empty_group(name, token).await? {
             let Some(group) = Group::of(Some(&view)) else { break };
             if client.bounded(OP, Effect::Unknown, roster.start_closing(group)).await? {
-                let closed = self.close(name, group, token, keep_for).await;
+                let closed = self.close(&roster, name, group, token, keep_for).await;
                 // Should this fail, the lease expires soon.
                 let _ = client.bounded(OP, Effect::Unknown, roster.stop_closing()).await;
                 if let Some(kept) = closed? {
@@ -168,6 +168,7 @@ impl Force<'_> {
     /// Returns how long the name is kept, or none if the group has a reader or has ended.
     async fn close(
         &self,
+        roster: &Roster,
         name: &LeaseName,
         group: Group,
         token: Token,
@@ -176,10 +177,7 @@ impl Force<'_> {
         if self.empty_group(name, token).await?.is_none() {
             return Ok(None);
         }
-        let Some(names) = Names::new(name) else { return Ok(Some(Duration::ZERO)) };
-        let (closed, owner) = (group.closed_record(&names), group.owner.to_hex());
-        let put = self.client.notes()?.put(&closed, "group", owner.as_bytes(), token);
-        if self.client.bounded(OP, Effect::Unknown, put).await? != Fenced::Accepted {
+        if !self.client.bounded(OP, Effect::Unknown, roster.mark_closed(group, token)).await? {
             return Ok(Some(Duration::ZERO));
         }
         let Some((view, of_slots)) = self.empty_group(name, token).await? else { return Ok(None) };

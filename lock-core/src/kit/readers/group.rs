@@ -7,10 +7,10 @@ use crate::types::sync::MutexExt;
 use crate::{BootTime, Claim, HolderInfo, HolderView, LeaseName, OwnerId, Token};
 
 const BLOCKS_READERS: &str = "leasehold.blocks-readers";
-/// Follows the TTL of a group that [is apart](Group::is_apart). Earlier releases cannot parse that, and see a writer.
-const APART: &str = "/apart";
 /// Beside that mark: a waiting reader holds the gate, and stops only readers of release 4ac1830, which ignore the name's queue.
 const FOR_OLD_READERS: &str = "leasehold.only-old-readers";
+/// Follows the TTL of a group that [is apart](Group::is_apart). Earlier releases cannot parse that, and see a writer.
+const APART: &str = "/apart";
 /// How many memberships a client remembers.
 const RECENT_MAX: usize = 64;
 

@@ -46,13 +46,6 @@ struct Census {
     taken: Vec<u32>,
 }
 
-impl Group {
-    /// The fenced values in which it is closed.
-    pub(crate) fn closed_record(self, names: &Names) -> LeaseName {
-        names.internal(if self.is_apart { CLOSED_APART } else { CLOSED })
-    }
-}
-
 impl Roster {
     pub(crate) fn new(store: Arc<dyn LeaseBackend>, context: BackendContext, names: Names) -> Self {
         Roster { store, context, names, closer: Mutex::default() }
@@ -79,6 +72,10 @@ impl Roster {
         self.names.internal(if is_apart { MEMBERS_APART } else { MEMBERS })
     }
 
+    fn closed(&self, group: Group) -> LeaseName {
+        self.names.internal(if group.is_apart { CLOSED_APART } else { CLOSED })
+    }
+
     /// Registers a held slot for the group with `token`. Returns false if a later group has registered one.
     pub(super) async fn register(
         &self,
@@ -92,7 +89,7 @@ impl Roster {
     }
 
     pub(super) async fn is_open(&self, group: Group) -> Result<bool, BackendError> {
-        let closed = self.values()?.get(&group.closed_record(&self.names), "group").await?;
+        let closed = self.values()?.get(&self.closed(group), "group").await?;
         Ok(closed.filter(|_| !mutant!(ReaderJoinsClosedGroup)).is_none_or(|closed| {
             closed.token < group.token && closed.value != group.owner.to_hex().as_bytes()
         }))
@@ -179,13 +176,16 @@ impl Roster {
         if !mutant!(GroupClosesWithoutRecheck) && !self.census(group.is_apart).await?.taken.is_empty() {
             return Ok(false);
         }
-        let (values, closed) = (self.values()?, group.closed_record(&self.names));
-        if values.put(&closed, "group", group.owner.to_hex().as_bytes(), group.token).await?
-            != Fenced::Accepted
-        {
+        if !self.mark_closed(group, group.token).await? {
             return Ok(true);
         }
         self.release_closed(group).await
+    }
+
+    /// Records under the readers' `token` that the group is closed. Returns false if a later group has been closed.
+    pub(crate) async fn mark_closed(&self, group: Group, token: Token) -> Result<bool, BackendError> {
+        let (closed, owner) = (self.closed(group), group.owner.to_hex());
+        Ok(self.values()?.put(&closed, "group", owner.as_bytes(), token).await? == Fenced::Accepted)
     }
 
     /// Releases a closed group unless a slot is taken, and returns whether it did.
