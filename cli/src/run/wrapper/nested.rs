@@ -18,17 +18,6 @@ async fn held_by_ancestors(client: &LeaseClient, name: &LeaseName) -> Result<Hol
     Ok(seen)
 }
 
-/// How many permits the semaphore's first waiter needs, if it has one.
-async fn first_waiter_needs(client: &LeaseClient, name: &LeaseName) -> Result<Option<usize>, Failure> {
-    let gate =
-        LeaseName::new(format!("{}permit-gate/{name}", LeaseName::RESERVED)).map_err(Failure::usage)?;
-    let gate = client.inspect(&gate).await?;
-    Ok(gate.holder().map(|first| {
-        let count = first.info.meta().find(|(key, _)| *key == "leasehold.permits");
-        count.and_then(|(_, count)| count.parse().ok()).unwrap_or(1)
-    }))
-}
-
 fn deadlock(name: &LeaseName, why: &str) -> Failure {
     Failure::usage(format_args!(
         "{name:?} {why}, so this run would wait forever; nothing was started. Use the lease that is held (LEASEHOLD_TOKEN), or another name"
@@ -94,7 +83,7 @@ impl Wrapper<'_> {
                 "has too few permits beside those of the runs that this command is part of",
             ));
         }
-        if first_waiter_needs(client, name).await?.is_some_and(|needed| needed > room) {
+        if client.permits_needed_first(name).await? as usize > room {
             return Err(deadlock(
                 name,
                 "has a waiter that needs a permit of the runs that this command is part of",

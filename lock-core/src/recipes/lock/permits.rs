@@ -14,7 +14,7 @@ use super::{Error, InvalidLock};
 use crate::engine::acquire::{Role, Waiting, readers};
 use crate::kit::watch::Watch;
 use crate::{
-    BootTime, Contention, HolderView, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Settings,
+    BackendError, BootTime, Contention, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Settings,
     TryAcquire, Wait, Waiter,
 };
 
@@ -95,18 +95,30 @@ pub(super) async fn acquire(
     }
 }
 
+/// How many permits the gate's holder waits for; zero if it has none.
+fn needed_by_first(gate: &Inspection) -> u32 {
+    let Some(first) = gate.holder() else { return 0 };
+    first
+        .info
+        .meta()
+        .find(|(key, _)| *key == COUNT_KEY)
+        .and_then(|(_, count)| count.parse().ok())
+        .unwrap_or(1)
+}
+
+impl LeaseClient {
+    /// How many permits the first waiter of the semaphore `name` needs; zero if nobody waits. Public for the CLI.
+    #[doc(hidden)]
+    pub async fn permits_needed_first(&self, name: &LeaseName) -> Result<u32, BackendError> {
+        let Ok(record) = LimitRecord::new(self, name) else { return Ok(0) };
+        Ok(needed_by_first(&self.inspect(&record.gate()).await?))
+    }
+}
+
 impl Semaphore<'_> {
     /// The least number of permits that the waiters need: the gate's holder, its queue, and this client's other tasks.
     fn needed_by(&self, gate: &Inspection) -> u64 {
-        let count = |holder: &HolderView| {
-            holder
-                .info
-                .meta()
-                .find(|(key, _)| *key == COUNT_KEY)
-                .and_then(|(_, count)| count.parse::<u32>().ok())
-        };
-        let stored =
-            gate.holder().map_or(0, |holder| count(holder).unwrap_or(1).into()) + gate.waiting.unwrap_or(0);
+        let stored = u64::from(needed_by_first(gate)) + gate.waiting.unwrap_or(0);
         // The store may show the first of the local ones.
         let local = self.client.0.queues.members(&gate.name) as u64;
         stored.max(local.min(1)) + local.saturating_sub(1)
