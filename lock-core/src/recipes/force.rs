@@ -7,8 +7,8 @@ use super::holders::granted;
 use crate::kit::names::Names;
 use crate::kit::readers::{Group, Roster};
 use crate::{
-    BackendError, Contention, Effect, ForceRelease, HoldMode, Holder, HolderView, Holders, LeaseClient,
-    LeaseName, PollWaiter, Released, Token, Waiter,
+    BackendError, Contention, Effect, ErrorKind, ForceRelease, HoldMode, Holder, HolderView, Holders,
+    LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
 };
 
 const OP: &str = "force_release";
@@ -157,7 +157,15 @@ impl Force<'_> {
                 }
             }
             if client.now() >= give_up {
-                return Err(client.contended(name, "a reader has not finished joining or leaving"));
+                let message = "another reader has not finished joining or leaving. The readers that were named are gone, but the name can stay taken until its TTL ends";
+                let error = BackendError::new(
+                    ErrorKind::Unavailable,
+                    Effect::Unknown,
+                    client.profile().name,
+                    OP,
+                    message,
+                );
+                return Err(error.with_name(name));
             }
             backoff.wait(&Contention::default()).await;
         }

@@ -203,7 +203,10 @@ impl<'a> LimitRecord<'a> {
     }
 
     fn contended(&self) -> BackendError {
-        self.client.contended(self.names.name(), "another client is changing the semaphore's limit")
+        self.client.contended(
+            self.names.name(),
+            "another client is changing the semaphore's limit, so a change by this call may not apply",
+        )
     }
 
     /// Replaces the record by what `change` makes of it.
