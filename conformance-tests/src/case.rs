@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use leasehold_core::{Declared, LeaseBackend, Profile, TokenSource, TtlChange};
+use leasehold_core::{Declared, LeaseBackend, Order, Profile, TokenSource, TtlChange};
 
 use crate::bench::scratch_namespace;
 use crate::{Bench, Failed, Fault, Harness, system_clock};
@@ -68,6 +68,8 @@ impl Need {
     pub const OBSERVE: Need = Need::Fault(Fault::Observe);
     /// [`leasehold_core::Convert`].
     pub const CONVERT: Need = Need::Fault(Fault::Convert);
+    /// Waiters are served [in order](leasehold_core::Order::Fifo).
+    pub const FIFO: Need = Need::Fault(Fault::Fifo);
 
     /// Checks whether the store meets this requirement.
     ///
@@ -126,6 +128,7 @@ impl Need {
             Need::CONVERT => {
                 declared(backend.facets().convert.is_some(), "the store offers no convert facet")
             }
+            Need::FIFO => declared(profile.order == Order::Fifo, "the store has no queue of waiters"),
             Need::EXAMINE => {
                 declared(backend.facets().examine.is_some(), "the store offers no examine facet")
             }

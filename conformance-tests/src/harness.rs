@@ -172,6 +172,8 @@ pub enum Fault {
     Observe,
     #[doc(hidden)]
     Convert,
+    #[doc(hidden)]
+    Fifo,
 }
 
 /// Injects faults into a store.

@@ -453,7 +453,7 @@ pub const CASES: &[Case] = cases! {
         => shared::waiting_writer_stops_new_readers;
     "shared/reader_that_joins_during_a_leave_admits_others" needs [Fenced] proven_by [GroupClosesWithoutRecheck]
         => shared::reader_that_joins_during_a_leave_admits_others;
-    "shared/queued_writer_is_not_overtaken" needs [Fenced] proven_by [ReaderIgnoresTheQueue]
+    "shared/queued_writer_is_not_overtaken" needs [Fenced, Need::FIFO] proven_by [ReaderIgnoresTheQueue]
         => shared::queued_writer_is_not_overtaken;
     "shared/downgrade_admits_readers_and_no_writer" needs [Fenced, Need::CONVERT] proven_by [ConversionKeepsTheOwner]
         => shared::downgrade_admits_readers_and_no_writer;

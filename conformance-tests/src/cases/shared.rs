@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use leasehold_core::{Declared, Error, ErrorKind, Lease, LeaseBackend, LeaseName, Order, Wait};
+use leasehold_core::{Declared, Error, ErrorKind, Lease, LeaseBackend, LeaseName, Wait};
 use tokio::task::JoinHandle;
 
 use super::SOON;
@@ -223,7 +223,8 @@ pub(crate) async fn queued_writer_is_not_overtaken(bench: Bench) -> Result<(), F
     }
     let (c, name) = (bench.node().await?, bench.name());
     let before = lock(&a, &name).try_acquire().await?;
-    if a.profile().order != Order::Fifo || a.store_inspect(&name).await?.waiting.is_none() {
+    // Readers can respect a queue only if the store shows it.
+    if a.store_inspect(&name).await?.waiting.is_none() {
         return Ok(before.complete().await?);
     }
     let reading = queue_up(&bench, &b, (&name, true), 1).await?;
