@@ -1,6 +1,7 @@
 //! Read locks in each stage of a migration between two stores whose readers form groups.
 
-use leasehold_core::{ForceRelease, Grant, Inspection, LeaseAdmin, Mode};
+use leasehold_core::{Error, ForceRelease, Grant, Inspection, Lease, LeaseAdmin, Lock, Mode};
+use tokio::task::JoinHandle;
 
 use super::*;
 
@@ -16,6 +17,15 @@ async fn until(what: &str, is_reached: impl AsyncFn() -> bool) {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), polling).await.expect(what);
+}
+
+/// Starts a reader, and returns once a writer has refused it.
+async fn refused_reader(lock: Lock) -> JoinHandle<Result<Lease, Error>> {
+    let (refused, mut was_refused) = tokio::sync::watch::channel(false);
+    let reader =
+        tokio::spawn(async move { lock.shared().acquire_observed(|_| _ = refused.send(true)).await });
+    was_refused.changed().await.expect("it waits for the writer");
+    reader
 }
 
 struct Fleet {
@@ -232,10 +242,7 @@ async fn readers_that_wait_behind_writers_hold_the_name_together() {
         go(&stores.migration(), Goal::Start).await.expect("answered");
         let lock = || LeaseClient::new(stores.client(), &watchdog).lock("job").wait(Duration::from_secs(20));
         let mut writer = lock().acquire().await.expect("it is free");
-        let readers = [(); 3].map(|()| {
-            let lock = lock().shared();
-            tokio::spawn(async move { lock.acquire().await })
-        });
+        let readers = futures_util::future::join_all([(); 3].map(|()| refused_reader(lock()))).await;
         let queued = async |count| {
             while stores.source.inspect(&name("job")).await.expect("answered").waiting != Some(count) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -246,8 +253,6 @@ async fn readers_that_wait_behind_writers_hold_the_name_together() {
             let next = lock();
             let next = tokio::spawn(async move { next.acquire().await });
             tokio::time::timeout(within, queued(1)).await.expect("only the writer queues");
-            // Time for the readers to see the first writer.
-            tokio::time::sleep(Duration::from_millis(500)).await;
             writer.release().await.expect("answered");
             writer = next.await.expect("no panic").expect("it is first");
             tokio::time::timeout(within, queued(1)).await.expect("a reader queues");
@@ -419,10 +424,8 @@ async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
     let write = || LeaseClient::new(stores.source.clone(), &watchdog).lock("job").wait(within);
     let is_queued = async || stores.source.inspect(&name("job")).await.expect("answered").waiting == Some(1);
     let writer = write().acquire().await.expect("it is free");
-    let read = LeaseClient::new(client.expect("a client"), &watchdog).lock("job").wait(within).shared();
-    let (reader, next) = (tokio::spawn(async move { read.acquire().await }), write());
-    // Time for the reader to see the first writer.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    let read = LeaseClient::new(client.expect("a client"), &watchdog).lock("job").wait(within);
+    let (reader, next) = (refused_reader(read).await, write());
     let next = tokio::spawn(async move { next.acquire().await });
     until("the second writer queues", &is_queued).await;
     writer.release().await.expect("answered");
