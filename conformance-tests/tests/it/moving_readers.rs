@@ -19,12 +19,12 @@ async fn until(what: &str, is_reached: impl AsyncFn() -> bool) {
     tokio::time::timeout(Duration::from_secs(20), polling).await.expect(what);
 }
 
-/// Starts a reader, and returns once a writer has refused it.
+/// Starts a reader, and returns once it has waited for the writer: it is refused before and after subscribing, and then polls.
 async fn refused_reader(lock: Lock) -> JoinHandle<Result<Lease, Error>> {
-    let (refused, mut was_refused) = tokio::sync::watch::channel(false);
-    let reader =
-        tokio::spawn(async move { lock.shared().acquire_observed(|_| _ = refused.send(true)).await });
-    was_refused.changed().await.expect("it waits for the writer");
+    let (refused, mut refusals) = tokio::sync::watch::channel(0);
+    let count = move |_: &leasehold_core::Contention| refused.send_modify(|count| *count += 1);
+    let reader = tokio::spawn(async move { lock.shared().acquire_observed(count).await });
+    refusals.wait_for(|count| *count >= 3).await.expect("it waits for the writer");
     reader
 }
 
