@@ -259,7 +259,9 @@ async fn readers_that_wait_behind_writers_hold_the_name_together() {
             tokio::time::sleep(Duration::from_millis(500)).await;
             // Two entries would be taken for writers by a try.
             assert_eq!(stores.source.inspect(&name("job")).await.expect("answered").waiting, Some(1));
-            assert_eq!(taken(&stores.source, "leasehold:gate/").await.len(), 1);
+            let gates = taken(&stores.source, "leasehold:gate/").await;
+            assert_eq!(gates.len(), 1);
+            assert!(gates[0].free_in <= Some(leasehold_core::QueueEntry::TTL_MAX), "{gates:?}");
         }
         let written = writer.token();
         writer.release().await.expect("answered");

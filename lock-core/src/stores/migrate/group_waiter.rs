@@ -16,7 +16,7 @@ use crate::kit::names::Names;
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BootTime, Claim, Contention, LeaseBackend, OwnerId, PollWaiter,
-    ReleaseRequest, RenewAnswer, Renewal, Token, Waiter,
+    QueueEntry, ReleaseRequest, RenewAnswer, Renewal, Token, Waiter,
 };
 
 /// How soon a queued reader notices that another one has started a group. No store announces that.
@@ -60,12 +60,16 @@ impl GroupWaiter {
         self.members.locked().find(&self.request.claim())
     }
 
+    /// As short as a queue entry's, because a killed waiter keeps the gate until it expires.
+    fn gate_ttl(&self) -> Duration {
+        self.request.store_ttl.min(QueueEntry::TTL_MAX.max(self.store.profile().ttl_min))
+    }
+
     /// Takes the gate, and then a place in the queue.
     async fn enqueue(&mut self) -> Option<()> {
         self.leave().await;
         let (member, gate) = (self.member()?, Names::new(&self.request.name)?.gate());
-        let mut ask =
-            AcquireRequest::new(gate, OwnerId::random(), self.request.store_ttl, self.context.now());
+        let mut ask = AcquireRequest::new(gate, OwnerId::random(), self.gate_ttl(), self.context.now());
         ask.holder_info = self.request.holder_info.clone();
         self.gate = Some((ask.claim(), ask.sent_at + ask.store_ttl / 3));
         let Attempt::Granted(grant) = self.store.acquire(&ask).await.ok()? else {
@@ -80,7 +84,7 @@ impl GroupWaiter {
     /// Whether it still has the gate, and its entry still belongs to the reader. A failed attempt replaces the reader, whom
     /// the old entry would refuse.
     async fn keeps_place(&mut self) -> bool {
-        let (member, now, ttl) = (self.member(), self.context.now(), self.request.store_ttl);
+        let (member, now, ttl) = (self.member(), self.context.now(), self.gate_ttl());
         let (Some((_, owner)), Some((claim, due))) = (&self.queued, &mut self.gate) else { return false };
         if !member.is_some_and(|member| Arc::ptr_eq(&member, owner)) {
             return false;
