@@ -76,6 +76,8 @@ mod prove {
         let defects = SEARCHES.iter().flat_map(|&(scenario, defects, seeds)| {
             defects.iter().map(move |&defect| (scenario, defect, seeds))
         });
+        let filter = std::env::args().skip(1).find(|arg| !arg.starts_with('-')).unwrap_or_default();
+        let defects = defects.filter(|(_, defect, _)| defect.name().contains(&filter));
         for (scenario, defect, seeds) in defects.clone() {
             plant(Some(defect));
             let found = (0..seeds).find_map(|seed| {

@@ -19,14 +19,11 @@ pub(crate) struct Queues(HashMap<LeaseName, VecDeque<(OwnerId, BootTime)>>);
 impl Queues {
     /// The first waiter that has not expired.
     pub(super) fn first(&self, name: &LeaseName, now: BootTime) -> Option<(OwnerId, BootTime)> {
-        self.0
-            .get(name)?
-            .iter()
-            .copied()
-            .find(|(_, expires)| now < *expires || mutant!(QueueEntryNeverExpires))
+        self.0.get(name)?.iter().copied().find(|(_, expires)| now < *expires)
     }
 
     fn join(&mut self, claim: &Claim, expires: BootTime) {
+        let expires = if mutant!(QueueEntryNeverExpires) { BootTime::MAX } else { expires };
         let queue = self.0.entry(claim.name.clone()).or_default();
         match queue.iter_mut().find(|(owner, _)| *owner == claim.owner) {
             Some(entry) => entry.1 = expires,
