@@ -213,7 +213,8 @@ async fn leave_expired(trial: &Trial<'_>, name: &LeaseName) -> Result<BootTime, 
             trial.granted(rival, &rival.request(name, rival.ttl())).await?
         }
     };
-    bench.jump(grant.ttl + bench.store_slack() + rival.profile().ttl_granularity).await;
+    let late = rival.profile().ttl_granularity + rival.profile().expiry_lag;
+    bench.jump(grant.ttl + bench.store_slack() + late).await;
     bench.settle().await;
     Ok(BootTime::MAX)
 }

@@ -42,7 +42,9 @@ pub(crate) async fn collection_keeps_tokens_increasing(bench: Bench) -> Result<(
         }
         // An acquire would write the record again.
         let is_free = async || Ok(b.store_inspect(&name).await?.free_in.is_none().then_some(()));
-        bench.until(&format!("{name} becomes free"), last.ttl + SOON, is_free).await?;
+        bench
+            .until(&format!("{name} becomes free"), last.ttl + b.profile().expiry_lag + SOON, is_free)
+            .await?;
         b.admin()?.collect_garbage().await?;
         let (next, _) =
             bench.until(&format!("{name} is granted"), SOON, async || b.is_free(&name).await).await?;

@@ -133,5 +133,6 @@ pub(crate) async fn becomes_free(
     within: Duration,
 ) -> Result<Duration, Failed> {
     let what = format!("{name} becomes free");
+    let within = within + rival.profile().expiry_lag;
     Ok(bench.until(&what, within, async || rival.is_free(name).await).await?.1)
 }

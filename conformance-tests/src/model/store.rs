@@ -337,7 +337,7 @@ impl<'a> Store<'a> {
                 (left.saturating_sub(early), if times.are_shared { self.ttl(ttl) } else { left });
             let shown = seen.free_in.unwrap_or_default();
             check!(
-                shown + off >= least && shown <= most + off,
+                shown + off >= least && shown <= most + off + self.nodes[node].profile().expiry_lag,
                 "expected a `free_in` of {left:?}, got {shown:?}"
             );
         }

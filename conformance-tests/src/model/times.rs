@@ -70,9 +70,11 @@ impl Times {
         times.within(profile)
     }
 
-    /// The same, with no ttl above the longest that the store takes.
+    /// The same, with no ttl above the longest that the store takes, and with its expiry lag.
     pub(super) fn within(self, profile: &Profile) -> Times {
-        Times { ttls_ms: self.ttls_ms.map(|ttl| ttl.min(ms(profile.ttl_max))), ..self }
+        let ttls_ms = self.ttls_ms.map(|ttl| ttl.min(ms(profile.ttl_max)));
+        let lag = ms(profile.expiry_lag);
+        Times { ttls_ms, after_ms: self.after_ms + lag, most_ms: self.most_ms.saturating_add(lag), ..self }
     }
 
     /// How much earlier than after its whole time a grant of this ttl may end.

@@ -66,7 +66,9 @@ pub trait LeaseBackend: Debug + Send + Sync + 'static {
     /// of `renewals`.
     ///
     /// # Behaviour
-    /// * Never creates a grant, and never extends one that has expired by the store's clock.
+    /// * Never creates a grant, and never extends one that has expired by the store's clock. On a store with an
+    ///   [`expiry_lag`](Profile::expiry_lag), a renewal that found the grant unexpired may take effect later, unless the name
+    ///   has changed since. The caller must discard a result that arrives after its deadline (I6).
     /// * A store with value tokens writes a larger `token_floor` to the record and the floor in the same
     ///   step.
     ///

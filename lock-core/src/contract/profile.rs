@@ -100,6 +100,9 @@ pub struct Profile {
     pub ttl_change: TtlChange,
     /// How a grant expires.
     pub expiry: Expiry,
+    /// How long after its TTL a grant may still be shown as held, because clients judge its expiry by a clock that is coarse
+    /// or skewed. Zero if the store expires grants itself.
+    pub expiry_lag: Duration,
     /// Where tokens come from.
     pub token: TokenSource,
     /// The order in which waiters are served.
@@ -147,6 +150,7 @@ impl Profile {
             ttl_granularity: Duration::from_millis(1),
             ttl_change: TtlChange::InPlace,
             expiry: Expiry::Ttl,
+            expiry_lag: Duration::ZERO,
             token: TokenSource::Value,
             order: Order::Unordered,
             has_unqueued_waiters: true,

@@ -409,6 +409,7 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
         _ => TtlChange::Move,
     };
     profile.expiry = if source.expiry == target.expiry { source.expiry } else { Expiry::Mixed };
+    profile.expiry_lag = source.expiry_lag.max(target.expiry_lag);
     profile
 }
 

@@ -185,6 +185,12 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
             );
             return Err(join::error(ErrorKind::Unsupported, message));
         }
+        if !store.profile().expiry_lag.is_zero() {
+            let message = format!(
+                "node {node} ({name}) cannot vote: its clients decide when a grant expires. Use it alone, or choose nodes such as Redis or Postgres"
+            );
+            return Err(join::error(ErrorKind::Unsupported, message));
+        }
         if stores.iter().take(node - 1).any(|other| Arc::ptr_eq(other, store)) {
             return Err(join::error(
                 ErrorKind::ConfigInvalid,
