@@ -3,8 +3,15 @@
 use crate::support::imports::{Graph, cycles, graph};
 use crate::support::root;
 
-const BACKENDS: [&str; 6] =
-    ["backend-common", "backend-etcd", "backend-postgres", "backend-redis", "backend-sqlite", "backend-zk"];
+const BACKENDS: [&str; 7] = [
+    "backend-common",
+    "backend-etcd",
+    "backend-postgres",
+    "backend-record",
+    "backend-redis",
+    "backend-sqlite",
+    "backend-zk",
+];
 
 /// The folders of `lock-core/src`. Each imports only from itself and earlier ones.
 const LAYERS: [&str; 6] = ["types", "contract", "kit", "stores", "engine", "recipes"];

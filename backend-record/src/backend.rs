@@ -1,0 +1,186 @@
+//! The backend: connecting, closing, and the way from each operation to its call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, try_join};
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind, Facets, Grant,
+    Inspection, LeaseBackend, LeaseName, Observe, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    Waiter, Watcher, async_trait,
+};
+
+use crate::call::Client;
+use crate::error::StoreError;
+use crate::format::{Data, Lease};
+use crate::observe::RecordWatcher;
+use crate::options::Options;
+use crate::pool::{Connect, Connection};
+use crate::store::RecordStore;
+use crate::wait::RecordWaiter;
+
+const CLOSE_WITHIN: Duration = Duration::from_millis(500);
+
+/// Leases in a [`RecordStore`].
+#[derive(Clone, Debug)]
+pub struct RecordBackend(Arc<Client>);
+
+impl RecordBackend {
+    /// Connects to a store. `connect` opens one connection, and is called whenever another is needed.
+    ///
+    /// # Errors
+    /// `ConfigInvalid` for invalid options, or the error of `connect` or of the first read. The effect is always none.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn connect<S, F>(
+        options: Options,
+        context: BackendContext,
+        connect: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Result<Self, BackendError>
+    where
+        S: RecordStore,
+        F: Future<Output = Result<S, StoreError>> + Send + 'static,
+    {
+        let backend = Self::lazy(options, context, connect)?;
+        // The connection for renewals must be open before the first grant: the server may be full afterwards.
+        let mut calls = backend.0.call("connect", None);
+        let mut renewals = calls.clone().on_renewal_connection();
+        try_join(calls.read_meta(), renewals.read_meta()).await?;
+        Ok(backend)
+    }
+
+    /// As [`RecordBackend::connect`], but each connection is opened by the first call that needs it. For simulations.
+    #[doc(hidden)]
+    pub fn lazy<S, F>(
+        options: Options,
+        context: BackendContext,
+        connect: impl Fn() -> F + Send + Sync + 'static,
+    ) -> Result<Self, BackendError>
+    where
+        S: RecordStore,
+        F: Future<Output = Result<S, StoreError>> + Send + 'static,
+    {
+        if options.keys_per_read < 3 || !(1..=1024).contains(&options.connections) {
+            let message = "keys_per_read must be at least 3, and connections between 1 and 1024";
+            // why: nothing was sent.
+            return Err(BackendError::new(
+                ErrorKind::ConfigInvalid,
+                Effect::None,
+                options.name,
+                "connect",
+                message,
+            ));
+        }
+        let connect: Connect = Arc::new(move || {
+            let connecting = connect();
+            Box::pin(async { Ok(Box::new(connecting.await?) as Connection) })
+        });
+        Ok(RecordBackend(Arc::new(Client::new(options, context, connect))))
+    }
+}
+
+#[async_trait]
+impl LeaseBackend for RecordBackend {
+    fn profile(&self) -> &Profile {
+        &self.0.profile
+    }
+
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        self.0.profile.refuse(request)?;
+        self.0.call("acquire", Some(&request.name)).acquire(request).await
+    }
+
+    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        let mut batch = self.0.call("renew", None).on_renewal_connection();
+        let mut answers = Vec::with_capacity(renewals.len());
+        for renewals in renewals.chunks(self.0.options.keys_per_read) {
+            let keys = renewals.iter().map(|renewal| Lease::key(&renewal.claim.name)).collect();
+            match batch.read_many(keys).await {
+                Ok(raw) => {
+                    for (renewal, raw) in renewals.iter().zip(raw) {
+                        answers.push(batch.part(&renewal.claim.name).renew(renewal, raw).await);
+                    }
+                }
+                Err(error) => {
+                    answers.extend(renewals.iter().map(|it| Err(error.clone().with_name(&it.claim.name))))
+                }
+            }
+        }
+        answers
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        let claim = &request.claim;
+        let mut call = self.0.call("release", Some(&claim.name));
+        let released = call.release(request).await?;
+        if self.0.entries.take(&claim.owner) {
+            // An entry that stays expires.
+            let _ = call.leave(claim, None).await;
+        }
+        Ok(released)
+    }
+
+    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
+        Ok(self.0.call("inspect", Some(name)).inspect(std::slice::from_ref(name)).await?.remove(0))
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        self.0.profile.refuse(request)?;
+        self.0.call("waiter", Some(&request.name)).check_open()?;
+        Ok(Box::new(RecordWaiter::new(&self.0, request).await))
+    }
+
+    fn facets(&self) -> Facets<'_> {
+        let client = &*self.0;
+        let mut facets = Facets::default();
+        facets.fenced = Some(client);
+        facets.examine = Some(client);
+        facets.observe = Some(self);
+        facets.convert = Some(self);
+        if client.options.can_list {
+            facets.admin = Some(client);
+            facets.movable = Some(client);
+        }
+        facets
+    }
+
+    async fn close(&self) {
+        let _closing = Closing(&self.0);
+        let Client { context, entries, calls, renewals, .. } = &*self.0;
+        entries.flush(context).await;
+        let (goodbyes, timer) = (join(calls.close(), renewals.close()), context.clone());
+        // An error means that the watchdog has stopped.
+        let _ = context.io().spawn(async move { timer.timeout(CLOSE_WITHIN, goodbyes).await }).await;
+    }
+}
+
+/// Closes the client when dropped, so that a cancelled `close` takes effect too.
+struct Closing<'a>(&'a Client);
+
+impl Drop for Closing<'_> {
+    fn drop(&mut self) {
+        self.0.watch.stop();
+        drop((self.0.calls.close(), self.0.renewals.close()));
+    }
+}
+
+#[async_trait]
+impl Observe for RecordBackend {
+    async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
+        self.0.call("inspect", None).inspect(names).await
+    }
+
+    async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
+        self.0.call("watch", None).check_open()?;
+        Ok(Box::new(RecordWatcher::new(&self.0, names)))
+    }
+}
+
+#[async_trait]
+impl Convert for RecordBackend {
+    async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
+        self.0.profile.refuse(to)?;
+        self.0.call("convert", Some(&to.name)).convert(from, to).await
+    }
+}

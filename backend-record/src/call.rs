@@ -1,0 +1,293 @@
+//! One backend call: its requests, its deadline, and whether it may have changed the store (I5).
+
+use std::sync::Arc;
+
+use leasehold_core::{
+    BackendContext, BackendError, BootTime, Effect, ErrorKind, LeaseName, Profile, QueueEntries,
+};
+use parking_lot::Mutex;
+
+use crate::error::StoreError;
+use crate::expiry::{Sightings, Timing};
+use crate::format::{self, Data, META, Meta};
+use crate::options::Options;
+use crate::pool::{self, Connect, Connection, Does, Pool, Reply};
+use crate::store::Written;
+use crate::watch::Watch;
+
+/// Each conflict means that another client has made progress, so a call retries at once, up to this many times.
+const CONFLICTS_MAX: u32 = 256;
+const KEYS_PER_LIST: usize = 512;
+
+/// The state that a backend shares with its waiters.
+pub(crate) struct Client {
+    pub(crate) options: Options,
+    pub(crate) profile: Profile,
+    pub(crate) context: BackendContext,
+    pub(crate) calls: Arc<Pool>,
+    pub(crate) renewals: Arc<Pool>,
+    pub(crate) sightings: Mutex<Sightings>,
+    pub(crate) entries: Arc<QueueEntries>,
+    pub(crate) watch: Watch,
+}
+
+impl Client {
+    pub(crate) fn new(options: Options, context: BackendContext, connect: Connect) -> Self {
+        let calls = Pool::new(Arc::clone(&connect), context.clone(), options.connections, None);
+        Client {
+            renewals: Pool::new(Arc::clone(&connect), context.clone(), 1, Some(Arc::clone(&calls))),
+            calls,
+            profile: options.profile(),
+            sightings: Mutex::new(Sightings::new(options.tolerance())),
+            entries: Arc::default(),
+            watch: Watch::new(connect, context.clone(), &options),
+            options,
+            context,
+        }
+    }
+
+    pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
+        let deadline = self.context.now() + self.options.op_timeout;
+        Call { client: self, pool: &self.calls, op, name, deadline, effect: Effect::None, conflicts: 0 }
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").field("options", &self.options).finish_non_exhaustive()
+    }
+}
+
+/// A record as it was read, before it is decoded.
+pub(crate) struct Raw {
+    key: String,
+    found: Option<(String, Vec<u8>)>,
+    timing: Timing,
+}
+
+/// A decoded record. Change `data` and pass it to [`Call::swap`].
+pub(crate) struct Slot<T> {
+    pub(crate) key: String,
+    /// `None` if the record is absent.
+    pub(crate) version: Option<String>,
+    pub(crate) write_id: String,
+    pub(crate) data: T,
+    pub(crate) timing: Timing,
+}
+
+#[derive(Clone)]
+pub(crate) struct Call<'a> {
+    pub(crate) client: &'a Client,
+    pool: &'a Arc<Pool>,
+    op: &'static str,
+    name: Option<&'a LeaseName>,
+    deadline: BootTime,
+    effect: Effect,
+    conflicts: u32,
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn on_renewal_connection(self) -> Self {
+        Call { pool: &self.client.renewals, ..self }
+    }
+
+    /// A call for one name of a batch, with the batch's deadline.
+    pub(crate) fn part(&self, name: &'a LeaseName) -> Self {
+        Call { name: Some(name), ..self.clone() }
+    }
+
+    /// Restarts the timeout, for the next step of a scan.
+    pub(crate) fn extend(&mut self) {
+        (self.deadline, self.conflicts) = (self.client.context.now() + self.client.options.op_timeout, 0);
+    }
+
+    pub(crate) fn error(&self, kind: ErrorKind, message: impl Into<String>) -> BackendError {
+        self.failed(StoreError::refused(kind, message))
+    }
+
+    fn failed(&self, error: StoreError) -> BackendError {
+        let error = error.of_call(self.client.options.name, self.op, self.effect);
+        match self.name {
+            Some(name) => error.with_name(name),
+            None => error,
+        }
+    }
+
+    pub(crate) fn corrupt(&self, key: &str) -> BackendError {
+        let message = format!(
+            "the record {key:?} was not written by leasehold, or was written by a newer version. Inspect it, and remove it \
+             if it is unused"
+        );
+        self.error(ErrorKind::Corrupt, message)
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), BackendError> {
+        if self.pool.is_closed() { Err(self.failed(pool::closed())) } else { Ok(()) }
+    }
+
+    pub(crate) async fn send<T: Send + 'static>(
+        &mut self,
+        does: Does,
+        request: impl for<'c> Fn(&'c mut Connection) -> Reply<'c, T> + Send + Sync + 'static,
+    ) -> Result<T, BackendError> {
+        self.check_open()?;
+        if self.client.context.now() >= self.deadline {
+            return Err(self.error(ErrorKind::Timeout, "the store did not answer in time"));
+        }
+        let result = self.pool.send(does, self.deadline, request).await;
+        if does == Does::Write && !result.as_ref().is_err_and(StoreError::is_refusal) {
+            self.effect = Effect::Unknown;
+        }
+        result.map_err(|error| self.failed(error))
+    }
+
+    /// Reads in the order of `keys`, or from one snapshot.
+    pub(crate) async fn read_many(&mut self, keys: Vec<String>) -> Result<Vec<Raw>, BackendError> {
+        let (keys, context) = (Arc::<[String]>::from(keys), self.client.context.clone());
+        let (asked, clock) = (Arc::clone(&keys), Arc::clone(context.clock()));
+        let (sent, readings) = self
+            .send(Does::Read, move |store| {
+                let (keys, sent) = (Arc::clone(&asked), clock.now());
+                Box::pin(async move { Ok((sent, store.read_many(&keys).await?)) })
+            })
+            .await?;
+        if readings.len() != keys.len() {
+            return Err(self.error(ErrorKind::Other, "the store did not return one reading per key"));
+        }
+        let mut sightings = self.client.sightings.lock();
+        // Read under the lock, so that replies are noted in order.
+        let replied = context.now();
+        let raw = keys.iter().zip(readings).map(|(key, reading)| {
+            let timing = Timing { sent, replied, store_us: reading.now_us };
+            sightings.note_clock(timing);
+            Raw { key: key.clone(), found: reading.found, timing }
+        });
+        Ok(raw.collect())
+    }
+
+    /// Decodes the next of the records that [`Call::read_many`] returned.
+    pub(crate) fn decode<T: Data>(&self, raw: Option<Raw>) -> Result<Slot<T>, BackendError> {
+        let Raw { key, found, timing } = raw.expect("one record per key");
+        let Some((version, bytes)) = found else {
+            return Ok(Slot { key, version: None, write_id: String::new(), data: T::default(), timing });
+        };
+        let (write_id, data) = format::decode(&key, &bytes).ok_or_else(|| self.corrupt(&key))?;
+        Ok(Slot { key, version: Some(version), write_id, data, timing })
+    }
+
+    pub(crate) async fn read<T: Data>(&mut self, key: String) -> Result<Slot<T>, BackendError> {
+        let raw = self.read_many(vec![key]).await?.pop();
+        self.decode(raw)
+    }
+
+    /// Writes `slot.data` if the record is unchanged, and returns whether it did. The slot then has the new version.
+    pub(crate) async fn swap<T: Data>(&mut self, slot: &mut Slot<T>) -> Result<bool, BackendError> {
+        let (body, most) = (format::encode(&slot.key, &slot.data), self.client.options.record_bytes_max);
+        if body.bytes.len() > most {
+            let message = format!(
+                "the record would have {} bytes, and this store takes {most}; nothing was written. All fenced values of a \
+                 name share one record: write smaller values, or purge the old ones",
+                body.bytes.len()
+            );
+            return Err(self.error(ErrorKind::ConfigInvalid, message));
+        }
+        let (write_id, effect) = (body.id.clone(), self.effect);
+        let write = Arc::new((slot.key.clone(), slot.version.clone(), body));
+        let written = self.send(Does::Write, move |store| {
+            let write = Arc::clone(&write);
+            Box::pin(async move { store.write(&write.0, write.1.as_deref(), &write.2).await })
+        });
+        if let Written::Done(version) = written.await? {
+            (slot.version, slot.write_id) = (Some(version), write_id);
+            return Ok(true);
+        }
+        (self.effect, self.conflicts) = (effect, self.conflicts + 1);
+        if self.conflicts >= CONFLICTS_MAX {
+            return Err(self.error(ErrorKind::Unavailable, "other clients keep changing the record"));
+        }
+        Ok(false)
+    }
+
+    /// Applies `change` to the current record until the write succeeds. `change` also returns whether to write.
+    pub(crate) async fn update<T: Data, R: Send>(
+        &mut self,
+        key: String,
+        mut change: impl FnMut(&mut Slot<T>) -> (R, bool) + Send,
+    ) -> Result<R, BackendError> {
+        loop {
+            let mut slot = self.read(key.clone()).await?;
+            let (result, is_changed) = change(&mut slot);
+            if !is_changed || self.swap(&mut slot).await? {
+                return Ok(result);
+            }
+        }
+    }
+
+    pub(crate) async fn read_meta(&mut self) -> Result<Meta, BackendError> {
+        Ok(self.read(META.to_owned()).await?.data)
+    }
+
+    /// Returns the changed record.
+    pub(crate) async fn update_meta(
+        &mut self,
+        change: impl Fn(&mut Meta) + Send + Sync,
+    ) -> Result<Meta, BackendError> {
+        self.update(META.to_owned(), |slot: &mut Slot<Meta>| {
+            let before = slot.data;
+            change(&mut slot.data);
+            (slot.data, slot.data != before)
+        })
+        .await
+    }
+
+    /// Deletes the record if it is unchanged, and returns whether it did.
+    pub(crate) async fn delete<T: Data>(&mut self, slot: &Slot<T>) -> Result<bool, BackendError> {
+        let Some(version) = slot.version.clone() else { return Ok(false) };
+        let key = slot.key.clone();
+        self.send(Does::Write, move |store| {
+            let (key, version) = (key.clone(), version.clone());
+            Box::pin(async move { store.delete(&key, &version).await })
+        })
+        .await
+    }
+
+    /// The next names of a scan, in byte order; none at its end.
+    pub(crate) async fn next_names(&mut self, scan: &mut Scan) -> Result<Vec<LeaseName>, BackendError> {
+        let mut names = Vec::new();
+        while names.is_empty() {
+            let Some(from) = scan.from.take() else { break };
+            self.extend();
+            let listed = self.send(Does::Read, move |store| {
+                let from = from.clone();
+                Box::pin(async move { store.list(&from, KEYS_PER_LIST).await })
+            });
+            let mut keys = listed.await?;
+            keys.retain(|key| key.starts_with(&scan.prefix));
+            scan.from = keys.last().filter(|_| keys.len() >= KEYS_PER_LIST).map(|last| after(last));
+            // A key that is no name was not written by leasehold.
+            names.extend(keys.iter().filter_map(|key| LeaseName::new(&key[scan.kind_bytes..]).ok()));
+        }
+        Ok(names)
+    }
+}
+
+/// A position in the records of one kind.
+pub(crate) struct Scan {
+    kind_bytes: usize,
+    prefix: String,
+    from: Option<String>,
+}
+
+impl Scan {
+    /// A scan of the names that start with `prefix` and follow `last`.
+    pub(crate) fn of<T: Data>(prefix: &str, last: Option<&LeaseName>) -> Self {
+        let prefix = format!("{}{prefix}", T::PREFIX);
+        let from = last.map(|last| after(&T::key(last))).max(Some(prefix.clone()));
+        Scan { kind_bytes: T::PREFIX.len(), prefix, from }
+    }
+}
+
+/// The smallest key that follows `key`. Names have no control characters, and some stores refuse a zero byte.
+fn after(key: &str) -> String {
+    format!("{key} ")
+}

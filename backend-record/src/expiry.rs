@@ -1,0 +1,95 @@
+//! When a grant expires, by this client's boot clock. `docs/record-stores.md` has the safety argument.
+//!
+//! The first sighting of a version fixes its expiry. Forgetting a sighting is safe, because the next one is judged afresh.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use leasehold_core::{BootTime, LeaseName, OwnerId, Token};
+
+const SIGHTINGS_MAX: usize = 16_384;
+/// The store's clock may gain one part in this many on the boot clock before that counts as a jump.
+const DRIFT_PARTS: u32 = 1_000;
+
+/// When a read happened.
+#[derive(Clone, Copy)]
+pub(crate) struct Timing {
+    pub(crate) sent: BootTime,
+    pub(crate) replied: BootTime,
+    pub(crate) store_us: u64,
+}
+
+struct Sighting {
+    write_id: String,
+    free_at: BootTime,
+    /// The grant that this client has checked against the floor and returned.
+    confirmed: Option<(OwnerId, Token)>,
+}
+
+pub(crate) struct Sightings {
+    tolerance: Duration,
+    names: HashMap<LeaseName, Sighting>,
+    last_read: Option<Timing>,
+    /// When this client last noticed that the store's clock had jumped forward.
+    jumped_at: Option<BootTime>,
+}
+
+impl Sightings {
+    pub(crate) fn new(tolerance: Duration) -> Self {
+        Sightings { tolerance, names: HashMap::new(), last_read: None, jumped_at: None }
+    }
+
+    /// Compares the store's clock with the boot clock. Call it for every read, in the order of the replies.
+    pub(crate) fn note_clock(&mut self, read: Timing) {
+        let Some(last) = self.last_read.replace(read) else { return };
+        let passed = read.replied.since(last.sent);
+        let most = (passed + passed / DRIFT_PARTS).saturating_add(self.tolerance);
+        if Duration::from_micros(read.store_us.saturating_sub(last.store_us)) > most {
+            self.jumped_at = Some(read.replied);
+        }
+    }
+
+    /// The grant is over if a read that was sent at or after the returned time still finds this write.
+    pub(crate) fn free_at(
+        &mut self,
+        name: &LeaseName,
+        write_id: &str,
+        (stamp_us, ttl): (u64, Duration),
+        read: Timing,
+    ) -> BootTime {
+        if let Some(seen) = self.names.get(name).filter(|seen| seen.write_id == write_id) {
+            return seen.free_at;
+        }
+        let age = Duration::from_micros(read.store_us.saturating_sub(stamp_us));
+        let by_clock = read.replied + ttl - age.saturating_sub(self.tolerance);
+        // A stamp from before a jump looks too old, but its write was sent before the jump was noticed.
+        let free_at = self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(jumped_at + ttl));
+        self.insert(name, write_id, free_at, read.replied);
+        free_at
+    }
+
+    pub(crate) fn insert(&mut self, name: &LeaseName, write_id: &str, free_at: BootTime, now: BootTime) {
+        if self.names.len() >= SIGHTINGS_MAX {
+            self.names.retain(|_, seen| now < seen.free_at);
+            if self.names.len() > SIGHTINGS_MAX / 2 {
+                self.names.clear();
+            }
+        }
+        let confirmed = self.names.get(name).and_then(|seen| seen.confirmed);
+        self.names.insert(name.clone(), Sighting { write_id: write_id.to_owned(), free_at, confirmed });
+    }
+
+    pub(crate) fn forget(&mut self, name: &LeaseName) {
+        self.names.remove(name);
+    }
+
+    pub(crate) fn confirm(&mut self, name: &LeaseName, owner: OwnerId, token: Token) {
+        if let Some(seen) = self.names.get_mut(name) {
+            seen.confirmed = Some((owner, token));
+        }
+    }
+
+    pub(crate) fn is_confirmed(&self, name: &LeaseName, owner: OwnerId, token: Token) -> bool {
+        self.names.get(name).is_some_and(|seen| seen.confirmed == Some((owner, token)))
+    }
+}

@@ -1,0 +1,70 @@
+//! Fenced values. A name's mark and values share a record, so one compare-and-swap covers both.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use leasehold_core::{
+    BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait, refuse_fenced,
+};
+
+use crate::call::{Client, Slot};
+use crate::format::{Data, StoredToken, Value, Values};
+
+impl Client {
+    /// Applies `change` unless `token` is stale. It returns whether it changed the values.
+    async fn fence(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
+        token: Token,
+        change: impl Fn(&mut Values) -> bool + Send + Sync,
+    ) -> Result<Fenced, BackendError> {
+        let mark = Some(StoredToken(token));
+        let decide = |slot: &mut Slot<Values>| match std::mem::replace(&mut slot.data.mark, mark) {
+            Some(StoredToken(highest)) if highest > token => {
+                (Fenced::Stale(Stale { presented: token, highest }), false)
+            }
+            before => (Fenced::Accepted, change(&mut slot.data) || before != mark),
+        };
+        self.call(op, Some(name)).update(Values::key(name), decide).await
+    }
+}
+
+#[async_trait]
+impl FencedStore for Client {
+    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.fence("advance", name, token, |_| false).await
+    }
+
+    async fn put(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Fenced, BackendError> {
+        refuse_fenced(self.options.name, key, value)?;
+        let put = |data: &mut Values| {
+            data.values
+                .insert(key.to_owned(), Value { token: StoredToken(token), base64: STANDARD.encode(value) });
+            true
+        };
+        self.fence("put", name, token, put).await
+    }
+
+    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        let mut call = self.call("get", Some(name));
+        let slot: Slot<Values> = call.read(Values::key(name)).await?;
+        let Some(Value { token, base64 }) = slot.data.values.get(key) else { return Ok(None) };
+        let value = STANDARD.decode(base64).map_err(|_| call.corrupt(&slot.key))?;
+        Ok(Some(FencedValue { value, token: token.0 }))
+    }
+
+    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+        let slot: Slot<Values> = self.call("list", Some(name)).read(Values::key(name)).await?;
+        Ok(slot.data.values.into_keys().filter(|key| key.starts_with(prefix)).collect())
+    }
+
+    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+        self.fence("purge", name, token, |data| !std::mem::take(&mut data.values).is_empty()).await
+    }
+}

@@ -1,0 +1,170 @@
+//! The stored records. Clients of different releases share them, so fields may only be added, and must be optional.
+
+use std::collections::BTreeMap;
+
+use leasehold_core::{LeaseName, OwnerId, Token};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::store::Body;
+
+const FORMAT: u32 = 1;
+pub(crate) const META: &str = "meta";
+
+/// The contents of a record. The default stands for an absent one.
+pub(crate) trait Data: Serialize + DeserializeOwned + Default + Send + Sync {
+    /// What its keys begin with.
+    const PREFIX: &'static str;
+
+    fn key(name: &LeaseName) -> String {
+        format!("{}{name}", Self::PREFIX, name = name.as_str())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope<T> {
+    format: u32,
+    /// Detects a store that confuses two keys.
+    key: String,
+    /// Makes every write differ, because some stores derive the version from the content.
+    write_id: String,
+    data: T,
+}
+
+pub(crate) fn encode(key: &str, data: &impl Data) -> Body {
+    let id = OwnerId::random().to_hex();
+    let envelope = Envelope { format: FORMAT, key: key.to_owned(), write_id: id.clone(), data };
+    Body { id, bytes: serde_json::to_vec(&envelope).expect("all map keys are strings") }
+}
+
+/// The write ID and the contents; `None` if leasehold did not write these bytes for this key.
+pub(crate) fn decode<T: Data>(key: &str, bytes: &[u8]) -> Option<(String, T)> {
+    let envelope: Envelope<T> = serde_json::from_slice(bytes).ok()?;
+    (envelope.format == FORMAT && envelope.key == key).then_some((envelope.write_id, envelope.data))
+}
+
+/// A token as a decimal string, because other JSON tools round large numbers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StoredToken(pub(crate) Token);
+
+impl Serialize for StoredToken {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for StoredToken {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map(StoredToken).map_err(D::Error::custom)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct StoredOwner(pub(crate) OwnerId);
+
+impl Serialize for StoredOwner {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.0.to_hex())
+    }
+}
+
+impl<'de> Deserialize<'de> for StoredOwner {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let owner = OwnerId::from_hex(&String::deserialize(deserializer)?);
+        owner.map(StoredOwner).ok_or_else(|| D::Error::custom("not an owner ID"))
+    }
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Lease {
+    /// The last token of the name. It stays after a release.
+    pub(crate) token: Option<StoredToken>,
+    /// `None` if the name is free, or kept without a holder.
+    pub(crate) owner: Option<StoredOwner>,
+    /// Zero if the name is free.
+    pub(crate) ttl_ns: u64,
+    /// The store's time in the read that preceded this write.
+    pub(crate) stamp_us: u64,
+    pub(crate) acquired_unix_ms: u64,
+    pub(crate) info: String,
+    /// The last forced release, for its holder's next renewal.
+    pub(crate) revoked: Option<Revoked>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Revoked {
+    pub(crate) owner: StoredOwner,
+    pub(crate) by: String,
+    pub(crate) reason: String,
+}
+
+impl Data for Lease {
+    const PREFIX: &'static str = "lease/";
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Queue {
+    pub(crate) entries: Vec<Entry>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) ticket: String,
+    /// By the store's clock.
+    pub(crate) expires_us: u64,
+}
+
+impl Data for Queue {
+    const PREFIX: &'static str = "queue/";
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Values {
+    pub(crate) mark: Option<StoredToken>,
+    pub(crate) values: BTreeMap<String, Value>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Value {
+    pub(crate) token: StoredToken,
+    pub(crate) base64: String,
+}
+
+impl Data for Values {
+    const PREFIX: &'static str = "values/";
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Meta {
+    /// No new token is at or below this.
+    pub(crate) floor: Option<StoredToken>,
+    /// The highest token of any deleted record. Never above `floor`.
+    pub(crate) collected: Option<StoredToken>,
+    /// At least the epoch of every token and floor.
+    pub(crate) epoch: u64,
+}
+
+impl Data for Meta {
+    const PREFIX: &'static str = META;
+}
+
+impl Meta {
+    pub(crate) fn floor(&self) -> Option<Token> {
+        self.floor.map(|floor| floor.0)
+    }
+
+    pub(crate) fn raise_floor(&mut self, token: Token) {
+        self.floor = self.floor.max(Some(StoredToken(token)));
+        self.epoch = self.epoch.max(token.epoch());
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.floor().is_some_and(|floor| floor.native() == Token::NATIVE_MAX)
+    }
+
+    /// Whether a grant with `token` may have been written after a seal, a new epoch or a deletion that it did not see.
+    pub(crate) fn may_have_missed(&self, token: Token) -> bool {
+        let Some(floor) = self.floor().filter(|floor| token <= *floor) else { return false };
+        self.is_sealed() || token.epoch() < floor.epoch() || Some(StoredToken(token)) <= self.collected
+    }
+}

@@ -1,0 +1,178 @@
+//! The lease record: [`Record`] decides, and a compare-and-swap applies the decision (I1, I4, I8).
+
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, BackendError, BootTime, Claim, ErrorKind, ForceRelease, Grant, HolderInfo, LeaseName,
+    LostCause, Record, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Write,
+};
+
+use crate::call::{Call, Client, Raw, Slot};
+use crate::format::{Data, Lease, Revoked, StoredOwner, StoredToken};
+
+/// A lease record as this client judges it. Its times are on the boot clock.
+pub(crate) struct Seen {
+    name: LeaseName,
+    pub(crate) slot: Slot<Lease>,
+    /// `None` if the name has never had a token.
+    pub(crate) record: Option<Record>,
+    pub(crate) now: BootTime,
+}
+
+impl Seen {
+    /// The grant, or the period for which the name is kept, unless it is over.
+    pub(crate) fn live(&self) -> Option<&Record> {
+        self.record.as_ref().filter(|record| record.is_live(self.now))
+    }
+
+    /// The time that a new token is made of: the client's, as far as the store's agrees with it.
+    pub(crate) fn clock_us(&self, client: &Client) -> u64 {
+        let store_us = self.slot.timing.store_us;
+        let tolerance = u64::try_from(client.options.tolerance().as_micros()).unwrap_or(u64::MAX);
+        client.context.clock().unix_micros().clamp(store_us, store_us.saturating_add(tolerance))
+    }
+}
+
+impl Call<'_> {
+    pub(crate) fn judge(&self, name: &LeaseName, raw: Option<Raw>) -> Result<Seen, BackendError> {
+        let slot: Slot<Lease> = self.decode(raw)?;
+        let (lease, read) = (&slot.data, slot.timing);
+        let mut expires = BootTime::ZERO;
+        if lease.ttl_ns > 0 {
+            let countdown = (lease.stamp_us, Duration::from_nanos(lease.ttl_ns));
+            let free_at = self.client.sightings.lock().free_at(name, &slot.write_id, countdown, read);
+            // A read that was sent earlier may have missed a renewal.
+            if read.sent < free_at {
+                let latest = read.replied + countdown.1;
+                expires = free_at.clamp(read.replied + Duration::from_nanos(1), latest);
+            }
+        }
+        let record = lease.token.map(|token| Record {
+            owner: lease.owner.map(|owner| owner.0),
+            token: token.0,
+            expires,
+            acquired_unix_ms: lease.acquired_unix_ms,
+            info: HolderInfo::from_json(&lease.info),
+        });
+        Ok(Seen { name: name.clone(), slot, record, now: read.replied })
+    }
+
+    pub(crate) async fn look(&mut self, name: &LeaseName) -> Result<Seen, BackendError> {
+        let raw = self.read_many(vec![Lease::key(name)]).await?.pop();
+        self.judge(name, raw)
+    }
+
+    /// Applies `write` if the record is unchanged, and returns whether it did.
+    pub(crate) async fn apply(&mut self, seen: &mut Seen, write: Write) -> Result<bool, BackendError> {
+        let record = match write {
+            Write::Nothing => return Ok(true),
+            Write::Remove(_) => return self.vacate(seen).await,
+            Write::Put(record) => record,
+        };
+        let owner = record.owner.map(StoredOwner);
+        seen.slot.data = Lease {
+            token: Some(StoredToken(record.token)),
+            owner,
+            ttl_ns: record.expires.as_nanos() - seen.now.as_nanos(),
+            stamp_us: seen.slot.timing.store_us,
+            acquired_unix_ms: record.acquired_unix_ms,
+            info: record.info.to_json(),
+            revoked: seen.slot.data.revoked.take().filter(|revoked| Some(revoked.owner) != owner),
+        };
+        let is_written = self.swap(&mut seen.slot).await?;
+        if is_written {
+            self.client.sightings.lock().insert(&seen.name, &seen.slot.write_id, record.expires, seen.now);
+        }
+        Ok(is_written)
+    }
+
+    /// Writes the record of a free name, with its last token, if the record is unchanged.
+    pub(crate) async fn vacate(&mut self, seen: &mut Seen) -> Result<bool, BackendError> {
+        let Lease { token, revoked, .. } = std::mem::take(&mut seen.slot.data);
+        seen.slot.data = Lease { token, revoked, ..Lease::default() };
+        let is_written = self.swap(&mut seen.slot).await?;
+        if is_written {
+            self.client.sightings.lock().forget(&seen.name);
+            self.client.watch.wake(&seen.slot.key);
+        }
+        Ok(is_written)
+    }
+
+    /// Records the epoch of `token` before the token is written, so that the store's epoch takes one read.
+    pub(crate) async fn announce_epoch(&mut self, token: Token, known: u64) -> Result<(), BackendError> {
+        if token.epoch() > known {
+            self.update_meta(|meta| meta.epoch = meta.epoch.max(token.epoch())).await?;
+        }
+        Ok(())
+    }
+
+    /// `raw` is the record from the read of the batch.
+    pub(crate) async fn renew(&mut self, renewal: &Renewal, raw: Raw) -> Result<RenewAnswer, BackendError> {
+        let Claim { name, owner, .. } = &renewal.claim;
+        let mut seen = self.judge(name, Some(raw))?;
+        loop {
+            let (answer, write) =
+                Record::renew(seen.record.clone(), renewal, seen.now, seen.clock_us(self.client))
+                    .map_err(|error| self.error(ErrorKind::TokenRegression, error.to_string()))?;
+            let (Write::Put(new), Some(old)) = (&write, &seen.record) else {
+                let revoked = seen.slot.data.revoked.filter(|revoked| revoked.owner.0 == *owner);
+                let lost = |Revoked { by, reason, .. }| RenewAnswer::Lost(LostCause::Revoked { by, reason });
+                return Ok(revoked.map_or(answer, lost));
+            };
+            self.announce_epoch(new.token, old.token.epoch()).await?;
+            if self.apply(&mut seen, write).await? {
+                return Ok(answer);
+            }
+            seen = self.look(name).await?;
+        }
+    }
+
+    pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        loop {
+            let mut seen = self.look(&request.claim.name).await?;
+            let (released, write) = Record::release(seen.record.clone(), request, seen.now);
+            // The write of an abandoned acquire may be in flight. A new version makes it conflict (I7).
+            let is_abandoned = request.claim.token.is_none() && seen.live().is_none();
+            let is_done = match write {
+                Write::Nothing if is_abandoned => self.vacate(&mut seen).await?,
+                write => self.apply(&mut seen, write).await?,
+            };
+            if is_done {
+                return Ok(released);
+            }
+        }
+    }
+
+    pub(crate) async fn force_release(&mut self, request: &ForceRelease) -> Result<Released, BackendError> {
+        loop {
+            let mut seen = self.look(&request.name).await?;
+            let Some(record) = seen.live().cloned() else { return Ok(Released::AlreadyReleased) };
+            if record.token != request.token {
+                return Ok(Released::NotHeld { by: record.view(seen.now) });
+            }
+            if let Some(owner) = seen.slot.data.owner {
+                let (by, reason) = (request.by.clone(), request.reason.clone());
+                seen.slot.data.revoked = Some(Revoked { owner, by, reason });
+            }
+            let write = record.end(request.keep_for, seen.now);
+            if self.apply(&mut seen, write).await? {
+                return Ok(Released::Released);
+            }
+        }
+    }
+
+    pub(crate) async fn convert(
+        &mut self,
+        from: &Claim,
+        to: &AcquireRequest,
+    ) -> Result<Option<Grant>, BackendError> {
+        loop {
+            let mut seen = self.look(&to.name).await?;
+            let (grant, write) = Record::convert(seen.record.clone(), from, to, seen.now);
+            if self.apply(&mut seen, write).await? {
+                self.client.watch.wake(&seen.slot.key);
+                return Ok(grant);
+            }
+        }
+    }
+}

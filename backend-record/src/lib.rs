@@ -1,0 +1,35 @@
+//! A complete leasehold backend for any store that can replace a record if its version is unchanged.
+//!
+//! Implement [`RecordStore`] for one connection, and pass a function that opens one to [`RecordBackend::connect`]. The
+//! backend adds leases, tokens, timeouts, reconnection, FIFO waiting, fenced values, administration and migration.
+//! `docs/writing-a-backend.md` has an example, and `docs/record-stores.md` the protocol and its assumptions.
+//!
+//! | Key | Record |
+//! |---|---|
+//! | `lease/NAME` | the last token, and the owner, TTL and store time of the last write |
+//! | `queue/NAME` | the waiters, in order |
+//! | `values/NAME` | the fenced values and their high-water mark |
+//! | `meta` | the token floor of all names, and the highest epoch |
+
+mod acquire;
+mod admin;
+mod backend;
+mod call;
+mod error;
+mod expiry;
+mod fenced;
+mod format;
+mod lease;
+mod observe;
+mod options;
+mod pool;
+mod queue;
+mod store;
+mod wait;
+mod watch;
+
+pub use backend::RecordBackend;
+pub use error::StoreError;
+pub use leasehold_core::async_trait;
+pub use options::Options;
+pub use store::{Body, Changes, KEY_BYTES_MAX, Reading, RecordStore, Written};

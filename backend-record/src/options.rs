@@ -1,0 +1,78 @@
+//! What a store declares about itself.
+
+use std::time::Duration;
+
+use leasehold_core::{Declared, Durability, Profile, WaitMode};
+
+/// A store's properties and the client's limits. Start with [`Options::new`] and assign the fields that differ.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The store's name, as in its URL scheme.
+    pub name: &'static str,
+    /// The failures that a write survives. Default: [`Durability::Process`].
+    pub durability: Durability,
+    /// The store's time is rounded down by less than this: a second for an HTTP `Date`. Default: 1 ms.
+    pub clock_resolution: Duration,
+    /// How far apart the clocks of the servers that answer reads may be. **If they differ by more, a client that has just
+    /// started can take a lease that is still held.** Default: zero, for a single server.
+    pub clock_skew: Duration,
+    /// Whether [`RecordStore::list`](crate::RecordStore::list) is implemented. Default: no.
+    pub can_list: bool,
+    /// Whether [`RecordStore::watch`](crate::RecordStore::watch) is implemented. Default: no.
+    pub can_watch: bool,
+    /// Whether waiters are served in order. Each one then writes every two seconds or so. Default: yes.
+    pub has_queue: bool,
+    /// The most keys in one [`RecordStore::read_many`](crate::RecordStore::read_many), at least 3. Default: 16.
+    pub keys_per_read: usize,
+    /// The largest record. All fenced values of a name share one, and take a third more than their size. Default: 1.5 MiB.
+    pub record_bytes_max: usize,
+    /// The shortest TTL. Default: 100 ms.
+    pub ttl_min: Duration,
+    /// The timeout of a call, with all of its requests. Default: 2 s.
+    pub op_timeout: Duration,
+    /// The longest pause between two reads of the first waiter. Later ones pause up to five times as long. Default: 100 ms.
+    pub poll_interval: Duration,
+    /// The most connections for calls, besides one for renewals and one for a watch. Default: 4.
+    pub connections: usize,
+}
+
+impl Options {
+    /// The defaults, for a store that only reads and writes.
+    pub const fn new(name: &'static str) -> Self {
+        Options {
+            name,
+            durability: Durability::Process,
+            clock_resolution: Duration::from_millis(1),
+            clock_skew: Duration::ZERO,
+            can_list: false,
+            can_watch: false,
+            has_queue: true,
+            keys_per_read: 16,
+            record_bytes_max: 3 << 19,
+            ttl_min: Duration::from_millis(100),
+            op_timeout: Duration::from_secs(2),
+            poll_interval: Duration::from_millis(100),
+            connections: 4,
+        }
+    }
+
+    /// How much the difference of two store times can exceed the time that has passed between them.
+    pub(crate) fn tolerance(&self) -> Duration {
+        self.clock_resolution.max(Duration::from_micros(1)).saturating_add(self.clock_skew)
+    }
+
+    /// The profile of a backend with these options.
+    pub fn profile(&self) -> Profile {
+        /// Each renewal is a write of its own.
+        const BATCH_MAX: usize = 16;
+        let mut profile = Profile::new(self.name)
+            .with_durability(self.durability)
+            .with_batch_max(BATCH_MAX.min(self.keys_per_read))
+            .with_joint_renewal(Declared::Yes)
+            .with_wait(if self.can_watch { WaitMode::Notify } else { WaitMode::Poll });
+        profile.ttl_min = self.ttl_min;
+        profile.expiry_lag = self.tolerance().saturating_mul(2);
+        if self.has_queue { profile.with_strict_queue() } else { profile }
+    }
+}

@@ -1,0 +1,148 @@
+//! What a store implements.
+
+use std::fmt;
+
+use futures_util::stream::BoxStream;
+use leasehold_core::{ErrorKind, Finding, LeaseName, async_trait};
+
+use crate::error::StoreError;
+
+/// The longest key, in bytes of UTF-8.
+pub const KEY_BYTES_MAX: usize = "values/".len() + LeaseName::BYTES_MAX;
+
+/// The keys of records that were written or deleted. The stream ends when the subscription is lost.
+pub type Changes = BoxStream<'static, String>;
+
+/// One connection to a store of versioned records. Only [`read`](Self::read) and [`write`](Self::write) are required.
+///
+/// The backend sends one request at a time, applies timeouts, and drops the connection after a failure. All calls run on
+/// the watchdog's I/O thread, so they must not block.
+///
+/// Keys are compared byte for byte. A version is any text that the key has not had before, even before a deletion.
+#[async_trait]
+pub trait RecordStore: Send + 'static {
+    /// Reads a record and the store's time. The result must include every write that completed before this call, so never
+    /// read from a replica or a cache.
+    ///
+    /// # Errors
+    /// Any failure. An absent record is not one.
+    async fn read(&mut self, key: &str) -> Result<Reading, StoreError>;
+
+    /// Replaces the record if its version is `expected`, or creates it if `expected` is `None` and the key is absent, in one
+    /// atomic step. Turn off the client's own retries: they report a write that was applied as a conflict.
+    ///
+    /// # Errors
+    /// Any failure. A conflict is not one.
+    async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError>;
+
+    /// Reads up to [`Options::keys_per_read`](crate::Options::keys_per_read) records, either from one snapshot or in the order
+    /// of `keys`. Returns one reading per key, in that order.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        let mut readings = Vec::with_capacity(keys.len());
+        for key in keys {
+            readings.push(self.read(key).await?);
+        }
+        Ok(readings)
+    }
+
+    /// Returns the first `limit` keys that are `from` or greater, in byte order and as recent as a read. Administration and
+    /// migration need it: declare it in [`Options::can_list`](crate::Options::can_list).
+    ///
+    /// # Errors
+    /// Any failure.
+    async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
+        let _ = (from, limit);
+        Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot list its records"))
+    }
+
+    /// Deletes the record if its version is `expected`, in one atomic step, and returns whether it did. The default deletes
+    /// nothing, so `gc` frees no space.
+    ///
+    /// # Errors
+    /// Any failure.
+    async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
+        let _ = (key, expected);
+        Ok(false)
+    }
+
+    /// Subscribes to changes, on a connection that is used for nothing else. They only trigger reads, so they may be lost or
+    /// repeated. Declare it in [`Options::can_watch`](crate::Options::can_watch).
+    ///
+    /// # Errors
+    /// Any failure. Waiters then poll.
+    async fn watch(&mut self) -> Result<Changes, StoreError> {
+        Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot watch its records"))
+    }
+
+    /// Creates the table or bucket if it is missing, for `leasehold init`.
+    ///
+    /// # Errors
+    /// Any failure.
+    async fn prepare(&mut self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// Checks the server's settings, for `leasehold doctor`.
+    ///
+    /// # Errors
+    /// Any failure.
+    async fn examine(&mut self) -> Result<Vec<Finding>, StoreError> {
+        Ok(Vec::new())
+    }
+
+    /// Says goodbye to the server.
+    async fn close(self: Box<Self>) {}
+}
+
+/// The result of a read.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Reading {
+    /// The record's version and bytes, unless it is absent.
+    pub found: Option<(String, Vec<u8>)>,
+    /// The store's clock at some moment during the request, in microseconds since the Unix epoch.
+    pub now_us: u64,
+}
+
+impl Reading {
+    /// A reading of `found`, a version and its bytes, at the store's time `now_us`. Never pass the client's time.
+    pub fn new(found: Option<(String, Vec<u8>)>, now_us: u64) -> Self {
+        Reading { found, now_us }
+    }
+}
+
+/// A record to write.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Body {
+    /// 32 random hexadecimal digits, which `bytes` contains too. A store without versions of its own keeps this as the version.
+    pub id: String,
+    /// The record, as JSON.
+    pub bytes: Vec<u8>,
+}
+
+/// The result of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Written {
+    /// It was applied, and the record now has this version.
+    Done(String),
+    /// The record had another version, and the write was not applied.
+    Conflict,
+}
+
+// Records contain owner IDs, so neither type prints its bytes (I12).
+impl fmt::Debug for Reading {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let version = self.found.as_ref().map(|(version, _)| version);
+        f.debug_struct("Reading").field("version", &version).field("now_us", &self.now_us).finish()
+    }
+}
+
+impl fmt::Debug for Body {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Body").field("id", &self.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,143 @@
+//! Waiting: read the name after each wake-up or pause, and return when an attempt can succeed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, BootTime, Claim, Contention, QueueEntry, WaitQueue, Waiter, Wakeup, async_trait,
+};
+
+use crate::call::Client;
+use crate::format::{Data, Lease};
+
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+/// How often a client reads although it has a watch, which can fail silently.
+const PAUSE_WITH_WATCH: Duration = Duration::from_secs(1);
+/// A waiter's pause grows with its position, up to this factor.
+const POSITIONS_MAX: usize = 5;
+
+/// Decides when to read some records again.
+#[derive(Debug)]
+pub(crate) struct Poller {
+    pub(crate) client: Arc<Client>,
+    wakeup: Wakeup,
+    /// Pauses are short after this, because a name that has just changed hands often does so again.
+    changed_at: BootTime,
+    /// Outlasts a cancelled wait, so that no wake-up is lost.
+    is_due: bool,
+}
+
+impl Poller {
+    pub(crate) fn new(client: &Arc<Client>, keys: &[String]) -> Self {
+        let (wakeup, changed_at) = (client.watch.subscribe(keys), client.context.now());
+        Poller { client: Arc::clone(client), wakeup, changed_at, is_due: false }
+    }
+
+    /// Completes when a read is due, and at once until [`Poller::done`] is called. `factor` stretches the pause.
+    pub(crate) async fn due(&mut self, factor: usize, trusts_watch: bool) {
+        if self.is_due {
+            return;
+        }
+        let Client { context, options, watch, .. } = &*self.client;
+        let pause = match trusts_watch && watch.is_live() {
+            true => options.poll_interval.max(PAUSE_WITH_WATCH),
+            false => {
+                let pause =
+                    (context.now().since(self.changed_at) / 4).min(options.poll_interval).max(PAUSE_MIN);
+                pause.mul_f64(factor as f64 * (1.0 - fastrand::f64() / 4.0))
+            }
+        };
+        context.timeout(pause, self.wakeup.woken()).await;
+        self.is_due = true;
+    }
+
+    pub(crate) fn done(&mut self, has_changed: bool) {
+        self.is_due = false;
+        if has_changed {
+            self.changed_at = self.client.context.now();
+        }
+    }
+}
+
+/// One waiter's view of its name.
+#[derive(Debug)]
+struct Turn {
+    poller: Poller,
+    claim: Claim,
+    /// The number of waiters ahead.
+    ahead: usize,
+    is_free: bool,
+    /// The fingerprint of the last holder that ended a wait.
+    reported: Option<String>,
+}
+
+impl Turn {
+    /// Completes when this waiter is first and the name is free or has a new holder, which a reader may be able to join.
+    async fn come(&mut self, seen: &Contention) {
+        let refused_by = seen.holder.as_ref().map(|holder| &holder.fingerprint);
+        loop {
+            // Only the lease is watched, so a waiter polls while others in the queue block a free name.
+            self.poller.due((self.ahead + 1).min(POSITIONS_MAX), !self.is_free).await;
+            let name = &self.claim.name;
+            let Ok(state) = self.poller.client.call("waiter", Some(name)).read_state(name).await else {
+                // The next attempt reports the error.
+                return self.poller.done(false);
+            };
+            let (ahead, live) = (state.ahead_of(&self.claim.owner).len(), state.lease.live());
+            self.poller.done(ahead < self.ahead);
+            (self.ahead, self.is_free) = (ahead, live.is_none());
+            let holder = live.and_then(|record| record.owner).map(|owner| owner.fingerprint());
+            let is_new = holder.is_some() && holder.as_ref() != refused_by && holder != self.reported;
+            if ahead == 0 && (self.is_free || is_new) {
+                self.reported = holder;
+                return;
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct RecordWaiter {
+    turn: Turn,
+    entry: Option<QueueEntry>,
+}
+
+impl RecordWaiter {
+    pub(crate) async fn new(client: &Arc<Client>, request: &AcquireRequest) -> Self {
+        let poller = Poller::new(client, &[Lease::key(&request.name)]);
+        let turn = Turn { poller, claim: request.claim(), ahead: 0, is_free: false, reported: None };
+        let mut entry = None;
+        if client.options.has_queue {
+            let queue: Arc<dyn WaitQueue> = Arc::<Client>::clone(client);
+            entry = Some(client.entries.join(queue, request, &client.context).await);
+        }
+        RecordWaiter { turn, entry }
+    }
+}
+
+#[async_trait]
+impl Waiter for RecordWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        let context = self.turn.poller.client.context.clone();
+        let turn = self.turn.come(seen);
+        if let Some(entry) = &mut self.entry {
+            entry.wait(seen, turn).await;
+        } else {
+            context.timeout(seen.remaining.unwrap_or(PAUSE_WITH_WATCH).max(PAUSE_MIN), turn).await;
+        }
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.entry.as_ref().is_some_and(QueueEntry::is_blocked)
+    }
+
+    fn is_first(&self) -> bool {
+        self.entry.as_ref().is_some_and(QueueEntry::is_first)
+    }
+
+    async fn leave(&mut self) {
+        if let Some(entry) = &mut self.entry {
+            entry.leave().await;
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! What the conformance suite cannot arrange: exact interleavings and stored bytes.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendError, Clock, Effect, ErrorKind, Grant, LeaseBackend, LeaseName,
+    ManualClock, OwnerId, QuorumBackend, ReleaseRequest, Token, Watchdog,
+};
+use leasehold_record::RecordBackend;
+use support::{Contents, Memory};
+
+const TTL: Duration = Duration::from_secs(30);
+
+struct World {
+    store: Memory,
+    clock: ManualClock,
+    watchdog: Watchdog,
+}
+
+impl World {
+    fn of(store: Memory) -> Self {
+        let clock = ManualClock::new();
+        let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("a watchdog");
+        World { store, clock, watchdog }
+    }
+
+    /// A process that has just started.
+    async fn client(&self) -> RecordBackend {
+        self.store.connect(self.watchdog.context(), None).await.expect("connected")
+    }
+
+    fn request(&self) -> AcquireRequest {
+        AcquireRequest::new(name(), OwnerId::random(), TTL, self.clock.now())
+    }
+
+    async fn try_once(&self) -> Option<Grant> {
+        granted(self.client().await.acquire(&self.request()).await)
+    }
+}
+
+fn name() -> LeaseName {
+    "job".parse().expect("a name")
+}
+
+fn granted(attempt: Result<Attempt, BackendError>) -> Option<Grant> {
+    match attempt.expect("an answer") {
+        Attempt::Granted(grant) => Some(grant),
+        Attempt::Held(_) => None,
+    }
+}
+
+fn put(contents: &mut Contents, key: &str, data: &str) {
+    let text = format!(r#"{{"format":1,"key":"{key}","write_id":"planted","data":{data}}}"#);
+    contents.records.insert(key.to_owned(), ("planted".to_owned(), text.into_bytes()));
+}
+
+#[tokio::test]
+async fn a_single_try_takes_over_from_a_dead_holder_and_never_from_a_live_one() {
+    // At different phases of the store's second.
+    for phase in 0..20 {
+        let world = World::of(Memory::coarse());
+        world.clock.advance(Duration::from_millis(50) * phase);
+        let dead = world.try_once().await.expect("free");
+        world.clock.advance(TTL - Duration::from_nanos(1));
+        for _ in 0..10 {
+            assert!(world.try_once().await.is_none(), "taken early in phase {phase}");
+        }
+        world.clock.advance(world.client().await.profile().expiry_lag);
+        assert!(world.try_once().await.expect("expired").token > dead.token);
+    }
+}
+
+#[tokio::test]
+async fn a_step_of_the_stores_clock_expires_nothing_early_for_a_running_client() {
+    for step in [3_600_000_000, -3_600_000_000] {
+        let world = World::of(Memory::coarse());
+        let rival = world.client().await;
+        world.try_once().await.expect("free");
+        world.store.contents.lock().boot_us.iter_mut().for_each(|us| *us = us.saturating_add_signed(step));
+        for pause in [TTL - Duration::from_nanos(1), Duration::from_nanos(1)] {
+            assert!(granted(rival.acquire(&world.request()).await).is_none(), "taken early after {step}");
+            world.clock.advance(pause);
+        }
+        assert!(granted(rival.acquire(&world.request()).await).is_some(), "not free after {step}");
+    }
+}
+
+#[tokio::test]
+async fn an_acquire_that_overlaps_a_seal_withdraws_its_grant() {
+    let world = World::of(Memory::exact());
+    world.store.contents.lock().before_lease_write = Some(|contents| {
+        put(contents, "meta", &format!(r#"{{"floor":"{}","epoch":0}}"#, Token::NATIVE_MAX));
+    });
+    let client = world.client().await;
+    let error = client.acquire(&world.request()).await.expect_err("sealed");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::TokenRegression, Effect::Unknown));
+    assert!(client.inspect(&name()).await.expect("readable").free_in.is_none());
+}
+
+#[tokio::test]
+async fn a_create_that_arrives_after_a_collection_gets_a_larger_token() {
+    const COLLECTED: u64 = Token::NATIVE_MAX - 100;
+    for loses_reply in [false, true] {
+        let world = World::of(Memory::exact());
+        world.store.contents.lock().before_lease_write = Some(|contents| {
+            put(
+                contents,
+                "meta",
+                &format!(r#"{{"floor":"{COLLECTED}","collected":"{COLLECTED}","epoch":0}}"#),
+            );
+        });
+        let (client, request) = (world.client().await, world.request());
+        if loses_reply {
+            world.store.contents.lock().lose_reply.insert("lease/job".to_owned());
+            assert_eq!(client.acquire(&request).await.expect_err("no reply").effect(), Effect::Unknown);
+        }
+        assert!(granted(client.acquire(&request).await).expect("free").token.get() > COLLECTED);
+    }
+}
+
+#[tokio::test]
+async fn records_of_format_1_are_read() {
+    let world = World::of(Memory::exact());
+    let (owner, now_us) = (OwnerId::from_bytes([7; 16]), world.clock.unix_micros());
+    let lease = format!(
+        r#"{{"token":"42","owner":"{}","ttl_ns":30000000000,"stamp_us":{now_us},"acquired_unix_ms":5,"info":"","revoked":null}}"#,
+        owner.to_hex()
+    );
+    let queue = format!(r#"{{"entries":[{{"ticket":"01020304","expires_us":{}}}]}}"#, now_us + 1_000_000);
+    let values = r#"{"mark":"42","values":{"k":{"token":"41","base64":"dg=="}}}"#;
+    for (key, data) in [("lease/job", &*lease), ("queue/job", &queue), ("values/job", values)] {
+        put(&mut world.store.contents.lock(), key, data);
+    }
+    let client = world.client().await;
+    let seen = client.inspect(&name()).await.expect("readable");
+    let holder = seen.holder().map(|holder| (holder.token.get(), holder.fingerprint.clone()));
+    assert_eq!((holder, seen.free_in, seen.waiting), (Some((42, owner.fingerprint())), Some(TTL), Some(1)));
+    let value = client.facets().fenced.expect("offered").get(&name(), "k").await.expect("readable");
+    assert_eq!(value.map(|it| (it.token.get(), it.value)), Some((41, b"v".to_vec())));
+}
+
+#[tokio::test]
+async fn a_value_that_overfills_its_record_is_refused_and_changes_nothing() {
+    let mut store = Memory::exact();
+    store.options.record_bytes_max = 2_000;
+    let world = World::of(store);
+    let client = world.client().await;
+    let fenced = client.facets().fenced.expect("offered");
+    fenced.put(&name(), "a", &[0; 1_000], Token::FIRST).await.expect("it fits");
+    let before = world.store.contents.lock().records.clone();
+    let error = fenced.put(&name(), "b", &[0; 1_000], Token::LAST).await.expect_err("too large");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::ConfigInvalid, Effect::None));
+    assert_eq!(world.store.contents.lock().records, before);
+}
+
+#[tokio::test]
+async fn a_collection_removes_free_records_and_keeps_held_and_foreign_ones() {
+    let world = World::of(Memory::exact());
+    let client = world.client().await;
+    let mut other = world.request();
+    other.name = "other".parse().expect("a name");
+    drop(client.waiter(&other).await.expect("queued"));
+    let released = granted(client.acquire(&other).await).expect("free");
+    client.release(&ReleaseRequest::new(released.claim(), world.clock.now())).await.expect("released");
+    world.clock.advance(TTL);
+    world.try_once().await.expect("free");
+    world.store.contents.lock().records.insert("lease/foreign".to_owned(), ("1".to_owned(), b"x".to_vec()));
+    assert_eq!(client.facets().admin.expect("offered").collect_garbage().await.expect("collected"), 1);
+    let keys: Vec<_> = world.store.contents.lock().records.keys().cloned().collect();
+    assert_eq!(keys, ["lease/foreign", "lease/job", "meta"]);
+}
+
+#[tokio::test]
+async fn a_quorum_refuses_record_stores() {
+    let world = World::of(Memory::exact());
+    let mut nodes: Vec<Arc<dyn LeaseBackend>> = Vec::new();
+    for _ in 0..3 {
+        nodes.push(Arc::new(
+            Memory::exact().connect(world.watchdog.context(), None).await.expect("connected"),
+        ));
+    }
+    let error = QuorumBackend::connect(nodes, TTL, world.watchdog.context()).await.expect_err("refused");
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+}

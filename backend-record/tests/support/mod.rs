@@ -1,0 +1,153 @@
+//! A record store in memory, with the weaknesses of real ones.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream;
+use leasehold_conformance::Gate;
+use leasehold_core::{BackendContext, BackendError, ErrorKind};
+use leasehold_record::{
+    Body, Changes, Options, Reading, RecordBackend, RecordStore, StoreError, Written, async_trait,
+};
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+#[derive(Default)]
+pub(crate) struct Contents {
+    pub(crate) records: BTreeMap<String, (String, Vec<u8>)>,
+    /// Keys whose next write is applied, and then fails.
+    pub(crate) lose_reply: HashSet<String>,
+    /// Runs once, when a write of a lease has been decided and is about to arrive.
+    pub(crate) before_lease_write: Option<fn(&mut Contents)>,
+    /// The store's time at boot. It does not follow the steps of a client's wall clock.
+    pub(crate) boot_us: Option<u64>,
+    watchers: Vec<UnboundedSender<String>>,
+}
+
+impl Contents {
+    /// Replaces or deletes the record if it has the version `expected`.
+    fn swap(&mut self, key: &str, expected: Option<&str>, new: Option<(String, Vec<u8>)>) -> bool {
+        if let Some(hook) = self.before_lease_write.take_if(|_| key.starts_with("lease/")) {
+            hook(self);
+        }
+        if self.records.get(key).map(|(version, _)| version.as_str()) != expected {
+            return false;
+        }
+        match new {
+            Some(new) => self.records.insert(key.to_owned(), new),
+            None => self.records.remove(key),
+        };
+        self.watchers.retain(|watcher| watcher.send(key.to_owned()).is_ok());
+        true
+    }
+}
+
+/// Clones share the records.
+#[derive(Clone)]
+pub(crate) struct Memory {
+    pub(crate) options: Options,
+    pub(crate) contents: Arc<Mutex<Contents>>,
+}
+
+impl Memory {
+    /// Like a database with notifications.
+    pub(crate) fn exact() -> Self {
+        let mut options = Options::new("record-exact");
+        (options.can_list, options.can_watch) = (true, true);
+        options.clock_resolution = Duration::from_micros(1);
+        // The suite's gate then stalls a client in the middle of a call, and the client continues.
+        options.op_timeout = Duration::from_secs(3600);
+        Memory { options, contents: Arc::default() }
+    }
+
+    /// Like an object store: whole seconds from servers that differ by one. Writes arrive even after their timeout.
+    pub(crate) fn coarse() -> Self {
+        let mut options = Options::new("record-coarse");
+        options.can_list = true;
+        (options.clock_resolution, options.clock_skew) = (Duration::from_secs(1), Duration::from_secs(1));
+        Memory { options, contents: Arc::default() }
+    }
+
+    pub(crate) async fn connect(
+        &self,
+        context: BackendContext,
+        gate: Option<Gate>,
+    ) -> Result<RecordBackend, BackendError> {
+        let connection = Connection { store: self.clone(), context: context.clone(), gate };
+        RecordBackend::connect(self.options.clone(), context, move || {
+            std::future::ready(Ok(connection.clone()))
+        })
+        .await
+    }
+}
+
+#[derive(Clone)]
+struct Connection {
+    store: Memory,
+    context: BackendContext,
+    gate: Option<Gate>,
+}
+
+impl Connection {
+    /// Runs `request` in a task, so that it arrives although the client has given up.
+    async fn send<T: Send + 'static>(
+        &self,
+        request: impl FnOnce(&mut Contents, u64) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let Connection { store, context, gate } = self.clone();
+        let is_gated = gate.is_some();
+        let arrive = async move {
+            if let Some(gate) = gate {
+                gate.request().await;
+            }
+            let [resolution, skew] =
+                [store.options.clock_resolution, store.options.clock_skew].map(|it| it.as_micros() as u64);
+            let (mut contents, uptime_us) = (store.contents.lock(), context.now().as_micros());
+            let boot_us = *contents.boot_us.get_or_insert_with(|| context.clock().unix_micros() - uptime_us);
+            // The two extremes are the worst case.
+            let now_us = boot_us + uptime_us + if fastrand::bool() { skew } else { 0 };
+            request(&mut contents, now_us - now_us % resolution)
+        };
+        Ok(if is_gated { tokio::spawn(arrive).await? } else { arrive.await })
+    }
+}
+
+#[async_trait]
+impl RecordStore for Connection {
+    async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
+        let key = key.to_owned();
+        self.send(move |contents, now_us| Reading::new(contents.records.get(&key).cloned(), now_us)).await
+    }
+
+    async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
+        let (key, expected, body) = (key.to_owned(), expected.map(str::to_owned), body.clone());
+        self.send(move |contents, _| {
+            let is_done = contents.swap(&key, expected.as_deref(), Some((body.id.clone(), body.bytes)));
+            if contents.lose_reply.remove(&key) {
+                return Err(StoreError::unknown(ErrorKind::Unavailable, "the reply was lost"));
+            }
+            Ok(if is_done { Written::Done(body.id) } else { Written::Conflict })
+        })
+        .await?
+    }
+
+    async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
+        let from = from.to_owned();
+        self.send(move |contents, _| {
+            contents.records.range(from..).take(limit).map(|it| it.0.clone()).collect()
+        })
+        .await
+    }
+
+    async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
+        let (key, expected) = (key.to_owned(), expected.to_owned());
+        self.send(move |contents, _| contents.swap(&key, Some(&expected), None)).await
+    }
+
+    async fn watch(&mut self) -> Result<Changes, StoreError> {
+        let (sender, mut receiver) = unbounded_channel();
+        self.store.contents.lock().watchers.push(sender);
+        Ok(Box::pin(stream::poll_fn(move |cx| receiver.poll_recv(cx))))
+    }
+}
