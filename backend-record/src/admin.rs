@@ -1,5 +1,7 @@
 //! Administration and migration. One floor serves all names: raising it for one name raises it for all.
 
+use std::time::Duration;
+
 use futures_util::{TryStreamExt, stream};
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{
@@ -48,6 +50,13 @@ impl Call<'_> {
     }
 }
 
+/// How a name with a corrupt record is listed: it is never granted.
+fn taken_for_ever(name: &LeaseName) -> Inspection {
+    let mut seen = Inspection::free(name.clone());
+    seen.free_in = Some(Duration::MAX);
+    seen
+}
+
 #[async_trait]
 impl LeaseAdmin for Client {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
@@ -55,7 +64,10 @@ impl LeaseAdmin for Client {
         let (mut taken, limit) = (Vec::new(), page.limit.min(Page::LIMIT_MAX));
         loop {
             let names = call.next_names(&mut scan).await?;
-            taken.extend(call.inspect(&names).await?.into_iter().filter(|seen| seen.free_in.is_some()));
+            for (name, seen) in names.iter().zip(call.inspect_each(&names).await?) {
+                let seen = seen.unwrap_or_else(|_| taken_for_ever(name));
+                taken.extend(Some(seen).filter(|seen| seen.free_in.is_some()));
+            }
             if names.is_empty() || taken.len() >= limit {
                 taken.truncate(limit);
                 return Ok(taken);

@@ -6,6 +6,7 @@ use leasehold_core::{BackendError, Inspection, LeaseName, Record, Token, Watcher
 
 use crate::call::{Call, Client};
 use crate::format::{Data, Lease, META, Meta};
+use crate::queue::State;
 use crate::wait::Poller;
 
 /// A watcher that polls pauses once more for every so many held names.
@@ -13,22 +14,30 @@ const NAMES_PER_PAUSE: usize = 32;
 
 impl Call<'_> {
     pub(crate) async fn inspect(&mut self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
+        self.inspect_each(names).await?.into_iter().collect()
+    }
+
+    /// An inner error means that a record of that name is corrupt.
+    pub(crate) async fn inspect_each(
+        &mut self,
+        names: &[LeaseName],
+    ) -> Result<Vec<Result<Inspection, BackendError>>, BackendError> {
         self.check_open()?;
         let client = self.client;
-        let names_per_read = (client.options.keys_per_read - 1) / (1 + usize::from(client.options.has_queue));
+        let keys_per_name = 1 + usize::from(client.options.has_queue);
         let mut inspections = Vec::with_capacity(names.len());
-        for names in names.chunks(names_per_read) {
+        for names in names.chunks((client.options.keys_per_read - 1) / keys_per_name) {
             let keys =
                 names.iter().flat_map(|name| client.state_keys(name)).chain([META.to_owned()]).collect();
             self.extend();
             let mut raw = self.read_many(keys).await?.into_iter();
             let floor = self.decode::<Meta>(raw.next_back())?.data.floor();
             for name in names {
-                let state = self.state(name, &mut raw)?;
-                let mut inspection =
-                    Record::inspect(state.lease.record.as_ref(), name, state.lease.now, floor);
-                inspection.waiting = state.queue.map(|queue| queue.data.entries.len() as u64);
-                inspections.push(inspection);
+                inspections.push(self.state(name, &mut raw).map(|State { lease, queue }| {
+                    let mut inspection = Record::inspect(lease.record.as_ref(), name, lease.now, floor);
+                    inspection.waiting = queue.map(|queue| queue.data.entries.len() as u64);
+                    inspection
+                }));
             }
         }
         Ok(inspections)

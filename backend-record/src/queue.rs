@@ -55,16 +55,16 @@ impl Client {
 }
 
 impl Call<'_> {
-    /// Decodes the next records, which were read by [`Client::state_keys`].
+    /// Decodes the next records, which were read by [`Client::state_keys`]. They are consumed even on an error.
     pub(crate) fn state(
         &self,
         name: &LeaseName,
         raw: &mut impl Iterator<Item = Raw>,
     ) -> Result<State, BackendError> {
-        let lease = self.judge(name, raw.next())?;
+        let lease = self.judge(name, raw.next());
         let mut queue = self.client.options.has_queue.then(|| self.decode(raw.next())).transpose()?;
         queue.iter_mut().for_each(|queue| self.client.prune(queue));
-        Ok(State { lease, queue })
+        Ok(State { lease: lease?, queue })
     }
 
     pub(crate) async fn read_state(&mut self, name: &LeaseName) -> Result<State, BackendError> {

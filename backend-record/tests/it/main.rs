@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Clock, Effect, ErrorKind, Grant, LeaseBackend, LeaseName,
-    ManualClock, OwnerId, QuorumBackend, ReleaseRequest, Token, Watchdog,
+    ManualClock, OwnerId, Page, QuorumBackend, ReleaseRequest, Token, Watchdog,
 };
 use leasehold_record::RecordBackend;
 use support::{Contents, Memory};
@@ -158,7 +158,7 @@ async fn a_value_that_overfills_its_record_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_collection_removes_free_records_and_keeps_held_and_foreign_ones() {
+async fn a_collection_removes_free_records_and_keeps_held_and_foreign_ones_listed() {
     let world = World::of(Memory::exact());
     let client = world.client().await;
     let mut other = world.request();
@@ -172,6 +172,9 @@ async fn a_collection_removes_free_records_and_keeps_held_and_foreign_ones() {
     assert_eq!(client.facets().admin.expect("offered").collect_garbage().await.expect("collected"), 1);
     let keys: Vec<_> = world.store.contents.lock().records.keys().cloned().collect();
     assert_eq!(keys, ["lease/foreign", "lease/job", "meta"]);
+    let listed = client.facets().admin.expect("offered").list("", &Page::first()).await.expect("listed");
+    let listed: Vec<_> = listed.iter().map(|seen| (seen.name.as_str(), seen.free_in)).collect();
+    assert_eq!(listed, [("foreign", Some(Duration::MAX)), ("job", Some(TTL))]);
 }
 
 #[tokio::test]
