@@ -23,6 +23,9 @@ mod run;
 mod store;
 mod work;
 
+// The scenario `records`, which is `leases` on another store.
+mod records;
+
 // The scenario `waiting`.
 mod waiting;
 

@@ -343,6 +343,7 @@ mod tests {
             let world = World {
                 net: Net::new(time.clone(), fastrand::Rng::with_seed(1), Weather::default(), 1),
                 store: Store::new(Arc::clone(&clock)),
+                records: None,
                 ears: Arc::new(vec![Wakeups::new()]),
                 kind: Kind::Session,
                 ttl: TTL,

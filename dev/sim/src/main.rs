@@ -7,7 +7,7 @@ use std::time::Instant;
 use leasehold_sim::{Counts, Scenario, search};
 
 const USAGE: &str = "usage: cargo xtask sim [OPTION...]
-  --scenario leases|waiting   only this scenario (default: both)
+  --scenario NAME             only leases, waiting or records (default: all)
   --seeds N                   search N seeds (default: 2000)
   --from SEED                 start the search at this seed (default: 0)
   --jobs N                    use N threads (default: one per core)

@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Value,
     /// Records that live as long as the session of their process, with the store's own numbers as tokens.
     Session,
+    /// Versioned records, whose expiry the clients judge. Its clock does not step, which those clients assume.
+    Records,
 }
 
 /// The plan of a run.

@@ -17,6 +17,7 @@ use crate::link::{Ears, Link};
 use crate::net::Net;
 use crate::plan::{Kind, Plan, SECOND};
 use crate::process::Process;
+use crate::records::Records;
 use crate::search::Outcome;
 use crate::store::Store;
 use crate::work::{Contender, Journal};
@@ -26,6 +27,7 @@ use crate::work::{Contender, Journal};
 pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) store: Store,
+    pub(crate) records: Option<Records>,
     pub(crate) ears: Ears,
     pub(crate) kind: Kind,
     pub(crate) ttl: Duration,
@@ -37,7 +39,10 @@ impl World {
         Process::start(clock, self.timeout, |context| {
             let way = (number, self.net.clone(), self.store.clone(), Arc::clone(&self.ears));
             let link = Link::new(self.kind, way, context, (self.ttl, self.timeout));
-            (Arc::new(link.clone()), link)
+            match &self.records {
+                Some(records) => (Arc::new(records.backend(&link)) as _, link),
+                None => (Arc::new(link.clone()) as _, link),
+            }
         })
     }
 }
@@ -49,11 +54,12 @@ struct Run {
     record: Journal,
 }
 
-pub(crate) fn simulate(seed: u64) -> Outcome {
+/// `store` replaces the kind of store that the seed draws.
+pub(crate) fn simulate(seed: u64, store: Option<Kind>) -> Outcome {
     // The product's own jitter draws from the thread's generator.
     fastrand::seed(seed);
     drop(Counts::take());
-    let mut run = Run::new(seed);
+    let mut run = Run::new(seed, store);
     let violation = run.go().err();
     let history = run.record.recorder.history().expect("what was recorded is a history");
     let history = history.expect("a run is shorter than a recording may be");
@@ -86,18 +92,22 @@ fn digest(history: &History) -> u64 {
 }
 
 impl Run {
-    fn new(seed: u64) -> Self {
+    fn new(seed: u64, store: Option<Kind>) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let plan = Plan::draw(&mut rng);
+        let mut plan = Plan::draw(&mut rng);
+        plan.store = store.unwrap_or(plan.store);
         let mut cluster = Cluster::new(plan.clone(), rng);
         let ttl = Duration::from_nanos(plan.ttl);
+        let timeout = ttl / cluster.rng.u32(2..6);
+        let records = || Records::draw(Arc::clone(&cluster.store_clock), timeout, &mut cluster.rng);
         let world = World {
+            records: (plan.store == Kind::Records).then(records),
             net: cluster.net.clone(),
             store: Store::new(Arc::clone(&cluster.store_clock)),
             ears: Arc::new((0..plan.processes).map(|_| Wakeups::new()).collect()),
             kind: plan.store,
             ttl,
-            timeout: ttl / cluster.rng.u32(2..6),
+            timeout,
         };
         let names = (0..plan.names).map(|n| LeaseName::new(format!("n{n}")).expect("a legal name")).collect();
         let record = Journal {

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::counts::Counts;
-use crate::{judge, run, waiting};
+use crate::plan::Kind;
+use crate::{judge, records, run, waiting};
 
 /// What the simulated processes do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,17 +14,20 @@ pub enum Scenario {
     Leases,
     /// They wait for every kind of lock, on a store with a queue.
     Waiting,
+    /// As `Leases`, through the record layer on a store that only has compare-and-swap.
+    Records,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Scenario; 2] = [Scenario::Leases, Scenario::Waiting];
+    pub const ALL: [Scenario; 3] = [Scenario::Leases, Scenario::Waiting, Scenario::Records];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Scenario::Leases => "leases",
             Scenario::Waiting => "waiting",
+            Scenario::Records => "records",
         }
     }
 
@@ -33,7 +37,8 @@ impl Scenario {
     /// When a task panics, or the simulation itself is at fault.
     pub fn simulate(self, seed: u64) -> Outcome {
         match self {
-            Scenario::Leases => run::simulate(seed),
+            Scenario::Leases => run::simulate(seed, None),
+            Scenario::Records => run::simulate(seed, Some(Kind::Records)),
             Scenario::Waiting => waiting::simulate_behind(seed, |backend| backend),
         }
     }
@@ -43,6 +48,7 @@ impl Scenario {
         let required = match self {
             Scenario::Leases => judge::DANGERS,
             Scenario::Waiting => waiting::REQUIRED,
+            Scenario::Records => records::REQUIRED,
         };
         required.iter().copied().filter(|event| counts.of(event) == 0).collect()
     }

@@ -52,3 +52,16 @@ fn a_short_search_serves_every_kind_of_waiter() {
         assert!(counts.of(event) > 0, "no {event}");
     }
 }
+
+#[test]
+fn the_same_seed_gives_the_same_swaps() {
+    repeats(Scenario::Records, 0..5);
+}
+
+#[test]
+fn a_short_search_breaks_nothing_in_the_record_layer() {
+    let counts = passes(Scenario::Records, 0..30);
+    for danger in ["takeovers", "reply lost: swap", "swap conflicted", "coarse clock"] {
+        assert!(counts.of(danger) > 0, "no {danger}");
+    }
+}
