@@ -405,7 +405,7 @@ pub(crate) struct ConformanceArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Print the schema SQL without connecting (PostgreSQL)
+    /// Print the schema SQL without connecting (PostgreSQL, MySQL)
     #[arg(long)]
     pub(crate) print: bool,
     /// Also print the privileges that this role needs

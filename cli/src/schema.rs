@@ -14,9 +14,17 @@ pub(crate) fn text(url: &StoreUrl, role: Option<&str>) -> Result<String, Failure
         let rights = role.map_or_else(String::new, |role| format!("\n{}", rights_sql(&namespace, role)));
         return Ok(schema_sql(&namespace) + &rights);
     }
+    #[cfg(feature = "mysql")]
+    if leasehold::mysql::SCHEMES.contains(&url.scheme()) {
+        use leasehold::mysql::{Namespace, rights_sql, schema_sql};
+        let namespace = url.param("namespace").map_or_else(|| Ok(Namespace::default()), Namespace::new);
+        let namespace = namespace.map_err(Failure::config)?;
+        let rights = role.map_or_else(String::new, |role| format!("\n{}", rights_sql(&namespace, role)));
+        return Ok(schema_sql(&namespace) + &rights);
+    }
     let _ = role;
     Err(Failure::config(format_args!(
-        "{}: only PostgreSQL stores have statements to print; for other stores, run `leasehold init`",
+        "{}: only PostgreSQL and MySQL stores have statements to print; for other stores, run `leasehold init`",
         url.scheme()
     )))
 }

@@ -67,6 +67,18 @@ pub fn stores() -> Vec<StoreFacts> {
             profile: leasehold_postgres::PostgresBackend::PROFILE,
             diagnoses: leasehold_postgres::examine::DIAGNOSES,
         },
+        #[cfg(feature = "mysql")]
+        StoreFacts {
+            title: "MySQL",
+            schemes: leasehold_mysql::SCHEMES,
+            params: leasehold_mysql::MysqlConfig::PARAMS,
+            timeouts: Some((
+                leasehold_mysql::MysqlConfig::CONNECT_TIMEOUT,
+                leasehold_mysql::MysqlConfig::OP_TIMEOUT,
+            )),
+            profile: leasehold_mysql::MysqlConfig::profile(),
+            diagnoses: leasehold_mysql::examine::DIAGNOSES,
+        },
         #[cfg(feature = "etcd")]
         StoreFacts {
             title: "etcd",

@@ -27,6 +27,7 @@
 //! | `memory://name` | in memory, shared within the process by name | always available |
 //! | `sqlite:///abs/path.db`, `sqlite://rel.db`, `sqlite:rel.db` | a local file | `sqlite` (on by default) |
 //! | `postgres://role@host:5432/database`, `postgresql://`, optionally with comma-separated hosts | a PostgreSQL database | `postgres` |
+//! | `mysql://user@host:3306/database`, `mariadb://` | a MySQL or MariaDB database | `mysql` |
 //! | `redis://host:6379/0`, `rediss://host` (TLS), `redis+unix:///run/redis.sock`, `valkey://`, `valkeys://` | a Redis or Valkey server | `redis` |
 //! | `redis+sentinel://h1,h2,h3/primary/0`, `rediss+sentinel:` (TLS) | the Redis or Valkey primary that Sentinels watch | `redis` |
 //! | `redis+cluster://h1,h2,h3`, `rediss+cluster:` (TLS) | a Redis or Valkey cluster | `redis` |
@@ -80,6 +81,8 @@ pub use leasehold_core::*;
 pub use leasehold_core::{Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend};
 #[cfg(feature = "etcd")]
 pub use leasehold_etcd as etcd;
+#[cfg(feature = "mysql")]
+pub use leasehold_mysql as mysql;
 #[cfg(feature = "postgres")]
 pub use leasehold_postgres as postgres;
 #[cfg(feature = "redis")]

@@ -14,6 +14,7 @@ pub(crate) fn feature_of(scheme: &str) -> Option<&'static str> {
     Some(match scheme {
         "sqlite" => "sqlite",
         "postgres" | "postgresql" => "postgres",
+        "mysql" | "mariadb" => "mysql",
         "redis" | "rediss" | "redis+unix" | "valkey" | "valkeys" => "redis",
         "redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster" => "redis",
         "etcd" | "etcds" => "etcd",
@@ -27,6 +28,8 @@ pub(crate) fn port_of(scheme: &str) -> Option<u16> {
     match scheme {
         #[cfg(feature = "postgres")]
         "postgres" | "postgresql" => Some(leasehold_postgres::PostgresConfig::PORT),
+        #[cfg(feature = "mysql")]
+        "mysql" | "mariadb" => Some(leasehold_mysql::MysqlConfig::PORT),
         #[cfg(feature = "redis")]
         "redis" | "rediss" | "valkey" | "valkeys" => Some(leasehold_redis::RedisConfig::PORT),
         #[cfg(feature = "etcd")]
@@ -44,6 +47,10 @@ pub(crate) fn register(builder: &mut RegistryBuilder) {
     #[cfg(feature = "postgres")]
     for scheme in leasehold_postgres::SCHEMES {
         builder.add(scheme, |url, context| async move { postgres(&url, context).await });
+    }
+    #[cfg(feature = "mysql")]
+    for scheme in leasehold_mysql::SCHEMES {
+        builder.add(scheme, |url, context| async move { mysql(&url, context).await });
     }
     #[cfg(feature = "redis")]
     for scheme in leasehold_redis::SCHEMES {
@@ -107,6 +114,17 @@ async fn postgres(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn Lea
     let database = decode(path.strip_prefix('/').unwrap_or(path), "path")?;
     let config = PostgresConfig::from_params(hosts, Some(database), url.user_info()?, url.params().to_vec())?;
     Ok(Arc::new(PostgresBackend::connect(config, context).await?))
+}
+
+/// `mysql://user:password@host:3306/database`, or `mariadb:`.
+#[cfg(feature = "mysql")]
+async fn mysql(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
+    use leasehold_mysql::MysqlConfig;
+
+    refuse_unknown_but(url, MysqlConfig::PARAMS, MysqlConfig::is_foreign_param)?;
+    let database = crate::url::decode(url.path().trim_start_matches('/'), "path")?;
+    let config = MysqlConfig::from_params(&url.hosts()?, &database, url.user_info()?, url.params().to_vec())?;
+    Ok(Arc::new(leasehold_mysql::connect(config, context).await?))
 }
 
 /// `redis://user:password@host:6379/0`, `rediss://host`, `redis+unix:///run/redis.sock?db=0`, and the same for

@@ -46,6 +46,7 @@ const SHOWN_PARAMETERS: &[&str] = &[
     "port",
     "protocol",
     "schema",
+    "socket",
     "ssl",
     "sslcert",
     "sslkey",
@@ -229,6 +230,7 @@ impl StoreUrl {
             return Err(UrlError::Shape(match kind {
                 "zk" => "list all hosts first, then the root once: write zk://h1:2181,h2:2181/root",
                 "etcd" => "list all hosts first, then the prefix once: write etcd://h1:2379,h2:2379/prefix",
+                "mysql" => "a MySQL store is one server: write mysql://user@host:3306/database",
                 "postgres" => {
                     "list all hosts first, then the database once: write postgres://user@h1:5432,h2:5432/database"
                 }
@@ -456,7 +458,7 @@ impl StoreUrl {
     pub fn is_public(&self) -> bool {
         let certain = self.names_file() || !self.path.contains('@');
         // Elsewhere a lone word before the `@` may be a password or a token.
-        let user_is_a_name = matches!(self.scheme(), "postgres" | "postgresql")
+        let user_is_a_name = matches!(self.scheme(), "postgres" | "postgresql" | "mysql" | "mariadb")
             || self.params.iter().any(|(name, _)| name == "password_file");
         let is_harmless = |(name, value): &(String, String)| match name.as_str() {
             "password_file" => true,

@@ -150,6 +150,36 @@ const PARAMS: &[Param] = &[
     param("PostgreSQL", "sslcert", FILE, "", "alias of `tls_cert`"),
     param("PostgreSQL", "sslkey", FILE, "", "alias of `tls_key`"),
     param(
+        "MySQL",
+        "namespace",
+        "1 to 48 of `a` to `z`, `0` to `9`, `_`",
+        "`leasehold`",
+        "the table is `NAMESPACE_records`; leases in different tables are independent",
+    ),
+    param("MySQL", "socket", "a path", "", "a Unix socket to use instead of the host"),
+    param(
+        "MySQL",
+        "connections",
+        "1 to 1000",
+        "`8`",
+        "size of the connection pool; renewals have one more connection",
+    ),
+    param(
+        "MySQL",
+        "connect_timeout",
+        TIME,
+        "`2s`",
+        "timeout of one connection attempt, which counts towards `op_timeout`",
+    ),
+    param(
+        "MySQL",
+        "sslmode",
+        "`disable`, `prefer`, `require`, `verify-full`",
+        "`verify-full`; `prefer` on this machine",
+        "whether the connection is encrypted, and whether the server is verified",
+    ),
+    param("MySQL", "tls_ca", FILE, "", "CA certificates that verify the server, besides the system's"),
+    param(
         "ZooKeeper",
         "max_client_cnxns",
         "a number",
@@ -242,7 +272,13 @@ mod tests {
     }
 
     /// With all stores of the program in the build.
-    #[cfg(all(feature = "sqlite", feature = "redis", feature = "postgres", feature = "zk"))]
+    #[cfg(all(
+        feature = "sqlite",
+        feature = "redis",
+        feature = "postgres",
+        feature = "mysql",
+        feature = "zk"
+    ))]
     #[test]
     fn nothing_is_explained_that_no_store_reads() {
         for Param { store, name, .. } in PARAMS {

@@ -28,6 +28,7 @@ mod rounds_etcd;
 mod rounds_etcd_cluster;
 mod rounds_fleet;
 mod rounds_migration;
+mod rounds_mysql;
 mod rounds_postgres;
 mod rounds_postgres_advisory;
 mod rounds_quorum;

@@ -23,6 +23,8 @@ async fn one_program_runs_on_every_store() {
     let postgres = format!("postgres://postgres@{}/postgres", server.addr());
     #[cfg(feature = "etcd")]
     let etcd = EtcdServer::plain().expect("a server");
+    #[cfg(feature = "mysql")]
+    let mysql = leasehold_testkit::mysql::MysqlServer::start(&[]).expect("a server");
     for url in [
         "memory://any".to_owned(),
         format!("sqlite://{}", scratch.join("leases.db").display()),
@@ -30,6 +32,8 @@ async fn one_program_runs_on_every_store() {
         format!("zk://{}", zk.addr()),
         format!("{postgres}?mode=advisory"),
         postgres,
+        #[cfg(feature = "mysql")]
+        format!("jdbc:mysql://{}/app?user=root", mysql.addr()),
         #[cfg(feature = "etcd")]
         format!("etcd://{}", etcd.addr()),
     ] {

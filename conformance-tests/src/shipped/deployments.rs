@@ -80,6 +80,7 @@ const DEPLOYMENTS: &[Deployment] = &[
     deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
     deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
     deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe], &[LINK]),
+    deployment("mysql", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),
     deployment("etcd", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
     deployment("etcd-tls", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),
     deployment("etcd-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[LINK]),

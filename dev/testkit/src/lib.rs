@@ -13,7 +13,7 @@
 //!    bound. No test sleeps and hopes.
 //! 5. [`Unprivileged`] runs a command as nobody, [`CpuHog`] takes the processor away, and
 //!    [`WallClock`] steps the wall clock of a child by hours while it runs.
-//! 6. [`redis`], [`etcd`], [`postgres`] and [`zk`] run real servers, [`tls`] makes certificates for them, and [`proxy`] stands between them
+//! 6. [`redis`], [`etcd`], [`mysql`], [`postgres`] and [`zk`] run real servers, [`tls`] makes certificates for them, and [`proxy`] stands between them
 //!    and their clients and does what networks do. A [`network`] is partitioned by the kernel. A [`Port`] belongs to one test at a time.
 //! 7. [`late`] freezes a writer, lets another one overtake it, and looks at what a resource makes of the late write.
 //! 8. [`needs!`] ends a test where the machine lacks what it needs, so that the skip is seen and counted.
@@ -34,6 +34,7 @@ pub mod events;
 mod hog;
 pub mod late;
 mod launch;
+pub mod mysql;
 pub mod network;
 mod nobody;
 mod poll;

@@ -14,6 +14,7 @@ const CLIENTS: &[(&str, &str)] = &[
     ("sqlite", "libsqlite3-sys"),
     ("redis", "redis"),
     ("postgres", "sqlx-postgres"),
+    ("mysql", "sqlx-mysql"),
     ("etcd", "etcd-client"),
     ("zk", "zookeeper-client"),
 ];

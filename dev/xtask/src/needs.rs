@@ -18,6 +18,8 @@ const NEEDS: &[(&str, &str, Tier)] = &[
     ("openssl", "openssl", Tier::Default),
     ("redis-server", "redis-server", Tier::Default),
     ("redis-cli", "redis-tools", Tier::Default),
+    ("/usr/sbin/mariadbd", "mariadb-server-core", Tier::Default),
+    ("mariadb", "mariadb-client-core", Tier::Default),
     ("etcd", "etcd-server", Tier::Default),
     ("etcdctl", "etcd-client", Tier::Default),
     ("protoc", "protobuf-compiler", Tier::Default),

@@ -4,6 +4,7 @@
 //! leases. Only options that tune the other client (pools, retries, query timeouts) are dropped. An ambiguous string is
 //! refused with the URL to write instead. Errors never contain the input.
 
+mod mysql;
 mod postgres;
 mod redis;
 
@@ -14,6 +15,7 @@ use crate::UrlError;
 
 /// Schemes that differ from ours in name only.
 const ALIASES: &[(&str, &str)] = &[
+    ("mysql2", "mysql"),
     ("pgsql", "postgres"),
     ("postgis", "postgres"),
     ("redis+ssl", "rediss"),
@@ -39,6 +41,9 @@ const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“',
 /// The store URL that `text` stands for. Text in no known foreign format is returned without its wrapping.
 pub(crate) fn to_url(text: &str) -> Result<String, UrlError> {
     let text = unwrapped(text);
+    if let Some(url) = mysql::go_dsn(text) {
+        return Ok(url);
+    }
     if let Some(url) = redis::stack_exchange(text)? {
         return Ok(url);
     }
@@ -58,6 +63,7 @@ pub(crate) fn to_url(text: &str) -> Result<String, UrlError> {
         ("rediss-sentinel", _) => redis::lettuce_sentinel("rediss+sentinel", rest),
         _ if scheme.ends_with("+quorum") => Ok(text.to_owned()),
         (_, Some(("postgres" | "postgresql", _))) => Ok(format!("postgres:{rest}")),
+        (_, Some(("mysql" | "mariadb", _))) => Ok(format!("mysql:{rest}")),
         (_, Some(("sqlite", _))) => sqlalchemy_sqlite(rest),
         _ => Ok(match ALIASES.iter().find(|(alias, _)| *alias == scheme) {
             Some((_, ours)) => format!("{ours}:{rest}"),
@@ -101,12 +107,13 @@ fn jdbc(rest: &str) -> Result<String, UrlError> {
     let (driver, rest) = rest.split_once(':').unwrap_or((rest, ""));
     match driver.to_ascii_lowercase().as_str() {
         "postgresql" => Ok(postgres::jdbc(rest)),
+        "mysql" | "mariadb" => mysql::jdbc(rest),
         "sqlite" => Ok(match rest.strip_prefix("file:") {
             Some(uri) => format!("sqlite:{uri}"),
             None => format!("sqlite:{}", literal_path(rest)),
         }),
         _ => Err(UrlError::Shape(
-            "this JDBC driver is not supported: write jdbc:postgresql://host/database or jdbc:sqlite:/path.db",
+            "this JDBC driver is not supported: write jdbc:postgresql://host/database, jdbc:mysql://host/database or jdbc:sqlite:/path.db",
         )),
     }
 }

@@ -3,9 +3,10 @@
 use crate::support::imports::{Graph, cycles, graph};
 use crate::support::root;
 
-const BACKENDS: [&str; 7] = [
+const BACKENDS: [&str; 8] = [
     "backend-common",
     "backend-etcd",
+    "backend-mysql",
     "backend-postgres",
     "backend-record",
     "backend-redis",

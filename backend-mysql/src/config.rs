@@ -1,0 +1,154 @@
+//! The settings of a client.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
+use leasehold_core::{Durability, Profile};
+use leasehold_record::Options;
+
+use crate::schema::Namespace;
+
+pub(crate) const PARAMS: Params = Params::new("mysql", MysqlConfig::PARAMS);
+
+/// Whether the connection is encrypted, and whether the server is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SslMode {
+    /// No TLS.
+    Disable,
+    /// TLS if the server offers it, without verification.
+    Prefer,
+    /// TLS without verification.
+    Require,
+    /// TLS with a trusted certificate that names the host.
+    VerifyFull,
+}
+
+/// The settings of a client. Start with [`MysqlConfig::new`] or [`MysqlConfig::from_params`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MysqlConfig {
+    /// The primary's host.
+    pub host: String,
+    /// Its port.
+    pub port: u16,
+    /// A Unix socket to use instead.
+    pub socket: Option<PathBuf>,
+    /// The database that has the table.
+    pub database: String,
+    /// The user.
+    pub user: String,
+    /// The user's password.
+    pub password: Option<Secret>,
+    /// The prefix of the table's name.
+    pub namespace: Namespace,
+    /// Whether a missing table is created. Default: yes.
+    pub creates_table: bool,
+    /// `None` means [`SslMode::VerifyFull`], or [`SslMode::Prefer`] on this machine.
+    pub ssl_mode: Option<SslMode>,
+    /// Only `ca`, `cert` and `key` are supported. The system's CAs are trusted besides `ca`.
+    pub tls: TlsConfig,
+    /// The most connections for calls. Renewals have one more.
+    pub connections: usize,
+    /// The timeout of one connection attempt.
+    pub connect_timeout: Duration,
+    /// The timeout of one call, including a connection attempt.
+    pub op_timeout: Duration,
+}
+
+impl MysqlConfig {
+    /// The default port.
+    pub const PORT: u16 = 3306;
+    /// The default of `connect_timeout`.
+    pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
+    /// The default of `op_timeout`.
+    pub const OP_TIMEOUT: Duration = timeout::OP;
+    /// The parameters of a URL.
+    pub const PARAMS: &'static [&'static str] = &[
+        "namespace",
+        "schema",
+        "socket",
+        "connections",
+        "connect_timeout",
+        "op_timeout",
+        "password_file",
+        "sslmode",
+        "tls_ca",
+        "tls_cert",
+        "tls_key",
+    ];
+
+    /// The defaults, without a password.
+    pub fn new(host: impl Into<String>, database: impl Into<String>, user: impl Into<String>) -> Self {
+        MysqlConfig {
+            host: host.into(),
+            port: Self::PORT,
+            socket: None,
+            database: database.into(),
+            user: user.into(),
+            password: None,
+            namespace: Namespace::default(),
+            creates_table: true,
+            ssl_mode: None,
+            tls: TlsConfig::default(),
+            connections: 8,
+            connect_timeout: Self::CONNECT_TIMEOUT,
+            op_timeout: Self::OP_TIMEOUT,
+        }
+    }
+
+    /// The profile of every MySQL backend.
+    pub fn profile() -> Profile {
+        Self::new("", "", "").options().profile()
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        let mut options = Options::new("mysql");
+        options.durability = Durability::Disk;
+        options.can_list = true;
+        options.keys_per_read = 256;
+        options.poll_interval = Duration::from_millis(50);
+        options.connections = self.connections;
+        options.op_timeout = self.op_timeout;
+        options
+    }
+
+    pub(crate) fn effective_ssl_mode(&self) -> SslMode {
+        let is_local = self.socket.is_some()
+            || self.host == "localhost"
+            || self.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        match self.ssl_mode {
+            Some(SslMode::Disable) => SslMode::Disable,
+            // Nobody names a CA in order to have it ignored.
+            _ if self.tls.ca.is_some() => SslMode::VerifyFull,
+            Some(mode) => mode,
+            None if is_local => SslMode::Prefer,
+            None => SslMode::VerifyFull,
+        }
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        if self.database.is_empty() || self.user.is_empty() || (self.host.is_empty() && self.socket.is_none())
+        {
+            return Err(PARAMS.place(
+                "a MySQL store needs a user, a host and a database: write mysql://user@host/database",
+            ));
+        }
+        if !(1..=1000).contains(&self.connections) {
+            return Err(PARAMS.bad_value("connections", "a number from 1 to 1000"));
+        }
+        if self.tls.insecure || self.tls.server_name.is_some() {
+            return Err(
+                PARAMS.contradiction("tls_insecure and tls_server_name are not supported: use sslmode")
+            );
+        }
+        if self.ssl_mode == Some(SslMode::Disable) && self.tls != TlsConfig::default() {
+            return Err(PARAMS.contradiction("sslmode=disable, and a TLS file is given: remove one of them"));
+        }
+        PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)?;
+        self.tls.validate(&PARAMS, true, "mysql://")?;
+        self.tls.pem(&PARAMS).map(drop)
+    }
+}

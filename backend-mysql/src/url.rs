@@ -1,0 +1,155 @@
+//! The parameters of a URL, including those of Connector/J, MariaDB's connectors, Go's driver, SQLAlchemy and Prisma.
+
+use leasehold_backend_common::dialect::Meaning::{
+    Alias, Custom, DefaultTimeout, Ignored, Only, Password, Refused, User,
+};
+use leasehold_backend_common::dialect::{Conflict, Dialect, Spelling, Table, Unit};
+use leasehold_backend_common::{ConfigError, Param, timeout};
+
+use crate::config::{MysqlConfig, PARAMS, SslMode};
+use crate::schema::Namespace;
+
+const DIALECT: Dialect = Dialect {
+    params: PARAMS,
+    spelling: Spelling::Loose { prefix: "" },
+    conflict: Conflict::Refused,
+    table: TABLE,
+};
+
+#[rustfmt::skip]
+const TABLE: Table = &[
+    (&["user", "username"], User),
+    (&["password"], Password),
+    (&["ssl-mode"], Alias("sslmode")),
+    (&["ssl-ca", "sslrootcert", "serverSslCert"], Alias("tls_ca")),
+    (&["ssl-cert"], Alias("tls_cert")),
+    (&["ssl-key"], Alias("tls_key")),
+    (&["unix_socket", "socketPath", "localSocket"], Alias("socket")),
+    (&["tls", "ssl", "useSSL", "requireSSL", "verifyServerCertificate", "sslaccept"], Custom),
+    (&["connectTimeout", "timeout"], DefaultTimeout("connect_timeout", Unit::BySize, timeout::MAX)),
+    (&["socketTimeout", "readTimeout", "writeTimeout"], DefaultTimeout("op_timeout", Unit::BySize, timeout::OP)),
+    (&["*keystore", "*truststore", "sslidentity", "sslpassword"],
+        Refused("key stores are not supported: export PEM files, and write tls_ca, tls_cert and tls_key")),
+    (&["allowCleartextPasswords"], Only(&["false", "0"], "cleartext logins are not supported: use an account with a password of its own")),
+    (&["charset", "characterEncoding", "collation", "connectionCollation", "useUnicode", "serverTimezone", "connectionTimeZone",
+        "timezone", "loc", "parseTime", "useLegacyDatetimeCode", "zeroDateTimeBehavior", "tinyInt1isBit", "autoReconnect", "reconnect",
+        "allowPublicKeyRetrieval", "allowMultiQueries", "multiStatements", "interpolateParams", "rewriteBatchedStatements", "*prepstmt",
+        "tcpKeepAlive", "connection_limit", "pool", "pool_timeout", "statement-cache-capacity"], Ignored),
+];
+
+impl MysqlConfig {
+    /// Whether `name` is a parameter of another client that [`MysqlConfig::from_params`] understands.
+    pub fn is_foreign_param(name: &str) -> bool {
+        DIALECT.is_foreign(name)
+    }
+
+    /// Reads the parts of a URL. `docs/stores/mysql.md` lists the parameters.
+    ///
+    /// # Errors
+    /// [`ConfigError`].
+    pub fn from_params<K: AsRef<str>, V: AsRef<str>>(
+        hosts: &[(String, Option<u16>)],
+        database: &str,
+        login: Option<(String, Option<String>)>,
+        params: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Self, ConfigError> {
+        let (host, port) = match hosts {
+            [] => ("", None),
+            [(host, port)] => (host.as_str(), *port),
+            _ => {
+                return Err(
+                    PARAMS.place("a MySQL store is one server: give the address that leads to the primary")
+                );
+            }
+        };
+        let url = DIALECT.translate(login, params)?;
+        let mut config = MysqlConfig::new(host, database, url.user.unwrap_or_default());
+        (config.port, config.password) = (port.unwrap_or(Self::PORT), url.password);
+        let mut modes = Vec::new();
+        for param in &url.params {
+            match param.name() {
+                "namespace" => config.namespace = Namespace::new(param.value())?,
+                "schema" => {
+                    config.creates_table =
+                        param.choice(&[("auto", true), ("refuse", false)], "auto or refuse")?
+                }
+                "socket" => config.socket = Some(param.value().into()),
+                "connections" => config.connections = param.number("a number from 1 to 1000")?,
+                "connect_timeout" => config.connect_timeout = param.time()?,
+                "op_timeout" => config.op_timeout = param.time()?,
+                "password_file" => config.password = Some(param.password_file()?),
+                "tls_ca" | "tls_cert" | "tls_key" => config.tls.set(param)?,
+                _ => modes.extend(ssl_mode(param)?),
+            }
+        }
+        config.ssl_mode = modes.iter().copied().max_by_key(|mode| *mode as u8);
+        if modes.contains(&SslMode::Disable) && config.ssl_mode != Some(SslMode::Disable) {
+            return Err(
+                PARAMS.contradiction("the store URL switches TLS both on and off: write sslmode alone")
+            );
+        }
+        config.validate()?;
+        Ok(config)
+    }
+}
+
+/// The least that a TLS parameter asks for.
+fn ssl_mode(param: &Param<String>) -> Result<Option<SslMode>, ConfigError> {
+    let value = param.value().to_ascii_lowercase().replace('_', "-");
+    Ok(Some(match (param.name(), value.as_str()) {
+        ("sslmode", "disable" | "disabled") | ("tls" | "ssl" | "useSSL", "false" | "0") => SslMode::Disable,
+        ("sslmode" | "tls", "prefer" | "preferred") => SslMode::Prefer,
+        ("sslmode", "require" | "required" | "trust")
+        | ("tls", "skip-verify")
+        | ("sslaccept", "accept-invalid-certs")
+        | ("useSSL" | "requireSSL", "true" | "1") => SslMode::Require,
+        // sqlx trusts the system's CAs too, so a certificate proves nothing without its name.
+        ("sslmode", "verify-ca" | "verify-full" | "verify-identity")
+        | ("sslaccept", "strict")
+        | ("tls" | "ssl" | "verifyServerCertificate", "true" | "1") => SslMode::VerifyFull,
+        ("requireSSL" | "verifyServerCertificate", "false" | "0") => return Ok(None),
+        ("sslmode", _) => return Err(param.bad("disable, prefer, require or verify-full")),
+        _ => return Err(param.bad("a value that its client documents; or write sslmode instead")),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(host: &str, query: &str) -> Result<MysqlConfig, ConfigError> {
+        let params = query.split('&').filter_map(|pair| pair.split_once('='));
+        MysqlConfig::from_params(&[(host.to_owned(), None)], "app", Some(("me".to_owned(), None)), params)
+    }
+
+    #[test]
+    fn no_spelling_gets_less_protection_than_it_asks_for() {
+        for (host, query, mode) in [
+            ("db", "", SslMode::VerifyFull),
+            ("127.0.0.1", "", SslMode::Prefer),
+            ("db", "useSSL=false&allowPublicKeyRetrieval=true&serverTimezone=UTC", SslMode::Disable),
+            ("db", "useSSL=true&verifyServerCertificate=true", SslMode::VerifyFull),
+            ("db", "sslMode=REQUIRED&cachePrepStmts=true", SslMode::Require),
+            ("localhost", "ssl-mode=VERIFY_CA", SslMode::VerifyFull),
+            ("localhost", "tls=true&parseTime=true", SslMode::VerifyFull),
+            ("db", "sslmode=require&ssl_ca=Cargo.toml", SslMode::VerifyFull),
+        ] {
+            assert_eq!(parse(host, query).expect(query).effective_ssl_mode(), mode, "{query}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_honoured_is_refused_with_advice() {
+        for (query, advice) in [
+            ("useSSL=false&sslMode=REQUIRED", "both on and off"),
+            ("trustCertificateKeyStoreUrl=x", "PEM"),
+            ("tls=custom", "sslmode"),
+            ("namespace=a`b", "lower-case"),
+            ("sslmode=disable&tls_ca=Cargo.toml", "remove one"),
+            ("conections=2", "connections"),
+        ] {
+            let error = parse("db", query).expect_err(query);
+            assert!(error.to_string().contains(advice), "{query}: {error}");
+        }
+    }
+}

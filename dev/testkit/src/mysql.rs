@@ -1,0 +1,120 @@
+//! A real MariaDB or MySQL server, for tests.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::redis::StartError;
+use crate::{Port, Proc, Scratch};
+
+/// The environment variable with the directory of MySQL's programs. Without it, tests use Debian's MariaDB.
+pub const MYSQL: &str = "LEASEHOLD_TEST_MYSQL";
+
+const START_WITHIN: Duration = Duration::from_secs(120);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Small, because the data directory is in memory.
+const SETTINGS: [&str; 4] =
+    ["--no-defaults", "--user=root", "--innodb-buffer-pool-size=32M", "--innodb-log-file-size=16M"];
+
+/// A program of MySQL if [`MYSQL`] is set, and otherwise one of MariaDB.
+fn program(of_mysql: &str, of_mariadb: &str) -> PathBuf {
+    std::env::var_os(MYSQL).map_or_else(|| of_mariadb.into(), |bin| Path::new(&bin).join(of_mysql))
+}
+
+/// A server with an empty database `app`. It ends on drop.
+#[derive(Debug)]
+pub struct MysqlServer {
+    /// First, so that it ends before its directory is removed.
+    proc: Proc,
+    dir: Scratch,
+    port: Port,
+}
+
+impl MysqlServer {
+    /// Starts a server with these additional options. Its user `root` has no password.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start(options: &[String]) -> Result<Self, StartError> {
+        let mut install = Command::new(program("mysqld", "mariadb-install-db"));
+        let program = program("mysqld", "/usr/sbin/mariadbd");
+        let failed = |source| StartError::Program { program: program.clone(), source };
+        let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
+        let (data, is_mariadb) =
+            (format!("--datadir={}", dir.join("data").display()), program.ends_with("mariadbd"));
+        let (mut own, initialize): (_, &[_]) = match is_mariadb {
+            true => (
+                SETTINGS.to_vec(),
+                &["--auth-root-authentication-method=normal", "--skip-test-db", "--force"],
+            ),
+            false => {
+                (vec![SETTINGS[0], SETTINGS[1], SETTINGS[2], "--mysqlx=OFF"], &["--initialize-insecure"])
+            }
+        };
+        if !rustix::process::geteuid().is_root() {
+            own.retain(|option| !option.starts_with("--user"));
+        }
+        run(install.args(&own).arg(&data).args(initialize)).map_err(failed)?;
+        let mut proc = spawn_logged(&program, &dir.join("log"), |command| {
+            command
+                .args(&own)
+                .args([&data, "--bind-address=127.0.0.1", "--max-connections=300"])
+                .args(options);
+            command
+                .arg(format!("--port={}", port.number()))
+                .arg(format!("--socket={}", dir.join("socket").display()));
+        })
+        .map_err(failed)?;
+        let ready = || sql(&dir, "CREATE DATABASE IF NOT EXISTS app");
+        poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
+        check_port(proc.pid(), port.number())?;
+        Ok(MysqlServer { proc, dir, port })
+    }
+
+    /// Its address.
+    pub fn addr(&self) -> SocketAddr {
+        self.port.addr()
+    }
+
+    /// Its Unix socket.
+    pub fn socket(&self) -> PathBuf {
+        self.dir.join("socket")
+    }
+
+    /// Its process.
+    pub fn proc(&self) -> &Proc {
+        &self.proc
+    }
+
+    /// Runs statements as `root` in the database `app`, and returns their rows.
+    ///
+    /// # Panics
+    /// If they fail.
+    pub fn sql(&self, statements: &str) -> String {
+        sql(&self.dir, &format!("USE app;\n{statements}"))
+            .unwrap_or_else(|error| panic!("{statements}: {error}"))
+    }
+}
+
+fn sql(dir: &Scratch, statements: &str) -> io::Result<String> {
+    let socket = format!("--socket={}", dir.join("socket").display());
+    run(Command::new(program("mysql", "mariadb")).args([
+        "--no-defaults",
+        &socket,
+        "-uroot",
+        "-BN",
+        "-e",
+        statements,
+    ]))
+}
+
+fn run(command: &mut Command) -> io::Result<String> {
+    let output = command.output()?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned()),
+        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned())),
+    }
+}
