@@ -10,3 +10,4 @@ mod migration_mistakes;
 mod migration_page;
 mod outages;
 mod quorum;
+mod record_cli;
