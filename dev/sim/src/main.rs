@@ -8,7 +8,7 @@ use leasehold_sim::{Counts, Scenario, search};
 
 const USAGE: &str = "usage: cargo xtask sim [OPTION...]
   --scenario NAME             only leases, waiting or records (default: all)
-  --seeds N                   search N seeds (default: 2000)
+  --seeds N                   search N seeds (default: 2000, and 300 of records)
   --from SEED                 start the search at this seed (default: 0)
   --jobs N                    use N threads (default: one per core)
   --keep-going                continue after a violation, and print one line for each
@@ -17,7 +17,7 @@ const USAGE: &str = "usage: cargo xtask sim [OPTION...]
 struct Options {
     scenarios: Vec<Scenario>,
     from: u64,
-    seeds: u64,
+    seeds: Option<u64>,
     jobs: usize,
     keeps_going: bool,
     one: Option<u64>,
@@ -28,7 +28,7 @@ impl Options {
         let mut options = Options {
             scenarios: Scenario::ALL.to_vec(),
             from: 0,
-            seeds: 2_000,
+            seeds: None,
             jobs: std::thread::available_parallelism().map_or(2, usize::from),
             keeps_going: false,
             one: None,
@@ -40,7 +40,7 @@ impl Options {
                     options.scenarios = vec![Scenario::ALL.into_iter().find(|known| known.name() == name)?];
                 }
                 "--from" => options.from = args.next()?.parse().ok()?,
-                "--seeds" => options.seeds = args.next()?.parse().ok()?,
+                "--seeds" => options.seeds = Some(args.next()?.parse().ok()?),
                 "--jobs" => options.jobs = args.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
                 "--keep-going" => options.keeps_going = true,
                 "--seed" => options.one = Some(args.next()?.parse().ok()?),
@@ -80,6 +80,8 @@ fn run_one(scenario: Scenario, seed: u64) -> bool {
 
 fn run_search(scenario: Scenario, options: &Options) -> bool {
     let Options { from, seeds, jobs, keeps_going, .. } = *options;
+    // Its waiters poll, so a run takes four times as long.
+    let seeds = seeds.unwrap_or(if scenario == Scenario::Records { 300 } else { 2_000 });
     let (began, done, broken) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
     let counts = search(scenario, from..from.saturating_add(seeds), jobs, |outcome| {
         done.fetch_add(1, Ordering::Relaxed);

@@ -197,7 +197,7 @@ fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
     turn.run(jobs.collect(), 2).map(Done::Tests)
 }
 
-/// Two thousand seeds of each scenario, with debug assertions.
+/// The default number of seeds of each scenario, with debug assertions.
 fn sim(turn: &Turn<'_>) -> Result<Done, String> {
     let cargo = Cargo::new("run").args(["--profile", "sim", "--quiet", "-p", "leasehold-sim"]);
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("2000 seeds".to_owned()))
