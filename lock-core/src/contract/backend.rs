@@ -33,7 +33,7 @@ use crate::{
 /// | `Unsupported`, `ConfigInvalid` | none | the profile or a limit rejected the request before it was sent |
 /// | `Closed` | none | after [`LeaseBackend::close`] |
 /// | `Corrupt` | none | another program or a newer leasehold wrote the record; it is not modified |
-/// | `TokenRegression` | none | the store cannot issue a larger token |
+/// | `TokenRegression` | none, or unknown if a grant was written and withdrawn | the store cannot issue a larger token |
 /// | `PermissionDenied` | none, or unknown if an earlier step succeeded | the credentials are rejected or lack a permission |
 /// | `Unavailable` | none if the request provably was not applied, otherwise unknown | no connection, or the store is loading, busy or full |
 /// | `Timeout` | unknown, or none if the request was never sent | the backend's own timeout elapsed |
