@@ -32,8 +32,11 @@ pub mod etcd;
 #[cfg(feature = "events")]
 pub mod events;
 mod hog;
+mod installed;
+pub mod kubernetes;
 pub mod late;
 mod launch;
+pub mod minio;
 pub mod mysql;
 pub mod network;
 mod nobody;

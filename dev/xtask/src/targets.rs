@@ -19,8 +19,12 @@ use crate::leftovers::Marked;
 
 /// Cargo resolves features for the selected packages together. The CLI depends on nearly everything, so selecting it
 /// in every call gives each dependency the same features, and nothing is compiled twice.
-pub(crate) const SHARED_FEATURES: [&str; 4] =
-    ["-p", "leasehold-cli", "--features", "leasehold-cli/etcd,leasehold-cli/otel"];
+pub(crate) const SHARED_FEATURES: [&str; 4] = [
+    "-p",
+    "leasehold-cli",
+    "--features",
+    "leasehold-cli/etcd,leasehold-cli/kubernetes,leasehold-cli/otel,leasehold-cli/s3",
+];
 
 /// Packages that test or measure the product and are not part of it.
 const FULL_ONLY: [&str; 4] = ["leasehold-bench", MODEL, "leasehold-overhead", "leasehold-sql-bugs"];

@@ -1,0 +1,1 @@
+//! Leases as Kubernetes `Lease` objects.

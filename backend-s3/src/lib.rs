@@ -1,0 +1,1 @@
+//! Leases as objects in an S3 bucket.
