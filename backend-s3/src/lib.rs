@@ -1,1 +1,55 @@
-//! Leases as objects in an S3 bucket.
+//! Leases in an S3 bucket. [`leasehold_record`] implements the protocol; this crate reads and conditionally writes objects.
+//!
+//! **Experimental:** it is tested on MinIO, and no real cloud has been tried.
+//!
+//! ```no_run
+//! use leasehold_core::{LeaseClient, Watchdog};
+//! use leasehold_s3::{Credentials, S3Config, Secret};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let watchdog = Watchdog::start()?;
+//! let mut config = S3Config::new("my-bucket", "leases");
+//! config.endpoint = Some("http://localhost:9000".to_owned());
+//! let secret = Secret::new(std::env::var("SECRET")?);
+//! config.credentials = Some(Credentials::Keys { id: "worker".to_owned(), secret, session_token: None });
+//! let client = LeaseClient::new(leasehold_s3::connect(config, watchdog.context()).await?, &watchdog);
+//! client.lock("reports/nightly").run(async |lease| println!("token {}", lease.token())).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+mod bucket;
+mod config;
+mod credentials;
+mod error;
+pub mod examine;
+mod key;
+mod probe;
+mod transport;
+mod url;
+
+use std::sync::Arc;
+
+pub use config::S3Config;
+pub use credentials::Credentials;
+pub use leasehold_backend_common::Secret;
+use leasehold_core::{BackendContext, BackendError};
+use leasehold_record::RecordBackend;
+
+/// The schemes of its URLs.
+pub const SCHEMES: &[&str] = &["s3"];
+
+/// Connects to the bucket, and proves on an object under the prefix that the server honours conditional writes.
+///
+/// # Errors
+/// `ConfigInvalid`, `PermissionDenied`, `Corrupt` or `Unsupported` with what to change, or `Unavailable` or `Timeout` if the
+/// server is down. Without credentials nothing is contacted. No lease is affected.
+///
+/// # Cancel safety
+/// If the future is dropped, that object may have been written.
+pub async fn connect(config: S3Config, context: BackendContext) -> Result<RecordBackend, BackendError> {
+    let options = config.options();
+    let shared = Arc::new(bucket::Shared::new(config)?);
+    RecordBackend::connect(options, context, move || bucket::Bucket::open(Arc::clone(&shared))).await
+}

@@ -1,1 +1,141 @@
-//! A MinIO server.
+//! A real MinIO server, for tests. Its own requests go through `curl`, which signs them.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::redis::StartError;
+use crate::{Port, Proc, Scratch};
+
+/// The environment variable with the path of `minio`. Without it, the first test installs one.
+pub const MINIO: &str = "LEASEHOLD_TEST_MINIO";
+/// The root user's access key ID.
+pub const KEY_ID: &str = "dummy";
+/// The root user's secret key.
+pub const SECRET: &str = "dummydummy";
+/// The bucket that every server starts with.
+pub const BUCKET: &str = "leases";
+
+const VERSION: &str = "2025.01.20.14.49.07";
+const START_WITHIN: Duration = Duration::from_secs(120);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// A server with the empty bucket [`BUCKET`]. It ends on drop.
+#[derive(Debug)]
+pub struct MinioServer {
+    /// First, so that it ends before its directory is removed.
+    proc: Proc,
+    _dir: Scratch,
+    port: Port,
+    ca: Option<PathBuf>,
+}
+
+impl MinioServer {
+    /// Starts a server without TLS.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start() -> Result<Self, StartError> {
+        Self::launch(None)
+    }
+
+    /// Starts a server with TLS. `ca` has signed `cert`.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_tls(ca: &Path, cert: &Path, key: &Path) -> Result<Self, StartError> {
+        Self::launch(Some([ca, cert, key]))
+    }
+
+    fn launch(tls: Option<[&Path; 3]>) -> Result<Self, StartError> {
+        let failed = |source| StartError::Program { program: "minio".into(), source };
+        let program = crate::installed::path_of(MINIO, "minio", VERSION).map_err(failed)?;
+        let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
+        if let Some([_, cert, key]) = tls {
+            std::fs::copy(cert, dir.join("public.crt")).map_err(failed)?;
+            std::fs::copy(key, dir.join("private.key")).map_err(failed)?;
+        }
+        let mut proc = spawn_logged(program, &dir.join("log"), |command| {
+            command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
+            command
+                .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+            command.env("HOME", dir.path()).arg("server").arg(dir.join("data"));
+            command.args(["--address", &port.addr().to_string(), "--certs-dir"]).arg(dir.path());
+        })
+        .map_err(failed)?;
+        let (pid, ca) = (proc.pid(), tls.map(|[ca, ..]| ca.to_owned()));
+        let ready = || {
+            check_port(pid, port.number()).map_err(|error| io::Error::other(error.to_string()))?;
+            curl(port.addr(), ca.as_deref(), "s3", &format!("/{BUCKET}"), &["-X", "PUT", "-H", UNSIGNED])
+        };
+        poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
+        Ok(MinioServer { proc, _dir: dir, port, ca })
+    }
+
+    /// Its address.
+    pub fn addr(&self) -> SocketAddr {
+        self.port.addr()
+    }
+
+    /// Its URL, without a path.
+    pub fn endpoint(&self) -> String {
+        endpoint(self.addr(), self.ca.as_deref())
+    }
+
+    /// Its process.
+    pub fn proc(&self) -> &Proc {
+        &self.proc
+    }
+
+    /// Sends a request as the root user, and returns the response's body. A query parameter needs its `=`.
+    ///
+    /// # Panics
+    /// If it fails.
+    pub fn request(&self, method: &str, path: &str, headers: &[&str], body: &str) -> String {
+        let mut args = vec!["-X", method, "-H", UNSIGNED];
+        args.extend(headers.iter().flat_map(|header| ["-H", header]));
+        if !body.is_empty() {
+            args.extend(["-H", "Content-Type: application/octet-stream", "--data-raw", body]);
+        }
+        curl(self.addr(), self.ca.as_deref(), "s3", path, &args)
+            .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+    }
+
+    /// The key ID, secret key and session token of a user who may do only what the IAM `policy` allows.
+    ///
+    /// # Panics
+    /// If the server refuses the policy.
+    pub fn keys_with(&self, policy: &str) -> [String; 3] {
+        let policy = format!("Policy={policy}");
+        let args = ["-d", "Action=AssumeRole&Version=2011-06-15", "--data-urlencode", &policy];
+        let xml = curl(self.addr(), self.ca.as_deref(), "sts", "/", &args).expect("temporary keys");
+        ["<AccessKeyId>", "<SecretAccessKey>", "<SessionToken>"].map(|tag| {
+            let (_, rest) = xml.split_once(tag).expect(tag);
+            rest[..rest.find('<').expect("an end tag")].to_owned()
+        })
+    }
+}
+
+const UNSIGNED: &str = "x-amz-content-sha256: UNSIGNED-PAYLOAD";
+
+fn endpoint(addr: SocketAddr, ca: Option<&Path>) -> String {
+    format!("{}://{addr}", if ca.is_some() { "https" } else { "http" })
+}
+
+fn curl(addr: SocketAddr, ca: Option<&Path>, service: &str, path: &str, args: &[&str]) -> io::Result<String> {
+    let mut curl = Command::new("curl");
+    curl.args(["-q", "-sS", "--fail-with-body", "--noproxy", "*", "--max-time", "60"]);
+    curl.args(["--aws-sigv4", &format!("aws:amz:us-east-1:{service}"), "-u", &format!("{KEY_ID}:{SECRET}")]);
+    if let Some(ca) = ca {
+        curl.arg("--cacert").arg(ca);
+    }
+    let output = curl.args(args).arg(endpoint(addr, ca) + path).output()?;
+    let body = String::from_utf8_lossy(&output.stdout).into_owned();
+    match output.status.success() {
+        true => Ok(body),
+        false => Err(io::Error::other(format!("{}{body}", String::from_utf8_lossy(&output.stderr)))),
+    }
+}

@@ -1,0 +1,178 @@
+//! The settings of a client.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use leasehold_backend_common::{ConfigError, Params, timeout};
+use leasehold_core::{Durability, Profile};
+use leasehold_record::Options;
+
+use crate::credentials::Credentials;
+use crate::key;
+
+pub(crate) const PARAMS: Params = Params::new("s3", S3Config::PARAMS);
+/// An HTTP `Date` has whole seconds.
+pub(crate) const CLOCK_RESOLUTION: Duration = Duration::from_secs(1);
+const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// The settings of a client. Start with [`S3Config::new`] or [`S3Config::from_params`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct S3Config {
+    /// The bucket, which must exist.
+    pub bucket: String,
+    /// The directory of the objects, without a slash at either end. Leases under different prefixes are independent.
+    pub prefix: String,
+    /// The server, as `https://HOST:PORT` or `http://HOST:PORT`. `None` means AWS.
+    pub endpoint: Option<String>,
+    /// The bucket's region. Default: `us-east-1`.
+    pub region: String,
+    /// What requests are signed with. Connecting fails without it.
+    pub credentials: Option<Credentials>,
+    /// A PEM file with the CAs to trust instead of the system's.
+    pub tls_ca: Option<PathBuf>,
+    /// How far apart the clocks of all servers and proxies that set `Date` may be. **If they differ by more, a client that
+    /// has just started can take a lease that is still held.** Default: 1 s.
+    pub skew: Duration,
+    /// The longest pause between two reads of a waiter. Default: 500 ms.
+    pub poll_interval: Duration,
+    /// The most connections for calls. Renewals have one more.
+    pub connections: usize,
+    /// The timeout of one TCP connection attempt.
+    pub connect_timeout: Duration,
+    /// The timeout of one call, with all of its requests.
+    pub op_timeout: Duration,
+}
+
+impl S3Config {
+    /// The default of `connect_timeout`.
+    pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
+    /// The default of `op_timeout`.
+    pub const OP_TIMEOUT: Duration = timeout::OP;
+    /// The parameters of a URL.
+    pub const PARAMS: &'static [&'static str] = &[
+        "endpoint",
+        "region",
+        "credentials",
+        "skew",
+        "poll_interval",
+        "connections",
+        "connect_timeout",
+        "op_timeout",
+        "password_file",
+        "tls_ca",
+    ];
+
+    /// The defaults, without credentials. It reads no environment variable.
+    pub fn new(bucket: impl Into<String>, prefix: impl Into<String>) -> Self {
+        S3Config {
+            bucket: bucket.into(),
+            prefix: prefix.into(),
+            endpoint: None,
+            region: "us-east-1".to_owned(),
+            credentials: None,
+            tls_ca: None,
+            skew: Duration::from_secs(1),
+            poll_interval: Duration::from_millis(500),
+            connections: 8,
+            connect_timeout: Self::CONNECT_TIMEOUT,
+            op_timeout: Self::OP_TIMEOUT,
+        }
+    }
+
+    /// The profile of an S3 backend with the default `skew`.
+    pub fn profile() -> Profile {
+        Self::new("", "").options().profile()
+    }
+
+    /// The key in the bucket of a record such as `lease/NAME`.
+    pub fn object_key(&self, record: &str) -> String {
+        key::object(&self.prefix, record)
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        let mut options = Options::new("s3");
+        options.durability = Durability::Disk;
+        (options.clock_resolution, options.clock_skew) = (CLOCK_RESOLUTION, self.skew);
+        options.can_list = true;
+        options.has_queue = false;
+        // Each key is a request, and a batch shares one timeout.
+        options.keys_per_read = 4;
+        options.ttl_min = Duration::from_secs(1);
+        options.poll_interval = self.poll_interval;
+        options.connections = self.connections;
+        options.op_timeout = self.op_timeout;
+        options
+    }
+
+    /// The URL that an object's key is appended to.
+    pub(crate) fn bucket_url(&self) -> Result<String, ConfigError> {
+        let S3Config { bucket, region, .. } = self;
+        let url = match &self.endpoint {
+            Some(endpoint) => origin(endpoint).map(|origin| format!("{origin}/{bucket}")),
+            // The certificate's wildcard covers one label.
+            None if bucket.contains('.') => Some(format!("https://s3.{region}.amazonaws.com/{bucket}")),
+            None => origin(&format!("https://{bucket}.s3.{region}.amazonaws.com")),
+        };
+        url.ok_or(
+            PARAMS.bad_value("endpoint", "https://HOST:PORT or http://HOST:PORT, without a login or a path"),
+        )
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+        if !(3..=63).contains(&self.bucket.len())
+            || !is_word(&self.bucket, ".-")
+            || self.bucket.contains(|c: char| c.is_ascii_uppercase())
+        {
+            return Err(PARAMS.place(
+                "a bucket's name has 3 to 63 lower-case letters, digits, dots and hyphens: write s3://BUCKET/PREFIX",
+            ));
+        }
+        if self.bucket.ends_with("--x-s3") {
+            return Err(
+                PARAMS.place("a directory bucket does not list in order: use a general purpose bucket")
+            );
+        }
+        if self.prefix.len() > key::PREFIX_BYTES_MAX
+            || !self.prefix.split('/').all(|part| is_word(part, "._-=") && !matches!(part, "." | ".."))
+        {
+            return Err(PARAMS.place(
+                "the prefix must be a path of at most 180 letters, digits and . _ - = /, without an empty part, . or ..",
+            ));
+        }
+        if !is_word(&self.region, "-") {
+            return Err(PARAMS.bad_value("region", "a name such as eu-west-1"));
+        }
+        if self.bucket_url()?.starts_with("http:") && self.tls_ca.is_some() {
+            return Err(
+                PARAMS.contradiction("tls_ca is given for an http:// endpoint: write https://, or remove it")
+            );
+        }
+        if self.skew > SKEW_MAX {
+            return Err(PARAMS.bad_value("skew", "a time from 0 to 15m"));
+        }
+        if !(1..=1000).contains(&self.connections) {
+            return Err(PARAMS.bad_value("connections", "a number from 1 to 1000"));
+        }
+        PARAMS.check_timeout("poll_interval", self.poll_interval)?;
+        PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)
+    }
+}
+
+fn is_word(text: &str, punctuation: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+/// An HTTP URL without a login. object_store panics on one that either of its two parsers rejects.
+pub(crate) fn http_url(text: &str) -> Option<url::Url> {
+    let url = url::Url::parse(text).ok()?;
+    let has_login = !url.username().is_empty() || url.password().is_some();
+    (matches!(url.scheme(), "http" | "https") && !has_login && url.as_str().parse::<http::Uri>().is_ok())
+        .then_some(url)
+}
+
+/// The scheme, host and port of a URL that has nothing else.
+pub(crate) fn origin(text: &str) -> Option<String> {
+    let url = http_url(text).filter(|url| url.path() == "/" && url.query().is_none())?;
+    Some(url.origin().ascii_serialization())
+}

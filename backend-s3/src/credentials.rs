@@ -1,0 +1,160 @@
+//! Where the keys come from. Left to itself, object_store falls back to the metadata address, so it is given exactly one source.
+
+use std::sync::Arc;
+
+use leasehold_backend_common::{ConfigError, Secret};
+use leasehold_core::ErrorKind;
+use leasehold_record::{StoreError, async_trait};
+use object_store::CredentialProvider;
+use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
+
+use crate::config::{PARAMS, S3Config, http_url, origin};
+use crate::transport::{Transport, tls_for};
+
+/// What requests are signed with. The keys of a role are fetched again before they expire.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Credentials {
+    /// An access key.
+    Keys {
+        /// The access key ID.
+        id: String,
+        /// The secret access key.
+        secret: Secret,
+        /// The token of a temporary key.
+        session_token: Option<Secret>,
+    },
+    /// The role of an EC2 instance, by IMDSv2.
+    Instance {
+        /// The metadata service, as `http://HOST`.
+        endpoint: String,
+    },
+    /// The role of an ECS task.
+    Task {
+        /// The path at the ECS agent.
+        path: String,
+    },
+    /// The role of a pod, by EKS Pod Identity.
+    Pod {
+        /// The agent's URL.
+        url: String,
+        /// The file with the token that the agent asks for.
+        token_file: String,
+    },
+    /// A role that is assumed with an OpenID Connect token.
+    WebIdentity {
+        /// The role.
+        role_arn: String,
+        /// The file with the token.
+        token_file: String,
+        /// The token service. `None` means that of AWS in the bucket's region.
+        endpoint: Option<String>,
+    },
+}
+
+/// The keys that all connections of a backend share.
+pub(crate) struct Signer {
+    pub(crate) provider: AwsCredentialProvider,
+    /// The connection to the service that issues a role's keys.
+    issuer: Option<Transport>,
+}
+
+impl Signer {
+    /// Contacts nothing.
+    pub(crate) fn new(config: &S3Config) -> Result<Self, ConfigError> {
+        let credentials = config.credentials.as_ref().ok_or(PARAMS.contradiction(
+            "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write s3://KEY_ID:SECRET@BUCKET/PREFIX, or add \
+             credentials=instance, container or web-identity. AWS profiles are not read",
+        ))?;
+        let bad_url = || {
+            PARAMS
+                .contradiction("the address of the credentials service is no HTTP URL: correct its variable")
+        };
+        let checked = |url: &str| http_url(url).map(String::from).ok_or_else(bad_url);
+        let (url, settings) = match credentials {
+            Credentials::Keys { id, secret, session_token } => {
+                let token = session_token.as_ref().map_or("-", Secret::expose);
+                if ![id.as_str(), secret.expose(), token].iter().all(|text| is_printable(text.as_bytes())) {
+                    let why = "a key or the session token is empty, or has a line break or another unprintable character";
+                    return Err(PARAMS.contradiction(why));
+                }
+                let keys = Keys { id: id.clone(), secret: secret.clone(), token: session_token.clone() };
+                return Ok(Signer { provider: Arc::new(keys), issuer: None });
+            }
+            Credentials::Instance { endpoint } => {
+                let url = origin(endpoint).ok_or_else(bad_url)?;
+                (url.clone(), vec![(Key::MetadataEndpoint, url)])
+            }
+            Credentials::Task { path } => {
+                if !path.starts_with('/') || path.parse::<http::uri::PathAndQuery>().is_err() {
+                    return Err(bad_url());
+                }
+                ("http:".to_owned(), vec![(Key::ContainerCredentialsRelativeUri, path.clone())])
+            }
+            Credentials::Pod { url, token_file } => {
+                if !is_printable(
+                    &PARAMS.read_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token_file.as_ref())?,
+                ) {
+                    return Err(PARAMS
+                        .contradiction("the container's token file must hold a token and no line break"));
+                }
+                let (url, file) = (checked(url)?, (Key::ContainerAuthorizationTokenFile, token_file.clone()));
+                (url.clone(), vec![(Key::ContainerCredentialsFullUri, url), file])
+            }
+            Credentials::WebIdentity { role_arn, token_file, endpoint } => {
+                PARAMS.read_file("AWS_WEB_IDENTITY_TOKEN_FILE", token_file.as_ref())?;
+                let of_aws = format!("https://sts.{}.amazonaws.com", config.region);
+                let url = checked(endpoint.as_ref().unwrap_or(&of_aws))?;
+                let file = (Key::WebIdentityTokenFile, token_file.clone());
+                (url.clone(), vec![(Key::StsEndpoint, url), (Key::RoleArn, role_arn.clone()), file])
+            }
+        };
+        // The store's CA may be a private one, and then does not cover the token service of AWS.
+        let is_of_aws = matches!(credentials, Credentials::WebIdentity { endpoint: None, .. });
+        let ca = config.tls_ca.clone().filter(|_| !is_of_aws || config.endpoint.is_none());
+        let issuer = Transport::new(tls_for(&url, ca)?, config.connect_timeout);
+        let builder =
+            settings.into_iter().fold(issuer.builder(config), |it, (key, value)| it.with_config(key, value));
+        let client = builder.build().map_err(|_| bad_url())?;
+        Ok(Signer { provider: Arc::clone(client.credentials()), issuer: Some(issuer) })
+    }
+
+    /// Why a request could not be signed. The service's response is not shown, because it can contain keys (I12).
+    pub(crate) fn failure(&self) -> StoreError {
+        let (kind, cause) = match self.issuer.as_ref().and_then(Transport::take) {
+            Some(Ok(reply)) if reply.status.is_client_error() => {
+                (ErrorKind::PermissionDenied, reply.to_string())
+            }
+            Some(Ok(reply)) => (ErrorKind::Unavailable, reply.to_string()),
+            _ => (ErrorKind::Unavailable, "no response".to_owned()),
+        };
+        let advice = "check that the service is reachable, and that this machine, task or pod has a role";
+        StoreError::refused(kind, format!("the credentials service gave no keys ({cause}): {advice}"))
+    }
+}
+
+/// object_store panics on a header value that is not.
+fn is_printable(text: &[u8]) -> bool {
+    !text.is_empty() && text.iter().all(|byte| (b' '..=b'~').contains(byte))
+}
+
+/// Keys whose secret follows `password_file`.
+#[derive(Debug)]
+struct Keys {
+    id: String,
+    secret: Secret,
+    token: Option<Secret>,
+}
+
+#[async_trait]
+impl CredentialProvider for Keys {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        Ok(Arc::new(AwsCredential {
+            key_id: self.id.clone(),
+            secret_key: self.secret.current().expose().to_owned(),
+            token: self.token.as_ref().map(|token| token.expose().to_owned()),
+        }))
+    }
+}

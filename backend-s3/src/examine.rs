@@ -1,0 +1,67 @@
+//! The bucket settings that `leasehold doctor` checks. It reads them from the headers of objects, which needs no permission
+//! beyond a client's.
+
+use std::time::SystemTime;
+
+use leasehold_backend_common::examine::clock_offset;
+use leasehold_core::{Diagnosis, Finding, Severity};
+use leasehold_record::{RecordStore, StoreError};
+
+use crate::bucket::Bucket;
+use crate::config::CLOCK_RESOLUTION;
+use crate::{key, probe};
+
+/// The bucket keeps old versions.
+pub const VERSIONED: Diagnosis = Diagnosis::new(
+    "LH901",
+    Severity::Warning,
+    "The bucket keeps a version for every renewal: 8,640 a day for a lease of 30 s.",
+    "Use a bucket without versioning, or add a lifecycle rule that expires noncurrent versions.",
+);
+
+/// A lifecycle rule deletes records.
+pub const EXPIRING: Diagnosis = Diagnosis::new(
+    "LH902",
+    Severity::Error,
+    "A lifecycle rule deletes leasehold's objects. Fenced values, token floors and a migration's seal are lost with them.",
+    "Restrict the rule to other prefixes, or to noncurrent versions.",
+);
+
+/// The bucket has copies.
+pub const REPLICATED: Diagnosis = Diagnosis::new(
+    "LH903",
+    Severity::Warning,
+    "The objects are replicated. Clients of different copies do not exclude each other, and an incoming copy can replace a grant.",
+    "Exclude the prefix from replication, or have all clients use the same bucket at the same site.",
+);
+
+/// All diagnoses of this store.
+pub const DIAGNOSES: &[&Diagnosis] = &[&VERSIONED, &EXPIRING, &REPLICATED];
+
+const HEADERS: [(&Diagnosis, &str); 3] = [
+    (&VERSIONED, "x-amz-version-id"),
+    (&EXPIRING, "x-amz-expiration"),
+    (&REPLICATED, "x-amz-replication-status"),
+];
+
+pub(crate) async fn bucket(bucket: &mut Bucket) -> Result<Vec<Finding>, StoreError> {
+    // A rule can cover just one kind of record.
+    let mut objects = vec![probe::object(bucket.prefix()), key::object(bucket.prefix(), "meta")];
+    for kind in ["lease/", "values/"] {
+        let first = bucket.list(kind, 1).await?.pop().filter(|key| key.starts_with(kind));
+        objects.extend(first.map(|key| key::object(bucket.prefix(), &key)));
+    }
+    let (mut replies, mut offset) = (Vec::new(), None);
+    for object in objects {
+        let asked = SystemTime::now();
+        let (_, reply) = bucket.get(&object).await?;
+        offset = clock_offset(reply.date()?, asked - CLOCK_RESOLUTION, SystemTime::now());
+        replies.push((object, reply));
+    }
+    let findings = HEADERS.into_iter().filter_map(|(diagnosis, header)| {
+        let (object, _) =
+            replies.iter().find(|(_, reply)| reply.header(header).is_some_and(|it| it != "null"))?;
+        Some(diagnosis.found(format!("{object} has the header {header}")))
+    });
+    Ok(findings.chain(offset).collect())
+}
