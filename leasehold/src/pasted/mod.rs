@@ -48,7 +48,7 @@ pub(crate) fn to_url(text: &str) -> Result<String, UrlError> {
         return Ok(url);
     }
     if postgres::starts_with_keyword(text) {
-        return postgres::keywords(text);
+        return if mysql::is_ado_net(text) { mysql::keywords(text) } else { postgres::keywords(text) };
     }
     if let Some(url) = bare_endpoints(text)? {
         return Ok(url);
@@ -58,6 +58,7 @@ pub(crate) fn to_url(text: &str) -> Result<String, UrlError> {
     match (scheme.as_str(), scheme.split_once('+')) {
         ("jdbc", _) => jdbc(rest),
         ("pgsql", _) if postgres::starts_with_keyword(rest) => postgres::keywords(rest),
+        ("mysql" | "mariadb", _) if postgres::starts_with_keyword(rest) => mysql::keywords(rest),
         ("http" | "https", _) => Ok(etcd_endpoints(text)?.unwrap_or_else(|| text.to_owned())),
         ("redis-sentinel" | "sentinel", _) => redis::lettuce_sentinel("redis+sentinel", rest),
         ("rediss-sentinel", _) => redis::lettuce_sentinel("rediss+sentinel", rest),

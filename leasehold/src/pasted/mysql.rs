@@ -1,7 +1,88 @@
 //! The connection strings of MySQL's clients.
 
-use super::encoded;
+use super::postgres::{folded, libpq_name, npgsql_pairs};
+use super::{Options, encoded, endpoint};
 use crate::UrlError;
+
+const FORM: &str = "mysql://user:password@host:3306/database?sslmode=verify-full";
+
+/// Our name of an option, and its names in ADO.NET and PDO, as [`folded`]. The options without a name affect only the
+/// application's own pool and queries.
+const OPTIONS: &[(&str, &str)] = &[
+    ("host", "host server datasource address addr networkaddress"),
+    ("port", "port"),
+    ("database", "database dbname initialcatalog"),
+    ("user", "user userid username uid"),
+    ("password", "password pwd"),
+    ("socket", "unixsocket"),
+    ("namespace", "namespace"),
+    ("sslmode", "sslmode"),
+    ("tls_ca", "sslca cacertificatefile"),
+    ("tls_cert", "sslcert"),
+    ("tls_key", "sslkey"),
+    ("connectTimeout", "connecttimeout connectiontimeout"),
+    (
+        "",
+        "charset characterset pooling minpoolsize minimumpoolsize maxpoolsize maximumpoolsize connectionlifetime \
+         connectionidletimeout connectionreset defaultcommandtimeout commandtimeout keepalive persistsecurityinfo \
+         allowuservariables allowpublickeyretrieval allowzerodatetime convertzerodatetime treattinyasboolean \
+         useaffectedrows guidformat oldguids autoenlist applicationname",
+    ),
+];
+
+fn our_name(key: &str) -> Option<&'static str> {
+    let key = folded(key.trim());
+    OPTIONS.iter().find(|(_, theirs)| theirs.split(' ').any(|name| name == key)).map(|(ours, _)| *ours)
+}
+
+/// Whether `text` has a host, and an option or an SSL mode that only MySQL's drivers know. Otherwise it is Npgsql's.
+pub(super) fn is_ado_net(text: &str) -> bool {
+    let pairs = npgsql_pairs(text).unwrap_or_default();
+    let is_only_mysql = |(key, value): &(&str, String)| match our_name(key) {
+        Some("sslmode") => matches!(&*folded(value), "none" | "disabled" | "preferred" | "required"),
+        // Other databases use these too.
+        None | Some("host" | "database" | "connectTimeout") => false,
+        Some(_) => libpq_name(key).is_none(),
+    };
+    pairs.iter().any(|(key, _)| our_name(key) == Some("host")) && pairs.iter().any(is_only_mysql)
+}
+
+/// `Server=h;Database=d;Uid=u` (ADO.NET), or what follows `mysql:` in PDO's `mysql:host=h;dbname=d`.
+pub(super) fn keywords(text: &str) -> Result<String, UrlError> {
+    let malformed = |_| {
+        UrlError::Shape(
+            "the connection string is malformed: quote values that contain ';', or write mysql://user:password@host/database",
+        )
+    };
+    let mut options = Options::default();
+    for (position, (key, value)) in (1..).zip(npgsql_pairs(text).map_err(malformed)?) {
+        // After a missing `;`, another value would show the password.
+        let name = our_name(key).filter(|name| *name == "password" || !value.contains('='));
+        match (name.ok_or(UrlError::UnsupportedOption { position, form: FORM })?, &*folded(&value)) {
+            ("", _) => {}
+            ("sslmode", "none") => options.set("sslmode", "disable"),
+            ("sslmode", "verifyca" | "verifyfull") => options.set("sslmode", "verify-full"),
+            ("connectTimeout", seconds) => options.set("connectTimeout", &format!("{seconds}s")),
+            (name, _) => options.set(name, &value),
+        }
+    }
+    let mut server = options.take("host").unwrap_or_else(|| "localhost".to_owned());
+    if server.starts_with('/') {
+        options.set("socket", &std::mem::replace(&mut server, "localhost".to_owned()));
+    } else if server.parse::<std::net::Ipv6Addr>().is_ok() {
+        server = format!("[{server}]");
+    }
+    if let Some(port) = options.take("port") {
+        server = format!("{server}:{port}");
+    }
+    if endpoint(&server).is_none() {
+        return Err(UrlError::Shape(
+            "the connection string must name one host and port, those of the primary: write mysql://user@host:3306/database",
+        ));
+    }
+    let database = encoded(&options.take("database").unwrap_or_default());
+    Ok(format!("mysql://{}{server}/{database}{}", options.take_user_info(), options.query()))
+}
 
 /// What follows `jdbc:mysql:` or `jdbc:mariadb:`.
 pub(super) fn jdbc(rest: &str) -> Result<String, UrlError> {
@@ -13,13 +94,20 @@ pub(super) fn jdbc(rest: &str) -> Result<String, UrlError> {
     ))
 }
 
-/// `user:password@tcp(host:3306)/database?name=value`, as Go's driver takes it. The password is not encoded.
+/// `user:password@tcp(host:3306)/database?name=value` or `…@unix(/path)/…`, as Go's driver takes it. The password is not
+/// encoded, except after the `mysql://` that golang-migrate puts in front.
 pub(super) fn go_dsn(text: &str) -> Option<String> {
-    let (login, rest) = text.rsplit_once("@tcp(").filter(|(login, _)| !login.contains("://"))?;
+    let (login, rest) = text.rsplit_once("@tcp(").or_else(|| text.rsplit_once("@unix("))?;
     let (server, path) = rest.split_once(")/")?;
-    let login = match login.split_once(':') {
-        Some((user, password)) => format!("{}:{}", encoded(user), encoded(password)),
-        None => encoded(login),
+    let login = match (login.strip_prefix("mysql://"), login.split_once(':')) {
+        (Some(login), _) => login.to_owned(),
+        _ if login.contains("://") => return None,
+        (_, Some((user, password))) => format!("{}:{}", encoded(user), encoded(password)),
+        _ => encoded(login),
     };
-    Some(format!("mysql://{login}@{server}/{path}"))
+    if !server.starts_with('/') {
+        return Some(format!("mysql://{login}@{server}/{path}"));
+    }
+    let separator = if path.contains('?') { '&' } else { '?' };
+    Some(format!("mysql://{login}@localhost/{path}{separator}socket={}", encoded(server)))
 }

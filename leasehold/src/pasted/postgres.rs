@@ -41,12 +41,12 @@ const DROPPED: &str = "pooling minpoolsize minimumpoolsize maxpoolsize maximumpo
     includeerrordetail persistsecurityinfo enlist multiplexing maxautoprepare noresetonclose searchpath";
 
 /// Lower case, without spaces and underscores.
-fn folded(key: &str) -> String {
+pub(super) fn folded(key: &str) -> String {
     key.chars().filter(|c| !matches!(c, ' ' | '_')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// libpq's name of an option, or an empty name for one that is dropped.
-fn libpq_name(key: &str) -> Option<&'static str> {
+pub(super) fn libpq_name(key: &str) -> Option<&'static str> {
     let key = folded(key.trim());
     let synonym = || SYNONYMS.iter().find(|(theirs, _)| *theirs == key).map(|(_, name)| *name);
     let dropped = || DROPPED.split(' ').any(|name| name == key).then_some("");
@@ -175,7 +175,7 @@ fn libpq_pairs(mut text: &str) -> Result<Vec<(&str, String)>, UrlError> {
 }
 
 /// Pairs are separated by `;`. A value may be in single or double quotes, and a quote inside is doubled.
-fn npgsql_pairs(mut text: &str) -> Result<Vec<(&str, String)>, UrlError> {
+pub(super) fn npgsql_pairs(mut text: &str) -> Result<Vec<(&str, String)>, UrlError> {
     let mut pairs = Vec::new();
     while !text.is_empty() {
         let (key, rest) = text.split_once('=').ok_or(MALFORMED)?;
