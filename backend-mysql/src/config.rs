@@ -44,7 +44,7 @@ pub struct MysqlConfig {
     pub password: Option<Secret>,
     /// The prefix of the table's name.
     pub namespace: Namespace,
-    /// Whether a missing table is created. Default: yes.
+    /// Whether [`connect`](crate::connect) creates a missing table. Default: yes.
     pub creates_table: bool,
     /// `None` means [`SslMode::VerifyFull`], or [`SslMode::Prefer`] on this machine.
     pub ssl_mode: Option<SslMode>,
@@ -54,7 +54,7 @@ pub struct MysqlConfig {
     pub connections: usize,
     /// The timeout of one connection attempt.
     pub connect_timeout: Duration,
-    /// The timeout of one call, including a connection attempt.
+    /// The timeout of one call, including a connection attempt other than the first.
     pub op_timeout: Duration,
 }
 

@@ -36,6 +36,7 @@ pub(crate) fn of_statement(error: sqlx::Error) -> StoreError {
         1054 | 1364 | 1406 => {
             refused(ErrorKind::Corrupt, "the table was not created by leasehold; choose another namespace")
         }
+        1820 => refused(ErrorKind::PermissionDenied, "the account's password has expired; set a new one"),
         1290 | 1792 | 1836 => read_only(),
         1205 => refused(ErrorKind::Unavailable, "another session has locked the table or one of its rows"),
         _ => StoreError::unknown(ErrorKind::Unavailable, format!("{said} (error {number})")),
@@ -49,6 +50,12 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
             ErrorKind::PermissionDenied,
             "the server rejected the login: check the user, the password, and whether the account requires TLS",
         ),
+        (Some(3118 | 3955 | 4151), _) => {
+            (ErrorKind::PermissionDenied, "the account is locked: have an administrator unlock it")
+        }
+        (Some(1820 | 1862), _) => {
+            (ErrorKind::PermissionDenied, "the account's password has expired: set a new one")
+        }
         (Some(1130), _) => {
             (ErrorKind::PermissionDenied, "the server has no account for this host: create one")
         }

@@ -31,11 +31,30 @@ pub const SMALL_PACKETS: Diagnosis = Diagnosis::new(
     "Set max_allowed_packet to at least 2M.",
 );
 
+/// The server is close to `max_connections`.
+pub const FEW_CONNECTIONS: Diagnosis = Diagnosis::new(
+    "LH704",
+    Severity::Warning,
+    "The server has few connections left. Current holders keep theirs; once none are left, new clients cannot acquire leases.",
+    "Raise max_connections, or lower the parameter connections. Each client needs at least two.",
+);
+
+/// Commits do not wait for a replica. Only MariaDB shows its replicas to an unprivileged account.
+pub const ASYNCHRONOUS: Diagnosis = Diagnosis::new(
+    "LH705",
+    Severity::Note,
+    "The server does not wait for its replicas before it shows a commit, so a failover can lose a grant whose holder is still working.",
+    "Use semisynchronous replication with the wait point AFTER_SYNC, or have the resource check tokens.",
+);
+
 /// All diagnoses of this store.
-pub const DIAGNOSES: &[&Diagnosis] = &[&NOT_FLUSHED, &NOT_INNODB, &SMALL_PACKETS];
+pub const DIAGNOSES: &[&Diagnosis] =
+    &[&NOT_FLUSHED, &NOT_INNODB, &SMALL_PACKETS, &FEW_CONNECTIONS, &ASYNCHRONOUS];
 
 const SETTINGS: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN \
-    ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'max_allowed_packet')";
+    ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'max_allowed_packet', 'max_connections', \
+    'rpl_semi_sync_master_wait_point'); \
+    SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Slaves_connected', 'Rpl_semi_sync_master_status')";
 const ENGINE: &str = "SELECT CAST(engine AS BINARY) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = ?";
 
 pub(crate) async fn settings(
@@ -54,6 +73,16 @@ pub(crate) async fn settings(
     }
     if value("max_allowed_packet").parse().is_ok_and(|bytes: u64| bytes < 2 << 20) {
         findings.push(found(&SMALL_PACKETS, "max_allowed_packet"));
+    }
+    let count = |name: &str| value(name).parse::<u64>().unwrap_or(0);
+    let (used, most) = (count("Threads_connected"), count("max_connections"));
+    if used * 10 > most * 8 {
+        findings.push(FEW_CONNECTIONS.found(format!("{used} of {most} are in use")));
+    }
+    let waits = value("Rpl_semi_sync_master_status") == "ON"
+        && value("rpl_semi_sync_master_wait_point") == "AFTER_SYNC";
+    if count("Slaves_connected") > 0 && !waits {
+        findings.push(found(&ASYNCHRONOUS, "Slaves_connected"));
     }
     let engine = sqlx::query_scalar::<_, Option<Vec<u8>>>(ENGINE).bind(table).fetch_optional(connection);
     if let Some(engine) = engine.await.map_err(of_statement)?.flatten().filter(|engine| engine != b"InnoDB") {

@@ -22,12 +22,14 @@ mod schema;
 mod table;
 mod url;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 pub use config::{MysqlConfig, SslMode};
-use leasehold_core::{BackendContext, BackendError};
-use leasehold_record::RecordBackend;
+use leasehold_core::{BackendContext, BackendError, ErrorKind};
+use leasehold_record::{RecordBackend, StoreError};
 pub use schema::{Namespace, rights_sql, schema_sql};
+
+use crate::table::Table;
 
 /// The schemes of its URLs. They mean the same.
 pub const SCHEMES: &[&str] = &["mysql", "mariadb"];
@@ -35,7 +37,7 @@ pub const SCHEMES: &[&str] = &["mysql", "mariadb"];
 /// Connects to the server, and creates the table if it is missing and the configuration allows that.
 ///
 /// # Errors
-/// `ConfigInvalid`, `PermissionDenied` or `Unsupported` with what to change, or `Unavailable` or `Timeout` if the server is
+/// `ConfigInvalid`, `PermissionDenied`, `Corrupt` or `Unsupported` with what to change, or `Unavailable` or `Timeout` if the server is
 /// down or read-only. No lease is affected.
 ///
 /// # Cancel safety
@@ -43,9 +45,42 @@ pub const SCHEMES: &[&str] = &["mysql", "mariadb"];
 pub async fn connect(config: MysqlConfig, context: BackendContext) -> Result<RecordBackend, BackendError> {
     config.validate()?;
     let (config, timer) = (Arc::new(config), context.clone());
+    // The backend takes these connections first. It also reports their error, in its own terms.
+    let first = Mutex::new(set_up(&config, &context).await);
     RecordBackend::connect(config.options(), context, move || {
         let (config, timer) = (Arc::clone(&config), timer.clone());
-        async move { Ok(table::Table::new(login::log_in(&config, &timer).await?, &config)) }
+        let mut first = first.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = first.as_mut().map(Vec::pop).map_err(|error| error.clone());
+        async move {
+            match open? {
+                Some(table) => Ok(table),
+                None => login::log_in(&config, &timer).await,
+            }
+        }
     })
     .await
+}
+
+/// Opens the connections for calls and renewals, and creates or checks the table. Later connections create nothing: an
+/// empty table in place of a dropped one would grant names that are held.
+async fn set_up(config: &Arc<MysqlConfig>, context: &BackendContext) -> Result<Vec<Table>, StoreError> {
+    let [checked, other] = [true, false].map(|checks| {
+        let (config, timer) = (Arc::clone(config), context.clone());
+        context.io().spawn(async move {
+            let mut table = login::log_in(&config, &timer).await?;
+            if checks {
+                let limit = config.connect_timeout + config.op_timeout;
+                let late = || {
+                    StoreError::refused(
+                        ErrorKind::Timeout,
+                        "the server did not show or create the table in time",
+                    )
+                };
+                timer.timeout(limit, table.check(config.creates_table)).await.ok_or_else(late)??;
+            }
+            Ok::<_, StoreError>(table)
+        })
+    });
+    let stopped = |_| StoreError::refused(ErrorKind::Closed, "the backend's watchdog has stopped");
+    Ok(vec![checked.await.map_err(stopped)??, other.await.map_err(stopped)??])
 }

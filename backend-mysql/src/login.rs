@@ -1,47 +1,69 @@
-//! Opening a connection: the login, the session's settings, and the refusal of clusters with several writers.
+//! Opening a connection: the login, the session's settings, and the refusal of replicas and of clusters with several writers.
 
 use std::collections::HashMap;
 
 use leasehold_core::{BackendContext, ErrorKind};
 use leasehold_record::StoreError;
-use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
-use sqlx::{ConnectOptions, MySqlConnection, Row};
+use sqlx::mysql::{MySqlConnectOptions, MySqlRow, MySqlSslMode};
+use sqlx::{AssertSqlSafe, ConnectOptions, MySqlConnection, Row};
 
 use crate::config::{MysqlConfig, SslMode};
-use crate::error::{of_login, of_statement};
+use crate::error::{of_login, of_statement, read_only};
+use crate::table::Table;
 
-/// Whatever the server's defaults are, each statement commits by itself and sees only committed rows.
-const SESSION: &str = "SET autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_select_limit = 1000000; \
-    SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
-    SHOW GLOBAL VARIABLES WHERE Variable_name IN \
-    ('wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode')";
+/// Whatever the server's defaults are, each statement commits by itself and sees only committed rows. It stops waiting
+/// for a lock before the client gives up, or abandoned statements would use up the server's connections.
+fn session(config: &MysqlConfig) -> String {
+    let seconds = config.op_timeout.as_secs().saturating_sub(1).max(1);
+    format!(
+        "SET autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_select_limit = 1000000, \
+         innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}; \
+         SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
+         SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', \
+         'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode')"
+    )
+}
 
-pub(crate) async fn log_in(
-    config: &MysqlConfig,
-    timer: &BackendContext,
-) -> Result<MySqlConnection, StoreError> {
-    let options = options(config);
-    let connected = timer.timeout(config.connect_timeout, options.connect()).await;
-    let late = || StoreError::refused(ErrorKind::Timeout, "the server did not accept a connection in time");
-    let mut connection = connected.ok_or_else(late)?.map_err(of_login)?;
-    if has_several_writers(&variables(&mut connection, SESSION).await?) {
+pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Result<Table, StoreError> {
+    let opening = async {
+        let mut connection = options(config).connect().await.map_err(of_login)?;
+        let variables = variables(&mut connection, &session(config)).await?;
+        Ok::<_, StoreError>((connection, variables))
+    };
+    let late = || {
+        let message =
+            "the server did not accept a connection in time: check the address, or raise connect_timeout";
+        StoreError::refused(ErrorKind::Timeout, message)
+    };
+    let (connection, variables) = timer.timeout(config.connect_timeout, opening).await.ok_or_else(late)??;
+    if has_several_writers(&variables) {
         let message = "the server belongs to a cluster with several primaries (Galera, or multi-primary Group Replication), \
                        whose reads can be stale: use a server with a single primary, or another store";
         return Err(StoreError::refused(ErrorKind::Unsupported, message));
     }
-    Ok(connection)
+    // An administrator's account could create the table on a replica.
+    if ["read_only", "innodb_read_only"]
+        .iter()
+        .any(|name| variables.get(*name).is_some_and(|value| value != "OFF"))
+    {
+        return Err(read_only());
+    }
+    let packet_bytes_max = variables.get("max_allowed_packet").and_then(|bytes| bytes.parse().ok());
+    Ok(Table::new(connection, config.namespace.clone(), packet_bytes_max.unwrap_or(usize::MAX)))
 }
 
-/// The names and values that `sql`, which ends with a `SHOW VARIABLES`, returns.
+/// The names and values that the `SHOW VARIABLES` and `SHOW STATUS` in `sql` return.
 pub(crate) async fn variables(
     connection: &mut MySqlConnection,
-    sql: &'static str,
+    sql: &str,
 ) -> Result<HashMap<String, String>, StoreError> {
-    let rows = sqlx::raw_sql(sql).fetch_all(connection).await.map_err(of_statement)?;
-    let text = |row: &sqlx::mysql::MySqlRow, at: usize| {
-        row.try_get_unchecked::<Option<String>, _>(at).map(Option::unwrap_or_default)
-    };
+    let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(connection).await.map_err(of_statement)?;
     rows.iter().map(|row| Ok((text(row, 0)?, text(row, 1)?))).collect()
+}
+
+/// A column of a `SHOW` statement. The servers disagree on its type.
+pub(crate) fn text(row: &MySqlRow, at: usize) -> Result<String, sqlx::Error> {
+    row.try_get_unchecked::<Option<String>, _>(at).map(Option::unwrap_or_default)
 }
 
 fn has_several_writers(variables: &HashMap<String, String>) -> bool {

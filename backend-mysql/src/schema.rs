@@ -47,6 +47,15 @@ pub fn schema_sql(namespace: &Namespace) -> String {
     )
 }
 
+/// Whether a table with these columns (name, type and key, as in `SHOW COLUMNS`) can hold records. Only the primary key
+/// makes two inserts of one name exclude each other.
+pub(crate) fn fits(columns: &[[String; 3]]) -> bool {
+    let key = format!("varbinary({KEY_BYTES_MAX})");
+    let needed = [["name", &key, "PRI"], ["version", "varbinary(32)", ""], ["body", "mediumblob", ""]];
+    needed.iter().all(|needed| columns.iter().any(|column| column == needed))
+        && columns.iter().filter(|[.., key]| key == "PRI").count() == 1
+}
+
 /// The statement that gives `account`, which is `USER` or `USER@HOST`, the privileges that it needs.
 pub fn rights_sql(namespace: &Namespace, account: &str) -> String {
     let quoted = |part: &str| format!("`{}`", part.replace('`', "``"));

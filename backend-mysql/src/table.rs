@@ -8,9 +8,9 @@ use leasehold_core::{ErrorKind, Finding};
 use leasehold_record::{Body, Reading, RecordStore, StoreError, Written, async_trait};
 use sqlx::{AssertSqlSafe, Connection, MySqlConnection};
 
-use crate::config::MysqlConfig;
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
-use crate::schema::{Namespace, schema_sql};
+use crate::login::text;
+use crate::schema::{Namespace, fits, schema_sql};
 
 /// The server's time, whether it is read-only, and a record unless none was found.
 type Row = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);
@@ -19,13 +19,39 @@ pub(crate) struct Table {
     connection: MySqlConnection,
     namespace: Namespace,
     name: String,
-    creates_table: bool,
+    packet_bytes_max: usize,
 }
 
+/// More than a statement's packet needs besides its values.
+const PACKET_OVERHEAD: usize = 64;
+
 impl Table {
-    pub(crate) fn new(connection: MySqlConnection, config: &MysqlConfig) -> Self {
-        let (namespace, creates_table) = (config.namespace.clone(), config.creates_table);
-        Table { connection, name: namespace.table(), namespace, creates_table }
+    pub(crate) fn new(connection: MySqlConnection, namespace: Namespace, packet_bytes_max: usize) -> Self {
+        Table { connection, name: namespace.table(), namespace, packet_bytes_max }
+    }
+
+    /// Refuses a table with other columns or keys. A missing one is created if `creates`.
+    pub(crate) async fn check(&mut self, creates: bool) -> Result<(), StoreError> {
+        let show = format!("SHOW COLUMNS FROM `{}`", self.name);
+        let mut shown = sqlx::raw_sql(AssertSqlSafe(show.as_str())).fetch_all(&mut self.connection).await;
+        // `IF NOT EXISTS` needs the privilege to create even if the table exists.
+        if creates && shown.as_ref().is_err_and(|error| number(error) == Some(NO_SUCH_TABLE)) {
+            let create = schema_sql(&self.namespace) + &show;
+            shown = sqlx::raw_sql(AssertSqlSafe(create)).fetch_all(&mut self.connection).await;
+        }
+        let mut columns = Vec::new();
+        for row in shown.map_err(of_statement)? {
+            columns.push([text(&row, 0)?, text(&row, 1)?, text(&row, 3)?]);
+        }
+        if fits(&columns) {
+            return Ok(());
+        }
+        let message = format!(
+            "the table {} lacks the columns or the primary key that `leasehold init --print` shows: restore them, or \
+             choose another namespace",
+            self.name
+        );
+        Err(StoreError::refused(ErrorKind::Corrupt, message))
     }
 
     async fn select(&mut self, keys: &[String]) -> Result<Vec<Row>, sqlx::Error> {
@@ -46,6 +72,16 @@ impl Table {
 
     /// Runs a statement, and returns whether it changed a row.
     async fn change(&mut self, sql: String, values: &[&[u8]]) -> Result<bool, StoreError> {
+        // The server would close the connection, often before its error can be read.
+        let bytes = PACKET_OVERHEAD + values.iter().map(|value| value.len()).sum::<usize>();
+        if bytes > self.packet_bytes_max {
+            let message = format!(
+                "the record needs a packet of {bytes} bytes, and the server's max_allowed_packet is {}: raise it and \
+                 reconnect, or store less under this name",
+                self.packet_bytes_max
+            );
+            return Err(StoreError::refused(ErrorKind::ConfigInvalid, message));
+        }
         let query = values.iter().fold(sqlx::query(AssertSqlSafe(sql)), |query, value| query.bind(*value));
         match query.execute(&mut self.connection).await {
             Ok(done) => Ok(done.rows_affected() > 0),
@@ -62,14 +98,7 @@ impl RecordStore for Table {
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
-        let rows = match self.select(keys).await {
-            Err(error) if self.creates_table && number(&error) == Some(NO_SUCH_TABLE) => {
-                self.prepare().await?;
-                self.select(keys).await
-            }
-            rows => rows,
-        };
-        let rows = rows.map_err(of_statement)?;
+        let rows = self.select(keys).await.map_err(of_statement)?;
         let now_us = match rows.first() {
             Some(&(now_us, 0, ..)) => u64::try_from(now_us)?,
             Some(_) => return Err(read_only()),
@@ -112,14 +141,7 @@ impl RecordStore for Table {
     }
 
     async fn prepare(&mut self) -> Result<(), StoreError> {
-        // `IF NOT EXISTS` needs the privilege to create even if the table exists.
-        match self.select(&[String::new()]).await {
-            Err(error) if number(&error) == Some(NO_SUCH_TABLE) => {
-                let create = sqlx::raw_sql(AssertSqlSafe(schema_sql(&self.namespace)));
-                create.execute(&mut self.connection).await.map(drop).map_err(of_statement)
-            }
-            found => found.map(drop).map_err(of_statement),
-        }
+        self.check(true).await
     }
 
     async fn examine(&mut self) -> Result<Vec<Finding>, StoreError> {

@@ -34,7 +34,8 @@ const TABLE: Table = &[
     (&["charset", "characterEncoding", "collation", "connectionCollation", "useUnicode", "serverTimezone", "connectionTimeZone",
         "timezone", "loc", "parseTime", "useLegacyDatetimeCode", "zeroDateTimeBehavior", "tinyInt1isBit", "autoReconnect", "reconnect",
         "allowPublicKeyRetrieval", "allowMultiQueries", "multiStatements", "interpolateParams", "rewriteBatchedStatements", "*prepstmt",
-        "tcpKeepAlive", "connection_limit", "pool", "pool_timeout", "statement-cache-capacity"], Ignored),
+        "createDatabaseIfNotExist", "useJDBCCompliantTimezoneShift", "characterSetResults", "nullCatalogMeansCurrent", "useCursorFetch",
+        "permitMysqlScheme", "encoding", "tcpKeepAlive", "connection_limit", "pool", "pool_timeout", "statement-cache-capacity"], Ignored),
 ];
 
 impl MysqlConfig {
@@ -130,6 +131,7 @@ mod tests {
             ("db", "useSSL=false&allowPublicKeyRetrieval=true&serverTimezone=UTC", SslMode::Disable),
             ("db", "useSSL=true&verifyServerCertificate=true", SslMode::VerifyFull),
             ("db", "sslMode=REQUIRED&cachePrepStmts=true", SslMode::Require),
+            ("db", "sslmode=Required&connectTimeout=120s", SslMode::Require),
             ("localhost", "ssl-mode=VERIFY_CA", SslMode::VerifyFull),
             ("localhost", "tls=true&parseTime=true", SslMode::VerifyFull),
             ("db", "sslmode=require&ssl_ca=Cargo.toml", SslMode::VerifyFull),

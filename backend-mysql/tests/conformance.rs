@@ -37,6 +37,10 @@ impl Harness for Mysql {
         self.connect_at(context, SERVER.addr()).await
     }
 
+    fn cases_at_once(&self) -> usize {
+        14
+    }
+
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
     }

@@ -5,12 +5,16 @@ use std::time::Duration;
 
 use leasehold_backend_common::Secret;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, ReleaseRequest, Watchdog,
+    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, ReleaseRequest, Token,
+    Watchdog,
 };
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, rights_sql, schema_sql};
 use leasehold_record::RecordBackend;
-use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::eventually;
+use leasehold_testkit::mysql::{MYSQL, MysqlServer};
+use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
+use sqlx::{Connection, MySqlConnection};
 
 static WATCHDOG: LazyLock<Watchdog> = LazyLock::new(|| Watchdog::start().expect("a watchdog"));
 static PKI: LazyLock<Pki> = LazyLock::new(|| Pki::new().expect("certificates"));
@@ -38,6 +42,10 @@ fn request() -> AcquireRequest {
     AcquireRequest::new(name, OwnerId::random(), Duration::from_secs(600), WATCHDOG.context().now())
 }
 
+fn is_mariadb() -> bool {
+    std::env::var_os(MYSQL).is_none()
+}
+
 #[track_caller]
 fn assert_refused<T: std::fmt::Debug>(result: Result<T, BackendError>, kind: ErrorKind, advice: &str) {
     let error = result.expect_err(advice);
@@ -56,6 +64,7 @@ async fn the_printed_statements_suffice_and_a_missing_privilege_is_named() {
     assert!(matches!(backend.acquire(&request).await, Ok(Attempt::Granted(_))));
     // Another session sees it, although the server's default is not to commit.
     assert_eq!(SERVER.sql("SELECT name FROM least_records"), "lease/job");
+    backend.facets().examine.expect("offered").examine().await.expect("examined");
     backend.release(&ReleaseRequest::new(request.claim(), request.sent_at)).await.expect("released");
     let admin = backend.facets().admin.expect("offered");
     admin.prepare().await.expect("nothing to create");
@@ -80,6 +89,94 @@ async fn a_missing_database_or_table_and_a_foreign_one_are_refused() {
 }
 
 #[tokio::test]
+async fn a_table_whose_key_does_not_identify_a_name_is_refused() {
+    for (namespace, change) in [
+        ("keyless", "DROP PRIMARY KEY"),
+        ("wide", "ADD tenant INT NOT NULL DEFAULT 0, DROP PRIMARY KEY, ADD PRIMARY KEY (name, tenant)"),
+        ("text", "MODIFY name VARCHAR(519) NOT NULL"),
+    ] {
+        let config = config(&SERVER, namespace);
+        SERVER.sql(&format!("{} ALTER TABLE {namespace}_records {change}", schema_sql(&config.namespace)));
+        assert_refused(connect(&config).await, ErrorKind::Corrupt, "primary key");
+    }
+}
+
+#[tokio::test]
+async fn a_table_that_is_dropped_under_a_client_is_not_recreated() {
+    let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
+    let mut config = config(&SERVER, "dropped");
+    config.port = link.port();
+    let (backend, request) = (connect(&config).await.expect("connected"), request());
+    SERVER.sql("DROP TABLE dropped_records");
+    assert_refused(backend.inspect(&request.name).await, ErrorKind::ConfigInvalid, "leasehold init");
+    // Nor on a new connection.
+    link.cut();
+    assert_refused(backend.acquire(&request).await, ErrorKind::ConfigInvalid, "leasehold init");
+    assert_eq!(SERVER.sql("SHOW TABLES LIKE 'dropped%'"), "");
+    backend.facets().admin.expect("offered").prepare().await.expect("created");
+    assert!(matches!(backend.acquire(&request).await, Ok(Attempt::Granted(_))));
+}
+
+#[tokio::test]
+async fn a_statement_stops_waiting_for_a_lock_before_the_client_gives_up() {
+    let mut config = config(&SERVER, "locked");
+    config.op_timeout = Duration::from_millis(2900);
+    let backend = connect(&config).await.expect("connected");
+    let mut other =
+        MySqlConnection::connect(&format!("mysql://root@{}/app", SERVER.addr())).await.expect("a session");
+    for lock in ["BEGIN; SELECT * FROM locked_records FOR UPDATE", "LOCK TABLES locked_records READ"] {
+        sqlx::raw_sql(lock).execute(&mut other).await.expect(lock);
+        assert_refused(backend.acquire(&request()).await, ErrorKind::Unavailable, "has locked");
+    }
+}
+
+#[tokio::test]
+async fn the_first_login_may_take_longer_than_a_call() {
+    let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
+    let delay =
+        link.always(When::request().containing("SET autocommit"), Action::Delay(Duration::from_secs(3)));
+    let mut config = config(&SERVER, "slow");
+    (config.port, config.ssl_mode, config.op_timeout) =
+        (link.port(), Some(SslMode::Disable), MysqlConfig::OP_TIMEOUT);
+    connect(&config).await.expect("connected");
+    assert_eq!(delay.hits(), 2);
+    config.connect_timeout = Duration::from_millis(200);
+    assert_refused(connect(&config).await, ErrorKind::Timeout, "connect_timeout");
+}
+
+#[tokio::test]
+async fn a_locked_account_and_an_expired_password_are_not_retryable() {
+    for (user, state, advice) in
+        [("barred", "ACCOUNT LOCK", "unlock"), ("stale", "PASSWORD EXPIRE", "a new one")]
+    {
+        SERVER.sql(&format!(
+            "CREATE USER {user}@localhost IDENTIFIED BY 'p' {state}; GRANT ALL ON app.* TO {user}@localhost"
+        ));
+        let mut config = config(&SERVER, "account");
+        (config.user, config.password) = (user.to_owned(), Some(Secret::new("p")));
+        assert_refused(connect(&config).await, ErrorKind::PermissionDenied, advice);
+    }
+}
+
+/// The server has a member's settings, but no peers.
+#[tokio::test]
+async fn a_member_of_a_cluster_with_several_primaries_is_refused() {
+    let options: &[&str] = match is_mariadb() {
+        true => &["--wsrep-on=ON"],
+        false => &[
+            "--plugin-load-add=group_replication.so",
+            "--group-replication-start-on-boot=OFF",
+            "--group-replication-group-name=aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa",
+            "--group-replication-single-primary-mode=OFF",
+        ],
+    };
+    let server =
+        MysqlServer::start(&options.iter().map(ToString::to_string).collect::<Vec<_>>()).expect("a server");
+    assert_refused(connect(&config(&server, "leasehold")).await, ErrorKind::Unsupported, "single primary");
+    assert_eq!(server.sql("SHOW TABLES"), "");
+}
+
+#[tokio::test]
 async fn a_foreign_row_is_refused_and_unchanged() {
     let backend = connect(&config(&SERVER, "row")).await.expect("connected");
     SERVER.sql("INSERT INTO row_records VALUES ('lease/job', '1', 'mine'); COMMIT");
@@ -96,6 +193,10 @@ async fn the_server_is_verified_and_the_client_can_prove_itself() {
     assert_refused(connect(&config).await, ErrorKind::ConfigInvalid, "tls_ca");
     config.tls.ca = Some(PKI.ca());
     connect(&config).await.expect("trusted");
+    // With a socket, the host is only the name that the certificate must have.
+    let mut misnamed = config.clone();
+    (misnamed.socket, misnamed.host) = (Some(SERVER.socket()), "elsewhere.invalid".to_owned());
+    assert_refused(connect(&misnamed).await, ErrorKind::ConfigInvalid, "not valid for name");
 
     SERVER.sql("CREATE USER certified@localhost REQUIRE X509; GRANT SELECT ON app.* TO certified@localhost");
     config.user = "certified".to_owned();
@@ -105,8 +206,9 @@ async fn the_server_is_verified_and_the_client_can_prove_itself() {
 }
 
 #[tokio::test]
-async fn a_read_only_server_is_refused_and_doctor_reports_weak_settings() {
-    let server = MysqlServer::start(&[]).expect("a server");
+async fn a_read_only_server_is_refused_and_weak_settings_are_reported() {
+    let options = ["--log-bin=log", "--sync-binlog=1", "--server-id=2"].map(String::from);
+    let server = MysqlServer::start(&options).expect("a server");
     let mut config = config(&server, "leasehold");
     (config.socket, config.port) = (Some(server.socket()), 0);
     let backend = connect(&config).await.expect("connected");
@@ -120,11 +222,41 @@ async fn a_read_only_server_is_refused_and_doctor_reports_weak_settings() {
          ALTER TABLE leasehold_records ENGINE=MyISAM",
     );
     assert_eq!(ids().await, ["LH701", "LH703", "LH702"]);
+    server.sql("SET GLOBAL max_connections = 12");
+    let crowd = [connect(&config).await, connect(&config).await, connect(&config).await];
+    let small = connect(&config).await.expect("connected");
+    assert_eq!(ids().await, ["LH701", "LH703", "LH704", "LH702"]);
+    server.sql("SET GLOBAL max_connections = 100");
+    drop(crowd);
+
+    let (fenced, name) = (small.facets().fenced.expect("offered"), "large".parse().expect("a name"));
+    let put = async |key: u32| fenced.put(&name, &key.to_string(), &vec![0; 64_000], Token::FIRST).await;
+    for key in 0..12 {
+        put(key).await.expect("below 1 MiB");
+    }
+    assert_refused(put(12).await, ErrorKind::ConfigInvalid, "max_allowed_packet");
+
+    if is_mariadb() {
+        let port = server.addr().port();
+        SERVER.sql(&format!(
+            "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT = {port}, MASTER_USER = 'root'; START SLAVE IO_THREAD"
+        ));
+        let replicas = || server.sql("SHOW GLOBAL STATUS LIKE 'Slaves_connected'");
+        eventually(Duration::from_secs(20), "a replica connects", || replicas().ends_with('1').then_some(()));
+        assert!(ids().await.contains(&"LH705"));
+        SERVER.sql("STOP SLAVE");
+        // MariaDB has no certificate of its own.
+        let mut encrypted = config.clone();
+        encrypted.ssl_mode = Some(SslMode::Require);
+        assert_refused(connect(&encrypted).await, ErrorKind::ConfigInvalid, "does not support TLS");
+    }
 
     // `root` could still write.
     server.sql("SET GLOBAL read_only = 1");
     assert_refused(backend.acquire(&request()).await, ErrorKind::Unavailable, "read-only");
+    config.namespace = Namespace::new("replica").expect("legal");
     assert_refused(connect(&config).await, ErrorKind::Unavailable, "read-only");
+    assert_eq!(server.sql("SHOW TABLES LIKE 'replica%'"), "");
     server.sql("SET GLOBAL read_only = 0");
     assert!(matches!(backend.acquire(&request()).await, Ok(Attempt::Granted(_))));
 }
