@@ -125,7 +125,8 @@ impl RecordStore for Bucket {
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
-        let (directory, mut keys) = (format!("{}/", self.prefix()), Vec::<String>::new());
+        let kind = from.find('/').map_or("", |slash| &from[..=slash]);
+        let (directory, mut keys) = (format!("{}/{kind}", self.prefix()), Vec::<String>::new());
         let offset = Some(key::stem(self.prefix(), from).chars().take(key::OBJECT_BYTES_MAX).collect());
         let mut page = PaginatedListOptions { offset, max_keys: Some(limit), ..Default::default() };
         while keys.len() < limit {

@@ -36,7 +36,7 @@ pub struct S3Config {
     pub skew: Duration,
     /// The longest pause between two reads of a waiter. Default: 500 ms.
     pub poll_interval: Duration,
-    /// The most connections for calls. Renewals have one more.
+    /// The most connections for calls. Renewals have as many again.
     pub connections: usize,
     /// The timeout of one TCP connection attempt.
     pub connect_timeout: Duration,
@@ -96,8 +96,6 @@ impl S3Config {
         (options.clock_resolution, options.clock_skew) = (CLOCK_RESOLUTION, self.skew);
         options.can_list = true;
         options.has_queue = false;
-        // Each key is a request, and a batch shares one timeout.
-        options.keys_per_read = 4;
         options.ttl_min = Duration::from_secs(1);
         options.poll_interval = self.poll_interval;
         options.connections = self.connections;

@@ -48,7 +48,7 @@ pub(crate) async fn bucket(bucket: &mut Bucket) -> Result<Vec<Finding>, StoreErr
     // A rule can cover just one kind of record.
     let mut objects = vec![probe::object(bucket.prefix()), key::object(bucket.prefix(), "meta")];
     for kind in ["lease/", "values/"] {
-        let first = bucket.list(kind, 1).await?.pop().filter(|key| key.starts_with(kind));
+        let first = bucket.list(kind, 1).await?.pop();
         objects.extend(first.map(|key| key::object(bucket.prefix(), &key)));
     }
     let (mut replies, mut offset) = (Vec::new(), None);

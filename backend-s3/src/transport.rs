@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Method, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect};
@@ -104,10 +104,16 @@ impl Transport {
         self.last.lock().take()
     }
 
-    async fn exchange(&self, request: HttpRequest) -> Result<(Reply, HttpResponse), StoreError> {
+    async fn exchange(&self, mut request: HttpRequest) -> Result<(Reply, HttpResponse), StoreError> {
+        let (is_write, connection) =
+            (request.method() == Method::PUT, connect::capture_connection(&mut request));
         let response =
             self.client.request(request).await.map_err(|error| broken(&error, error.is_connect()))?;
         let (head, body) = response.into_parts();
+        // MinIO closes the connection after a failed condition without saying so, which would fail the next request.
+        if is_write && !head.status.is_success() {
+            connection.connection_metadata().iter().for_each(connect::Connected::poison);
+        }
         let body = match Limited::new(body, BODY_BYTES_MAX).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() => {

@@ -149,7 +149,7 @@ async fn without_usable_keys_nothing_is_contacted() {
 }
 
 #[tokio::test]
-async fn a_role_is_used_on_request_and_its_keys_are_fetched_once() {
+async fn a_role_is_used_on_request_and_its_keys_are_kept() {
     for (source, method, path) in [
         ("instance", "PUT", "/latest/api/token"),
         ("container", "GET", "/worker"),

@@ -99,6 +99,10 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
         let response = [head.as_bytes(), state.headers.as_bytes(), b"\r\n", &body].concat();
         drop(state);
         stream.write_all(&response)?;
+        if status == 412 {
+            // As MinIO does, but so late that a client cannot notice it before its next request.
+            return reader.fill_buf().map(drop);
+        }
     }
 }
 
