@@ -121,18 +121,21 @@ public class Peers {
         };
     }
 
-    private static Locker spring(String address, boolean isFirst) {
+    private static Locker spring(String url, boolean isFirst) {
         HikariDataSource source = new HikariDataSource();
-        source.setJdbcUrl("jdbc:postgresql://" + address + "/postgres?user=postgres");
+        boolean isPostgres = url.startsWith("jdbc:postgresql:");
+        source.setJdbcUrl(url);
         source.setMinimumIdle(1);
         if (isFirst) {
-            String schema = "org/springframework/integration/jdbc/schema-postgresql.sql";
+            String schema = "org/springframework/integration/jdbc/schema-" + (isPostgres ? "postgresql" : "mysql") + ".sql";
             new ResourceDatabasePopulator(new ClassPathResource(schema)).execute(source);
         }
         DefaultLockRepository repository = new DefaultLockRepository(source);
         repository.setTransactionManager(new DataSourceTransactionManager(source));
-        // Otherwise every refused attempt is a failed transaction.
-        repository.setInsertQuery(repository.getInsertQuery() + " ON CONFLICT DO NOTHING");
+        if (isPostgres) {
+            // Otherwise every refused attempt is a failed transaction.
+            repository.setInsertQuery(repository.getInsertQuery() + " ON CONFLICT DO NOTHING");
+        }
         repository.afterPropertiesSet();
         repository.afterSingletonsInstantiated();
         return of(new JdbcLockRegistry(repository)::obtain);
@@ -147,7 +150,8 @@ public class Peers {
             case "curator" -> curatorMutex(curator(address));
             case "curator-rw" -> curatorReadWrite(curator(address));
             case "curator-semaphore" -> curatorSemaphore(curator(address), limit);
-            case "spring" -> spring(address, client == 0);
+            case "spring" -> spring("jdbc:postgresql://" + address + "/postgres?user=postgres", client == 0);
+            case "spring-mariadb" -> spring("jdbc:mariadb://" + address + "/app?user=root", client == 0);
             default -> throw new IllegalArgumentException(library);
         });
     }

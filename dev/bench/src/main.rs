@@ -21,6 +21,7 @@ Usage: leasehold-bench [OPTIONS] [STORE...]
 
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
 Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
+mysql: with --peers only, MariaDB beside Spring's JdbcLockRegistry
 etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with each COUNT
 zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
 
@@ -73,6 +74,7 @@ fn options() -> Result<Options, String> {
             "--json" => options.json = true,
             "--check" => options.check = true,
             store if STORES.iter().any(|(name, _)| *name == store) => options.stores.push(arg),
+            peers::MYSQL => options.stores.push(arg),
             "etcd-held" => options.etcd_held = Some(Vec::new()),
             count => match (&mut options.etcd_held, count.parse()) {
                 (Some(counts), Ok(count @ 1..)) => counts.push(count),
@@ -80,7 +82,8 @@ fn options() -> Result<Options, String> {
             },
         }
     }
-    if options.chart && options.primitives { Err(USAGE.to_owned()) } else { Ok(options) }
+    let lacks_peers = !options.peers && options.stores.iter().any(|store| store == peers::MYSQL);
+    if lacks_peers || (options.chart && options.primitives) { Err(USAGE.to_owned()) } else { Ok(options) }
 }
 
 fn measure(options: &Options) -> Result<Report, Failure> {
@@ -95,7 +98,11 @@ fn measure(options: &Options) -> Result<Report, Failure> {
     if options.peers || options.primitives {
         // Counting allocations would slow only our side.
         leasehold_bench::alloc::pause(true);
-        for store in peers::STORES.into_iter().filter(|store| is_wanted(store)) {
+        for store in peers::STORES
+            .into_iter()
+            .chain(options.peers.then_some(peers::MYSQL))
+            .filter(|store| is_wanted(store))
+        {
             eprintln!("{store} ...");
             let measured = if options.peers {
                 peers::measure(&mut report, store, options.quick, options.primitives)

@@ -39,10 +39,18 @@ impl MysqlServer {
     /// # Errors
     /// [`StartError`].
     pub fn start(options: &[String]) -> Result<Self, StartError> {
+        Self::start_in(Scratch::in_memory(), options)
+    }
+
+    /// As [`MysqlServer::start`], with its data in `dir`.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_in(dir: Scratch, options: &[String]) -> Result<Self, StartError> {
         let mut install = Command::new(program("mysqld", "mariadb-install-db"));
         let program = program("mysqld", "/usr/sbin/mariadbd");
         let failed = |source| StartError::Program { program: program.clone(), source };
-        let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
+        let port = Port::pick().map_err(StartError::NoPort)?;
         let (data, is_mariadb) =
             (format!("--datadir={}", dir.join("data").display()), program.ends_with("mariadbd"));
         let (mut own, initialize): (_, &[_]) = match is_mariadb {

@@ -20,6 +20,8 @@ use crate::stats::percentile;
 
 /// The stores, of which the last two have no peer.
 pub const STORES: [&str; 6] = ["redis", "etcd", "zk", "postgres", "sqlite", "memory"];
+/// A store that has only its rows against a peer. The targets under contention assume waiters that are notified.
+pub const MYSQL: &str = "mysql";
 
 /// Tasks that each acquire, hold and release in a loop.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +81,8 @@ const ROWS: &[Row] = &[
     ("postgres", "spring", NAMES, None),
     ("postgres", "spring", TASKS, None),
     ("postgres", "spring", CLIENTS, Some(1.1)),
+    (MYSQL, "spring-mariadb", ALONE, Some(1.0)),
+    (MYSQL, "spring-mariadb", NAMES, Some(1.0)),
 ];
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -115,7 +119,11 @@ pub fn measure(report: &mut Report, store: &str, quick: bool, primitives_only: b
             compare(report, &format!("{store}, {title}"), ["leasehold", library], least, quick, round)?;
         }
     }
-    if primitives_only { Ok(()) } else { measure_contention(report, store, &server, &mut fleet) }
+    if primitives_only || store == MYSQL {
+        Ok(())
+    } else {
+        measure_contention(report, store, &server, &mut fleet)
+    }
 }
 
 /// Reports the rates of two sides and their ratio. `round` is told whether to run the first side.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use leasehold_testkit::Scratch;
 use leasehold_testkit::etcd::{EtcdOptions, EtcdServer};
+use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use leasehold_testkit::redis::RedisServer;
 use leasehold_testkit::zk::{ZkOptions, ZkServer};
@@ -16,6 +17,7 @@ pub(super) enum Server {
     Etcd(EtcdServer),
     Zk(ZkServer),
     Postgres { server: PostgresServer, _log: Scratch },
+    Mysql(MysqlServer),
     Sqlite(Scratch),
     Memory,
 }
@@ -33,6 +35,12 @@ impl Server {
                 server.sql("CREATE EXTENSION pg_stat_statements");
                 Server::Postgres { _log: log_to_disk(&server)?, server }
             }
+            "mysql" => {
+                // MariaDB's defaults, in place of the tests' small sizes.
+                let stock =
+                    ["--innodb-buffer-pool-size=128M", "--innodb-log-file-size=96M"].map(String::from);
+                Server::Mysql(MysqlServer::start_in(Scratch::new(), &stock)?)
+            }
             "sqlite" => Server::Sqlite(Scratch::new()),
             _ => Server::Memory,
         })
@@ -44,6 +52,7 @@ impl Server {
             Server::Etcd(server) => Some(server.addr()),
             Server::Zk(server) => Some(server.addr()),
             Server::Postgres { server, .. } => Some(server.addr()),
+            Server::Mysql(server) => Some(server.addr()),
             Server::Sqlite(_) | Server::Memory => None,
         }
     }
@@ -54,12 +63,13 @@ impl Server {
             Server::Etcd(server) => format!("etcd://{}/bench", server.addr()),
             Server::Zk(server) => format!("zk://{}/bench", server.addr()),
             Server::Postgres { server, .. } => format!("postgres://postgres@{}/postgres", server.addr()),
+            Server::Mysql(server) => format!("mysql://root@{}/app", server.addr()),
             Server::Sqlite(dir) => format!("sqlite://{}", dir.join("leases.db").display()),
             Server::Memory => "memory://peers".to_owned(),
         }
     }
 
-    /// None without a server.
+    /// None where they are not counted.
     pub(super) fn requests(&self) -> Result<Option<u64>, Failure> {
         Ok(Some(match self {
             Server::Redis(server) => ["evalsha", "eval", "subscribe", "unsubscribe", "ping"]
@@ -71,7 +81,7 @@ impl Server {
             Server::Postgres { server, .. } => {
                 server.sql("SELECT sum(calls) FROM pg_stat_statements").trim().parse()?
             }
-            Server::Sqlite(_) | Server::Memory => return Ok(None),
+            Server::Mysql(_) | Server::Sqlite(_) | Server::Memory => return Ok(None),
         }))
     }
 }
