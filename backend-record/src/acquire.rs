@@ -2,6 +2,7 @@
 //!
 //! A migration seals the store and then lists its holders. Each side writes before it reads, so one sees the other without a
 //! transaction across keys. The last read also catches a record that was created after `gc` had deleted a later one (I2).
+//! So the floor that the grant is made from may be a cached one, if reading it would take a request of its own.
 
 use leasehold_core::{AcquireRequest, Attempt, BackendError, Contention, ErrorKind, Record, TokenError};
 
@@ -16,21 +17,35 @@ impl Call<'_> {
         loop {
             // The floor comes last: it then covers every record that was deleted before the lease was read.
             let mut keys = client.state_keys(name);
-            keys.push(META.to_owned());
+            keys.extend((keys.len() < client.options.keys_per_read).then(|| META.to_owned()));
             let mut raw = self.read_many(keys).await?.into_iter();
             let state = self.state(name, &mut raw)?;
-            let meta: Meta = self.decode(raw.next())?.data;
+            let fresh = raw.next().map(|raw| self.decode::<Meta>(Some(raw))).transpose()?;
             if let (None, Some(left)) = (state.lease.live(), state.queued_for(&owner)) {
                 return Ok(Attempt::Held(Contention::new(None, Some(left))));
             }
 
             let State { lease: mut seen, queue } = state;
             let own = seen.live().filter(|record| record.owner == Some(owner)).map(|record| record.token);
+            let cached = *client.meta.lock();
+            // Readers adopt a joint token before the last read, and a seal may have been lifted.
+            let needs_fresh = cached.is_sealed() || (request.is_joint && seen.slot.version.is_some());
+            let meta = match fresh {
+                Some(fresh) => fresh.data,
+                None if own.is_some() || (needs_fresh && seen.live().is_none()) => self.read_meta().await?,
+                None => cached,
+            };
             // An earlier attempt of this owner may have ended before its last read. Under a seal, even a confirmed grant is
             // refused: the write could arrive after the name was shown as free.
-            let is_confirmed =
-                own.is_some_and(|token| client.sightings.lock().is_confirmed(name, owner, token));
-            if (!is_confirmed || meta.is_sealed()) && own.is_some_and(|token| meta.may_have_missed(token)) {
+            let is_confirmed = own.is_some_and(|token| {
+                (request.is_joint && !seen.slot.data.is_pending)
+                    || client.sightings.lock().is_confirmed(name, owner, token)
+            });
+            // A joint grant always replaces a record, so it has seen the name's last token.
+            let was_blind = !request.is_joint;
+            if (!is_confirmed || meta.is_sealed())
+                && own.is_some_and(|own| meta.may_have_missed(own, was_blind))
+            {
                 request.token_floor = request.token_floor.max(meta.floor());
             }
             let (attempt, write) =
@@ -43,13 +58,15 @@ impl Call<'_> {
                 continue;
             }
             self.announce_epoch(grant.token, meta.epoch).await?;
+            let is_repeated = own == Some(grant.token);
+            seen.slot.data.is_pending = request.is_joint && !(is_confirmed && is_repeated);
             if !self.apply(&mut seen, write).await? {
                 continue;
             }
 
             let after = self.read_meta().await?;
-            let is_overtaken = match own == Some(grant.token) {
-                true => after.floor != meta.floor && after.may_have_missed(grant.token),
+            let is_overtaken = match is_repeated || request.is_joint {
+                true => after.floor != meta.floor && after.may_have_missed(grant.token, was_blind),
                 false => Some(grant.token) <= after.floor(),
             };
             if is_overtaken && after.is_sealed() {
@@ -60,10 +77,16 @@ impl Call<'_> {
                 return Err(self.no_token(TokenError::NativeExhausted));
             }
             if is_overtaken {
-                request.token_floor = request.token_floor.max(after.floor());
+                // A joint token changes only if no reader has joined, which the next round sees.
+                request.token_floor = request.token_floor.max(after.floor().filter(|_| was_blind));
                 continue;
             }
+            // The cached epoch is too high if the store has lost its data.
+            self.announce_epoch(grant.token, after.epoch).await?;
             client.sightings.lock().confirm(name, owner, grant.token);
+            if !request.is_joint {
+                client.watch.hold(&seen.slot.key, owner, request.store_ttl);
+            }
             // After a failure the waiter removes the entry when it is dropped.
             if queue.is_some() && self.leave(&request.claim(), queue).await.is_ok() {
                 client.entries.take(&owner);

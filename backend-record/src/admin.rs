@@ -22,6 +22,7 @@ impl Call<'_> {
         let free: Vec<_> = seen.filter(|seen| seen.live().is_none()).map(|seen| seen.slot).collect();
         // The floor comes first, so no token is ever forgotten (I2).
         if let Some(highest) = free.iter().filter_map(|slot| slot.data.token).max() {
+            self.extend();
             self.update_meta(|meta| {
                 meta.raise_floor(highest.0);
                 meta.collected = meta.collected.max(Some(highest));
@@ -100,20 +101,23 @@ impl LeaseAdmin for Client {
         let (mut leases, mut queues) = (Scan::of::<Lease>("", None), Scan::of::<Queue>("", None));
         let mut removed = 0;
         while let names @ [_, ..] = &call.next_names(&mut leases).await?[..] {
-            for names in names.chunks(self.options.keys_per_read) {
-                removed += call.collect_leases(names).await?;
-            }
+            removed += call.collect_leases(names).await?;
         }
         while let names @ [_, ..] = &call.next_names(&mut queues).await?[..] {
-            for names in names.chunks(self.options.keys_per_read) {
-                call.collect_queues(names).await?;
-            }
+            call.collect_queues(names).await?;
         }
         Ok(removed)
     }
 
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         let mut call = self.call("forget", Some(name));
+        // These values list the readers of a lock. A delayed renewal would revive its group without them.
+        let lock = name.as_str().strip_prefix(LeaseName::RESERVED).and_then(|rest| rest.split_once('/'));
+        if let Some(lock) = lock.and_then(|(_, lock)| LeaseName::new(lock).ok())
+            && !call.bury(&lock).await?
+        {
+            return Ok(false);
+        }
         let slot: Slot<Values> = call.read(Values::key(name)).await?;
         Ok(slot.data.mark == Some(StoredToken(mark)) && call.delete(&slot).await?)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, try_join};
+use futures_util::future::{join, join_all, try_join};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind, Facets, Grant,
     Inspection, LeaseBackend, LeaseName, Observe, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
@@ -15,7 +15,7 @@ use crate::error::StoreError;
 use crate::format::{Data, Lease};
 use crate::observe::RecordWatcher;
 use crate::options::Options;
-use crate::pool::{Connect, Connection};
+use crate::pool::{Connect, Connection, Does};
 use crate::store::RecordStore;
 use crate::wait::RecordWaiter;
 
@@ -29,10 +29,10 @@ impl RecordBackend {
     /// Connects to a store. `connect` opens one connection, and is called whenever another is needed.
     ///
     /// # Errors
-    /// `ConfigInvalid` for invalid options, or the error of `connect` or of the first read. The effect is always none.
+    /// `ConfigInvalid` for invalid options, or the error of `connect` or of the first read. No lease is affected.
     ///
     /// # Cancel safety
-    /// Dropping the future has no side effects.
+    /// Dropping the future has no side effects, except that the store may have been prepared.
     pub async fn connect<S, F>(
         options: Options,
         context: BackendContext,
@@ -45,6 +45,12 @@ impl RecordBackend {
         let backend = Self::lazy(options, context, connect)?;
         // The connection for renewals must be open before the first grant: the server may be full afterwards.
         let mut calls = backend.0.call("connect", None);
+        if backend.0.options.prepares_on_connect
+            && calls.read_meta().await.is_err_and(|error| error.kind() == ErrorKind::ConfigInvalid)
+        {
+            calls.clone().send(Does::Write, |store| store.prepare()).await?;
+            calls.extend();
+        }
         let mut renewals = calls.clone().on_renewal_connection();
         try_join(calls.read_meta(), renewals.read_meta()).await?;
         Ok(backend)
@@ -61,8 +67,8 @@ impl RecordBackend {
         S: RecordStore,
         F: Future<Output = Result<S, StoreError>> + Send + 'static,
     {
-        if options.keys_per_read < 3 || !(1..=1024).contains(&options.connections) {
-            let message = "keys_per_read must be at least 3, and connections between 1 and 1024";
+        if options.keys_per_read == 0 || !(1..=1024).contains(&options.connections) {
+            let message = "keys_per_read must be at least 1, and connections between 1 and 1024";
             // why: nothing was sent.
             return Err(BackendError::new(
                 ErrorKind::ConfigInvalid,
@@ -93,18 +99,34 @@ impl LeaseBackend for RecordBackend {
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
         let mut batch = self.0.call("renew", None).on_renewal_connection();
-        let mut answers = Vec::with_capacity(renewals.len());
-        for renewals in renewals.chunks(self.0.options.keys_per_read) {
-            let keys = renewals.iter().map(|renewal| Lease::key(&renewal.claim.name)).collect();
-            match batch.read_many(keys).await {
-                Ok(raw) => {
-                    for (renewal, raw) in renewals.iter().zip(raw) {
-                        answers.push(batch.part(&renewal.claim.name).renew(renewal, raw).await);
-                    }
-                }
+        let (keys_per_read, at_once) = (self.0.options.keys_per_read, self.0.options.renewal_connections());
+        let (mut answers, mut has_progressed) = (Vec::with_capacity(renewals.len()), false);
+        for renewals in renewals.chunks(keys_per_read.max(at_once)) {
+            // Without batch reads each renewal reads for itself, so that it also fails alone.
+            let batched = renewals.iter().filter(|_| keys_per_read > 1);
+            let keys = batched.map(|renewal| Lease::key(&renewal.claim.name)).collect();
+            let mut raw = match batch.read_many(keys).await {
+                Ok(raw) => raw.into_iter(),
                 Err(error) => {
-                    answers.extend(renewals.iter().map(|it| Err(error.clone().with_name(&it.claim.name))))
+                    answers.extend(renewals.iter().map(|it| Err(error.clone().with_name(&it.claim.name))));
+                    continue;
                 }
+            };
+            has_progressed |= raw.len() > 0;
+            for round in renewals.chunks(at_once) {
+                let mut parts = Vec::new();
+                for renewal in round {
+                    let (mut call, raw) = (batch.part(&renewal.claim.name), raw.next());
+                    parts.push(async move { call.renew(renewal, raw).await });
+                }
+                let results = join_all(parts).await;
+                // Neither a slow link nor one blocked record fails the rest, but a store that is silent does.
+                let had_progressed =
+                    std::mem::replace(&mut has_progressed, results.iter().any(Result::is_ok));
+                if had_progressed || has_progressed {
+                    batch.extend();
+                }
+                answers.extend(results);
             }
         }
         answers

@@ -1,7 +1,9 @@
 //! One backend call: its requests, its deadline, and whether it may have changed the store (I5).
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use leasehold_core::{
     BackendContext, BackendError, BootTime, Effect, ErrorKind, LeaseName, Profile, QueueEntries,
 };
@@ -12,11 +14,12 @@ use crate::expiry::{Sightings, Timing};
 use crate::format::{self, Data, META, Meta};
 use crate::options::Options;
 use crate::pool::{self, Connect, Connection, Does, Pool, Reply};
-use crate::store::Written;
+use crate::store::{Foreign, Written};
 use crate::watch::Watch;
 
-/// Each conflict means that another client has made progress, so a call retries at once, up to this many times.
+/// Each conflict means that another client has made progress, so a call retries, up to this many times.
 const CONFLICTS_MAX: u32 = 256;
+const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
 const KEYS_PER_LIST: usize = 512;
 
 /// The state that a backend shares with its waiters.
@@ -27,6 +30,8 @@ pub(crate) struct Client {
     pub(crate) calls: Arc<Pool>,
     pub(crate) renewals: Arc<Pool>,
     pub(crate) sightings: Mutex<Sightings>,
+    /// As it was last read. A grant that relies on it is checked afterwards.
+    pub(crate) meta: Mutex<Meta>,
     pub(crate) entries: Arc<QueueEntries>,
     pub(crate) watch: Watch,
 }
@@ -34,8 +39,10 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(options: Options, context: BackendContext, connect: Connect) -> Self {
         let calls = Pool::new(Arc::clone(&connect), context.clone(), options.connections, None);
+        let (size, lender) = (options.renewal_connections(), Some(Arc::clone(&calls)));
         Client {
-            renewals: Pool::new(Arc::clone(&connect), context.clone(), 1, Some(Arc::clone(&calls))),
+            renewals: Pool::new(Arc::clone(&connect), context.clone(), size, lender),
+            meta: Mutex::default(),
             calls,
             profile: options.profile(),
             sightings: Mutex::new(Sightings::new(options.tolerance())),
@@ -48,7 +55,8 @@ impl Client {
 
     pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
         let deadline = self.context.now() + self.options.op_timeout;
-        Call { client: self, pool: &self.calls, op, name, deadline, effect: Effect::None, conflicts: 0 }
+        let (pool, reads) = (&self.calls, Does::Read);
+        Call { client: self, pool, reads, op, name, deadline, effect: Effect::None, conflicts: 0 }
     }
 }
 
@@ -63,6 +71,7 @@ pub(crate) struct Raw {
     key: String,
     found: Option<(String, Vec<u8>)>,
     timing: Timing,
+    pub(crate) foreign: Option<Foreign>,
 }
 
 /// A decoded record. Change `data` and pass it to [`Call::swap`].
@@ -79,6 +88,7 @@ pub(crate) struct Slot<T> {
 pub(crate) struct Call<'a> {
     pub(crate) client: &'a Client,
     pool: &'a Arc<Pool>,
+    reads: Does,
     op: &'static str,
     name: Option<&'a LeaseName>,
     deadline: BootTime,
@@ -89,6 +99,10 @@ pub(crate) struct Call<'a> {
 impl<'a> Call<'a> {
     pub(crate) fn on_renewal_connection(self) -> Self {
         Call { pool: &self.client.renewals, ..self }
+    }
+
+    pub(crate) fn polling(self) -> Self {
+        Call { reads: Does::Poll, ..self }
     }
 
     /// A call for one name of a batch, with the batch's deadline.
@@ -141,12 +155,40 @@ impl<'a> Call<'a> {
         result.map_err(|error| self.failed(error))
     }
 
-    /// Reads in the order of `keys`, or from one snapshot.
+    /// Reads any number of records, in concurrent requests if one is not enough. The timeout restarts after each round. If the
+    /// last key is `meta`, it is read no earlier than the others.
     pub(crate) async fn read_many(&mut self, keys: Vec<String>) -> Result<Vec<Raw>, BackendError> {
+        let Options { keys_per_read, connections, .. } = self.client.options;
+        if keys.len() <= keys_per_read {
+            return self.read_once(&keys).await;
+        }
+        let (keys, meta) =
+            keys.split_at(keys.len() - usize::from(keys.last().is_some_and(|key| key == META)));
+        let mut raw = Vec::with_capacity(keys.len() + 1);
+        for round in keys.chunks(keys_per_read.saturating_mul(connections)) {
+            if !raw.is_empty() {
+                self.extend();
+            }
+            let mut reads = Vec::new();
+            for keys in round.chunks(keys_per_read) {
+                let mut call = self.clone();
+                reads.push(async move { call.read_once(keys).await });
+            }
+            raw.extend(try_join_all(reads).await?.into_iter().flatten());
+        }
+        raw.extend(self.read_once(meta).await?);
+        Ok(raw)
+    }
+
+    /// Reads in the order of `keys`, or from one snapshot.
+    async fn read_once(&mut self, keys: &[String]) -> Result<Vec<Raw>, BackendError> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
         let (keys, context) = (Arc::<[String]>::from(keys), self.client.context.clone());
         let (asked, clock) = (Arc::clone(&keys), Arc::clone(context.clock()));
         let (sent, readings) = self
-            .send(Does::Read, move |store| {
+            .send(self.reads, move |store| {
                 let (keys, sent) = (Arc::clone(&asked), clock.now());
                 Box::pin(async move { Ok((sent, store.read_many(&keys).await?)) })
             })
@@ -160,16 +202,20 @@ impl<'a> Call<'a> {
         let raw = keys.iter().zip(readings).map(|(key, reading)| {
             let timing = Timing { sent, replied, store_us: reading.now_us };
             sightings.note_clock(timing);
-            Raw { key: key.clone(), found: reading.found, timing }
+            Raw { key: key.clone(), found: reading.found, timing, foreign: reading.foreign }
         });
         Ok(raw.collect())
     }
 
     /// Decodes the next of the records that [`Call::read_many`] returned.
     pub(crate) fn decode<T: Data>(&self, raw: Option<Raw>) -> Result<Slot<T>, BackendError> {
-        let Raw { key, found, timing } = raw.expect("one record per key");
-        let Some((version, bytes)) = found else {
-            return Ok(Slot { key, version: None, write_id: String::new(), data: T::default(), timing });
+        let Raw { key, found, timing, foreign } = raw.expect("one record per key");
+        let (version, bytes) = match found {
+            Some((version, bytes)) if foreign.is_none() || !bytes.is_empty() => (version, bytes),
+            found => {
+                let version = found.map(|(version, _)| version);
+                return Ok(Slot { key, version, write_id: String::new(), data: T::default(), timing });
+            }
         };
         let (write_id, data) = format::decode(&key, &bytes).ok_or_else(|| self.corrupt(&key))?;
         Ok(Slot { key, version: Some(version), write_id, data, timing })
@@ -191,7 +237,8 @@ impl<'a> Call<'a> {
             );
             return Err(self.error(ErrorKind::ConfigInvalid, message));
         }
-        let (write_id, effect) = (body.id.clone(), self.effect);
+        let (write_id, effect, context) = (body.id.clone(), self.effect, &self.client.context);
+        let sent = context.now();
         let write = Arc::new((slot.key.clone(), slot.version.clone(), body));
         let written = self.send(Does::Write, move |store| {
             let write = Arc::clone(&write);
@@ -204,6 +251,13 @@ impl<'a> Call<'a> {
         (self.effect, self.conflicts) = (effect, self.conflicts + 1);
         if self.conflicts >= CONFLICTS_MAX {
             return Err(self.error(ErrorKind::Unavailable, "other clients keep changing the record"));
+        }
+        // A record takes one write per round trip, so rivals spread out over as many.
+        let pause = (context.now().since(sent) * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX);
+        if !pause.is_zero() {
+            context
+                .sleep_until(self.deadline.min(context.now() + pause.mul_f64(0.5 + fastrand::f64())))
+                .await;
         }
         Ok(false)
     }
@@ -224,7 +278,9 @@ impl<'a> Call<'a> {
     }
 
     pub(crate) async fn read_meta(&mut self) -> Result<Meta, BackendError> {
-        Ok(self.read(META.to_owned()).await?.data)
+        let meta = self.read(META.to_owned()).await?.data;
+        *self.client.meta.lock() = meta;
+        Ok(meta)
     }
 
     /// Returns the changed record.
@@ -232,12 +288,12 @@ impl<'a> Call<'a> {
         &mut self,
         change: impl Fn(&mut Meta) + Send + Sync,
     ) -> Result<Meta, BackendError> {
-        self.update(META.to_owned(), |slot: &mut Slot<Meta>| {
+        let meta = self.update(META.to_owned(), |slot: &mut Slot<Meta>| {
             let before = slot.data;
             change(&mut slot.data);
             (slot.data, slot.data != before)
-        })
-        .await
+        });
+        meta.await.inspect(|meta| *self.client.meta.lock() = *meta)
     }
 
     /// Deletes the record if it is unchanged, and returns whether it did.

@@ -49,21 +49,25 @@ impl Sightings {
         }
     }
 
-    /// The grant is over if a read that was sent at or after the returned time still finds this write.
+    /// The grant is over if a read that was sent at or after the returned time still finds this write. It lasts as long as
+    /// any of `countdowns`, each a stamp and a TTL.
     pub(crate) fn free_at(
         &mut self,
         name: &LeaseName,
         write_id: &str,
-        (stamp_us, ttl): (u64, Duration),
+        countdowns: &[(u64, Duration)],
         read: Timing,
     ) -> BootTime {
         if let Some(seen) = self.names.get(name).filter(|seen| seen.write_id == write_id) {
             return seen.free_at;
         }
-        let age = Duration::from_micros(read.store_us.saturating_sub(stamp_us));
-        let by_clock = read.replied + ttl - age.saturating_sub(self.tolerance);
-        // A stamp from before a jump looks too old, but its write was sent before the jump was noticed.
-        let free_at = self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(jumped_at + ttl));
+        let ends = countdowns.iter().map(|&(stamp_us, ttl)| {
+            let age = Duration::from_micros(read.store_us.saturating_sub(stamp_us));
+            let by_clock = read.replied + ttl - age.saturating_sub(self.tolerance);
+            // A stamp from before a jump looks too old, but its write was sent before the jump was noticed.
+            self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(jumped_at + ttl))
+        });
+        let free_at = ends.max().unwrap_or(BootTime::ZERO);
         self.insert(name, write_id, free_at, read.replied);
         free_at
     }

@@ -1,12 +1,13 @@
 //! The stored records. Clients of different releases share them, so fields may only be added, and must be optional.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use leasehold_core::{LeaseName, OwnerId, Token};
+use leasehold_core::{HolderInfo, LeaseName, OwnerId, Token};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::store::Body;
+use crate::store::{Body, Holder};
 
 const FORMAT: u32 = 1;
 pub(crate) const META: &str = "meta";
@@ -18,6 +19,10 @@ pub(crate) trait Data: Serialize + DeserializeOwned + Default + Send + Sync {
 
     fn key(name: &LeaseName) -> String {
         format!("{}{name}", Self::PREFIX, name = name.as_str())
+    }
+
+    fn holder(&self) -> Option<Holder> {
+        None
     }
 }
 
@@ -34,7 +39,11 @@ struct Envelope<T> {
 pub(crate) fn encode(key: &str, data: &impl Data) -> Body {
     let id = OwnerId::random().to_hex();
     let envelope = Envelope { format: FORMAT, key: key.to_owned(), write_id: id.clone(), data };
-    Body { id, bytes: serde_json::to_vec(&envelope).expect("all map keys are strings") }
+    Body {
+        id,
+        bytes: serde_json::to_vec(&envelope).expect("all map keys are strings"),
+        holder: data.holder(),
+    }
 }
 
 /// The write ID and the contents; `None` if leasehold did not write these bytes for this key.
@@ -89,6 +98,9 @@ pub(crate) struct Lease {
     pub(crate) info: String,
     /// The last forced release, for its holder's next renewal.
     pub(crate) revoked: Option<Revoked>,
+    /// A joint grant that may have got past a seal. Its first renewal checks that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_pending: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -100,6 +112,15 @@ pub(crate) struct Revoked {
 
 impl Data for Lease {
     const PREFIX: &'static str = "lease/";
+
+    fn holder(&self) -> Option<Holder> {
+        (self.ttl_ns > 0).then(|| Holder {
+            fingerprint: self.owner.map(|owner| owner.0.fingerprint()),
+            label: HolderInfo::from_json(&self.info).label().to_owned(),
+            ttl: Duration::from_nanos(self.ttl_ns),
+            stamp_us: self.stamp_us,
+        })
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -162,9 +183,11 @@ impl Meta {
         self.floor().is_some_and(|floor| floor.native() == Token::NATIVE_MAX)
     }
 
-    /// Whether a grant with `token` may have been written after a seal, a new epoch or a deletion that it did not see.
-    pub(crate) fn may_have_missed(&self, token: Token) -> bool {
+    /// Whether a grant with `token` may have been written after a seal or a new epoch that it did not see, or with `was_blind`
+    /// after a deletion.
+    pub(crate) fn may_have_missed(&self, token: Token, was_blind: bool) -> bool {
         let Some(floor) = self.floor().filter(|floor| token <= *floor) else { return false };
-        self.is_sealed() || token.epoch() < floor.epoch() || Some(StoredToken(token)) <= self.collected
+        let was_collected = was_blind && Some(StoredToken(token)) <= self.collected;
+        self.is_sealed() || token.epoch() < floor.epoch() || was_collected
     }
 }

@@ -1,14 +1,16 @@
 //! The lease record: [`Record`] decides, and a compare-and-swap applies the decision (I1, I4, I8).
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, ErrorKind, ForceRelease, Grant, HolderInfo, LeaseName,
-    LostCause, Record, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Write,
+    LostCause, OwnerId, Record, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Write,
 };
 
 use crate::call::{Call, Client, Raw, Slot};
 use crate::format::{Data, Lease, Revoked, StoredOwner, StoredToken};
+use crate::store::Foreign;
 
 /// A lease record as this client judges it. Its times are on the boot clock.
 pub(crate) struct Seen {
@@ -33,27 +35,50 @@ impl Seen {
     }
 }
 
+/// Another program's holder as a grant. It has no token, and is shown with the lowest.
+fn record_of(foreign: &Foreign, expires: BootTime) -> Record {
+    let mut hasher = DefaultHasher::new();
+    foreign.identity.hash(&mut hasher);
+    let owner = OwnerId::from_bytes(u128::from(hasher.finish()).to_le_bytes());
+    let label: String = foreign.identity.chars().filter(|c| !c.is_control()).take(256).collect();
+    let info = HolderInfo::new(label, [("foreign", "true")]).unwrap_or_default();
+    let acquired_unix_ms = foreign.acquired_unix_ms;
+    Record { owner: Some(owner), token: Token::FIRST, expires, acquired_unix_ms, info }
+}
+
 impl Call<'_> {
     pub(crate) fn judge(&self, name: &LeaseName, raw: Option<Raw>) -> Result<Seen, BackendError> {
-        let slot: Slot<Lease> = self.decode(raw)?;
-        let (lease, read) = (&slot.data, slot.timing);
+        let foreign = raw.as_ref().and_then(|raw| raw.foreign.clone());
+        let mut slot: Slot<Lease> = self.decode(raw)?;
+        let read = slot.timing;
+        let mut countdowns = vec![(slot.data.stamp_us, Duration::from_nanos(slot.data.ttl_ns))];
+        if let Some(foreign) = &foreign {
+            // Our holder may not know yet that it was displaced, so its countdown continues.
+            (slot.data.owner, slot.write_id) = (None, slot.version.clone().unwrap_or_default());
+            countdowns.push((foreign.since_us.unwrap_or(u64::MAX), foreign.ttl));
+        }
+        countdowns.retain(|(_, ttl)| !ttl.is_zero());
         let mut expires = BootTime::ZERO;
-        if lease.ttl_ns > 0 {
-            let countdown = (lease.stamp_us, Duration::from_nanos(lease.ttl_ns));
-            let free_at = self.client.sightings.lock().free_at(name, &slot.write_id, countdown, read);
+        if let Some(longest) = countdowns.iter().map(|(_, ttl)| *ttl).max() {
+            let free_at = self.client.sightings.lock().free_at(name, &slot.write_id, &countdowns, read);
             // A read that was sent earlier may have missed a renewal.
             if read.sent < free_at {
-                let latest = read.replied + countdown.1;
-                expires = free_at.clamp(read.replied + Duration::from_nanos(1), latest);
+                expires = free_at.clamp(read.replied + Duration::from_nanos(1), read.replied + longest);
             }
         }
-        let record = lease.token.map(|token| Record {
-            owner: lease.owner.map(|owner| owner.0),
-            token: token.0,
-            expires,
-            acquired_unix_ms: lease.acquired_unix_ms,
-            info: HolderInfo::from_json(&lease.info),
-        });
+        let lease = &slot.data;
+        let record = match foreign {
+            Some(foreign) if !foreign.ttl.is_zero() && expires > BootTime::ZERO => {
+                Some(record_of(&foreign, expires))
+            }
+            _ => lease.token.map(|token| Record {
+                owner: lease.owner.map(|owner| owner.0),
+                token: token.0,
+                expires,
+                acquired_unix_ms: lease.acquired_unix_ms,
+                info: HolderInfo::from_json(&lease.info),
+            }),
+        };
         Ok(Seen { name: name.clone(), slot, record, now: read.replied })
     }
 
@@ -70,11 +95,15 @@ impl Call<'_> {
             Write::Put(record) => record,
         };
         let owner = record.owner.map(StoredOwner);
+        let (old, read) = (&seen.slot.data, seen.slot.timing);
+        // The time may be from the start of the read, before the renewal of another reader that the read returned.
+        let at_reply_us = read.store_us.saturating_add(read.replied.as_micros() - read.sent.as_micros());
         seen.slot.data = Lease {
-            token: Some(StoredToken(record.token)),
+            token: old.token.max(Some(StoredToken(record.token))),
             owner,
             ttl_ns: record.expires.as_nanos() - seen.now.as_nanos(),
-            stamp_us: seen.slot.timing.store_us,
+            stamp_us: old.stamp_us.clamp(read.store_us, at_reply_us),
+            is_pending: old.is_pending && owner.is_some(),
             acquired_unix_ms: record.acquired_unix_ms,
             info: record.info.to_json(),
             revoked: seen.slot.data.revoked.take().filter(|revoked| Some(revoked.owner) != owner),
@@ -106,10 +135,14 @@ impl Call<'_> {
         Ok(())
     }
 
-    /// `raw` is the record from the read of the batch.
-    pub(crate) async fn renew(&mut self, renewal: &Renewal, raw: Raw) -> Result<RenewAnswer, BackendError> {
+    /// `raw` is the record, if the batch has read it.
+    pub(crate) async fn renew(
+        &mut self,
+        renewal: &Renewal,
+        raw: Option<Raw>,
+    ) -> Result<RenewAnswer, BackendError> {
         let Claim { name, owner, .. } = &renewal.claim;
-        let mut seen = self.judge(name, Some(raw))?;
+        let mut seen = if raw.is_some() { self.judge(name, raw)? } else { self.look(name).await? };
         loop {
             let (answer, write) =
                 Record::renew(seen.record.clone(), renewal, seen.now, seen.clock_us(self.client))
@@ -117,10 +150,20 @@ impl Call<'_> {
             let (Write::Put(new), Some(old)) = (&write, &seen.record) else {
                 let revoked = seen.slot.data.revoked.filter(|revoked| revoked.owner.0 == *owner);
                 let lost = |Revoked { by, reason, .. }| RenewAnswer::Lost(LostCause::Revoked { by, reason });
+                self.client.watch.let_go(&seen.slot.key, *owner);
                 return Ok(revoked.map_or(answer, lost));
             };
+            // A reader must not join a grant that its founder has yet to check, and would withdraw.
+            let is_unchecked = std::mem::take(&mut seen.slot.data.is_pending)
+                && !self.client.sightings.lock().is_confirmed(name, *owner, old.token);
+            if is_unchecked && self.read_meta().await?.may_have_missed(old.token, false) {
+                return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
+            }
             self.announce_epoch(new.token, old.token.epoch()).await?;
             if self.apply(&mut seen, write).await? {
+                if !renewal.is_joint {
+                    self.client.watch.hold(&seen.slot.key, *owner, renewal.store_ttl);
+                }
                 return Ok(answer);
             }
             seen = self.look(name).await?;
@@ -128,6 +171,7 @@ impl Call<'_> {
     }
 
     pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.client.watch.let_go(&Lease::key(&request.claim.name), request.claim.owner);
         loop {
             let mut seen = self.look(&request.claim.name).await?;
             let (released, write) = Record::release(seen.record.clone(), request, seen.now);
@@ -159,6 +203,12 @@ impl Call<'_> {
                 return Ok(Released::Released);
             }
         }
+    }
+
+    /// Returns whether the name is free, and makes sure that no delayed renewal revives its last grant.
+    pub(crate) async fn bury(&mut self, name: &LeaseName) -> Result<bool, BackendError> {
+        let mut seen = self.look(name).await?;
+        Ok(seen.live().is_none() && (seen.slot.data.owner.is_none() || self.vacate(&mut seen).await?))
     }
 
     pub(crate) async fn convert(

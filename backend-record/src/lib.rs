@@ -32,4 +32,6 @@ pub use backend::RecordBackend;
 pub use error::StoreError;
 pub use leasehold_core::async_trait;
 pub use options::Options;
-pub use store::{Body, Changes, KEY_BYTES_MAX, Reading, RecordStore, Written};
+pub use store::{
+    Body, Change, Changes, Foreign, Holder, KEY_BYTES_MAX, KeyChanges, Reading, RecordStore, Written,
+};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_core::{BackendError, Inspection, LeaseName, Record, Token, Watcher, async_trait};
+use leasehold_core::{BackendError, HolderView, Inspection, LeaseName, Record, Watcher, async_trait};
 
 use crate::call::{Call, Client};
 use crate::format::{Data, Lease, META, Meta};
@@ -24,23 +24,21 @@ impl Call<'_> {
     ) -> Result<Vec<Result<Inspection, BackendError>>, BackendError> {
         self.check_open()?;
         let client = self.client;
-        let keys_per_name = 1 + usize::from(client.options.has_queue);
-        let mut inspections = Vec::with_capacity(names.len());
-        for names in names.chunks((client.options.keys_per_read - 1) / keys_per_name) {
-            let keys =
-                names.iter().flat_map(|name| client.state_keys(name)).chain([META.to_owned()]).collect();
-            self.extend();
-            let mut raw = self.read_many(keys).await?.into_iter();
-            let floor = self.decode::<Meta>(raw.next_back())?.data.floor();
-            for name in names {
-                inspections.push(self.state(name, &mut raw).map(|State { lease, queue }| {
-                    let mut inspection = Record::inspect(lease.record.as_ref(), name, lease.now, floor);
-                    inspection.waiting = queue.map(|queue| queue.data.entries.len() as u64);
-                    inspection
-                }));
-            }
+        if names.is_empty() {
+            return Ok(Vec::new());
         }
-        Ok(inspections)
+        let keys = names.iter().flat_map(|name| client.state_keys(name)).chain([META.to_owned()]).collect();
+        self.extend();
+        let mut raw = self.read_many(keys).await?.into_iter();
+        let floor = self.decode::<Meta>(raw.next_back())?.data.floor();
+        let inspections = names.iter().map(|name| {
+            let State { lease, queue } = self.state(name, &mut raw)?;
+            let floor = floor.max(lease.slot.data.token.map(|token| token.0));
+            let mut inspection = Record::inspect(lease.record.as_ref(), name, lease.now, floor);
+            inspection.waiting = queue.map(|queue| queue.data.entries.len() as u64);
+            Ok(inspection)
+        });
+        Ok(inspections.collect())
     }
 }
 
@@ -49,7 +47,7 @@ pub(crate) struct RecordWatcher {
     poller: Poller,
     names: Vec<LeaseName>,
     /// The grants that the last inspection returned.
-    held: Vec<(LeaseName, Token)>,
+    held: Vec<(LeaseName, HolderView)>,
 }
 
 impl RecordWatcher {
@@ -60,18 +58,18 @@ impl RecordWatcher {
 
     /// The positions in `held` of the grants that have ended.
     async fn ended(&self) -> Result<Vec<usize>, BackendError> {
-        let client = &self.poller.client;
-        let mut is_over = Vec::new();
-        for held in self.held.chunks(client.options.keys_per_read) {
-            let mut call = client.call("watch", None);
-            let raw = call.read_many(held.iter().map(|(name, _)| Lease::key(name)).collect()).await?;
-            for ((name, token), raw) in held.iter().zip(raw) {
-                let seen = call.judge(name, Some(raw))?;
-                is_over
-                    .push(seen.live().is_none_or(|record| record.owner.is_none() || record.token != *token));
+        let mut call = self.poller.client.call("watch", None).polling();
+        let raw = call.read_many(self.held.iter().map(|(name, _)| Lease::key(name)).collect()).await?;
+        let mut ended = Vec::new();
+        for (at, ((name, held), raw)) in self.held.iter().zip(raw).enumerate() {
+            let seen = call.judge(name, Some(raw))?;
+            // Another program's holders all have the same token.
+            let is_same = |now: HolderView| now.token == held.token && now.fingerprint == held.fingerprint;
+            if !seen.live().and_then(|record| record.view(seen.now)).is_some_and(is_same) {
+                ended.push(at);
             }
         }
-        Ok((0..is_over.len()).filter(|at| is_over[*at]).collect())
+        Ok(ended)
     }
 }
 
@@ -79,7 +77,7 @@ impl RecordWatcher {
 impl Watcher for RecordWatcher {
     async fn inspect(&mut self) -> Result<Vec<Inspection>, BackendError> {
         let seen = self.poller.client.call("inspect", None).inspect(&self.names).await?;
-        self.held = seen.iter().filter_map(|one| Some((one.name.clone(), one.holder()?.token))).collect();
+        self.held = seen.iter().filter_map(|one| Some((one.name.clone(), one.holder()?.clone()))).collect();
         Ok(seen)
     }
 

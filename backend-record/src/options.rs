@@ -21,9 +21,18 @@ pub struct Options {
     pub can_list: bool,
     /// Whether [`RecordStore::watch`](crate::RecordStore::watch) is implemented. Default: no.
     pub can_watch: bool,
+    /// The most subscriptions by [`RecordStore::watch_key`](crate::RecordStore::watch_key), each on a connection of its own.
+    /// Holders use at most half of them. Default: 0, for a store without that method.
+    pub key_watches: usize,
+    /// Whether [`RecordStore::prepare`](crate::RecordStore::prepare) is called if the first read fails as `ConfigInvalid`.
+    /// Default: no.
+    pub prepares_on_connect: bool,
     /// Whether waiters are served in order. Each one then writes every two seconds or so. Default: yes.
     pub has_queue: bool,
-    /// The most keys in one [`RecordStore::read_many`](crate::RecordStore::read_many), at least 3. Default: 16.
+    /// The most waiters in the queue of a name. Further ones poll until there is room. Default: 64.
+    pub queue_max: usize,
+    /// The most keys in one [`RecordStore::read_many`](crate::RecordStore::read_many). Default: 1, which reads several keys
+    /// over several connections.
     pub keys_per_read: usize,
     /// The largest record. All fenced values of a name share one, and take a third more than their size. Default: 1.5 MiB.
     pub record_bytes_max: usize,
@@ -33,7 +42,8 @@ pub struct Options {
     pub op_timeout: Duration,
     /// The longest pause between two reads of the first waiter. Later ones pause up to five times as long. Default: 100 ms.
     pub poll_interval: Duration,
-    /// The most connections for calls, besides one for renewals and one for a watch. Default: 4.
+    /// The most connections for calls, besides those of watches. Renewals have one more, or as many again if `keys_per_read`
+    /// is 1. Default: 4.
     pub connections: usize,
 }
 
@@ -47,8 +57,11 @@ impl Options {
             clock_skew: Duration::ZERO,
             can_list: false,
             can_watch: false,
+            key_watches: 0,
+            prepares_on_connect: false,
             has_queue: true,
-            keys_per_read: 16,
+            queue_max: 64,
+            keys_per_read: 1,
             record_bytes_max: 3 << 19,
             ttl_min: Duration::from_millis(100),
             op_timeout: Duration::from_secs(2),
@@ -62,15 +75,21 @@ impl Options {
         self.clock_resolution.max(Duration::from_micros(1)).saturating_add(self.clock_skew)
     }
 
+    /// How many renewals are sent at once.
+    pub(crate) fn renewal_connections(&self) -> usize {
+        if self.keys_per_read == 1 { self.connections } else { 1 }
+    }
+
     /// The profile of a backend with these options.
     pub fn profile(&self) -> Profile {
         /// Each renewal is a write of its own.
         const BATCH_MAX: usize = 16;
+        let is_notified = self.can_watch || self.key_watches > 0;
         let mut profile = Profile::new(self.name)
             .with_durability(self.durability)
-            .with_batch_max(BATCH_MAX.min(self.keys_per_read))
+            .with_batch_max(BATCH_MAX)
             .with_joint_renewal(Declared::Yes)
-            .with_wait(if self.can_watch { WaitMode::Notify } else { WaitMode::Poll });
+            .with_wait(if is_notified { WaitMode::Notify } else { WaitMode::Poll });
         profile.ttl_min = self.ttl_min;
         profile.expiry_lag = self.tolerance().saturating_mul(2);
         if self.has_queue { profile.with_strict_queue() } else { profile }

@@ -19,6 +19,8 @@ pub(crate) type Connect = Arc<dyn Fn() -> Reply<'static, Connection> + Send + Sy
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Does {
     Read,
+    /// A read that can wait. Polls get half of the connections, so that they never starve a release.
+    Poll,
     Write,
 }
 
@@ -26,6 +28,7 @@ pub(crate) struct Pool {
     connect: Connect,
     context: BackendContext,
     slots: Semaphore,
+    polls: Semaphore,
     idle: Mutex<Vec<Connection>>,
     /// Set in the pool for renewals, which takes a connection from this one if it cannot open its own.
     lender: Option<Arc<Pool>>,
@@ -42,7 +45,8 @@ impl Pool {
         size: usize,
         lender: Option<Arc<Pool>>,
     ) -> Arc<Self> {
-        Arc::new(Pool { connect, context, slots: Semaphore::new(size), idle: Mutex::default(), lender })
+        let (slots, polls) = (Semaphore::new(size), Semaphore::new(size.div_ceil(2)));
+        Arc::new(Pool { connect, context, slots, polls, idle: Mutex::default(), lender })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -53,12 +57,18 @@ impl Pool {
     pub(crate) async fn send<T: Send + 'static>(
         self: &Arc<Self>,
         does: Does,
-        deadline: BootTime,
+        mut deadline: BootTime,
         request: impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static,
     ) -> Result<T, StoreError> {
         let (mut sender, receiver) = oneshot::channel();
         let pool = Arc::clone(self);
         self.context.io().spawn(async move {
+            let mut _turn = None;
+            if does == Does::Poll {
+                let timeout = deadline.since(pool.context.now());
+                _turn = pool.polls.acquire().await.ok();
+                deadline = pool.context.now() + timeout;
+            }
             let mut is_sent = false;
             let running = pool.run(does, &request, &mut sender, &mut is_sent);
             let result = pool.context.timeout_at(deadline, running).await.unwrap_or_else(|| {
@@ -66,7 +76,12 @@ impl Pool {
                     true => stopped(),
                     false => StoreError::unknown(ErrorKind::Timeout, "the store did not answer in time"),
                 };
-                Err(if is_sent { error } else { error.unsent() })
+                if !is_sent {
+                    return Err(error.unsent());
+                }
+                // What dropped this connection silently has probably dropped the others too.
+                pool.idle.lock().clear();
+                Err(error)
             });
             let _ = sender.send(result);
         });
@@ -92,7 +107,10 @@ impl Pool {
         // The watchdog has given up on this connection, and its next renewal must not wait behind it.
         match select(exchange, pin!(caller.closed())).await {
             Either::Left((result, _)) => result,
-            Either::Right(_) => Err(closed()),
+            Either::Right(_) => {
+                self.idle.lock().clear();
+                Err(closed())
+            }
         }
     }
 

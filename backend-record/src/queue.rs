@@ -12,9 +12,6 @@ use crate::call::{Call, Client, Raw, Slot};
 use crate::format::{Data, Entry, Lease, Queue};
 use crate::lease::Seen;
 
-/// Further waiters poll until there is room.
-const ENTRIES_MAX: usize = 64;
-
 /// What an attempt finds.
 pub(crate) struct State {
     pub(crate) lease: Seen,
@@ -109,7 +106,7 @@ impl WaitQueue for Client {
                 // A waiter joins again after every refusal, which need not cost a write.
                 Some(at) if time_left(&entries[at], store_us) > lasts - ttl / 4 => return Ok(blocked_for),
                 Some(at) => entries[at].expires_us = expires_us,
-                None if entries.len() >= ENTRIES_MAX => return Ok(blocked_for),
+                None if entries.len() >= self.options.queue_max => return Ok(blocked_for),
                 None => entries.push(Entry { ticket: ticket.clone(), expires_us }),
             }
             if call.swap(&mut queue).await? {

@@ -1,6 +1,7 @@
 //! What a store implements.
 
 use std::fmt;
+use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use leasehold_core::{ErrorKind, Finding, LeaseName, async_trait};
@@ -12,6 +13,18 @@ pub const KEY_BYTES_MAX: usize = "values/".len() + LeaseName::BYTES_MAX;
 
 /// The keys of records that were written or deleted. The stream ends when the subscription is lost.
 pub type Changes = BoxStream<'static, String>;
+
+/// The changes of one record. The stream ends when the subscription is lost.
+pub type KeyChanges = BoxStream<'static, Change>;
+
+/// What happened to a watched record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// leasehold wrote it. Waiters read it again.
+    Written,
+    /// It was deleted, or another program changed who holds it. Its holder also renews at once.
+    Disturbed,
+}
 
 /// One connection to a store of versioned records. Only [`read`](Self::read) and [`write`](Self::write) are required.
 ///
@@ -36,7 +49,7 @@ pub trait RecordStore: Send + 'static {
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError>;
 
     /// Reads up to [`Options::keys_per_read`](crate::Options::keys_per_read) records, either from one snapshot or in the order
-    /// of `keys`. Returns one reading per key, in that order.
+    /// of `keys`. Returns one reading per key, in that order. Implement it, and raise that option, if one request can do that.
     ///
     /// # Errors
     /// As [`read`](Self::read).
@@ -49,7 +62,8 @@ pub trait RecordStore: Send + 'static {
     }
 
     /// Returns the first `limit` keys that are `from` or greater, in byte order and as recent as a read. Administration and
-    /// migration need it: declare it in [`Options::can_list`](crate::Options::can_list).
+    /// migration need it: declare it in [`Options::can_list`](crate::Options::can_list). Keys that differ from `from` before
+    /// the first slash may be left out.
     ///
     /// # Errors
     /// Any failure.
@@ -75,6 +89,16 @@ pub trait RecordStore: Send + 'static {
     /// Any failure. Waiters then poll.
     async fn watch(&mut self) -> Result<Changes, StoreError> {
         Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot watch its records"))
+    }
+
+    /// As [`watch`](Self::watch) for one record, which is waited for or held. Declare it in
+    /// [`Options::key_watches`](crate::Options::key_watches).
+    ///
+    /// # Errors
+    /// Any failure. Waiters then poll.
+    async fn watch_key(&mut self, key: &str) -> Result<KeyChanges, StoreError> {
+        let _ = key;
+        Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot watch a record"))
     }
 
     /// Creates the table or bucket if it is missing, for `leasehold init`.
@@ -105,13 +129,51 @@ pub struct Reading {
     pub found: Option<(String, Vec<u8>)>,
     /// The store's clock at some moment during the request, in microseconds since the Unix epoch.
     pub now_us: u64,
+    /// Set if another program has taken this lease since leasehold last wrote it. If leasehold never did, `found` has the
+    /// version and no bytes.
+    pub foreign: Option<Foreign>,
 }
 
 impl Reading {
     /// A reading of `found`, a version and its bytes, at the store's time `now_us`. Never pass the client's time.
     pub fn new(found: Option<(String, Vec<u8>)>, now_us: u64) -> Self {
-        Reading { found, now_us }
+        Reading { found, now_us, foreign: None }
     }
+}
+
+/// A holder that follows another program's protocol, in a store whose leases both can take.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Foreign {
+    /// Who it is. Empty if it has released the lease.
+    pub identity: String,
+    /// It stops within this time after its last write.
+    pub ttl: Duration,
+    /// A time of the store from which `ttl` may be counted. Without one, a client must see no change for all of `ttl`.
+    pub since_us: Option<u64>,
+    /// When it took the lease, in milliseconds since the Unix epoch. For display only.
+    pub acquired_unix_ms: u64,
+}
+
+impl Foreign {
+    /// A holder whose times are unknown.
+    pub fn new(identity: impl Into<String>, ttl: Duration) -> Self {
+        Foreign { identity: identity.into(), ttl, since_us: None, acquired_unix_ms: 0 }
+    }
+}
+
+/// The holder in a lease record, for a store that shows it to other programs. It contains no secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Holder {
+    /// The owner's fingerprint. `None` if the name is kept without a holder.
+    pub fingerprint: Option<String>,
+    /// The holder's label, which may be empty.
+    pub label: String,
+    /// How long the name stays taken without another write.
+    pub ttl: Duration,
+    /// The store's time in the read that preceded this write.
+    pub stamp_us: u64,
 }
 
 /// A record to write.
@@ -122,6 +184,8 @@ pub struct Body {
     pub id: String,
     /// The record, as JSON.
     pub bytes: Vec<u8>,
+    /// Set if the record is a lease that is taken.
+    pub holder: Option<Holder>,
 }
 
 /// The result of a write.

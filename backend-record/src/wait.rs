@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, QueueEntry, WaitQueue, Waiter, Wakeup, async_trait,
+    AcquireRequest, BootTime, Claim, Contention, QueueEntry, WaitQueue, Waiter, async_trait,
 };
 
 use crate::call::Client;
 use crate::format::{Data, Lease};
+use crate::watch::Subscription;
 
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// How often a client reads although it has a watch, which can fail silently.
@@ -20,7 +21,7 @@ const POSITIONS_MAX: usize = 5;
 #[derive(Debug)]
 pub(crate) struct Poller {
     pub(crate) client: Arc<Client>,
-    wakeup: Wakeup,
+    subscription: Subscription,
     /// Pauses are short after this, because a name that has just changed hands often does so again.
     changed_at: BootTime,
     /// Outlasts a cancelled wait, so that no wake-up is lost.
@@ -29,8 +30,8 @@ pub(crate) struct Poller {
 
 impl Poller {
     pub(crate) fn new(client: &Arc<Client>, keys: &[String]) -> Self {
-        let (wakeup, changed_at) = (client.watch.subscribe(keys), client.context.now());
-        Poller { client: Arc::clone(client), wakeup, changed_at, is_due: false }
+        let (subscription, changed_at) = (client.watch.subscribe(keys), client.context.now());
+        Poller { client: Arc::clone(client), subscription, changed_at, is_due: false }
     }
 
     /// Completes when a read is due, and at once until [`Poller::done`] is called. `factor` stretches the pause.
@@ -38,8 +39,8 @@ impl Poller {
         if self.is_due {
             return;
         }
-        let Client { context, options, watch, .. } = &*self.client;
-        let pause = match trusts_watch && watch.is_live() {
+        let Client { context, options, .. } = &*self.client;
+        let pause = match trusts_watch && self.subscription.is_live() {
             true => options.poll_interval.max(PAUSE_WITH_WATCH),
             false => {
                 let pause =
@@ -47,7 +48,7 @@ impl Poller {
                 pause.mul_f64(factor as f64 * (1.0 - fastrand::f64() / 4.0))
             }
         };
-        context.timeout(pause, self.wakeup.woken()).await;
+        context.timeout(pause, self.subscription.wakeup.woken()).await;
         self.is_due = true;
     }
 
@@ -79,7 +80,8 @@ impl Turn {
             // Only the lease is watched, so a waiter polls while others in the queue block a free name.
             self.poller.due((self.ahead + 1).min(POSITIONS_MAX), !self.is_free).await;
             let name = &self.claim.name;
-            let Ok(state) = self.poller.client.call("waiter", Some(name)).read_state(name).await else {
+            let Ok(state) = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await
+            else {
                 // The next attempt reports the error.
                 return self.poller.done(false);
             };

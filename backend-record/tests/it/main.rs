@@ -1,5 +1,7 @@
 //! What the conformance suite cannot arrange: exact interleavings and stored bytes.
 
+mod joint;
+mod link;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -175,6 +177,33 @@ async fn a_collection_removes_free_records_and_keeps_held_and_foreign_ones_liste
     let listed = client.facets().admin.expect("offered").list("", &Page::first()).await.expect("listed");
     let listed: Vec<_> = listed.iter().map(|seen| (seen.name.as_str(), seen.free_in)).collect();
     assert_eq!(listed, [("foreign", Some(Duration::MAX)), ("job", Some(TTL))]);
+}
+
+#[tokio::test]
+async fn a_missing_table_is_prepared_at_connect_only_on_request() {
+    for prepares in [false, true] {
+        let mut world = World::of(Memory::exact());
+        world.store.options.prepares_on_connect = prepares;
+        world.store.contents.lock().lacks_table = true;
+        assert_eq!(world.store.connect(world.watchdog.context(), None).await.is_ok(), prepares);
+    }
+}
+
+#[tokio::test]
+async fn a_cached_floor_or_seal_that_is_out_of_date_decides_nothing() {
+    let world = World::of(Memory::coarse());
+    let (client, other) = (world.client().await, world.client().await);
+    let raise =
+        async |floor| other.facets().admin.expect("offered").raise_floor(None, floor).await.expect("raised");
+    for epoch in [1, 2] {
+        let floor = Token::from_parts(epoch, 1).expect("a token");
+        raise(floor).await;
+        assert!(granted(client.acquire(&world.request()).await).expect("free").token > floor);
+        world.clock.advance(TTL);
+        raise(Token::from_parts(epoch, Token::NATIVE_MAX).expect("a seal")).await;
+        let error = client.acquire(&world.request()).await.expect_err("sealed");
+        assert_eq!(error.kind(), ErrorKind::TokenRegression);
+    }
 }
 
 #[tokio::test]

@@ -4,14 +4,17 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use leasehold_conformance::Gate;
 use leasehold_core::{BackendContext, BackendError, ErrorKind};
 use leasehold_record::{
-    Body, Changes, Options, Reading, RecordBackend, RecordStore, StoreError, Written, async_trait,
+    Body, Change, Changes, KeyChanges, Options, Reading, RecordBackend, RecordStore, StoreError, Written,
+    async_trait,
 };
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+type Hook = Box<dyn FnMut(&mut Contents) + Send>;
 
 #[derive(Default)]
 pub(crate) struct Contents {
@@ -22,7 +25,17 @@ pub(crate) struct Contents {
     pub(crate) before_lease_write: Option<fn(&mut Contents)>,
     /// The store's time at boot. It does not follow the steps of a client's wall clock.
     pub(crate) boot_us: Option<u64>,
-    watchers: Vec<UnboundedSender<String>>,
+    /// Runs in every request, after it has taken the store's time.
+    pub(crate) during_request: Option<Hook>,
+    pub(crate) requests: usize,
+    /// Connections that were opened in another generation never answer a read.
+    pub(crate) generation: u32,
+    /// Nor do reads of this key.
+    pub(crate) silent_key: Option<&'static str>,
+    pub(crate) unanswered: usize,
+    /// Reads fail until `prepare`.
+    pub(crate) lacks_table: bool,
+    pub(crate) watchers: Vec<UnboundedSender<String>>,
 }
 
 impl Contents {
@@ -55,7 +68,7 @@ impl Memory {
     pub(crate) fn exact() -> Self {
         let mut options = Options::new("record-exact");
         (options.can_list, options.can_watch) = (true, true);
-        options.clock_resolution = Duration::from_micros(1);
+        (options.clock_resolution, options.keys_per_read) = (Duration::from_micros(1), 16);
         // The suite's gate then stalls a client in the middle of a call, and the client continues.
         options.op_timeout = Duration::from_secs(3600);
         Memory { options, contents: Arc::default() }
@@ -74,9 +87,10 @@ impl Memory {
         context: BackendContext,
         gate: Option<Gate>,
     ) -> Result<RecordBackend, BackendError> {
-        let connection = Connection { store: self.clone(), context: context.clone(), gate };
+        let connection = Connection { store: self.clone(), context: context.clone(), gate, generation: 0 };
         RecordBackend::connect(self.options.clone(), context, move || {
-            std::future::ready(Ok(connection.clone()))
+            let generation = connection.store.contents.lock().generation;
+            std::future::ready(Ok(Connection { generation, ..connection.clone() }))
         })
         .await
     }
@@ -87,6 +101,7 @@ struct Connection {
     store: Memory,
     context: BackendContext,
     gate: Option<Gate>,
+    generation: u32,
 }
 
 impl Connection {
@@ -95,7 +110,7 @@ impl Connection {
         &self,
         request: impl FnOnce(&mut Contents, u64) -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let Connection { store, context, gate } = self.clone();
+        let Connection { store, context, gate, .. } = self.clone();
         let is_gated = gate.is_some();
         let arrive = async move {
             if let Some(gate) = gate {
@@ -107,6 +122,11 @@ impl Connection {
             let boot_us = *contents.boot_us.get_or_insert_with(|| context.clock().unix_micros() - uptime_us);
             // The two extremes are the worst case.
             let now_us = boot_us + uptime_us + if fastrand::bool() { skew } else { 0 };
+            contents.requests += 1;
+            if let Some(mut hook) = contents.during_request.take() {
+                hook(&mut contents);
+                contents.during_request = Some(hook);
+            }
             request(&mut contents, now_us - now_us % resolution)
         };
         Ok(if is_gated { tokio::spawn(arrive).await? } else { arrive.await })
@@ -116,6 +136,22 @@ impl Connection {
 #[async_trait]
 impl RecordStore for Connection {
     async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
+        let (is_silent, is_slow) = {
+            let mut contents = self.store.contents.lock();
+            if contents.lacks_table {
+                return Err(StoreError::refused(ErrorKind::ConfigInvalid, "no table"));
+            }
+            let is_silent = contents.generation != self.generation || contents.silent_key == Some(key);
+            contents.unanswered += usize::from(is_silent);
+            (is_silent, contents.during_request.is_some())
+        };
+        if is_silent {
+            std::future::pending::<()>().await;
+        }
+        if is_slow {
+            // Concurrent reads then need several connections.
+            self.context.io().spawn(async {}).await?;
+        }
         let key = key.to_owned();
         self.send(move |contents, now_us| Reading::new(contents.records.get(&key).cloned(), now_us)).await
     }
@@ -149,5 +185,16 @@ impl RecordStore for Connection {
         let (sender, mut receiver) = unbounded_channel();
         self.store.contents.lock().watchers.push(sender);
         Ok(Box::pin(stream::poll_fn(move |cx| receiver.poll_recv(cx))))
+    }
+
+    async fn watch_key(&mut self, key: &str) -> Result<KeyChanges, StoreError> {
+        let key = key.to_owned();
+        let of_key = move |changed| std::future::ready((changed == key).then_some(Change::Written));
+        Ok(self.watch().await?.filter_map(of_key).boxed())
+    }
+
+    async fn prepare(&mut self) -> Result<(), StoreError> {
+        self.store.contents.lock().lacks_table = false;
+        Ok(())
     }
 }
