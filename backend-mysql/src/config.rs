@@ -93,7 +93,8 @@ impl MysqlConfig {
             creates_table: true,
             ssl_mode: None,
             tls: TlsConfig::default(),
-            connections: 8,
+            // Only commits on different connections share a flush, so this bounds the rate over many names.
+            connections: 10,
             connect_timeout: Self::CONNECT_TIMEOUT,
             op_timeout: Self::OP_TIMEOUT,
         }
