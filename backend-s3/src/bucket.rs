@@ -19,6 +19,9 @@ use crate::error::of_reply;
 use crate::transport::{Reply, Transport, tls_for};
 use crate::{examine, key, probe};
 
+/// The ETag and the bytes of an object, unless it is absent.
+type Found = Option<(String, Vec<u8>)>;
+
 /// What the connections of one backend share.
 pub(crate) struct Shared {
     config: S3Config,
@@ -69,8 +72,7 @@ impl Bucket {
         self.transport.take().unwrap_or_else(|| Err(self.shared.signer.failure()))
     }
 
-    /// The ETag and the bytes of an object, unless it is absent.
-    pub(crate) async fn get(&self, object: &str) -> Result<(Option<(String, Vec<u8>)>, Reply), StoreError> {
+    pub(crate) async fn get(&self, object: &str) -> Result<(Found, Reply), StoreError> {
         let got = self.client.get_opts(&path(object)?, GetOptions::default()).await;
         let reply = self.reply()?;
         let found = match got.map(|got| (got.meta.e_tag.clone(), got)) {
@@ -112,7 +114,6 @@ fn path(object: &str) -> Result<Path, StoreError> {
     })
 }
 
-// The default `read_many` reads one key after the other. Concurrent reads would not keep their order.
 #[async_trait]
 impl RecordStore for Bucket {
     async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {

@@ -112,28 +112,21 @@ impl S3Config {
             None if bucket.contains('.') => Some(format!("https://s3.{region}.amazonaws.com/{bucket}")),
             None => origin(&format!("https://{bucket}.s3.{region}.amazonaws.com")),
         };
-        url.ok_or(
-            PARAMS.bad_value("endpoint", "https://HOST:PORT or http://HOST:PORT, without a login or a path"),
-        )
+        url.ok_or(PARAMS.bad_value("endpoint", "https://HOST:PORT or http://, without a login or a path"))
     }
 
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
-        if !(3..=63).contains(&self.bucket.len())
-            || !is_word(&self.bucket, ".-")
-            || self.bucket.contains(|c: char| c.is_ascii_uppercase())
-        {
+        let S3Config { bucket, prefix, .. } = self;
+        if !(3..=63).contains(&bucket.len()) || !is_word(bucket, ".-") || *bucket != bucket.to_lowercase() {
             return Err(PARAMS.place(
                 "a bucket's name has 3 to 63 lower-case letters, digits, dots and hyphens: write s3://BUCKET/PREFIX",
             ));
         }
-        if self.bucket.ends_with("--x-s3") {
-            return Err(
-                PARAMS.place("a directory bucket does not list in order: use a general purpose bucket")
-            );
+        if bucket.ends_with("--x-s3") {
+            return Err(PARAMS.place("a directory bucket lists in no order: use a general purpose bucket"));
         }
-        if self.prefix.len() > key::PREFIX_BYTES_MAX
-            || !self.prefix.split('/').all(|part| is_word(part, "._-=") && !matches!(part, "." | ".."))
-        {
+        let is_part = |part| is_word(part, "._-=") && !matches!(part, "." | "..");
+        if prefix.len() > key::PREFIX_BYTES_MAX || !prefix.split('/').all(is_part) {
             return Err(PARAMS.place(
                 "the prefix must be a path of at most 180 letters, digits and . _ - = /, without an empty part, . or ..",
             ));
@@ -142,9 +135,7 @@ impl S3Config {
             return Err(PARAMS.bad_value("region", "a name such as eu-west-1"));
         }
         if self.bucket_url()?.starts_with("http:") && self.tls_ca.is_some() {
-            return Err(
-                PARAMS.contradiction("tls_ca is given for an http:// endpoint: write https://, or remove it")
-            );
+            return Err(PARAMS.contradiction("tls_ca needs TLS: write https:// in endpoint, or remove it"));
         }
         if self.skew > SKEW_MAX {
             return Err(PARAMS.bad_value("skew", "a time from 0 to 15m"));

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use leasehold_backend_common::{ConfigError, Secret};
 use leasehold_core::ErrorKind;
-use leasehold_record::{StoreError, async_trait};
-use object_store::CredentialProvider;
+use leasehold_record::StoreError;
+use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
 
 use crate::config::{PARAMS, S3Config, http_url, origin};
@@ -66,20 +66,18 @@ impl Signer {
             "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write s3://KEY_ID:SECRET@BUCKET/PREFIX, or add \
              credentials=instance, container or web-identity. AWS profiles are not read",
         ))?;
-        let bad_url = || {
-            PARAMS
-                .contradiction("the address of the credentials service is no HTTP URL: correct its variable")
-        };
+        let bad_url =
+            || PARAMS.contradiction("the credentials service has no HTTP URL: correct its variable");
         let checked = |url: &str| http_url(url).map(String::from).ok_or_else(bad_url);
         let (url, settings) = match credentials {
             Credentials::Keys { id, secret, session_token } => {
-                let token = session_token.as_ref().map_or("-", Secret::expose);
-                if ![id.as_str(), secret.expose(), token].iter().all(|text| is_printable(text.as_bytes())) {
-                    let why = "a key or the session token is empty, or has a line break or another unprintable character";
-                    return Err(PARAMS.contradiction(why));
+                let token = session_token.as_ref().map(|token| token.expose().to_owned());
+                let keys =
+                    AwsCredential { key_id: id.clone(), secret_key: secret.expose().to_owned(), token };
+                for text in [&keys.key_id, &keys.secret_key].into_iter().chain(&keys.token) {
+                    check_printable(text.as_bytes())?;
                 }
-                let keys = Keys { id: id.clone(), secret: secret.clone(), token: session_token.clone() };
-                return Ok(Signer { provider: Arc::new(keys), issuer: None });
+                return Ok(Signer { provider: Arc::new(StaticCredentialProvider::new(keys)), issuer: None });
             }
             Credentials::Instance { endpoint } => {
                 let url = origin(endpoint).ok_or_else(bad_url)?;
@@ -92,12 +90,9 @@ impl Signer {
                 ("http:".to_owned(), vec![(Key::ContainerCredentialsRelativeUri, path.clone())])
             }
             Credentials::Pod { url, token_file } => {
-                if !is_printable(
-                    &PARAMS.read_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token_file.as_ref())?,
-                ) {
-                    return Err(PARAMS
-                        .contradiction("the container's token file must hold a token and no line break"));
-                }
+                let token =
+                    PARAMS.read_file("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token_file.as_ref())?;
+                check_printable(&token)?;
                 let (url, file) = (checked(url)?, (Key::ContainerAuthorizationTokenFile, token_file.clone()));
                 (url.clone(), vec![(Key::ContainerCredentialsFullUri, url), file])
             }
@@ -133,28 +128,9 @@ impl Signer {
     }
 }
 
-/// object_store panics on a header value that is not.
-fn is_printable(text: &[u8]) -> bool {
-    !text.is_empty() && text.iter().all(|byte| (b' '..=b'~').contains(byte))
-}
-
-/// Keys whose secret follows `password_file`.
-#[derive(Debug)]
-struct Keys {
-    id: String,
-    secret: Secret,
-    token: Option<Secret>,
-}
-
-#[async_trait]
-impl CredentialProvider for Keys {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        Ok(Arc::new(AwsCredential {
-            key_id: self.id.clone(),
-            secret_key: self.secret.current().expose().to_owned(),
-            token: self.token.as_ref().map(|token| token.expose().to_owned()),
-        }))
-    }
+/// object_store panics on a header value that is not printable.
+fn check_printable(text: &[u8]) -> Result<(), ConfigError> {
+    let is_printable = !text.is_empty() && text.iter().all(|byte| (b' '..=b'~').contains(byte));
+    let why = "a key or token is empty, or has a line break or another unprintable character: correct it";
+    is_printable.then_some(()).ok_or(PARAMS.contradiction(why))
 }

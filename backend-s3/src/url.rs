@@ -72,14 +72,8 @@ impl S3Config {
         config.credentials = match (id, secret, config.credentials) {
             (None, None, role) => role.or_else(|| keys(&env)),
             (Some(id), Some(secret), None) => Some(Credentials::Keys { id, secret, session_token: None }),
-            (.., Some(_)) => {
-                return Err(PARAMS.contradiction("the URL has both keys and credentials=: remove one"));
-            }
-            _ => {
-                return Err(
-                    PARAMS.contradiction("the URL has half a key: write s3://KEY_ID:SECRET@BUCKET/PREFIX")
-                );
-            }
+            (.., Some(_)) => return Err(PARAMS.contradiction("both keys and credentials= given: remove one")),
+            _ => return Err(PARAMS.contradiction("half a key given: write s3://KEY_ID:SECRET@BUCKET/PREFIX")),
         };
         config.validate()?;
         if config.tls_ca.is_none() && config.bucket_url()?.starts_with("https:") {
@@ -99,9 +93,7 @@ fn keys(env: Env<'_>) -> Option<Credentials> {
 
 fn instance(env: Env<'_>) -> Result<Credentials, ConfigError> {
     if env("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-        return Err(
-            PARAMS.contradiction("AWS_EC2_METADATA_DISABLED forbids credentials=instance: remove one")
-        );
+        return Err(PARAMS.contradiction("AWS_EC2_METADATA_DISABLED forbids credentials=instance: unset it"));
     }
     let endpoint = env("AWS_EC2_METADATA_SERVICE_ENDPOINT");
     Ok(Credentials::Instance { endpoint: endpoint.unwrap_or_else(|| "http://169.254.169.254".to_owned()) })
@@ -120,9 +112,8 @@ fn container(env: Env<'_>) -> Result<Credentials, ConfigError> {
 }
 
 fn web_identity(env: Env<'_>) -> Result<Credentials, ConfigError> {
-    let (role_arn, token_file) =
-        env("AWS_ROLE_ARN").zip(env("AWS_WEB_IDENTITY_TOKEN_FILE")).ok_or(PARAMS.contradiction(
-            "credentials=web-identity needs AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE: set both",
-        ))?;
+    let why = "credentials=web-identity needs AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE: set both";
+    let role = env("AWS_ROLE_ARN").zip(env("AWS_WEB_IDENTITY_TOKEN_FILE"));
+    let (role_arn, token_file) = role.ok_or(PARAMS.contradiction(why))?;
     Ok(Credentials::WebIdentity { role_arn, token_file, endpoint: env("AWS_ENDPOINT_URL_STS") })
 }

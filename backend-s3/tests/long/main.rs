@@ -6,6 +6,7 @@ mod support;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use leasehold_core::{Attempt, ErrorKind, LeaseBackend, Page, ReleaseRequest, Renewal};
@@ -89,8 +90,9 @@ async fn values_that_outgrow_their_record_are_refused() {
 
 #[tokio::test]
 async fn clients_that_start_together_all_connect_and_one_wins() {
-    let config = config("together");
+    let (config, began) = (config("together"), Instant::now());
     let backends = join_all((0..32).map(|_| connect(&config))).await;
+    println!("32 clients connected in {:?}", began.elapsed());
     let attempts = backends.into_iter().map(async |it| it.expect("connected").acquire(&request("job")).await);
     let attempts = join_all(attempts).await.into_iter().map(|attempt| attempt.expect("answered"));
     assert_eq!(attempts.filter(|attempt| matches!(attempt, Attempt::Granted(_))).count(), 1);
