@@ -1,1 +1,158 @@
-//! A Kubernetes API server.
+//! A real Kubernetes API server on its own etcd, for tests. It has no controllers and no nodes.
+#![cfg(feature = "tls")]
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::etcd::EtcdServer;
+use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::redis::StartError;
+use crate::tls::Pki;
+use crate::{Port, Proc, Scratch};
+
+/// The environment variable with the directory of kube-apiserver, kube-scheduler and kubectl.
+pub const KUBERNETES: &str = "LEASEHOLD_TEST_KUBERNETES";
+/// The administrator's token.
+pub const ADMIN_TOKEN: &str = "dummy";
+/// The namespace whose requests [`KubeServer::audited`] returns.
+pub const AUDITED: &str = "audited";
+
+const START_WITHIN: Duration = Duration::from_secs(180);
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const AUDIT_POLICY: &str = "apiVersion: audit.k8s.io/v1
+kind: Policy
+omitStages: [ResponseStarted, ResponseComplete]
+rules: [{level: Metadata, namespaces: [audited], resources: [{group: coordination.k8s.io}]}]
+";
+
+/// An API server with RBAC. It ends on drop.
+#[derive(Debug)]
+pub struct KubeServer {
+    /// First, so that it ends before its directory is removed.
+    proc: Proc,
+    _etcd: EtcdServer,
+    programs: PathBuf,
+    pki: Pki,
+    dir: Scratch,
+    port: Port,
+}
+
+impl KubeServer {
+    /// Starts etcd and the server with these additional options, and waits until it is ready.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start(options: &[&str]) -> Result<Self, StartError> {
+        let failed = |source| StartError::Program { program: "kube-apiserver".into(), source };
+        let programs = crate::installed::path_of(KUBERNETES, "kubernetes", "1.34.3").map_err(failed)?;
+        let (etcd, pki) = (EtcdServer::plain()?, Pki::new().map_err(failed)?);
+        let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
+        let files = [
+            ("tokens.csv", format!("{ADMIN_TOKEN},admin,1,system:masters\n")),
+            ("audit.yaml", AUDIT_POLICY.to_owned()),
+            ("admin", kubeconfig(&pki, port.addr(), &format!("token: {ADMIN_TOKEN}"))),
+        ];
+        files.iter().try_for_each(|(name, text)| std::fs::write(dir.join(name), text)).map_err(failed)?;
+        let paths = [
+            ("tls-cert-file", pki.server().cert),
+            ("tls-private-key-file", pki.server().key),
+            ("service-account-key-file", pki.client().cert),
+            ("service-account-signing-key-file", pki.client().key),
+            ("token-auth-file", dir.join("tokens.csv")),
+            ("audit-policy-file", dir.join("audit.yaml")),
+            ("audit-log-path", dir.join("audit.log")),
+        ];
+        let mut proc = spawn_logged(programs.join("kube-apiserver"), &dir.join("log"), |command| {
+            command
+                .args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"])
+                .args(["--endpoint-reconciler-type=none", "--service-cluster-ip-range=127.1.0.0/24"])
+                .args(["--authorization-mode=RBAC", "--service-account-issuer=https://localhost"])
+                .args([
+                    format!("--etcd-servers=http://{}", etcd.addr()),
+                    format!("--secure-port={}", port.number()),
+                ])
+                .args(options)
+                .args(paths.iter().map(|(flag, path)| format!("--{flag}={}", path.display())));
+        })
+        .map_err(failed)?;
+        let pid = proc.pid();
+        let ready = || {
+            check_port(pid, port.number()).map_err(io::Error::other)?;
+            kubectl(&programs, &dir, &["get", "--raw", "/readyz"])
+        };
+        poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
+        Ok(KubeServer { proc, _etcd: etcd, programs, pki, dir, port })
+    }
+
+    /// Its address.
+    pub fn addr(&self) -> SocketAddr {
+        self.port.addr()
+    }
+
+    /// Its process.
+    pub fn proc(&self) -> &Proc {
+        &self.proc
+    }
+
+    /// The administrator's kubeconfig.
+    pub fn admin(&self) -> PathBuf {
+        self.dir.join("admin")
+    }
+
+    /// The text of a kubeconfig for this server behind `addr`. `user` is a field in YAML, such as `token: dummy`.
+    pub fn kubeconfig(&self, addr: SocketAddr, user: &str) -> String {
+        kubeconfig(&self.pki, addr, user)
+    }
+
+    /// Runs kubectl as the administrator, and returns its output.
+    ///
+    /// # Panics
+    /// If it fails.
+    #[track_caller]
+    pub fn kubectl(&self, args: &[&str]) -> String {
+        kubectl(&self.programs, &self.dir, args).unwrap_or_else(|error| panic!("kubectl {args:?}: {error}"))
+    }
+
+    /// One line of JSON for each request for Leases in the namespace [`AUDITED`], written before it is answered.
+    pub fn audited(&self) -> String {
+        self.dir.read("audit.log")
+    }
+
+    /// Starts kube-scheduler as a client-go candidate for a Lease of 6 s, which it renews within 4 s or exits.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn scheduler(&self, namespace: &str, name: &str, log: &Path) -> io::Result<Proc> {
+        spawn_logged(self.programs.join("kube-scheduler"), log, |command| {
+            command
+                .args(["--secure-port=0", "--leader-elect-retry-period=200ms"])
+                .args(["--leader-elect-lease-duration=6s", "--leader-elect-renew-deadline=4s"])
+                .arg(format!("--kubeconfig={}", self.admin().display()))
+                .arg(format!("--leader-elect-resource-namespace={namespace}"))
+                .arg(format!("--leader-elect-resource-name={name}"));
+        })
+    }
+}
+
+fn kubeconfig(pki: &Pki, addr: SocketAddr, user: &str) -> String {
+    format!(
+        "apiVersion: v1\nkind: Config\ncurrent-context: test\n\
+         contexts: [{{name: test, context: {{cluster: test, user: test}}}}]\n\
+         clusters: [{{name: test, cluster: {{server: 'https://{addr}', certificate-authority: '{}'}}}}]\n\
+         users: [{{name: test, user: {{{user}}}}}]\n",
+        pki.ca().display()
+    )
+}
+
+fn kubectl(programs: &Path, dir: &Scratch, args: &[&str]) -> io::Result<String> {
+    let mut command = Command::new(programs.join("kubectl"));
+    command.arg("--kubeconfig").arg(dir.join("admin")).arg("--cache-dir").arg(dir.join("cache"));
+    let output = command.args(args).stdin(Stdio::null()).output()?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned()),
+        false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned())),
+    }
+}

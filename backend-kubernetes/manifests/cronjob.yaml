@@ -1,0 +1,26 @@
+# Kubernetes can start a job twice, even with concurrencyPolicy: Forbid. This one succeeds once a day. Apply role.yaml first.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: report
+spec:
+  schedule: 0 2 * * *
+  timeZone: Etc/UTC
+  jobTemplate:
+    spec:
+      template:
+        spec:
+          serviceAccountName: leasehold
+          restartPolicy: OnFailure
+          containers:
+            - name: report
+              # Your image, with leasehold in it.
+              image: registry.example.com/app:1.0
+              command: [leasehold, run, --once-per, day, --tz, UTC, --wait, 2h, --max-hold, 1h, report, --, /opt/app/report.sh]
+              env:
+                - name: POD_NAMESPACE
+                  valueFrom:
+                    fieldRef:
+                      fieldPath: metadata.namespace
+                - name: LEASEHOLD_STORE
+                  value: k8s://$(POD_NAMESPACE)

@@ -1,0 +1,118 @@
+//! Requests to the API server, in raw JSON: typed ones would hide `Date` and drop unknown fields.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::stream::{self, BoxStream};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, USER_AGENT};
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::BodyExt;
+use kube_client::Client;
+use kube_client::client::Body;
+use leasehold_core::BootTime;
+use leasehold_record::StoreError;
+use serde_json::Value;
+
+use crate::credentials::Access;
+use crate::error::of_transport;
+
+/// The kubelet replaces a token long before it expires.
+const REREAD_TOKEN_AFTER: Duration = Duration::from_secs(60);
+
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    /// Since the Unix epoch, in whole seconds.
+    pub(crate) date: Option<Duration>,
+    /// Null if the body is not JSON.
+    pub(crate) json: Value,
+}
+
+impl Reply {
+    async fn of(response: Response<Body>) -> Result<Self, StoreError> {
+        let (head, body) = response.into_parts();
+        let date =
+            head.headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        let date = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok());
+        let bytes = body.collect_bytes().await.map_err(of_transport)?;
+        Ok(Reply {
+            status: head.status.as_u16(),
+            date,
+            json: serde_json::from_slice(&bytes).unwrap_or_default(),
+        })
+    }
+
+    pub(crate) fn ok(self) -> Result<Value, StoreError> {
+        if (200..300).contains(&self.status) { Ok(self.json) } else { Err(self.error()) }
+    }
+}
+
+pub(crate) struct Api {
+    pub(crate) access: Arc<Access>,
+    client: Client,
+    token: Option<HeaderValue>,
+    token_read_at: BootTime,
+}
+
+impl Api {
+    pub(crate) async fn open(access: Arc<Access>) -> Result<Self, StoreError> {
+        let (client, token) = (access.client().await?, access.token().await?);
+        Ok(Api { client, token, token_read_at: access.context.now(), access })
+    }
+
+    async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        json: Option<&Value>,
+    ) -> Result<Response<Body>, StoreError> {
+        let mut rereads = self.access.context.now().since(self.token_read_at) >= REREAD_TOKEN_AFTER;
+        loop {
+            if rereads {
+                // The old token may outlast a file that is being replaced.
+                self.token = self.access.token().await.unwrap_or(self.token.clone());
+                self.token_read_at = self.access.context.now();
+            }
+            let request = Request::builder().method(method.clone()).uri(path).header(USER_AGENT, "leasehold");
+            let request = request.header(ACCEPT, "application/json").header(CONTENT_TYPE, "application/json");
+            let body = json.map(serde_json::to_vec).transpose()?.unwrap_or_default();
+            let mut request = request.body(Body::from(body))?;
+            request.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
+            let response = self.client.send(request).await.map_err(of_transport)?;
+            // A request with a rejected token was not applied, so even a write may be sent again.
+            if response.status() != 401 || rereads || self.token.is_none() {
+                return Ok(response);
+            }
+            rereads = true;
+        }
+    }
+
+    pub(crate) async fn call(
+        &mut self,
+        method: Method,
+        path: &str,
+        json: Option<&Value>,
+    ) -> Result<Reply, StoreError> {
+        Reply::of(self.send(method, path, json).await?).await
+    }
+
+    /// The events of a watch, until it ends or fails.
+    pub(crate) async fn events(&mut self, path: &str) -> Result<BoxStream<'static, Value>, StoreError> {
+        let response = self.send(Method::GET, path, None).await?;
+        if response.status() != 200 {
+            return Err(Reply::of(response).await?.error());
+        }
+        Ok(Box::pin(stream::unfold((response.into_body(), Vec::new()), |(body, buffer)| {
+            next_line(body, buffer)
+        })))
+    }
+}
+
+async fn next_line(mut body: Body, mut buffer: Vec<u8>) -> Option<(Value, (Body, Vec<u8>))> {
+    loop {
+        if let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let rest = buffer.split_off(end + 1);
+            return Some((serde_json::from_slice(&buffer).ok()?, (body, rest)));
+        }
+        buffer.extend_from_slice(&body.frame().await?.ok()?.into_data().ok()?);
+    }
+}

@@ -1,0 +1,110 @@
+//! The conformance suite on a real API server.
+
+mod support;
+
+use std::net::SocketAddr;
+use std::process::ExitCode;
+use std::sync::{Arc, LazyLock};
+
+use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
+use leasehold_kubernetes::object_name;
+use leasehold_testkit::kubernetes::ADMIN_TOKEN;
+use leasehold_testkit::{Deployments, Tier};
+use serde_json::{Value, json};
+use support::{SERVER, config, create_namespace, lease_path, request};
+use tokio::sync::OnceCell;
+
+fn main() -> ExitCode {
+    Deployments::default()
+        .with("k8s", Tier::Full, || run(false))
+        .with("k8s-queue", Tier::Full, || run(true))
+        .run()
+}
+
+fn run(has_queue: bool) -> ExitCode {
+    LazyLock::force(&SERVER);
+    suite(move || Box::new(Kubernetes::new(OwnerId::random().fingerprint(), has_queue)))
+}
+
+struct Kubernetes {
+    namespace: String,
+    has_queue: bool,
+    created: OnceCell<()>,
+}
+
+impl Kubernetes {
+    fn new(namespace: String, has_queue: bool) -> Self {
+        Kubernetes { namespace, has_queue, created: OnceCell::new() }
+    }
+}
+
+#[async_trait]
+impl Harness for Kubernetes {
+    fn name(&self) -> &'static str {
+        if self.has_queue { "k8s-queue" } else { "k8s" }
+    }
+
+    async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        self.connect_at(context, SERVER.addr()).await
+    }
+
+    /// The API server needs milliseconds of processor time for each request and each new connection.
+    fn cases_at_once(&self) -> usize {
+        4
+    }
+
+    fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
+        Ok(self)
+    }
+
+    fn fault(&self) -> Option<&dyn FaultInjector> {
+        Some(self)
+    }
+
+    fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
+        Ok(Box::new(Kubernetes::new(namespace.to_owned(), self.has_queue)))
+    }
+}
+
+#[async_trait]
+impl OverTcp for Kubernetes {
+    fn server(&self) -> SocketAddr {
+        SERVER.addr()
+    }
+
+    async fn connect_at(
+        &self,
+        context: BackendContext,
+        addr: SocketAddr,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        self.created.get_or_init(|| create_namespace(&self.namespace)).await;
+        let mut config = config(&self.namespace, addr, &format!("token: {ADMIN_TOKEN}"));
+        config.has_queue = self.has_queue;
+        Ok(Arc::new(leasehold_kubernetes::connect(config, context).await?))
+    }
+
+    fn calls_are_one_request(&self) -> bool {
+        false
+    }
+}
+
+#[async_trait]
+impl FaultInjector for Kubernetes {
+    fn offers(&self, fault: Fault) -> Result<(), &'static str> {
+        match fault {
+            Fault::LoseRecord | Fault::CorruptRecord => Ok(()),
+            _ => Err("the link cases lose each reply of a call in turn"),
+        }
+    }
+
+    async fn inject(&self, fault: Fault, name: &LeaseName) -> Result<(), String> {
+        let path = lease_path(&self.namespace, &object_name(&format!("lease/{}", name.as_str())));
+        let corrupt = json!({"metadata": {"annotations": {"leasehold/record": "{}"}}});
+        let (status, said) = match fault {
+            Fault::CorruptRecord => request("PATCH", &path, corrupt).await,
+            _ => request("DELETE", &path, Value::Null).await,
+        };
+        if status == 200 { Ok(()) } else { Err(said.to_string()) }
+    }
+}

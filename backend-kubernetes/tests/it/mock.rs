@@ -1,0 +1,75 @@
+//! A server on loopback that keeps what is put, and compares nothing.
+
+use std::collections::HashMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::{Value, json};
+
+/// The server's clock, which stands still.
+pub(crate) const NOW: &str = "2026-01-01T00:10:00.000000Z";
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) leases: HashMap<String, Value>,
+    pub(crate) puts: usize,
+    /// The status of every PUT, if they are to fail.
+    pub(crate) failure: Option<u16>,
+    pub(crate) hides_date: bool,
+}
+
+pub(crate) struct Mock {
+    pub(crate) addr: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+impl Mock {
+    pub(crate) fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let mock = Mock { addr: listener.local_addr().expect("an address"), state: Arc::default() };
+        let state = Arc::clone(&mock.state);
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let state = Arc::clone(&state);
+                std::thread::spawn(move || answer(&stream, &state));
+            }
+        });
+        mock
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic under it")
+    }
+}
+
+fn answer(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
+    let mut reader = BufReader::new(stream);
+    let head: Vec<_> =
+        reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    let mut body = vec![0; length.unwrap_or(0)];
+    reader.read_exact(&mut body).ok()?;
+    let (method, path) = head.first()?.strip_suffix(" HTTP/1.1")?.split_once(' ')?;
+    let (name, mut state) = (path.rsplit('/').next()?.to_owned(), state.lock().ok()?);
+    state.puts += usize::from(method == "PUT");
+    let (status, reply) = match (method, state.failure, state.leases.get(&name).cloned()) {
+        ("PUT", Some(status), _) => (status, json!({"message": "planted"})),
+        ("PUT", ..) => {
+            let mut lease: Value = serde_json::from_slice(&body).ok()?;
+            lease["metadata"]["uid"] = "1".into();
+            lease["metadata"]["resourceVersion"] = state.puts.to_string().into();
+            state.leases.insert(name, lease.clone());
+            (200, lease)
+        }
+        (_, _, Some(lease)) => (200, lease),
+        _ => (404, json!({"details": {"kind": "leases"}})),
+    };
+    let now = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(1_767_226_200));
+    let date = if state.hides_date { String::new() } else { format!("date: {now}\r\n") };
+    let reply = reply.to_string();
+    let head =
+        format!("HTTP/1.1 {status} X\r\n{date}connection: close\r\ncontent-length: {}\r\n\r\n", reply.len());
+    stream.write_all((head + &reply).as_bytes()).ok()
+}
