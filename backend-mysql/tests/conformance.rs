@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode};
-use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::mysql::{MYSQL, MysqlServer};
 use leasehold_testkit::{Deployments, Tier};
 
 static SERVER: LazyLock<MysqlServer> = LazyLock::new(|| {
@@ -38,7 +38,8 @@ impl Harness for Mysql {
     }
 
     fn cases_at_once(&self) -> usize {
-        14
+        // MySQL takes more CPU time per login, and some cases log in for each request that they stall.
+        if std::env::var_os(MYSQL).is_some() { 6 } else { 12 }
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
