@@ -85,33 +85,31 @@ impl Bucket {
         Ok((found, reply))
     }
 
+    /// `None` if it lost to a write in progress. It was not applied then, and its condition may not have been checked.
     pub(crate) async fn put(
         &self,
         object: &str,
         expected: Option<&str>,
         bytes: Vec<u8>,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<Option<Written>, StoreError> {
         let update =
             |e_tag: &str| PutMode::Update(UpdateVersion { e_tag: Some(e_tag.to_owned()), version: None });
         let mode = expected.map_or(PutMode::Create, update);
         let put = self.client.put_opts(&path(object)?, bytes.into(), mode.into()).await;
         let reply = self.reply()?;
         match (put.ok().and_then(|put| put.e_tag), reply.status.as_u16(), reply.code.as_str()) {
-            (Some(e_tag), ..) => Ok(Written::Done(e_tag)),
-            // 409: it lost to a write that was in progress.
-            (_, 409 | 412, _) | (_, 404, "NoSuchKey") => Ok(Written::Conflict),
+            (Some(e_tag), ..) => Ok(Some(Written::Done(e_tag))),
+            (_, 409, "ConditionalRequestConflict" | "OperationAborted") => Ok(None),
+            (_, 409 | 412, _) | (_, 404, "NoSuchKey") => Ok(Some(Written::Conflict)),
             _ => Err(of_reply(&reply, "s3:PutObject")),
         }
     }
 }
 
 fn path(object: &str) -> Result<Path, StoreError> {
-    Path::parse(object).ok().filter(|_| object.len() <= key::OBJECT_BYTES_MAX).ok_or_else(|| {
-        StoreError::refused(
-            ErrorKind::ConfigInvalid,
-            "the name does not fit into an object's key: shorten it",
-        )
-    })
+    let message = "the name does not fit into an object's key: shorten it";
+    let path = Path::parse(object).ok().filter(|_| object.len() <= key::OBJECT_BYTES_MAX);
+    path.ok_or_else(|| StoreError::refused(ErrorKind::ConfigInvalid, message))
 }
 
 #[async_trait]
@@ -122,7 +120,8 @@ impl RecordStore for Bucket {
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
-        self.put(&key::object(self.prefix(), key), expected, body.bytes.clone()).await
+        let written = self.put(&key::object(self.prefix(), key), expected, body.bytes.clone()).await?;
+        Ok(written.unwrap_or(Written::Conflict))
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
@@ -130,14 +129,17 @@ impl RecordStore for Bucket {
         let (directory, mut keys) = (format!("{}/{kind}", self.prefix()), Vec::<String>::new());
         let offset = Some(key::stem(self.prefix(), from).chars().take(key::OBJECT_BYTES_MAX).collect());
         let mut page = PaginatedListOptions { offset, max_keys: Some(limit), ..Default::default() };
+        let is_token = |token: &String| !token.is_empty();
         while keys.len() < limit {
             let listed = self.client.list_paginated(Some(&directory), page.clone()).await;
             let reply = self.reply()?;
-            let listed = listed.map_err(|_| of_reply(&reply, "s3:ListBucket"))?;
+            // object_store takes any XML without a token for the last page, and a migration would then skip holders.
+            let listed = listed.ok().filter(|it| reply.is_last_page || it.page_token.iter().any(is_token));
+            let listed = listed.ok_or_else(|| of_reply(&reply, "s3:ListBucket"))?;
             let objects = listed.result.objects.iter();
             let records = objects.filter_map(|object| key::record(self.prefix(), object.location.as_ref()));
             keys.extend(records.filter(|key| key.as_str() >= from));
-            let Some(token) = listed.page_token.filter(|token| !token.is_empty()) else { break };
+            let Some(token) = listed.page_token.filter(is_token) else { break };
             // Other objects have filled the page, and there may be many.
             (page.page_token, page.max_keys) = (Some(token), None);
         }

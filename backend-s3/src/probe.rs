@@ -9,7 +9,7 @@ use leasehold_record::{StoreError, Written};
 use crate::bucket::Bucket;
 
 const CONTENTS: &str = "leasehold tests conditional writes on this object. ";
-/// A write that matches can lose to one that is still in progress.
+/// Two suffice on a correct server: one to create the object, and one to replace it.
 const TRIES: usize = 5;
 
 pub(crate) fn object(prefix: &str) -> String {
@@ -20,10 +20,9 @@ pub(crate) async fn conditions(bucket: &Bucket) -> Result<(), StoreError> {
     let object = &object(bucket.prefix());
     let stale = replaced_version(bucket, object).await?;
     for (expected, header) in [(None, "If-None-Match"), (Some(stale.as_str()), "If-Match")] {
-        if bucket.put(object, expected, contents()).await? != Written::Conflict {
-            return Err(unsupported(&format!(
-                "ignores {header}, so it would grant a lease to several holders"
-            )));
+        if put(bucket, object, expected).await? != Written::Conflict {
+            let fault = format!("ignores {header}, so it would grant a lease to several holders");
+            return Err(unsupported(&fault));
         }
     }
     Ok(())
@@ -33,9 +32,10 @@ pub(crate) async fn conditions(bucket: &Bucket) -> Result<(), StoreError> {
 async fn replaced_version(bucket: &Bucket, object: &str) -> Result<String, StoreError> {
     let mut seen = version(bucket, object).await?;
     for _ in 0..TRIES {
-        let now = match bucket.put(object, seen.as_deref(), contents()).await? {
-            Written::Done(version) => Some(version),
-            Written::Conflict => version(bucket, object).await?,
+        let now = match put(bucket, object, seen.as_deref()).await? {
+            Written::Done(version) if seen.is_some() => Some(version),
+            // Also after a create, because leases are replaced with the ETag of a read, which a proxy can alter.
+            _ => version(bucket, object).await?,
         };
         match seen {
             Some(seen) if now.as_ref().is_some_and(|now| *now != seen) => return Ok(seen),
@@ -55,8 +55,13 @@ async fn version(bucket: &Bucket, object: &str) -> Result<Option<String>, StoreE
     }
 }
 
-fn contents() -> Vec<u8> {
-    format!("{CONTENTS}{}\n", OwnerId::random().to_hex()).into_bytes()
+/// Repeats a write that lost to one in progress, which proves nothing. The call's timeout ends the loop.
+async fn put(bucket: &Bucket, object: &str, expected: Option<&str>) -> Result<Written, StoreError> {
+    loop {
+        let contents = format!("{CONTENTS}{}\n", OwnerId::random().to_hex());
+        let Some(written) = bucket.put(object, expected, contents.into_bytes()).await? else { continue };
+        return Ok(written);
+    }
 }
 
 fn unsupported(fault: &str) -> StoreError {

@@ -36,6 +36,8 @@ pub(crate) struct Reply {
     pub(crate) status: StatusCode,
     /// Such as `NoSuchKey`, or empty. The rest of an error is never shown, because it can repeat the session token (I12).
     pub(crate) code: String,
+    /// The body says that a list ends here.
+    pub(crate) is_last_page: bool,
     headers: HeaderMap,
 }
 
@@ -124,7 +126,8 @@ impl Transport {
         };
         let code = if head.status.is_success() { None } else { code_in(&body) };
         let code = code.unwrap_or_default().to_owned();
-        let reply = Reply { status: head.status, code, headers: head.headers.clone() };
+        let is_last_page = str::from_utf8(&body).is_ok_and(|xml| xml.contains("<IsTruncated>false<"));
+        let reply = Reply { status: head.status, code, is_last_page, headers: head.headers.clone() };
         Ok((reply, HttpResponse::from_parts(head, body.into())))
     }
 }

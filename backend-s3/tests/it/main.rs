@@ -126,6 +126,19 @@ async fn a_list_spans_pages_skips_other_objects_and_refuses_disorder() {
     assert_refused(listed, ErrorKind::Unsupported, "byte order");
 }
 
+#[tokio::test]
+async fn a_list_that_is_cut_short_or_is_no_list_is_refused() {
+    let (mock, backend) = connected().await;
+    for number in 0..8 {
+        hold(&backend, &number.to_string()).await;
+    }
+    for fault in [Fault::ListsWithoutToken, Fault::Answers("GET", 200, "InternalError")] {
+        mock.state().fault = fault;
+        let listed = backend.facets().admin.expect("offered").list("", &Page::first()).await;
+        assert_refused(listed, ErrorKind::Unsupported, "not understood");
+    }
+}
+
 /// The variables of every kind of role, which all lead to the mock.
 fn roles(mock: &Mock, dir: &Scratch) -> String {
     std::fs::write(dir.join("token"), "token").expect("written");
@@ -167,11 +180,24 @@ async fn a_role_is_used_on_request_and_its_keys_are_kept() {
 }
 
 #[tokio::test]
+async fn a_throttled_credentials_service_is_unavailable() {
+    for (source, method, status, code) in
+        [("instance", "PUT", 429, ""), ("web-identity", "POST", 400, "Throttling")]
+    {
+        let (mock, dir) = (Mock::start(Fault::Answers(method, status, code)), Scratch::new());
+        let config = parse(&format!("leases?credentials={source}"), &roles(&mock, &dir)).expect("valid");
+        assert_refused(connect(&config).await, ErrorKind::Unavailable, &format!("HTTP {status}"));
+    }
+}
+
+#[tokio::test]
 async fn a_server_that_cannot_be_trusted_is_refused() {
     for (fault, advice) in [
         (Fault::Ignores("If-None-Match"), "ignores If-None-Match"),
         (Fault::Ignores("If-Match"), "ignores If-Match"),
+        (Fault::HidesBehindRace, "ignores If-Match"),
         (Fault::RejectsEveryReplace, "rejects writes"),
+        (Fault::WeakensETags, "rejects writes"),
         (Fault::Answers("PUT", 501, "NotImplemented"), "conditional writes"),
         (Fault::HasNoDate, "Date"),
     ] {
@@ -201,9 +227,9 @@ async fn a_write_that_may_have_been_applied_is_unknown_and_sent_once() {
 
 #[tokio::test]
 async fn a_write_that_loses_a_race_is_decided_again() {
-    let mock = Mock::start(Fault::LosesOneRace);
+    let mock = Mock::start(Fault::LosesRaces(8));
     let backend = connect(&config(&mock)).await.expect("connected");
-    mock.state().fault = Fault::LosesOneRace;
+    mock.state().fault = Fault::LosesRaces(1);
     hold(&backend, "job").await;
     assert_eq!(mock.count("PUT", "/lease/"), 2);
 }

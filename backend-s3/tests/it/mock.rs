@@ -21,12 +21,18 @@ pub(crate) enum Fault {
     CutsWrites,
     /// Applies a write, and answers 500.
     FailsWrites,
-    /// Answers the next write with 409.
-    LosesOneRace,
+    /// Answers this many writes with 409.
+    LosesRaces(u8),
+    /// Ignores `If-Match`, but answers the first stale replace with 409.
+    HidesBehindRace,
+    /// Reads return weak ETags, as through a proxy that compresses.
+    WeakensETags,
     /// Answers requests of this method with this status and code.
     Answers(&'static str, u16, &'static str),
     HasNoDate,
     ListsBackwards,
+    /// Cuts a list short without a token, as a server with only the first version of the list API does.
+    ListsWithoutToken,
 }
 
 #[derive(Default)]
@@ -121,8 +127,14 @@ impl State {
         };
         match self.fault {
             Fault::Answers(of, status, code) if of == method => return error(status, code),
-            Fault::LosesOneRace if method == "PUT" => {
-                self.fault = Fault::None;
+            Fault::LosesRaces(left @ 1..) if method == "PUT" => {
+                self.fault = Fault::LosesRaces(left - 1);
+                return error(409, "ConditionalRequestConflict");
+            }
+            Fault::HidesBehindRace
+                if headers.get("if-match").is_some_and(|it| *it != self.objects[path].0) =>
+            {
+                self.fault = Fault::Ignores("If-Match");
                 return error(409, "ConditionalRequestConflict");
             }
             _ => {}
@@ -135,7 +147,9 @@ impl State {
         }
         let found = self.objects.get(path).cloned();
         if method == "GET" {
-            return found.map_or_else(|| error(404, "NoSuchKey"), |(e_tag, bytes)| (200, e_tag, bytes));
+            let Some((e_tag, bytes)) = found else { return error(404, "NoSuchKey") };
+            let weak = if self.fault == Fault::WeakensETags { "W/" } else { "" };
+            return (200, format!("{weak}{e_tag}"), bytes);
         }
         let condition = |name: &'static str| {
             headers.get(&name.to_lowercase()).filter(|_| self.fault != Fault::Ignores(name))
@@ -162,13 +176,15 @@ impl State {
             keys.filter(|key| key.starts_with(&*query["prefix"]) && *key > &**after).take(PAGE).collect();
         let token =
             keys.get(PAGE - 1).map(|last| format!("<NextContinuationToken>{last}</NextContinuationToken>"));
+        let mut end = format!("<IsTruncated>{}</IsTruncated>", token.is_some());
+        end.extend(token.filter(|_| self.fault != Fault::ListsWithoutToken));
         if self.fault == Fault::ListsBackwards {
             keys.reverse();
         }
         let rest = "<Size>1</Size><LastModified>2020-01-01T00:00:00Z</LastModified>";
         let contents: Vec<_> =
             keys.iter().map(|key| format!("<Contents><Key>{key}</Key>{rest}</Contents>")).collect();
-        format!("<ListBucketResult>{}{}</ListBucketResult>", contents.concat(), token.unwrap_or_default())
+        format!("<ListBucketResult>{}{end}</ListBucketResult>", contents.concat())
     }
 }
 
