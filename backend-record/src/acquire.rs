@@ -30,7 +30,7 @@ impl Call<'_> {
             let cached = *client.meta.lock();
             // Readers adopt a joint token before the last read, and a seal may have been lifted.
             let needs_fresh = cached.is_sealed() || (request.is_joint && seen.slot.version.is_some());
-            let meta = match fresh {
+            let meta = match &fresh {
                 Some(fresh) => fresh.data,
                 None if own.is_some() || (needs_fresh && seen.live().is_none()) => self.read_meta().await?,
                 None => cached,
@@ -43,8 +43,10 @@ impl Call<'_> {
             });
             // A joint grant always replaces a record, so it has seen the name's last token.
             let was_blind = !request.is_joint;
+            // A token that was made from a cached floor may have missed any raise.
+            let is_below = was_blind && seen.slot.data.guessed_by == Some(client.id) && own <= meta.floor();
             if (!is_confirmed || meta.is_sealed())
-                && own.is_some_and(|own| meta.may_have_missed(own, was_blind))
+                && own.is_some_and(|own| is_below || meta.may_have_missed(own, was_blind))
             {
                 request.token_floor = request.token_floor.max(meta.floor());
             }
@@ -60,6 +62,7 @@ impl Call<'_> {
             self.announce_epoch(grant.token, meta.epoch).await?;
             let is_repeated = own == Some(grant.token);
             seen.slot.data.is_pending = request.is_joint && !(is_confirmed && is_repeated);
+            seen.slot.data.guessed_by = (was_blind && fresh.is_none() && own.is_none()).then_some(client.id);
             if !self.apply(&mut seen, write).await? {
                 continue;
             }

@@ -24,6 +24,7 @@ const KEYS_PER_LIST: usize = 512;
 
 /// The state that a backend shares with its waiters.
 pub(crate) struct Client {
+    pub(crate) id: u32,
     pub(crate) options: Options,
     pub(crate) profile: Profile,
     pub(crate) context: BackendContext,
@@ -42,6 +43,7 @@ impl Client {
         let (size, lender) = (options.renewal_connections(), Some(Arc::clone(&calls)));
         Client {
             renewals: Pool::new(Arc::clone(&connect), context.clone(), size, lender),
+            id: fastrand::u32(..),
             meta: Mutex::default(),
             calls,
             profile: options.profile(),
@@ -166,7 +168,8 @@ impl<'a> Call<'a> {
             keys.split_at(keys.len() - usize::from(keys.last().is_some_and(|key| key == META)));
         let mut raw = Vec::with_capacity(keys.len() + 1);
         for round in keys.chunks(keys_per_read.saturating_mul(connections)) {
-            if !raw.is_empty() {
+            // A call that is retrying keeps its deadline, or it would never end.
+            if !raw.is_empty() && self.conflicts == 0 {
                 self.extend();
             }
             let mut reads = Vec::new();

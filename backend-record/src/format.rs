@@ -101,6 +101,8 @@ pub(crate) struct Lease {
     /// A joint grant that may have got past a seal. Its first renewal checks that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_pending: bool,
+    /// The client that made the token from its cached floor. Only it knows whether it has checked the token since.
+    pub(crate) guessed_by: Option<u32>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -104,6 +104,7 @@ impl Call<'_> {
             ttl_ns: record.expires.as_nanos() - seen.now.as_nanos(),
             stamp_us: old.stamp_us.clamp(read.store_us, at_reply_us),
             is_pending: old.is_pending && owner.is_some(),
+            guessed_by: old.guessed_by.filter(|_| owner.is_some()),
             acquired_unix_ms: record.acquired_unix_ms,
             info: record.info.to_json(),
             revoked: seen.slot.data.revoked.take().filter(|revoked| Some(revoked.owner) != owner),
@@ -159,6 +160,7 @@ impl Call<'_> {
             if is_unchecked && self.read_meta().await?.may_have_missed(old.token, false) {
                 return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
             }
+            seen.slot.data.guessed_by = None;
             self.announce_epoch(new.token, old.token.epoch()).await?;
             if self.apply(&mut seen, write).await? {
                 if !renewal.is_joint {

@@ -113,6 +113,25 @@ async fn a_call_that_keeps_conflicting_pauses() {
 }
 
 #[tokio::test]
+async fn a_call_that_keeps_conflicting_times_out_on_a_single_connection() {
+    let mut world = World::of(Memory::coarse());
+    world.store.options.connections = 1;
+    let (client, clock, request) = (world.client().await, world.clock.clone(), world.request());
+    world.store.contents.lock().during_request = Some(Box::new(move |contents| {
+        clock.advance(OP_TIMEOUT / 5);
+        if contents.requests < 100 {
+            put(contents, "lease/job", r#"{"ttl_ns":0,"stamp_us":0,"acquired_unix_ms":0,"info":""}"#);
+            contents.records.get_mut("lease/job").expect("planted").0 = contents.requests.to_string();
+        }
+    }));
+    let ticking = Box::pin(world.until(Duration::from_millis(1), |_| false));
+    let Either::Left((result, _)) = select(client.acquire(&request), ticking).await else {
+        unreachable!("the clock is advanced for ever")
+    };
+    assert_eq!(result.expect_err("always overtaken").kind(), ErrorKind::Timeout);
+}
+
+#[tokio::test]
 async fn one_timeout_discards_all_connections_that_were_dropped_silently() {
     let world = World::unqueued();
     let client = world.client().await;

@@ -207,6 +207,26 @@ async fn a_cached_floor_or_seal_that_is_out_of_date_decides_nothing() {
 }
 
 #[tokio::test]
+async fn a_retry_does_not_return_a_token_that_was_made_from_an_outdated_floor() {
+    let world = World::of(Memory::coarse());
+    let (client, other, request) = (world.client().await, world.client().await, world.request());
+    let floor = Token::from_parts(0, Token::NATIVE_MAX - 100).expect("a token");
+    other.facets().admin.expect("offered").raise_floor(None, floor).await.expect("raised");
+    world.store.contents.lock().lose_reply.insert("lease/job".to_owned());
+    assert_eq!(client.acquire(&request).await.expect_err("no reply").effect(), Effect::Unknown);
+    assert!(granted(client.acquire(&request).await).expect("its own").token > floor);
+
+    // A token that was returned stays, whichever client asks again.
+    for (name, again) in [("a", &client), ("b", &other)] {
+        let mut request = world.request();
+        request.name = name.parse().expect("a name");
+        let token = granted(client.acquire(&request).await).expect("free").token;
+        other.facets().admin.expect("offered").raise_floor(None, token).await.expect("raised");
+        assert_eq!(granted(again.acquire(&request).await).expect("its own").token, token);
+    }
+}
+
+#[tokio::test]
 async fn a_quorum_refuses_record_stores() {
     let world = World::of(Memory::exact());
     let mut nodes: Vec<Arc<dyn LeaseBackend>> = Vec::new();
