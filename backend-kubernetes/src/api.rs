@@ -77,7 +77,7 @@ impl Api {
             let body = json.map(serde_json::to_vec).transpose()?.unwrap_or_default();
             let mut request = request.body(Body::from(body))?;
             request.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
-            let response = self.client.send(request).await.map_err(of_transport)?;
+            let response = Arc::clone(&self.access).send(self.client.clone(), request).await?;
             // A request with a rejected token was not applied, so even a write may be sent again.
             if response.status() != 401 || rereads || self.token.is_none() {
                 return Ok(response);

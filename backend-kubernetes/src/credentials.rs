@@ -2,10 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::HeaderValue;
+use http::{HeaderValue, Method, Request, Response};
+use kube_client::client::Body;
 use kube_client::config::{Kubeconfig, KubeconfigError};
 use kube_client::{Client, Config, Error};
 use leasehold_backend_common::{Errors, timeout};
@@ -13,6 +15,7 @@ use leasehold_core::{BackendContext, BackendError, ErrorKind};
 use leasehold_record::StoreError;
 
 use crate::config::{KubernetesConfig, STORE};
+use crate::error::of_transport;
 
 /// The server ends a watch after this time, so a connection that is silent for longer is dead.
 pub(crate) const WATCH_FOR: Duration = Duration::from_secs(300);
@@ -26,6 +29,7 @@ pub(crate) struct Access {
     pub(crate) is_namespace_checked: AtomicBool,
     /// A credential plugin runs for each new client, which takes too long for a call. So all connections then use one.
     shared: Option<Client>,
+    has_detached_read: AtomicBool,
 }
 
 impl Access {
@@ -67,6 +71,7 @@ impl Access {
             token_file,
             is_namespace_checked: AtomicBool::new(false),
             shared,
+            has_detached_read: AtomicBool::new(false),
         })
     }
 
@@ -76,6 +81,29 @@ impl Access {
         match &self.shared {
             Some(client) => Ok(client.clone()),
             None => self.context.io().spawn_blocking(|| client(config)).await?.map_err(invalid),
+        }
+    }
+
+    /// A plugin renews its token inside a request, and the token is lost if that request is dropped. So one read at a time
+    /// outlasts its call: otherwise a plugin that is slower than `op_timeout` would never succeed.
+    pub(crate) async fn send(
+        self: Arc<Self>,
+        client: Client,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, StoreError> {
+        let may_detach = self.shared.is_some() && *request.method() == Method::GET;
+        if !may_detach || self.has_detached_read.swap(true, Ordering::Relaxed) {
+            return client.send(request).await.map_err(of_transport);
+        }
+        let access = Arc::clone(&self);
+        let reading = self.context.io().spawn(async move {
+            let response = access.context.timeout(timeout::MAX, client.send(request)).await;
+            access.has_detached_read.store(false, Ordering::Relaxed);
+            response
+        });
+        match reading.await? {
+            Some(response) => response.map_err(of_transport),
+            None => Err(StoreError::unknown(ErrorKind::Timeout, "the API server did not answer in time")),
         }
     }
 
@@ -107,7 +135,7 @@ fn find(settings: &KubernetesConfig) -> Result<Config, String> {
         KubeconfigError::ReadConfig(error, _) => error.kind() == io::ErrorKind::NotFound,
         error => matches!(error, KubeconfigError::FindPath),
     };
-    let mut file = match settings.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from) {
+    let mut file = match settings.kubeconfig.as_ref().map_or_else(read_default, Kubeconfig::read_from) {
         Err(error) if !is_named && is_absent(&error) => {
             return Config::incluster_env().map_err(|error| {
                 format!(
@@ -127,6 +155,14 @@ fn find(settings: &KubernetesConfig) -> Result<Config, String> {
         .proxy_url
         .take_if(|url| !proxies.iter().any(|own| own.parse().is_ok_and(|own: http::Uri| own == *url)));
     Ok(config)
+}
+
+/// kubectl skips the missing files of `KUBECONFIG`, whereas kube-client fails on them.
+fn read_default() -> Result<Kubeconfig, KubeconfigError> {
+    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let present = std::env::split_paths(&paths).filter(|path| !matches!(path.try_exists(), Ok(false)));
+    let merged = present.map(Kubeconfig::read_from).reduce(|merged, next| merged?.merge(next?));
+    merged.unwrap_or_else(Kubeconfig::read)
 }
 
 fn of_kubeconfig(error: KubeconfigError) -> String {

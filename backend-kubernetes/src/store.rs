@@ -24,8 +24,9 @@ impl Leases {
     pub(crate) async fn open(access: Arc<Access>) -> Result<Self, StoreError> {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", access.settings.namespace);
         let mut leases = Leases { api: Api::open(access).await?, path };
-        if !leases.api.access.is_namespace_checked.swap(true, Ordering::Relaxed) {
+        if !leases.api.access.is_namespace_checked.load(Ordering::Relaxed) {
             leases.prepare().await?;
+            leases.api.access.is_namespace_checked.store(true, Ordering::Relaxed);
         }
         Ok(leases)
     }

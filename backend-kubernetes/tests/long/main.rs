@@ -1,6 +1,7 @@
 //! Permissions, credentials, manifests and client-go, on a real API server.
 
 mod client_go;
+mod credentials;
 #[path = "../support/mod.rs"]
 mod support;
 
@@ -132,6 +133,14 @@ async fn a_missing_namespace_a_wrong_token_and_a_wrong_authority_are_explained()
         let error = connect(config).await.expect_err(advice);
         assert_eq!((error.kind(), error.effect()), (kind, Effect::None), "{error}");
         assert!(error.message().contains(advice), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_namespace_is_noticed_whichever_connection_opens_first() {
+    for _ in 0..20 {
+        let error = connect(config("mistyped", &format!("token: {ADMIN_TOKEN}"))).await.expect_err("missing");
+        assert!(error.message().contains("create the namespace"), "{error}");
     }
 }
 
