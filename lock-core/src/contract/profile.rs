@@ -126,6 +126,9 @@ pub struct Profile {
     pub queue: Declared,
     /// Whether `keep_for` of a release is honoured.
     pub keep_for: Declared,
+    /// The most bytes that the fenced values of one name may take together, if the store limits that. The name and each key
+    /// count as JSON strings, and each value as Base64 plus 48 bytes. A migration refuses a target that is too small.
+    pub fenced_bytes_max: Option<usize>,
 }
 
 /// Whether a store declares a capability.
@@ -161,6 +164,7 @@ impl Profile {
             joint_renewal: Declared::No,
             queue: Declared::No,
             keep_for: Declared::Yes,
+            fenced_bytes_max: None,
         }
     }
 

@@ -30,6 +30,20 @@ pub enum MigrationError {
         /// One of the names.
         first: LeaseName,
     },
+    /// The fenced values of some names exceed the target's [`fenced_bytes_max`](crate::Profile::fenced_bytes_max).
+    #[error(
+        "the fenced values of {count} names are too large for the target: those of {largest:?} would take {bytes} bytes there, and it allows {bytes_max} per name; nothing was changed. Purge or shrink them, or choose another store"
+    )]
+    ValuesTooLarge {
+        /// The number of such names.
+        count: usize,
+        /// The one with the most bytes.
+        largest: LeaseName,
+        /// What its values would take in the target.
+        bytes: usize,
+        /// The target's limit.
+        bytes_max: usize,
+    },
     /// The source has no held names, fenced values or tokens, so it may be the wrong store.
     #[error(
         "the source shows no sign of use; nothing was changed. Check its address, database and namespace, and that source and target are not swapped"

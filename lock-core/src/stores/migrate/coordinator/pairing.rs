@@ -54,6 +54,7 @@ impl Migration {
             return Err(MigrationError::SourceUnused);
         }
         self.refuse_used_target().await?;
+        self.refuse_large_values().await?;
         self.refuse_missing_rights().await?;
         self.tell_apart().await?;
 

@@ -184,8 +184,8 @@ impl Migration {
     ///
     /// # Errors
     /// [`MigrationError::AnotherMigration`], [`MigrationError::TargetInUse`],
-    /// [`MigrationError::TargetHasValues`], and a store's error, such as a name that is not valid in the
-    /// target.
+    /// [`MigrationError::TargetHasValues`], [`MigrationError::ValuesTooLarge`], and a store's error, such as a name that is
+    /// not valid in the target.
     ///
     /// # Cancel safety
     /// Dropping the future has no side effects.
@@ -198,6 +198,7 @@ impl Migration {
         self.refuse_taken_target(here.as_ref().map_or("", |here| &here.id)).await?;
         self.refuse_unfinished().await?;
         self.refuse_used_target().await?;
+        self.refuse_large_values().await?;
         let target = self.at(Side::Target)?;
         let (mut names, mut waiting) = (0, Some(0));
         let mut walk = Walk::new(self.admin(Side::Source)?);

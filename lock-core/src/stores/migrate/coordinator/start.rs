@@ -21,6 +21,7 @@ impl Migration {
         if !lost.is_empty() {
             return Err(MigrationError::NotAccepted { lost });
         }
+        self.refuse_large_values().await?;
         self.refuse_missing_rights().await?;
         self.refuse_used_target().await?;
         if is_stranded {

@@ -126,6 +126,28 @@ impl Difference {
 }
 
 impl Migration {
+    /// Refuses values whose copy would fail on every attempt. Writes nothing.
+    pub(super) async fn refuse_large_values(&self) -> Result<(), MigrationError> {
+        let Some(bytes_max) = self.at(Side::Target)?.profile().fenced_bytes_max else { return Ok(()) };
+        let from = self.values(Side::Source)?;
+        let (mut count, mut largest) = (0, None);
+        let mut chunks = pin!(moving(self.movable(Side::Source)?).chunks(NAMES_AT_ONCE));
+        while let Some(names) = chunks.next().await {
+            let names: Vec<LeaseName> = names.into_iter().collect::<Result<_, _>>()?;
+            let sizes = try_join_all(names.iter().map(|name| stored_bytes(from, name))).await?;
+            for found in sizes.into_iter().zip(names).filter(|(bytes, _)| *bytes > bytes_max) {
+                count += 1;
+                largest = largest.max(Some(found));
+            }
+        }
+        match largest {
+            Some((bytes, largest)) => {
+                Err(MigrationError::ValuesTooLarge { count, largest, bytes, bytes_max })
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Makes the target's values those of the source, unless something has to end first.
     pub(super) async fn copy_values(&self, change: &Change) -> Result<Option<Waiting>, MigrationError> {
         if let Some(name) = self.fence_out_interrupted_batch().await? {
@@ -194,6 +216,18 @@ impl Migration {
         }
         self.mark_done(&batch).await.map(|()| None)
     }
+}
+
+/// The size of a name's values, as [`Profile::fenced_bytes_max`](crate::Profile::fenced_bytes_max) counts it.
+async fn stored_bytes(store: &dyn FencedStore, name: &LeaseName) -> Result<usize, BackendError> {
+    let quoted = |text: &str| serde_json::Value::from(text).to_string().len();
+    let mut bytes = quoted(name.as_str());
+    for key in store.list(name, "").await? {
+        if let Some(found) = store.get(name, &key).await? {
+            bytes += quoted(&key) + found.value.len().div_ceil(3) * 4 + 48;
+        }
+    }
+    Ok(bytes)
 }
 
 async fn compare(
