@@ -23,12 +23,13 @@ mod run;
 mod store;
 mod work;
 
-// The scenario `records`, which is `leases` on another store.
+// The store of `records` and `waiting-records`, which are `leases` and `waiting` through the record layer.
 mod records;
 
 // The scenario `waiting`.
 mod waiting;
 
 pub use counts::Counts;
+pub use records::StoreDefect;
 pub use search::{Outcome, Scenario, search};
-pub use waiting::{Wrap, simulate_behind};
+pub use waiting::{Wrap, simulate_behind, simulate_on_records};

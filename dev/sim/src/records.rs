@@ -1,21 +1,23 @@
-//! The store of the scenario `records`: compare-and-swap only, with the product's own record layer in front of it.
+//! A store that only has compare-and-swap, with the product's own record layer in front of it.
 //!
 //! Every read and write is a message of its own, so writes arrive late, out of order, or without a reply.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::{BackendError, Clock, Effect};
+use leasehold_core::{BackendContext, Clock, Effect};
 use leasehold_record::{
     Body, Options, Reading, RecordBackend, RecordStore, StoreError, Written, async_trait,
 };
 
 use crate::clock::MachineClock;
+use crate::cluster::Cluster;
 use crate::counts::Counts;
-use crate::link::Link;
+use crate::net::Net;
 
-/// What has to happen in a search that is to prove something.
+/// What has to happen in a search of `records` that is to prove something.
 pub(crate) const REQUIRED: &[&str] = &[
     "request lost: swap",
     "reply lost: swap",
@@ -25,6 +27,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "request to a frozen store",
     "swap conflicted",
     "coarse clock",
+    "batch read",
     "paused while holding",
     "crashed while holding",
     "process restarted",
@@ -39,88 +42,168 @@ pub(crate) const REQUIRED: &[&str] = &[
     "refusals",
 ];
 
-type Contents = BTreeMap<String, (String, Vec<u8>)>;
+/// A way in which a store breaks the contract of [`RecordStore`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreDefect {
+    /// A write is applied whatever version it expects.
+    IgnoresVersion,
+    /// Half of the reads come from a replica that is 50 ms behind.
+    StaleReads,
+    /// One server's clock is 20 s further ahead than the store declares.
+    UndeclaredSkew,
+}
+
+const REPLICA_LAG_US: u64 = 50_000;
+const UNDECLARED_SKEW_US: u64 = 20_000_000;
+
+/// Every write of each key, with the store's time.
+type Contents = BTreeMap<String, Vec<(u64, Body)>>;
+type Log = Arc<dyn Fn(fmt::Arguments<'_>) + Send + Sync>;
 
 /// Clones share the records.
 #[derive(Clone)]
 pub(crate) struct Records {
     contents: Arc<Mutex<Contents>>,
     clock: Arc<MachineClock>,
-    options: Options,
-    reads_batches: bool,
+    net: Net,
+    pub(crate) options: Options,
+    pub(crate) defect: Option<StoreDefect>,
+    /// Is told of each request when it arrives.
+    pub(crate) log: Option<Log>,
 }
 
 impl Records {
-    pub(crate) fn draw(clock: Arc<MachineClock>, timeout: Duration, rng: &mut fastrand::Rng) -> Self {
-        let mut options = Options::new("sim-records");
+    pub(crate) fn draw(cluster: &mut Cluster, timeout: Duration) -> Self {
+        let (mut options, rng) = (Options::new("sim-records"), &mut cluster.rng);
         (options.op_timeout, options.has_queue) = (timeout, rng.bool());
+        options.keys_per_read = if rng.bool() { 64 } else { 1 };
         options.poll_interval = Duration::from_millis(250);
         if rng.bool() {
             Counts::add("coarse clock");
             options.clock_resolution = Duration::from_secs(1);
             options.clock_skew = Duration::from_millis(rng.u64(..=1_000));
         }
-        Records { contents: Arc::default(), clock, options, reads_batches: rng.u32(..4) > 0 }
+        let queue = if options.has_queue { "store with a queue" } else { "store without a queue" };
+        Counts::add_for(queue, if options.keys_per_read > 1 { "batch reads" } else { "single reads" });
+        let (clock, net) = (Arc::clone(&cluster.store_clock), cluster.net.clone());
+        Records { contents: Arc::default(), clock, net, options, defect: None, log: None }
     }
 
-    pub(crate) fn backend(&self, link: &Link) -> RecordBackend {
-        let connection = Connection { records: self.clone(), link: link.clone() };
+    pub(crate) fn backend(&self, process: usize, context: BackendContext) -> RecordBackend {
+        let connection = Connection { records: Arc::new(self.clone()), process, context: context.clone() };
         let connect = move || std::future::ready(Ok(connection.clone()));
-        RecordBackend::lazy(self.options.clone(), link.context.clone(), connect).expect("valid options")
+        RecordBackend::lazy(self.options.clone(), context, connect).expect("valid options")
     }
 
+    /// Describes a record that has an unexpired grant or waiter.
+    pub(crate) fn blocked_name(&self) -> Option<String> {
+        let now_us = self.clock.unix_micros();
+        self.lock().iter().find_map(|(key, writes)| {
+            let (_, body) = writes.last()?;
+            let held_until = body.holder.as_ref().map(|it| it.stamp_us + it.ttl.as_micros() as u64);
+            let until = waiters(key, body).into_iter().chain(held_until).max()?;
+            (now_us < until).then(|| format!("{key:?} is in use"))
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Contents> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn has(&self, defect: StoreDefect) -> bool {
+        self.defect == Some(defect)
+    }
+
+    /// One of two servers answers, and the second one's clock is ahead.
     fn read(&self, key: &str) -> Reading {
         let [resolution, skew] =
             [self.options.clock_resolution, self.options.clock_skew].map(|it| it.as_micros() as u64);
-        let now_us = self.clock.unix_micros() + if fastrand::bool() { skew } else { 0 };
-        let found = self.contents.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned();
+        let skew = skew + if self.has(StoreDefect::UndeclaredSkew) { UNDECLARED_SKEW_US } else { 0 };
+        let (true_us, is_second) = (self.clock.unix_micros(), fastrand::bool());
+        let now_us = true_us + if is_second { skew } else { 0 };
+        let lag = if is_second && self.has(StoreDefect::StaleReads) { REPLICA_LAG_US } else { 0 };
+        let contents = self.lock();
+        let found = contents.get(key).and_then(|writes| writes.iter().rfind(|(at, _)| at + lag <= true_us));
+        let found = found.map(|(_, body)| (body.id.clone(), body.bytes.clone()));
         Reading::new(found, now_us - now_us % resolution)
     }
 
-    fn swap(&self, key: String, expected: Option<String>, body: Body) -> Written {
-        let mut contents = self.contents.lock().unwrap_or_else(PoisonError::into_inner);
-        if contents.get(&key).map(|(version, _)| version) != expected.as_ref() {
+    fn swap(&self, key: &str, expected: Option<&String>, body: &Body) -> Written {
+        let mut contents = self.lock();
+        let writes = contents.entry(key.to_owned()).or_default();
+        if writes.last().map(|(_, last)| &last.id) != expected && !self.has(StoreDefect::IgnoresVersion) {
             Counts::add("swap conflicted");
             return Written::Conflict;
         }
-        contents.insert(key, (body.id.clone(), body.bytes));
-        Written::Done(body.id)
+        if waiters(key, body).len() > 1 {
+            Counts::add("several waiters queued");
+        }
+        writes.push((self.clock.unix_micros(), body.clone()));
+        Written::Done(body.id.clone())
     }
+}
+
+/// When the entries of a queue record expire.
+fn waiters(key: &str, body: &Body) -> Vec<u64> {
+    let json = if key.starts_with("queue/") { String::from_utf8_lossy(&body.bytes) } else { "".into() };
+    let times = json.split("\"expires_us\":").skip(1).filter_map(|rest| rest.split([',', '}']).next());
+    times.map(|time| time.parse().expect("a number")).collect()
 }
 
 #[derive(Clone)]
 struct Connection {
-    records: Records,
-    link: Link,
+    records: Arc<Records>,
+    process: usize,
+    context: BackendContext,
 }
 
-fn failed(error: BackendError) -> StoreError {
-    match error.effect() {
-        Effect::None => StoreError::refused(error.kind(), error.message()),
-        Effect::Unknown => StoreError::unknown(error.kind(), error.message()),
+impl Connection {
+    async fn ask<T: Send + 'static>(
+        &self,
+        op: &'static str,
+        apply: impl FnOnce(&Records) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (records, timeout) = (Arc::clone(&self.records), self.records.options.op_timeout);
+        let answer = self.records.net.ask(self.process, &self.context, timeout, op, move || apply(&records));
+        answer.await.map_err(|error| match error.effect() {
+            Effect::None => StoreError::refused(error.kind(), error.message()),
+            Effect::Unknown => StoreError::unknown(error.kind(), error.message()),
+        })
     }
 }
 
 #[async_trait]
 impl RecordStore for Connection {
     async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
-        let (records, key) = (self.records.clone(), key.to_owned());
-        self.link.ask("read", move || records.read(&key)).await.map_err(failed)
+        Ok(self.read_many(&[key.to_owned()]).await?.remove(0))
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
-        let mut readings = Vec::new();
-        for keys in keys.chunks(if self.records.reads_batches { usize::MAX } else { 1 }) {
-            let (records, keys) = (self.records.clone(), keys.to_vec());
-            let read = move || keys.iter().map(|key| records.read(key)).collect::<Vec<_>>();
-            readings.extend(self.link.ask("read", read).await.map_err(failed)?);
+        assert!(keys.len() <= self.records.options.keys_per_read, "too many keys in one read");
+        if keys.len() > 1 {
+            Counts::add("batch read");
         }
-        Ok(readings)
+        let (process, keys) = (self.process, keys.to_vec());
+        let read = move |records: &Records| {
+            if let Some(log) = &records.log {
+                log(format_args!("p{process} read {keys:?}"));
+            }
+            keys.iter().map(|key| records.read(key)).collect::<Vec<_>>()
+        };
+        self.ask("read", read).await
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
-        let (records, key, expected) = (self.records.clone(), key.to_owned(), expected.map(str::to_owned));
-        let body = body.clone();
-        self.link.ask("swap", move || records.swap(key, expected, body)).await.map_err(failed)
+        let (process, key, body) = (self.process, key.to_owned(), body.clone());
+        let expected = expected.map(str::to_owned);
+        let swap = move |records: &Records| {
+            let written = records.swap(&key, expected.as_ref(), &body);
+            if let Some(log) = &records.log {
+                let verb = if written == Written::Conflict { "conflicts with" } else { "writes" };
+                log(format_args!("p{process} {verb} {}", String::from_utf8_lossy(&body.bytes)));
+            }
+            written
+        };
+        self.ask("swap", swap).await
     }
 }

@@ -40,7 +40,7 @@ impl World {
             let way = (number, self.net.clone(), self.store.clone(), Arc::clone(&self.ears));
             let link = Link::new(self.kind, way, context, (self.ttl, self.timeout));
             match &self.records {
-                Some(records) => (Arc::new(records.backend(&link)) as _, link),
+                Some(records) => (Arc::new(records.backend(number, link.context.clone())) as _, link),
                 None => (Arc::new(link.clone()) as _, link),
             }
         })
@@ -99,9 +99,8 @@ impl Run {
         let mut cluster = Cluster::new(plan.clone(), rng);
         let ttl = Duration::from_nanos(plan.ttl);
         let timeout = ttl / cluster.rng.u32(2..6);
-        let records = || Records::draw(Arc::clone(&cluster.store_clock), timeout, &mut cluster.rng);
         let world = World {
-            records: (plan.store == Kind::Records).then(records),
+            records: (plan.store == Kind::Records).then(|| Records::draw(&mut cluster, timeout)),
             net: cluster.net.clone(),
             store: Store::new(Arc::clone(&cluster.store_clock)),
             ears: Arc::new((0..plan.processes).map(|_| Wakeups::new()).collect()),

@@ -16,11 +16,14 @@ pub enum Scenario {
     Waiting,
     /// As `Leases`, through the record layer on a store that only has compare-and-swap.
     Records,
+    /// As `Waiting`, on the store of `Records`.
+    WaitingRecords,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Scenario; 3] = [Scenario::Leases, Scenario::Waiting, Scenario::Records];
+    pub const ALL: [Scenario; 4] =
+        [Scenario::Leases, Scenario::Waiting, Scenario::Records, Scenario::WaitingRecords];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -28,6 +31,7 @@ impl Scenario {
             Scenario::Leases => "leases",
             Scenario::Waiting => "waiting",
             Scenario::Records => "records",
+            Scenario::WaitingRecords => "waiting-records",
         }
     }
 
@@ -40,17 +44,19 @@ impl Scenario {
             Scenario::Leases => run::simulate(seed, None),
             Scenario::Records => run::simulate(seed, Some(Kind::Records)),
             Scenario::Waiting => waiting::simulate_behind(seed, |backend| backend),
+            Scenario::WaitingRecords => waiting::simulate_on_records(seed, None),
         }
     }
 
     /// The required kinds of event that a search did not meet.
     pub fn missing(self, counts: &Counts) -> Vec<&'static str> {
-        let required = match self {
-            Scenario::Leases => judge::DANGERS,
-            Scenario::Waiting => waiting::REQUIRED,
-            Scenario::Records => records::REQUIRED,
+        let required: &[&[&str]] = match self {
+            Scenario::Leases => &[judge::DANGERS],
+            Scenario::Waiting => &[waiting::REQUIRED, waiting::REQUIRED_OF_MEMORY],
+            Scenario::Records => &[records::REQUIRED],
+            Scenario::WaitingRecords => &[waiting::REQUIRED, waiting::REQUIRED_OF_RECORDS],
         };
-        required.iter().copied().filter(|event| counts.of(event) == 0).collect()
+        required.concat().into_iter().filter(|event| counts.of(event) == 0).collect()
     }
 }
 

@@ -65,3 +65,16 @@ fn a_short_search_breaks_nothing_in_the_record_layer() {
         assert!(counts.of(danger) > 0, "no {danger}");
     }
 }
+
+#[test]
+fn the_same_seed_gives_the_same_waits_on_records() {
+    repeats(Scenario::WaitingRecords, 0..5);
+}
+
+#[test]
+fn a_short_search_serves_waiters_through_the_record_layer() {
+    let counts = passes(Scenario::WaitingRecords, 0..30);
+    for kind in ["writer", "reader", "permit"] {
+        assert!(counts.of(&format!("served after a wait: {kind}")) > 0, "no {kind} waited");
+    }
+}

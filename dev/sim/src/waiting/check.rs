@@ -1,5 +1,7 @@
 //! The properties of a history. The README derives the time bounds.
 
+use leasehold_record::Options;
+
 use super::history::{End, History, Hold, Kind, NEVER, Request, Seconds};
 use super::plan::{Host, Workload};
 use crate::counts::Counts;
@@ -34,10 +36,15 @@ pub(super) struct Bounds {
     pub(super) recovery: u64,
     /// Until all tasks of a phase have finished, once faults have stopped.
     pub(super) phase: u64,
+    /// Whether the store orders the waiters of different clients.
+    is_fifo: bool,
 }
 
 impl Bounds {
-    pub(super) fn new(plan: &Plan, workload: &Workload) -> Self {
+    /// `records` are the options of the record layer, if the run has it.
+    pub(super) fn new(plan: &Plan, workload: &Workload, records: Option<&Options>) -> Self {
+        /// A waiter far back in a record store's queue pauses for so many poll intervals.
+        const POLLS: u64 = 5;
         const CLEANUP_CALLS: u64 = 64;
         const CLIENT_PAUSES: u64 = 500 * MS;
         const BACKOFF_MAX: u64 = 5 * SECOND;
@@ -45,14 +52,23 @@ impl Bounds {
         let round_trip = (latency + MS + MS / 10) * 2 + plan.lag;
         let (ttl, timeout) = (workload.ttls[1], workload.timeout.as_nanos() as u64);
         let cleanup = round_trip * CLEANUP_CALLS;
-        let handover = cleanup + CLIENT_PAUSES;
-        let recovery = timeout + BACKOFF_MAX.max(ttl) + ttl + handover;
+        let (poll, lag) = records.map(|it| (it.poll_interval, it.profile().expiry_lag)).unwrap_or_default();
+        let (poll, lag) = (poll.as_nanos() as u64, lag.as_nanos() as u64);
+        let handover = cleanup + CLIENT_PAUSES + poll * POLLS;
+        let recovery = timeout + BACKOFF_MAX.max(ttl + lag) + ttl + lag + handover;
         // Each request in turn: a pause, its calls or its wait for an unused lock, and work.
         let each =
             |host: &Host| host.pause + host.work[2] + if host.tries < 100 { recovery } else { cleanup };
         let phase =
             workload.hosts.iter().map(|host| host.tasks as u64 * u64::from(host.rounds) * each(host)).sum();
-        Bounds { round_trip, cleanup, handover, recovery, phase }
+        Bounds {
+            round_trip,
+            cleanup,
+            handover,
+            recovery,
+            phase,
+            is_fifo: records.is_none_or(|it| it.has_queue),
+        }
     }
 }
 
@@ -190,8 +206,9 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
         check.quiet_end(request)?;
         match request.kind {
             _ if request.is_try() => check.refusal(request)?,
+            Kind::Writer if !bounds.is_fifo => check.writer_order(request)?,
             Kind::Writer => check.writer_order(request).and_then(|()| check.no_starvation(request))?,
-            Kind::Permit => check.permit_order(request)?,
+            Kind::Permit if bounds.is_fifo => check.permit_order(request)?,
             _ => {}
         }
     }
@@ -329,11 +346,12 @@ impl Liveness<'_> {
         ahead.map(|other| other.ended).fold(request.began, u64::max)
     }
 
-    /// Writers are served in the order of their arrival.
+    /// Writers are served in the order of their arrival. Without a queue, only those of one client are.
     fn writer_order(&self, writer: &Request) -> Checked {
         let queued = self.contends_from(writer) + self.bounds.handover;
         for later in self.rivals(writer).filter(|other| other.kind == Kind::Writer && other.id > writer.id) {
-            let is_behind = later.began > queued || (later.process == writer.process && !later.is_try());
+            let is_behind = (self.bounds.is_fifo && later.began > queued)
+                || (later.process == writer.process && !later.is_try());
             if is_behind && later.began < writer.waited_until() {
                 Counts::add("checked: order of two writers");
                 ensure!(!self.passes(later, writer), later.served, "order: {later} passed {writer}");

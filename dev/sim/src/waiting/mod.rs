@@ -1,4 +1,4 @@
-//! The scenario `waiting`: a few processes wait for every kind of lock, through the public API.
+//! The scenarios `waiting` and `waiting-records`: a few processes wait for every kind of lock, through the public API.
 //!
 //! A run has two phases. Each ends when all tasks have finished, and must leave the store empty.
 //!
@@ -26,22 +26,14 @@ use self::plan::Workload;
 use self::store::Store;
 use crate::cluster::Cluster;
 use crate::counts::Counts;
+use crate::plan::Kind;
 use crate::process::Process;
+use crate::records::{Records, StoreDefect};
 use crate::search::Outcome;
 
 /// The kinds of event without which a search proves too little.
 pub(crate) const REQUIRED: &[&str] = &[
     // Messages.
-    "request lost: acquire",
-    "request lost: join",
-    "request lost: leave",
-    "request lost: notify",
-    "request lost: put",
-    "request lost: release",
-    "reply lost: acquire",
-    "reply lost: convert",
-    "reply lost: join",
-    "reply lost: put",
     "request overtook another",
     "request to a frozen store",
     "request to a store that is down",
@@ -55,8 +47,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "wait timed out",
     "lease lost",
     // The queue.
-    "free name refused for an earlier waiter",
-    "expired queue entry passed",
     "waited through the end of the faults",
     // Each kind of lock.
     "served after a wait: writer",
@@ -73,7 +63,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "downgraded",
     "read lock in a set",
     "reader joined a shorter TTL",
-    "leader elected again",
     "period skipped",
     "failed job ran again",
     // Checks that had something to check.
@@ -81,6 +70,40 @@ pub(crate) const REQUIRED: &[&str] = &[
     "checked: order of two writers",
     "checked: order of two permits",
     "checked: reader behind a waiting writer",
+];
+
+/// The further ones of `waiting`.
+pub(crate) const REQUIRED_OF_MEMORY: &[&str] = &[
+    "request lost: acquire",
+    "request lost: join",
+    "request lost: leave",
+    "request lost: notify",
+    "request lost: put",
+    "request lost: release",
+    "reply lost: acquire",
+    "reply lost: convert",
+    "reply lost: join",
+    "reply lost: put",
+    "free name refused for an earlier waiter",
+    "expired queue entry passed",
+    // Too rare for the fewer seeds of `waiting-records`.
+    "leader elected again",
+];
+
+/// The further ones of `waiting-records`.
+pub(crate) const REQUIRED_OF_RECORDS: &[&str] = &[
+    "request lost: swap",
+    "reply lost: swap",
+    "reply broken: swap",
+    "reply lost: read",
+    "swap conflicted",
+    "coarse clock",
+    "batch read",
+    "several waiters queued",
+    "store with a queue: batch reads",
+    "store with a queue: single reads",
+    "store without a queue: batch reads",
+    "store without a queue: single reads",
 ];
 
 /// Puts a wrapper between a process's client and its connection to the store.
@@ -91,27 +114,60 @@ pub type Wrap = fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>;
 /// # Panics
 /// When a task panics, or the simulation itself is at fault.
 pub fn simulate_behind(seed: u64, wrap: Wrap) -> Outcome {
-    let outcome = simulate(seed, wrap, false);
-    // Runs repeat, so only a run that has failed pays for a log of the store's calls.
-    if outcome.violation.is_some() { simulate(seed, wrap, true) } else { outcome }
+    simulate(seed, Setup::Memory(wrap))
 }
 
-fn simulate(seed: u64, wrap: Wrap, logs_calls: bool) -> Outcome {
+/// Runs one seed of the scenario `waiting-records`, on a store that may have a defect.
+///
+/// # Panics
+/// When a task panics, or the simulation itself is at fault.
+pub fn simulate_on_records(seed: u64, defect: Option<StoreDefect>) -> Outcome {
+    simulate(seed, Setup::Records(defect))
+}
+
+#[derive(Clone, Copy)]
+enum Setup {
+    Memory(Wrap),
+    Records(Option<StoreDefect>),
+}
+
+fn simulate(seed: u64, setup: Setup) -> Outcome {
+    let outcome = run(seed, setup, false);
+    // Runs repeat, so only a run that has failed pays for a log of the store's calls.
+    if outcome.violation.is_some() { run(seed, setup, true) } else { outcome }
+}
+
+fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     // The product's own jitter draws from the thread's generator.
     fastrand::seed(seed);
     drop(Counts::take());
     let mut rng = fastrand::Rng::with_seed(seed);
     let (plan, workload) = plan::draw(&mut rng);
-    let bounds = Bounds::new(&plan, &workload);
-    let cluster = Cluster::new(plan, rng);
+    let mut cluster = Cluster::new(plan, rng);
     let (store, recorder) = (Store::new(&cluster, logs_calls), Recorder::new(&cluster.time));
-    let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, recorder };
+    let (wrap, records): (Wrap, _) = match setup {
+        Setup::Memory(wrap) => (wrap, None),
+        Setup::Records(defect) => {
+            // The record layer assumes that the store's clock does not step, and periodic jobs that the clients' do not.
+            (cluster.plan.store, cluster.plan.wall_steps) = (Kind::Records, None);
+            let (mut records, store) = (Records::draw(&mut cluster, workload.timeout), store.clone());
+            records.defect = defect;
+            if logs_calls {
+                records.log = Some(Arc::new(move |call| store.lock().log(call)));
+            }
+            (|backend| backend, Some(records))
+        }
+    };
+    let options = records.as_ref().map(|records| records.options.clone());
+    let bounds = Bounds::new(&cluster.plan, &workload, options.as_ref());
+    let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, records, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
     let history = run.recorder.lock().clone();
     let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
     let checked = check::safety(&history).and(live);
     let violation = checked.err().map(|Violation { at, what }| {
         let mut text = format!("{what}\n{:?}\n{:?}\n{:?}\n", run.cluster.plan, run.workload, run.bounds);
+        text.extend(options.map(|options| format!("{options:?}\n")));
         let _ = write!(text, "{history}{}", run.store.calls_until(at));
         text
     });
@@ -126,12 +182,14 @@ struct Run {
     workload: Arc<Workload>,
     bounds: Bounds,
     store: Store,
+    /// If set, it takes the requests, and `store` only keeps their log.
+    records: Option<Records>,
     recorder: Recorder,
 }
 
 impl Run {
     fn faults(&mut self, wrap: Wrap) -> Result<(), Violation> {
-        let (net, store) = (self.cluster.net.clone(), self.store.clone());
+        let (net, store, records) = (self.cluster.net.clone(), self.store.clone(), self.records.clone());
         let (workload, recorder) = (Arc::clone(&self.workload), self.recorder.clone());
         self.cluster.run_with_faults(move |number, starts, clock| {
             let host = workload.hosts[number];
@@ -139,8 +197,9 @@ impl Run {
                 net.set_latency(number, host.latency);
                 clock.step_wall(host.wall_error_us);
             }
-            let (mut process, ()) = Process::start(clock, workload.timeout, |context| {
-                (wrap(Arc::new(Link::new(number, &net, &store, context, &workload))), ())
+            let (mut process, ()) = Process::start(clock, workload.timeout, |context| match &records {
+                Some(records) => (Arc::new(records.backend(number, context)) as _, ()),
+                None => (wrap(Arc::new(Link::new(number, &net, &store, context, &workload))), ()),
             });
             work::spawn_tasks(&mut process, number, &workload, &recorder);
             process
@@ -173,7 +232,7 @@ impl Run {
         }
         let at = self.cluster.time.get() + cleanup;
         self.cluster.run_until(at, None, |_| false);
-        match self.store.blocked_name() {
+        match self.records.as_ref().map_or_else(|| self.store.blocked_name(), Records::blocked_name) {
             Some(name) => {
                 Err(Violation { at, what: format!("cleanup: {name} after all tasks have finished") })
             }
