@@ -32,11 +32,19 @@ pub(crate) struct Sightings {
     last_read: Option<Timing>,
     /// When this client last noticed that the store's clock had jumped forward.
     jumped_at: Option<BootTime>,
+    /// At least the sum of all those jumps.
+    jumped_by: Duration,
 }
 
 impl Sightings {
     pub(crate) fn new(tolerance: Duration) -> Self {
-        Sightings { tolerance, names: HashMap::new(), last_read: None, jumped_at: None }
+        Sightings {
+            tolerance,
+            names: HashMap::new(),
+            last_read: None,
+            jumped_at: None,
+            jumped_by: Duration::ZERO,
+        }
     }
 
     /// Compares the store's clock with the boot clock. Call it for every read, in the order of the replies.
@@ -44,8 +52,12 @@ impl Sightings {
         let Some(last) = self.last_read.replace(read) else { return };
         let passed = read.replied.since(last.sent);
         let most = (passed + passed / DRIFT_PARTS).saturating_add(self.tolerance);
-        if Duration::from_micros(read.store_us.saturating_sub(last.store_us)) > most {
-            self.jumped_at = Some(read.replied);
+        let gained = Duration::from_micros(read.store_us.saturating_sub(last.store_us));
+        if gained > most {
+            // The boot clock may be a hundredth fast.
+            let least = read.sent.since(last.replied) / 100 * 99;
+            let jump = gained.saturating_add(self.tolerance).saturating_sub(least);
+            (self.jumped_at, self.jumped_by) = (Some(read.replied), self.jumped_by.saturating_add(jump));
         }
     }
 
@@ -63,9 +75,12 @@ impl Sightings {
         }
         let ends = countdowns.iter().map(|&(stamp_us, ttl)| {
             let age = Duration::from_micros(read.store_us.saturating_sub(stamp_us));
-            let by_clock = read.replied + ttl - age.saturating_sub(self.tolerance);
+            let age = age.saturating_sub(self.tolerance);
+            let by_clock = read.replied + ttl - age;
+            // Drift during an idle period looks like a small jump, which must not revive a grant that is long over.
+            let latest = read.replied + ttl - age.saturating_sub(self.jumped_by);
             // A stamp from before a jump looks too old, but its write was sent before the jump was noticed.
-            self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(jumped_at + ttl))
+            self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(latest.min(jumped_at + ttl)))
         });
         let free_at = ends.max().unwrap_or(BootTime::ZERO);
         self.insert(name, write_id, free_at, read.replied);

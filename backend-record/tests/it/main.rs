@@ -92,6 +92,18 @@ async fn a_step_of_the_stores_clock_expires_nothing_early_for_a_running_client()
 }
 
 #[tokio::test]
+async fn a_small_step_of_the_stores_clock_keeps_only_the_grants_that_may_be_live() {
+    for (idle, is_free) in [(TTL - Duration::from_nanos(1), false), (TTL * 100, true)] {
+        let world = World::of(Memory::coarse());
+        let rival = world.client().await;
+        world.try_once().await.expect("free");
+        world.clock.advance(idle);
+        world.store.contents.lock().boot_us.iter_mut().for_each(|us| *us += 12_000_000);
+        assert_eq!(granted(rival.acquire(&world.request()).await).is_some(), is_free, "after {idle:?}");
+    }
+}
+
+#[tokio::test]
 async fn an_acquire_that_overlaps_a_seal_withdraws_its_grant() {
     let world = World::of(Memory::exact());
     world.store.contents.lock().before_lease_write = Some(|contents| {
