@@ -152,8 +152,8 @@ mod tests {
     fn what_is_not_there_is_refused_by_name() {
         let all = Wanted::parse(&[], 1).expect("nothing is needed");
         assert_eq!(all.choose(programs()).expect("all").len(), 2);
-        let unknown = Wanted::parse(&["mysql"], 1).expect("a word").choose(programs());
-        assert!(unknown.is_err_and(|why| why.contains("mysql") && why.contains("redis, sqlite")));
+        let unknown = Wanted::parse(&["oracle"], 1).expect("a word").choose(programs());
+        assert!(unknown.is_err_and(|why| why.contains("oracle") && why.contains("redis, sqlite")));
         for wrong in [&["--rounds"][..], &["--rounds", "many"], &["--fast"]] {
             assert!(Wanted::parse(wrong, 1).is_err(), "{wrong:?}");
         }

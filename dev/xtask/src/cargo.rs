@@ -93,6 +93,11 @@ impl Cargo {
         self
     }
 
+    /// Chooses k8s-openapi's version where no program in the build does. It must be that of the feature `earliest`.
+    pub(crate) fn with_kubernetes_version(self) -> Self {
+        self.env("K8S_OPENAPI_ENABLED_VERSION", "1.33")
+    }
+
     /// Compiles with one more `--cfg`, in a build folder of its own, so that it neither spoils nor
     /// rebuilds the common one.
     pub(crate) fn with_cfg(self, cfg: &str, folder: &str) -> Self {

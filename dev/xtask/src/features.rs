@@ -17,11 +17,13 @@ const CLIENTS: &[(&str, &str)] = &[
     ("mysql", "sqlx-mysql"),
     ("etcd", "etcd-client"),
     ("zk", "zookeeper-client"),
+    ("kubernetes", "kube-client"),
+    ("s3", "object_store"),
 ];
-/// Stores that speak TLS, by feature.
-const OVER_TLS: [&str; 4] = ["etcd", "postgres", "redis", "zk"];
+/// Stores that speak TLS, by feature, and whose servers Debian has.
+const OVER_TLS: [&str; 5] = ["etcd", "mysql", "postgres", "redis", "zk"];
 /// Crates that must be in no build: TLS is rustls.
-const BANNED: &[&str] = &["openssl", "openssl-sys", "native-tls", "aws-lc-sys"];
+const BANNED: &[&str] = &["openssl", "openssl-sys", "native-tls", "aws-lc-rs", "aws-lc-sys"];
 
 /// Checks the bare package and each of its features alone.
 ///
@@ -61,7 +63,11 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
 pub(crate) fn examples(mark: &Marked, until: Instant) -> Result<(), String> {
     for feature in [""].into_iter().chain(CLIENTS.iter().map(|(store, _)| *store)) {
         let one = ["-p", "leasehold", "--no-default-features", "--features", feature];
-        Cargo::new("check").args(["--quiet", "--lib", "--examples"]).args(one).run(mark, until)?;
+        Cargo::new("check")
+            .with_kubernetes_version()
+            .args(["--quiet", "--lib", "--examples"])
+            .args(one)
+            .run(mark, until)?;
     }
     Ok(())
 }

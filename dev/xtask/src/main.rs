@@ -105,7 +105,7 @@ fn baseline() -> Outcome {
 /// Runs a measurement that shares its fixtures with the facade's tests.
 fn measure(module: &str) -> Outcome {
     let cargo = cargo::Cargo::new("test").args(["--profile=bench", "-p", "leasehold", "--all-features"]);
-    run(cargo.args(["--test", "long", module, "--", "--ignored", "--nocapture"]))
+    run(cargo.with_kubernetes_version().args(["--test", "long", module, "--", "--ignored", "--nocapture"]))
 }
 
 fn run(cargo: cargo::Cargo) -> Outcome {

@@ -4,6 +4,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use leasehold_testkit::kubernetes::KUBERNETES;
+use leasehold_testkit::minio::MINIO;
 use leasehold_testkit::{Tier, postgres, zk};
 
 /// A program or file, and the Debian package that has it. Only presence is checked, so other distributions work too.
@@ -61,6 +63,25 @@ pub(crate) fn install(tier: Tier) -> Result<String, String> {
     install_missing(&missing(tier), is_root && exists(Path::new("apt-get")))
 }
 
+/// Checks that the tests will find Kubernetes and MinIO, which they install on first use.
+///
+/// # Errors
+/// What to install or to set.
+pub(crate) fn conda_servers() -> Result<(), String> {
+    refuse_without_micromamba(exists(Path::new("micromamba")), |name| std::env::var_os(name).is_some())
+}
+
+fn refuse_without_micromamba(has_micromamba: bool, is_set: impl Fn(&str) -> bool) -> Result<(), String> {
+    if has_micromamba || (is_set(KUBERNETES) && is_set(MINIO)) {
+        return Ok(());
+    }
+    Err(format!(
+        "these tests need Kubernetes and MinIO, which they install from conda-forge with micromamba. Debian does not have \
+         it: put it into PATH, as the mamba project's installation guide describes. Or set {KUBERNETES} to a directory with \
+         kube-apiserver, kube-scheduler and kubectl, and {MINIO} to the path of minio."
+    ))
+}
+
 fn install_missing(packages: &[&str], can_install: bool) -> Result<String, String> {
     if packages.is_empty() {
         return Ok("nothing is missing".to_owned());
@@ -105,6 +126,14 @@ mod tests {
     fn a_shell_exists_and_nonsense_does_not() {
         assert!(exists(Path::new("sh")) && exists(Path::new("/bin/sh")));
         assert!(!exists(Path::new("no-such-program-here")));
+    }
+
+    #[test]
+    fn without_micromamba_both_servers_must_be_named() {
+        assert!(refuse_without_micromamba(true, |_| false).is_ok());
+        assert!(refuse_without_micromamba(false, |_| true).is_ok());
+        let error = refuse_without_micromamba(false, |name| name == MINIO).expect_err("no Kubernetes");
+        assert!(error.contains("micromamba") && error.contains(KUBERNETES), "{error}");
     }
 
     #[test]

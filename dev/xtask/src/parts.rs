@@ -56,14 +56,14 @@ pub(crate) const PARTS: &[Part] = &[
     per_package(part("tests", Tier::Default, 25, tests, "unit and integration tests, and the conformance suite on every store")),
     per_package(part("doctests", Tier::Default, 15, doctests, "the Rust examples of the API and the manual")),
     part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
-    per_package(part("long", Tier::Full, 40, long, "fault tests of each store, the suite over TLS, models, request counts")),
+    per_package(part("long", Tier::Full, 60, long, "fault tests of each store, the suite over TLS, models, request counts; needs micromamba")),
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
-    part("campaigns", Tier::Full, 25, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen"),
+    part("campaigns", Tier::Full, 35, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen; needs micromamba"),
     part("mutants", Tier::Full, 20, mutants, "each mutant fails the case that is meant to catch it"),
     part("sim", Tier::Full, 12, sim, "deterministic simulation of client, watchdog and locks"),
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
-    part("features", Tier::Full, 20, features, "each feature compiles alone, and none brings OpenSSL"),
-    part("portable", Tier::Full, 40, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
+    part("features", Tier::Full, 30, features, "each feature compiles alone, and none brings OpenSSL"),
+    part("portable", Tier::Full, 50, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
     part("rustdoc", Tier::Full, 15, rustdoc, "the API documentation builds without warnings"),
     part("api", Tier::Full, 30, api, "the public API and Cargo features of each release are still there"),
     part("released", Tier::Full, 30, released, "each release's binary beside the current one, on every store; needs the git history"),
@@ -97,14 +97,20 @@ impl Turn<'_> {
 
     /// Runs most jobs concurrently. The suite needs both cores to keep leases of one second on ZooKeeper and on
     /// PostgreSQL, which forks for each reconnect, and when it runs with as many threads as its connection budget allows.
-    /// Hundreds of waiters would starve the tests beside them.
+    /// Hundreds of waiters would starve the tests beside them, and so would a Kubernetes API server or MinIO.
     fn run_mixed(&self, jobs: Vec<Job>) -> Result<Done, String> {
         // One more than there are cores: most tests sleep for most of their time.
         let at_once = std::thread::available_parallelism().map_or(2, usize::from) + 1;
-        let suites = ["backend-zk/conformance", "backend-postgres/conformance"];
+        let suites = [
+            "backend-zk/conformance",
+            "backend-postgres/conformance",
+            "backend-kubernetes/conformance",
+            "backend-kubernetes/long",
+            "backend-s3/conformance",
+        ];
         let is_heavy = |job: &Job| {
             suites.iter().any(|suite| job.name.starts_with(suite))
-                || matches!(job.module(), "stock_servers" | "crowd")
+                || matches!(job.module(), "stock_servers" | "crowd" | "record_stores")
         };
         let (heavy, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
         both(self.run(jobs::interleaved(others), at_once), self.run(heavy, 1))
@@ -233,6 +239,7 @@ fn packages(turn: &Turn<'_>) -> Result<Done, String> {
     }
     let cargo = Cargo::new("package")
         .args(["--workspace", "--allow-dirty"])
+        .with_kubernetes_version()
         .env("CARGO_TARGET_DIR", folder.to_string_lossy());
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("built".to_owned()))
 }

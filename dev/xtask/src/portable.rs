@@ -24,6 +24,13 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
     let tools = target_dir().join("portable");
     succeed(Command::new("rustup").args(["target", "add", MACOS, WINDOWS]))?;
     check_macos(&tools.join("zig"), mark, until)?;
+    // The tests under Wine leave these stores out.
+    let record_stores = ["-p", "leasehold", "--no-default-features", "--features", "kubernetes,mysql,s3"];
+    Cargo::new("check")
+        .with_kubernetes_version()
+        .args(record_stores)
+        .args(["--target", WINDOWS])
+        .run(mark, until)?;
     test_windows(&tools.join("wine"), mark, until)
 }
 

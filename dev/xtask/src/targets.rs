@@ -201,8 +201,8 @@ mod tests {
             assert_eq!(names(&redis.up_to(Tier::Default)), ["conformance", "it", "leasehold_redis"]);
             assert_eq!(names(&redis.up_to(Tier::Full)), ["conformance", "it", "leasehold_redis", "long"]);
         }
-        let error = Targets::of(&["mysql".to_owned()]).expect_err("no such package");
-        assert!(error.contains("mysql") && error.contains("leasehold-redis"), "{error}");
+        let error = Targets::of(&["oracle".to_owned()]).expect_err("no such package");
+        assert!(error.contains("oracle") && error.contains("leasehold-redis"), "{error}");
     }
 
     /// If this fails, give the CLI a dev-dependency with the feature that it lacks.

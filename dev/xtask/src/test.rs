@@ -92,6 +92,11 @@ pub(crate) fn run(options: Options) -> Outcome {
     let started = Instant::now();
     let parts = options.chosen();
     let targets = Targets::of(&options.packages)?;
+    let on_conda_servers =
+        targets.only(|target| matches!(&*target.folder, "cli" | "backend-kubernetes" | "backend-s3"));
+    if !on_conda_servers.is_empty() && parts.iter().any(|part| matches!(part.name, "long" | "campaigns")) {
+        needs::conda_servers()?;
+    }
     println!("{}", needs::install(parts.iter().map(|part| part.tier).fold(options.tier, Tier::max))?);
     let mut rows = vec![["part", "took", "result"].map(str::to_owned).to_vec()];
     let (mut total, mut failures) = (Counts::default(), Vec::new());

@@ -3,13 +3,15 @@
 use crate::support::imports::{Graph, cycles, graph};
 use crate::support::root;
 
-const BACKENDS: [&str; 8] = [
+const BACKENDS: [&str; 10] = [
     "backend-common",
     "backend-etcd",
+    "backend-kubernetes",
     "backend-mysql",
     "backend-postgres",
     "backend-record",
     "backend-redis",
+    "backend-s3",
     "backend-sqlite",
     "backend-zk",
 ];
