@@ -16,7 +16,7 @@ static ALLOCATOR: Counting = Counting;
 const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
        leasehold-bench --peers [--chart | --primitives] [OPTIONS] [STORE...]
-       leasehold-bench --primitives [OPTIONS] [STORE...]
+       leasehold-bench --primitives | --contention [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
 
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
@@ -30,6 +30,8 @@ zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
       --primitives
                 a semaphore's requests and the rate of readers, beside the plain lock;
                 with --peers, only the rows of read-write locks and semaphores
+      --contention
+                1 to 64 clients on one name: rate, requests, fairness and the spread of waits
       --quick   fewer and shorter rounds: a look, not a measurement
       --ratios  only the rates beside the raw clients, on the servers
       --json    print JSON instead of a table
@@ -54,6 +56,7 @@ struct Options {
     peers: bool,
     chart: bool,
     primitives: bool,
+    contention: bool,
     quick: bool,
     ratios: bool,
     json: bool,
@@ -69,6 +72,7 @@ fn options() -> Result<Options, String> {
             "--peers" => options.peers = true,
             "--chart" => options.chart = true,
             "--primitives" => options.primitives = true,
+            "--contention" => options.contention = true,
             "--quick" => options.quick = true,
             "--ratios" => options.ratios = true,
             "--json" => options.json = true,
@@ -95,7 +99,7 @@ fn measure(options: &Options) -> Result<Report, Failure> {
         etcd_held::measure(&mut report, if counts.is_empty() { &etcd_held::COUNTS } else { counts })?;
         return Ok(report);
     }
-    if options.peers || options.primitives {
+    if options.peers || options.primitives || options.contention {
         // Counting allocations would slow only our side.
         leasehold_bench::alloc::pause(true);
         for store in peers::STORES
@@ -106,6 +110,8 @@ fn measure(options: &Options) -> Result<Report, Failure> {
             eprintln!("{store} ...");
             let measured = if options.peers {
                 peers::measure(&mut report, store, options.quick, options.primitives)
+            } else if options.contention {
+                peers::contention::measure(&mut report, store, options.quick)
             } else {
                 peers::primitives::measure(&mut report, store, options.quick)
             };

@@ -58,6 +58,7 @@ Usage: cargo xtask COMMAND
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
   bench --peers       compare with other lock libraries (needs Go, a JDK and Maven)
   bench --primitives  measure semaphores and shared locks; with --peers, beside other libraries
+  bench --contention  measure hand-overs among 1 to 64 clients
   bench --baseline    write the request counts that the full tier compares with
   bench --migration   measure what a migration from Redis to etcd costs
   bench --quorum      measure an acquire on a quorum of five Redis servers

@@ -30,6 +30,15 @@ impl Fleet {
 
     /// The grants of each task.
     pub(super) fn round(&mut self, load: Load, length: Duration) -> Result<Vec<u64>, Failure> {
+        Ok(self.timed_round(load, length)?.0)
+    }
+
+    /// The grants of each task, and the wait for each grant in seconds.
+    pub(super) fn timed_round(
+        &mut self,
+        load: Load,
+        length: Duration,
+    ) -> Result<(Vec<u64>, Vec<f64>), Failure> {
         self.runtime.block_on(async {
             while self.clients.len() < load.clients {
                 let watchdog = Watchdog::start()?;
@@ -51,22 +60,24 @@ impl Fleet {
                 let (client, (name, taken)) = (&self.clients[task % load.clients], &names[task % load.names]);
                 tokio::spawn(work(client.clone(), name.clone(), Arc::clone(taken), load, end))
             };
-            futures_util::future::try_join_all((0..load.tasks).map(start)).await?.into_iter().collect()
+            let waits = futures_util::future::try_join_all((0..load.tasks).map(start)).await?;
+            let waits = waits.into_iter().collect::<Result<Vec<_>, Failure>>()?;
+            Ok((waits.iter().map(|of_task| of_task.len() as u64).collect(), waits.concat()))
         })
     }
 }
 
-/// Counts the grants before `end`. `taken` detects overlaps: a reader or a permit adds one, and a writer the whole capacity.
+/// Returns the wait for each grant before `end`. `taken` detects overlaps: a reader or a permit adds one, and a writer the whole capacity.
 async fn work(
     client: LeaseClient,
     name: LeaseName,
     taken: Arc<AtomicUsize>,
     Load { tasks, hold, access, .. }: Load,
     end: Instant,
-) -> Result<u64, Failure> {
-    let (timer, settings, mut grants) = (hold_timer()?, Settings::new(), 0);
+) -> Result<Vec<f64>, Failure> {
+    let (timer, settings, mut waits) = (hold_timer()?, Settings::new(), Vec::new());
     let capacity = if let Access::Permit { limit } = access { limit as usize } else { tasks };
-    while Instant::now() < end {
+    while let Some(asked) = Some(Instant::now()).filter(|now| *now < end) {
         let (lease, weight) = match access {
             Access::Lease => (client.acquire(&name, &settings, Wait::Forever).await?, capacity),
             Access::ReadWrite { read_percent } if fastrand::u32(..100) < read_percent => {
@@ -78,7 +89,7 @@ async fn work(
         if taken.fetch_add(weight, Ordering::SeqCst) + weight > capacity {
             return Err(format!("{name} has conflicting holders").into());
         }
-        grants += u64::from(Instant::now() < end);
+        waits.extend(Some(Instant::now()).filter(|now| *now < end).map(|now| (now - asked).as_secs_f64()));
         if !hold.is_zero() {
             let once = Itimerspec { it_interval: Timespec::default(), it_value: hold.try_into()? };
             timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;
@@ -87,7 +98,7 @@ async fn work(
         taken.fetch_sub(weight, Ordering::SeqCst);
         lease.release().await?;
     }
-    Ok(grants)
+    Ok(waits)
 }
 
 /// Tokio's timer would double a hold of one millisecond.

@@ -3,6 +3,7 @@
 //! Both sides use one server and take turns. A ratio is the median of the rounds' ratios.
 
 pub mod chart;
+pub mod contention;
 mod driver;
 mod fleet;
 pub mod primitives;
@@ -15,7 +16,7 @@ use self::driver::Driver;
 use self::fleet::Fleet;
 use self::server::Server;
 use crate::memory::Failure;
-use crate::report::{EACH, RATIO, Report, Target};
+use crate::report::{RATIO, Report, Target};
 use crate::stats::percentile;
 
 /// The stores, of which the last two have no peer.
@@ -89,11 +90,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 5;
 /// A JVM compiles its hot code during this time.
 const WARM_UP: Duration = Duration::from_secs(12);
-/// From an equal share, in percent.
-const DEVIATION_MAX: f64 = 10.0;
-const REQUESTS_MAX: f64 = 8.0;
 
-/// Compares one store with its peers, and measures fairness and requests per grant. `quick` has fewer rounds and little warm-up.
+/// Compares one store with its peers. `quick` has fewer rounds and little warm-up.
 /// `primitives_only` measures only the rows of read-write locks and semaphores.
 ///
 /// # Errors
@@ -102,7 +100,7 @@ pub fn measure(report: &mut Report, store: &str, quick: bool, primitives_only: b
     let is_wanted =
         |(of, _, (_, load), _): &&Row| *of == store && !(primitives_only && load.access == Access::Lease);
     let rows: Vec<_> = ROWS.iter().filter(is_wanted).collect();
-    if primitives_only && rows.is_empty() {
+    if rows.is_empty() {
         return Ok(());
     }
     let server = Server::start(store)?;
@@ -119,11 +117,7 @@ pub fn measure(report: &mut Report, store: &str, quick: bool, primitives_only: b
             compare(report, &format!("{store}, {title}"), ["leasehold", library], least, quick, round)?;
         }
     }
-    if primitives_only || store == MYSQL {
-        Ok(())
-    } else {
-        measure_contention(report, store, &server, &mut fleet)
-    }
+    Ok(())
 }
 
 /// Reports the rates of two sides and their ratio. `round` is told whether to run the first side.
@@ -153,36 +147,4 @@ fn compare(
 
 fn rate(grants: &[u64]) -> f64 {
     grants.iter().sum::<u64>() as f64 / ROUND.as_secs_f64()
-}
-
-fn measure_contention(
-    report: &mut Report,
-    store: &str,
-    server: &Server,
-    fleet: &mut Fleet,
-) -> Result<(), Failure> {
-    const LENGTH: Duration = Duration::from_secs(3);
-    for clients in [2, 16, 64] {
-        let (load, at) = (contended(clients, clients), format!("{store}, {clients} clients"));
-        fleet.round(load, ROUND / 2)?;
-        let (before, grants) = (server.requests()?, fleet.round(load, LENGTH)?);
-        let total = grants.iter().sum::<u64>() as f64;
-        report.note(format!("{at}: rate"), total / LENGTH.as_secs_f64(), "grants/s");
-        if let Some((before, after)) = before.zip(server.requests()?) {
-            // All but one are still waiting at the end, and are granted after it.
-            let each = (after - before) as f64 / (total + clients as f64 - 1.0);
-            report.check(format!("{at}: requests per grant"), each, EACH, Target::AtMost(REQUESTS_MAX));
-        }
-        if clients == CLIENTS.1.clients {
-            let deviation = |count: &u64| (*count as f64 * clients as f64 / total - 1.0).abs() * 100.0;
-            let largest = grants.iter().map(deviation).fold(0.0, f64::max);
-            report.check(
-                format!("{at}: largest deviation from an equal share"),
-                largest,
-                "%",
-                Target::AtMost(DEVIATION_MAX),
-            );
-        }
-    }
-    Ok(())
 }
