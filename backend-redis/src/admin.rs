@@ -104,12 +104,11 @@ impl LeaseAdmin for RedisBackend {
         validate::force_release(SCHEME, request)?;
         let keys = self.store.keys.of(&request.name);
         let note = Note { by: request.by.clone(), reason: request.reason.clone() };
-        let mut run = Request::new(&scripts::FORCE_RELEASE, 3, 10, 512);
+        let mut run = Request::new(&scripts::FORCE_RELEASE, 3, 9, 512);
         run.arg(keys.key(What::Lease))
             .arg(keys.key(What::Floor))
             .arg(keys.key(What::Note))
             .arg(record::digits(request.token))
-            .arg(keys.key(What::Channel))
             .arg(keep_millis(request.keep_for))
             .arg(KEPT)
             .arg(floor_millis(request.keep_for))

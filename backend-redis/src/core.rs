@@ -29,7 +29,9 @@ use std::time::Duration;
 use leasehold_backend_common::WithoutSecret as _;
 use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
-use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
+use leasehold_core::{
+    BackendContext, BackendError, BootTime, ErrorKind, OwnerId, QueueEntries, queue_ticket,
+};
 use redis::{Cmd, Value};
 
 use crate::RedisConfig;
@@ -72,6 +74,8 @@ pub(crate) struct Store {
     pub(crate) epoch: AtomicU32,
     pub(crate) hub: Arc<Hub>,
     pub(crate) entries: Arc<QueueEntries>,
+    /// Names the backend's [inbox](Keys::inbox). A cluster uses that of its first store on all nodes.
+    pub(crate) client_id: String,
     pub(crate) renewals: Link,
     calls: PerRuntime<Arc<Link>>,
     /// For the calls of runtimes beyond [`per_runtime::RUNTIMES_MAX`].
@@ -120,6 +124,7 @@ impl Store {
             epoch: AtomicU32::new(0),
             hub,
             entries: Arc::default(),
+            client_id: queue_ticket(&OwnerId::random()),
             renewals: Link::default(),
             calls: PerRuntime::default(),
             shared: Arc::default(),

@@ -122,6 +122,11 @@ impl Keys {
         (format!("{}{tag}:l", self.prefix), format!("{}{tag}:c", self.prefix))
     }
 
+    /// The channel on which one client hears of its waiters' turns. `queue.lua` builds the same.
+    pub(crate) fn inbox(&self, client: &str) -> String {
+        format!("{}{{?{client}}}:c", self.prefix)
+    }
+
     /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with four keys and some arguments each.
     pub(crate) fn names_per_request<'a>(&self, names: impl Iterator<Item = &'a LeaseName>) -> usize {
         let longest = names.map(|name| name.percent_encoded().len()).max().unwrap_or(0);
@@ -153,7 +158,17 @@ impl Keys {
     }
 }
 
+/// Whether [`Keys::inbox`] made this channel.
+pub(crate) fn is_inbox(channel: &str) -> bool {
+    channel.contains("{?")
+}
+
 impl NameKeys {
+    /// What all keys of the name begin with. Its waiters are registered under this, and its watchers under its channel.
+    pub(crate) fn prefix(&self) -> &str {
+        &self.0
+    }
+
     pub(crate) fn key(&self, what: What) -> String {
         let mut text = String::with_capacity(self.0.len() + 1);
         text.push_str(&self.0);

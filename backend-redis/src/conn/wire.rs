@@ -403,10 +403,16 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// Wakes the waiter that a message is meant for.
+/// Wakes those whom a message is meant for. It carries a ticket, and in an inbox also the prefix of the name's keys.
 pub(crate) fn ring(wakeups: &Wakeups, message: &Msg) {
-    let ticket = std::str::from_utf8(message.get_payload_bytes()).unwrap_or_default();
-    wakeups.wake_ticket(message.get_channel_name(), ticket);
+    let channel = message.get_channel_name();
+    let text = std::str::from_utf8(message.get_payload_bytes()).unwrap_or_default();
+    if !crate::keys::is_inbox(channel) {
+        wakeups.wake_ticket(channel, text);
+        wakeups.wake_ticket(channel.strip_suffix('c').unwrap_or_default(), text);
+    } else if let Some((ticket, prefix)) = text.split_at_checked(8) {
+        wakeups.wake_ticket(prefix, ticket);
+    }
 }
 
 /// The login, for connections whose handshake the client library makes.

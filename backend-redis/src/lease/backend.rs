@@ -8,14 +8,14 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, LeaseName, Profile,
-    ReleaseRequest, Released, RenewAnswer, Renewal, WaitQueue as _, Waiter, async_trait,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
 };
 
 use crate::backend::{MOVES_MAX, RedisBackend, at};
 use crate::cluster::{Cluster, Pending};
 use crate::error::{Does, strange, timed_out};
 use crate::lease::resharding::is_migrating;
-use crate::wait::waiter::{self, Queues};
+use crate::wait::{queue, waiter};
 
 /// A batch is answered when this part of the shortest ttl has passed and one node has answered: what others owe is
 /// unknown then. The core gives a batch a sixth, and a node that hangs must not cost the leases of the others.
@@ -124,7 +124,7 @@ impl LeaseBackend for RedisBackend {
         let name = &request.claim.name;
         if self.store.entries.take(&request.claim.owner) {
             // An entry that stays expires.
-            let _ = Queues(self.clone()).leave(&request.claim).await;
+            let _ = queue::leave(self, &request.claim).await;
         }
         let released = at!(self, "release", self.slot(name), server => server.release(request));
         released.map_err(|e| e.with_name(name))

@@ -1,4 +1,4 @@
-//! The connection that subscribes to the channels of names: that of renewals, which takes RESP3, or else its own.
+//! The connection that subscribes to the inbox and to the channels of names: that of renewals, which takes RESP3, or else its own.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use crate::conn::connector::Purpose;
 use crate::conn::wire::{Wire, login_info, ring};
 use crate::core::Store;
 use crate::error::{Does, login_refused, native, refused, timed_out};
+use crate::keys::is_inbox;
 
 pub(crate) enum Subscriber {
     /// The connection of renewals. Its driver wakes the waiters.
@@ -39,9 +40,14 @@ impl Listener for Subscriber {
 
     async fn subscribe(&mut self, store: &Store, channels: &[String]) -> Result<(), BackendError> {
         match self {
-            Subscriber::Shared(wire) => set_subscribed(store, wire, channels, true).await,
-            Subscriber::Own(sink, _) => within_timeout(store, sink.subscribe(channels)).await,
+            Subscriber::Shared(wire) => set_subscribed(store, wire, channels, true).await?,
+            Subscriber::Own(sink, _) => within_timeout(store, sink.subscribe(channels)).await?,
         }
+        // After a reconnect, waiters may have missed their turn. The hub wakes only those whose key is the channel.
+        if channels.iter().any(|channel| is_inbox(channel)) {
+            store.hub.wakeups.wake_all();
+        }
+        Ok(())
     }
 
     async fn unsubscribe(&mut self, store: &Store, channels: &[String]) -> Result<(), BackendError> {

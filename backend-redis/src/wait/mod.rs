@@ -2,4 +2,5 @@
 
 pub(crate) mod listener;
 mod observe;
+pub(crate) mod queue;
 pub(crate) mod waiter;

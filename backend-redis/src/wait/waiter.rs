@@ -1,4 +1,4 @@
-//! Waiting for a name: a subscription to its channel, and an entry in its queue.
+//! Waiting for a name: a subscription to the client's inbox, and an entry in the name's queue.
 //!
 //! A backend that only waits keeps one connection. On a server that is nearly full it keeps none, and polls outside the
 //! queue: a release could not notify it, and all waiters behind it would be delayed.
@@ -9,61 +9,15 @@ use std::time::Duration;
 use leasehold_backend_common::listen::OP;
 use leasehold_backend_common::queue_waiter::{self, Place, Policy, until_expiry};
 use leasehold_backend_common::reconnect::jittered;
-use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Claim, Contention, PollWaiter, WaitQueue, Waiter, async_trait,
-    queue_ticket,
-};
-use redis::Value;
+use leasehold_core::{AcquireRequest, BackendError, BootTime, Contention, PollWaiter, Waiter, async_trait};
 
 use crate::RedisBackend;
-use crate::backend::at;
-use crate::conn::connector::Purpose;
-use crate::core::{Request, Store};
-use crate::error::{Does, strange};
-use crate::keys::What;
-use crate::lease::record::{self, millis};
-use crate::lease::scripts;
-use crate::lease::scripts::Script;
+use crate::core::Store;
 use crate::wait::listener::Subscriber;
+use crate::wait::queue::Queue;
 
 /// How long a waiter without a subscription sleeps at most, up to a half less.
 const POLL_EVERY: Duration = Duration::from_secs(2);
-
-/// The queues of a backend.
-pub(crate) struct Queues(pub(crate) RedisBackend);
-
-impl Queues {
-    async fn run(
-        &self,
-        script: &'static Script,
-        purpose: Purpose,
-        claim: &Claim,
-        ttl: Duration,
-    ) -> Result<Value, BackendError> {
-        let keys = self.0.store.keys.of(&claim.name);
-        let mut run = Request::new(script, 2, 4, 2 * claim.name.as_str().len() + 64);
-        run.arg(keys.key(What::Lease))
-            .arg(keys.key(What::Queue))
-            .arg(queue_ticket(&claim.owner))
-            .arg(millis(ttl));
-        // As a read, because it changes no grant: a failover may forget it.
-        at!(self.0, OP, self.0.slot(&claim.name), server => server.run(OP, Does::Read, purpose, &run, server.give_up()))
-    }
-}
-
-#[async_trait]
-impl WaitQueue for Queues {
-    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
-        match self.run(&scripts::JOIN, Purpose::Attempt, claim, ttl).await? {
-            Value::Int(left) => Ok(record::left(left)),
-            _ => Err(strange(OP, Does::Read)),
-        }
-    }
-
-    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
-        self.run(&scripts::LEAVE, Purpose::Release, claim, Duration::ZERO).await.map(drop)
-    }
-}
 
 /// Subscribes and joins the queue, unless the server is nearly full.
 pub(crate) async fn start(
@@ -72,7 +26,8 @@ pub(crate) async fn start(
 ) -> Result<Box<dyn Waiter>, BackendError> {
     let store = backend.server(OP, backend.slot(&request.name)).await?;
     let (backend, request) = (backend.clone(), request.clone());
-    queue_waiter::start(Waiting { began: store.now(), backend, store, request }).await
+    let queue = Arc::new(Queue::new(backend.clone(), Arc::clone(&store)));
+    queue_waiter::start(Waiting { began: store.now(), backend, store, queue, request }).await
 }
 
 #[derive(Debug)]
@@ -80,6 +35,7 @@ struct Waiting {
     backend: RedisBackend,
     /// The server that has the name.
     store: Arc<Store>,
+    queue: Arc<Queue>,
     request: AcquireRequest,
     /// When the current wait began. A subscription that fails must not prolong it.
     began: BootTime,
@@ -93,6 +49,7 @@ impl Policy for Waiting {
             && let Some(owner) = cluster.known_store(self.backend.slot(&self.request.name))
             && !Arc::ptr_eq(&owner, &self.store)
         {
+            self.queue.move_to(Arc::clone(&owner));
             (self.store, place.subscription) = (owner, None);
         }
         let Waiting { backend, store, request, .. } = &*self;
@@ -101,12 +58,12 @@ impl Policy for Waiting {
         {
             return Ok(false);
         }
-        let channel = store.keys.of(&request.name).key(What::Channel);
+        let (inbox, keys) = (store.keys.inbox(&backend.store.client_id), store.keys.of(&request.name));
         let subscription =
-            store.hub.subscribe::<Subscriber>(store, &channel, &channel, &request.owner).await?;
+            store.hub.subscribe::<Subscriber>(store, &inbox, keys.prefix(), &request.owner).await?;
         if place.entry.is_none() {
-            let queues = Arc::new(Queues(backend.clone()));
-            place.entry = Some(backend.store.entries.join(queues, request, &store.context).await);
+            let queue = Arc::clone(&self.queue);
+            place.entry = Some(backend.store.entries.join(queue, request, &store.context).await);
         }
         place.subscription = Some(subscription);
         Ok(true)

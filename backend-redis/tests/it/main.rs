@@ -10,6 +10,7 @@ mod errors;
 mod events;
 mod from_client;
 mod observe;
+mod queue;
 mod reconnecting;
 mod secrets;
 mod states;

@@ -37,6 +37,7 @@ async fn a_refused_subscription_returns_when_the_password_file_follows() {
             [("password_file", file.to_str().expect("text")), ("protocol", protocol), ("user", "app")];
         let config = RedisConfig::from_params(config(server.addr()).address, None, params).expect("legal");
         let backend = RedisBackend::connect(config, watchdog.context()).await.expect("connect");
+        grant(&backend, protocol, TTL).await;
         let _waiter = backend.waiter(&request(protocol, TTL)).await.expect("subscribed");
 
         server.must(["ACL", "SETUSER", "app", "resetpass", ">n3w-s3cret"]);

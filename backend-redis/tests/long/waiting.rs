@@ -78,6 +78,7 @@ async fn fifty_waiters_share_one_subscription() {
     let fixture = Fixture::new().await;
     let rival = fixture.rival().await;
     let held = grant(&rival, "n", TTL).await;
+    let before = fixture.server.calls("subscribe");
     let tasks: Vec<_> = (0..50)
         .map(|n| {
             let client = client(&fixture);
@@ -92,12 +93,13 @@ async fn fifty_waiters_share_one_subscription() {
             })
         })
         .collect();
-    until("somebody waits", SOON, async || (fixture.server.calls("subscribe") > 0).then_some(())).await;
+    until("somebody waits", SOON, async || (fixture.server.calls("subscribe") > before + 1).then_some(()))
+        .await;
     release(&rival, &held).await;
     for task in tasks {
         task.await.expect("no panic").expect("granted");
     }
-    assert_eq!(fixture.backend.channels(), 1);
+    assert_eq!(fixture.backend.channels(), 2, "the inbox, and the channel of the name");
     assert_eq!(fixture.backend.counters().subscription_connects, 1);
     // Nobody waits any more: the subscription is given up, and its connection with it.
     until("unsubscribed", TTL, async || (fixture.backend.channels() == 0).then_some(())).await;

@@ -22,13 +22,15 @@ end
 local mine = epoch .. stamp
 
 local written = ARGV[1]
-if redis.pcall('GET', KEYS[4]) and redis.call('PTTL', KEYS[1]) == -2 then
+local queue = redis.pcall('GET', KEYS[4])
+if queue and redis.call('PTTL', KEYS[1]) == -2 then
 --include queue.lua
-  local queue = read_queue(KEYS[4])
+  queue = read_queue(KEYS[4], queue)
   if queue ~= '' and string.sub(queue, 2, 9) ~= string.sub(written, 3, 10) then
-    return {'held', entry_left(queue, 1)}
+    return {'held', entry_left(KEYS[4], queue, 1) or 1}
   end
   write_queue(KEYS[4], string.sub(queue, 23))
+  redis.pcall('DEL', heartbeat(KEYS[4], string.sub(written, 3, 10)))
   if #queue > 22 then
     written = string.sub(written, 1, 34) .. '+' .. string.sub(written, 36)
   end

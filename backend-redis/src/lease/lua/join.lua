@@ -1,24 +1,63 @@
 -- Appends a waiter to the queue or extends its entry, and marks the lease so that its release notifies.
 -- KEYS: lease, queue.
--- ARGV: ticket, ttl of the entry in ms.
+-- ARGV: ticket, ttl of the entry in ms, the ID of the client's inbox.
 -- Answers how long the holder or an earlier waiter blocks the name in ms: 0 if it is this waiter's turn, -1 for ever.
+-- Then 1 if its turn may be announced on the name's channel only, because whoever precedes it may know no inboxes.
 --include queue.lua
 
-local queue = read_queue(KEYS[2])
-local entry = ';' .. ARGV[1] .. string.format('%013.0f', now_ms + ARGV[2])
-local at = string.find(queue, ';' .. ARGV[1], 1, true)
-if at then
-  queue = string.sub(queue, 1, at - 1) .. entry .. string.sub(queue, at + 22)
-elseif #queue < 22 * 4096 then
-  queue = queue .. entry
+local function entry(ticket, left)
+  return ';' .. ticket .. string.format('%013.0f', now_ms + left)
 end
-write_queue(KEYS[2], queue)
+
+-- Copies the heartbeats into the text, which is all that clients of 4ac1830 read, and drops the dead entries.
+local function swept(queue)
+  local live = {}
+  for at = 1, #queue, 22 do
+    local left = entry_left(KEYS[2], queue, at)
+    if left then
+      live[#live + 1] = entry(string.sub(queue, at + 1, at + 8), left)
+    end
+  end
+  return table.concat(live)
+end
+
+local function position(queue)
+  return string.find(queue, ';' .. ARGV[1], 1, true)
+end
+
+local queue, longest = read_queue(KEYS[2]), 22 * 4096
+local at, is_changed = position(queue), false
+local has_heartbeat = not redis.pcall('SET', heartbeat(KEYS[2], ARGV[1]), ARGV[3], 'PX', ARGV[2]).err
+if not has_heartbeat then
+  if at then
+    queue, is_changed = string.sub(queue, 1, at - 1) .. entry(ARGV[1], ARGV[2]) .. string.sub(queue, at + 22), true
+  end
+elseif at or #queue >= longest then
+  -- One sweep serves all who refresh within a sixth of their ttl. They return after a third, so no live entry runs out.
+  local last_sweep = string.sub(KEYS[2], 1, -2) .. 's'
+  local left = plausible(redis.pcall('PTTL', last_sweep))
+  if not left or ${ENTRY_TTL_MS} - left >= ARGV[2] / 6 then
+    redis.pcall('SET', last_sweep, '', 'PX', '${ENTRY_TTL_MS}')
+    queue, is_changed = swept(queue), true
+    at = position(queue)
+  end
+end
+if not at and #queue < longest then
+  at, queue, is_changed = #queue + 1, queue .. entry(ARGV[1], ARGV[2]), true
+end
+if is_changed then
+  write_queue(KEYS[2], queue)
+end
 
 local record = redis.call('GET', KEYS[1])
+if not record and at == 1 then
+  return {0, 0}
+end
+local needs_channel = at and not (has_heartbeat and at > 1 and heartbeat_left(KEYS[2], queue, at - 22)) and 1 or 0
 if not record then
-  return string.sub(queue, 2, 9) ~= ARGV[1] and entry_left(queue, 1) or 0
+  return {entry_left(KEYS[2], queue, 1) or 0, needs_channel}
 end
 if string.sub(record, 1, 2) == '1H' and string.sub(record, 35, 35) == '-' then
   redis.call('SET', KEYS[1], string.sub(record, 1, 34) .. '+' .. string.sub(record, 36), 'KEEPTTL')
 end
-return redis.call('PTTL', KEYS[1])
+return {redis.call('PTTL', KEYS[1]), needs_channel}

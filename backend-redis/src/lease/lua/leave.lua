@@ -11,4 +11,5 @@ if at then
     notify_first(KEYS[1])
   end
 end
+redis.pcall('DEL', heartbeat(KEYS[2], ARGV[1]))
 return 0

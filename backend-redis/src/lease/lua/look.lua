@@ -29,7 +29,7 @@ for k = 2, #KEYS, 4 do
   end
   local queue, waiting = read_queue(KEYS[k + 3]), 0
   for at = 1, #queue, 22 do
-    waiting = waiting + (entry_left(queue, at) and 1 or 0)
+    waiting = waiting + (is_live(KEYS[k + 3], queue, at) and 1 or 0)
   end
   out[#out + 1] = {kind, record, kind == 0 and -2 or redis.call('PTTL', KEYS[k]), floor or '', note, waiting}
 end

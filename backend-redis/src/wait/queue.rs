@@ -1,0 +1,113 @@
+//! A waiter's entry in the queue of a name.
+//!
+//! Earlier releases announce a turn only on the name's channel, where every release wakes every subscriber. So a waiter
+//! listens there only if it may follow such a client: if it is first, or the waiter before it has no heartbeat.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_backend_common::listen::{OP, Subscription};
+use leasehold_core::{BackendError, Claim, WaitQueue, async_trait, queue_ticket};
+use parking_lot::Mutex;
+use redis::Value;
+
+use crate::RedisBackend;
+use crate::backend::at;
+use crate::conn::connector::Purpose;
+use crate::core::{Request, Store};
+use crate::error::{Does, strange};
+use crate::keys::What;
+use crate::lease::record::{self, millis};
+use crate::lease::scripts::{self, Script};
+use crate::wait::listener::Subscriber;
+
+/// The queue as one waiter uses it.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    backend: RedisBackend,
+    listening: Mutex<Listening>,
+}
+
+#[derive(Debug)]
+struct Listening {
+    /// The server on which the waiter has subscribed to its inbox.
+    store: Arc<Store>,
+    /// Keeps the name's channel subscribed. Its messages reach the waiter like those of the inbox.
+    channel: Option<Subscription>,
+}
+
+impl Queue {
+    pub(super) fn new(backend: RedisBackend, store: Arc<Store>) -> Self {
+        Queue { backend, listening: Mutex::new(Listening { store, channel: None }) }
+    }
+
+    /// Follows the waiter to another node.
+    pub(super) fn move_to(&self, store: Arc<Store>) {
+        // Dropped outside the lock.
+        let _previous = std::mem::replace(&mut *self.listening.lock(), Listening { store, channel: None });
+    }
+
+    /// How long the name is blocked, and whether the waiter has to listen on its channel.
+    async fn refresh(&self, claim: &Claim, ttl: Duration) -> Result<(Duration, bool), BackendError> {
+        match run(&self.backend, &scripts::JOIN, Purpose::Attempt, claim, ttl).await?.as_sequence() {
+            Some([Value::Int(left), Value::Int(needs_channel)]) => {
+                Ok((record::left(*left), *needs_channel == 1))
+            }
+            _ => Err(strange(OP, Does::Read)),
+        }
+    }
+
+    fn keep(&self, store: &Arc<Store>, subscription: Subscription) {
+        let mut listening = self.listening.lock();
+        if Arc::ptr_eq(&listening.store, store) {
+            listening.channel = Some(subscription);
+        }
+    }
+}
+
+#[async_trait]
+impl WaitQueue for Queue {
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let store = Arc::clone(&self.listening.lock().store);
+        let channel = store.keys.of(&claim.name).key(What::Channel);
+        let was_subscribed = store.hub.is_subscribed(&channel);
+        let (left, needs_channel) = self.refresh(claim, ttl).await?;
+        if !needs_channel || self.listening.lock().channel.is_some() {
+            return Ok(left);
+        }
+        let has_missed_nothing = was_subscribed && store.hub.is_subscribed(&channel);
+        // After a failure, the next refresh finds a free name or tries again.
+        let Ok(subscription) = store.hub.watch_topics::<Subscriber>(&store, vec![channel]).await else {
+            return Ok(left);
+        };
+        self.keep(&store, subscription);
+        if has_missed_nothing { Ok(left) } else { Ok(self.refresh(claim, ttl).await?.0) }
+    }
+
+    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
+        leave(&self.backend, claim).await
+    }
+}
+
+/// Removes the owner's entry.
+pub(crate) async fn leave(backend: &RedisBackend, claim: &Claim) -> Result<(), BackendError> {
+    run(backend, &scripts::LEAVE, Purpose::Release, claim, Duration::ZERO).await.map(drop)
+}
+
+async fn run(
+    backend: &RedisBackend,
+    script: &'static Script,
+    purpose: Purpose,
+    claim: &Claim,
+    ttl: Duration,
+) -> Result<Value, BackendError> {
+    let keys = backend.store.keys.of(&claim.name);
+    let mut run = Request::new(script, 2, 5, 2 * claim.name.as_str().len() + 80);
+    run.arg(keys.key(What::Lease))
+        .arg(keys.key(What::Queue))
+        .arg(queue_ticket(&claim.owner))
+        .arg(millis(ttl))
+        .arg(&backend.store.client_id);
+    // As a read, because it changes no grant: a failover may forget it.
+    at!(backend, OP, backend.slot(&claim.name), server => server.run(OP, Does::Read, purpose, &run, server.give_up()))
+}
