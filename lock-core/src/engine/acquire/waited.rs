@@ -17,8 +17,16 @@ pub(crate) struct Waited(Mutex<Option<(LeaseName, BootTime)>>);
 
 impl Waited {
     /// Records a wait for `name` that ended at `now`.
-    pub(super) fn record(&self, name: &LeaseName, now: BootTime) {
+    pub(crate) fn record(&self, name: &LeaseName, now: BootTime) {
         *self.0.locked() = Some((name.clone(), now));
+    }
+
+    /// Moves the last wait to `other`, if it was for `name`.
+    pub(crate) fn pass_to(&self, other: &Waited, name: &LeaseName) {
+        let last = self.0.locked().take_if(|(last, _)| last == name);
+        if let Some((_, at)) = last {
+            other.record(name, at);
+        }
     }
 
     /// Whether the last wait was for `name`, and recent. Each wait answers true once.

@@ -22,8 +22,8 @@ use crate::{
 const COUNT_KEY: &str = "leasehold.permits";
 /// How often the first waiter reads the limit, and makes up for a lost notification.
 const REFRESH: Duration = Duration::from_secs(2);
-/// A limit that was read this recently is not read again before a permit is taken. After a shorter wait for the gate, a
-/// permit is probably free, and a subscription not worth its requests.
+/// A limit that was read this recently is not read again before a permit is taken. If each waiter ahead has passed the gate
+/// in less time, a permit is probably free, and a subscription not worth its requests.
 const RECENTLY: Duration = Duration::from_millis(20);
 
 struct Semaphore<'a> {
@@ -35,6 +35,8 @@ struct Semaphore<'a> {
     count: u32,
     limit: Limit,
     read_at: BootTime,
+    /// About how many waiters were ahead of this caller when it arrived.
+    ahead: u32,
     /// Permits that are free, but have a waiter of an earlier release in their own queue.
     reserved: Vec<LeaseName>,
     seen: Contention,
@@ -62,9 +64,11 @@ pub(super) async fn acquire(
     let limit = record.settle(found, wanted).await?;
     waiting.answered();
     let (read_at, reserved, seen) = (client.now(), Vec::new(), Contention::default());
-    let mut semaphore = Semaphore { client, settings, record, wanted, count, limit, read_at, reserved, seen };
+    let mut semaphore =
+        Semaphore { client, settings, record, wanted, count, limit, read_at, ahead: 0, reserved, seen };
     semaphore.check_count()?;
     let needed = semaphore.needed_by(&queue);
+    semaphore.ahead = u32::try_from(needed).unwrap_or(u32::MAX);
     // While most permits are free, a random one is.
     if (needed == 0 || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
         let index = if mutant!(PermitBeyondLimit) { limit.limit } else { fastrand::u32(..limit.limit) };
@@ -82,6 +86,10 @@ pub(super) async fn acquire(
             return Ok(lease);
         }
         waiting.observe(&semaphore.seen);
+        if queue.is_taken() {
+            // An attempt on the gate would only be refused.
+            client.0.waited.record(&gate, client.now());
+        }
         if let Some(lease) = semaphore.wait(waiting).await? {
             return Ok(lease);
         }
@@ -127,6 +135,10 @@ impl Semaphore<'_> {
     fn check_count(&self) -> Result<(), InvalidLock> {
         let (permits, limit) = (self.count, self.limit.limit);
         if permits > limit { Err(InvalidLock::Permits { permits, limit }) } else { Ok(()) }
+    }
+
+    fn is_stale(&self) -> bool {
+        self.client.now().since(self.read_at) > RECENTLY
     }
 
     /// Reads the limit, and returns whether it is unchanged.
@@ -202,7 +214,7 @@ impl Semaphore<'_> {
     ) -> Result<Taken, Error> {
         let client = self.client;
         let mut watch: Option<(Limit, Watch)> = None;
-        let mut subscribes = client.now().since(self.read_at) > RECENTLY;
+        let mut subscribes = client.now().since(self.read_at) > RECENTLY * self.ahead.max(1);
         let mut refresh_at = client.now() + REFRESH;
         let mut backoff = PollWaiter::new(client.0.watchdog.context());
         loop {
@@ -212,6 +224,13 @@ impl Semaphore<'_> {
             }
             let permits = match &mut watch {
                 Some((_, watch)) => client.bounded_many(names.len(), watch.inspect()).await?,
+                // A permit is probably free, so the limit will be needed too.
+                None if self.is_stale() => {
+                    match try_join(async { Ok(client.inspect_many(&names).await?) }, self.refresh()).await? {
+                        (permits, true) => permits,
+                        (_, false) => continue,
+                    }
+                }
                 None => client.inspect_many(&names).await?,
             };
             waiting.answered();
@@ -271,7 +290,7 @@ impl Semaphore<'_> {
         chosen.sort_unstable_by_key(|(index, _)| *index);
         let chosen = chosen.into_iter().map(|(_, permit)| permit.name.clone()).collect();
         // A permit that is taken under an old limit would make that limit look in use.
-        if gate.is_some() && self.client.now().since(self.read_at) > RECENTLY && !self.refresh().await? {
+        if gate.is_some() && self.is_stale() && !self.refresh().await? {
             return Ok(Taken::Missed);
         }
         self.take(chosen, gate).await
@@ -300,7 +319,7 @@ impl Semaphore<'_> {
                 gate.release_unused().await;
             }
         };
-        match join(self.is_confirmed(&permits), leaving).await.0 {
+        match join(leaving, self.is_confirmed(&permits)).await.1 {
             Ok(true) => Ok(Taken::Granted(lease)),
             unconfirmed => {
                 lease.release_unused().await;
