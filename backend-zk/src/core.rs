@@ -41,6 +41,8 @@ pub(crate) struct Store {
     pub(crate) contended: Contended,
     /// Whether this host is short of connections, and until when waiters trust that.
     pub(crate) crowded: Mutex<(bool, BootTime)>,
+    /// The path of the fencing mark that was last read from.
+    pub(crate) last_mark: Mutex<String>,
     /// Held to add or drop a persistent watch. The client removes a path's watch on the server with its last watcher, even while
     /// the request of a new one is unanswered.
     pub(crate) watch_changes: Arc<tokio::sync::Mutex<()>>,

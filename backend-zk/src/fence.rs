@@ -23,7 +23,7 @@ pub use multi::{FenceError, fenced_multi};
 
 use crate::SCHEME;
 use crate::backend::ZkBackend;
-use crate::conn::reads::Read;
+use crate::conn::reads::{Get, Read};
 use crate::core::{Store, TRIES_MAX};
 use crate::error::{Does, Failure, OrError, busy};
 use crate::lease::record::{corrupt, digits, undigits};
@@ -81,10 +81,7 @@ impl FencedStore for ZkBackend {
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
         let client = store.reader(OP, give_up).await?;
-        let Some(mark) = store.mark(OP, &client, name, give_up).await? else { return Ok(None) };
-        let path = format!("{}/{}", mark.path, segment(key));
-        let read = store.link.data(OP, &client, &path, Read::Local, give_up).await.or_error(OP);
-        let Some((text, _)) = read.map_err(|e| e.with_name(name))? else { return Ok(None) };
+        let Some(text) = store.value(OP, &client, name, key, give_up).await? else { return Ok(None) };
         let parts = text.split_at_checked(20);
         let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
         let (token, value) = parts.ok_or_else(|| corrupt(OP, "fenced value").with_name(name))?;
@@ -145,13 +142,43 @@ impl Store {
         let named = |failure: Failure| failure.into_error(op).with_name(name);
         let read = self.link.data(op, client, &fence, Read::Synced, give_up).await;
         let Some((id, _)) = read.map_err(named)? else { return Ok(None) };
-        let id = String::from_utf8(id).ok().filter(|id| is_id(id));
-        let id = id.ok_or_else(|| corrupt(op, "node of the fencing mark").with_name(name))?;
-        let path = format!("{fence}/{id}");
+        let path = mark_path(op, name, &fence, id)?;
         let read = self.link.data(op, client, &path, Read::Local, give_up).await;
         let Some((text, stat)) = read.map_err(named)? else { return Ok(None) };
         let highest = undigits(&text).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
         Ok(Some(Mark { path, highest, version: stat.version }))
+    }
+
+    /// A stored value, not older than this call. It takes one round trip if the name's mark is that of the last read.
+    async fn value(
+        &self,
+        op: &'static str,
+        client: &Client,
+        name: &LeaseName,
+        key: &str,
+        give_up: BootTime,
+    ) -> Result<Option<Vec<u8>>, BackendError> {
+        let fence = self.keys.fence(name);
+        let is_of_name = |path: &String| path.rsplit_once('/').is_some_and(|(parent, _)| parent == fence);
+        let mut guess = Some(self.last_mark.lock().clone()).filter(is_of_name);
+        for tried in 0..TRIES_MAX {
+            let below = guess.iter().flat_map(|mark| [mark.clone(), format!("{mark}/{}", segment(key))]);
+            let gets: Vec<Get> = [fence.clone()].into_iter().chain(below).map(Get::Data).collect();
+            let age = if tried == 0 { Read::Synced } else { Read::Local };
+            let got = self.link.many(op, client, &gets, age, give_up).await.or_error(op);
+            let mut texts =
+                got.map_err(|e| e.with_name(name))?.into_iter().map(|got| got.data.map(|(text, _)| text));
+            let Some(id) = texts.next().flatten() else { return Ok(None) };
+            let path = mark_path(op, name, &fence, id)?;
+            if guess.as_ref() == Some(&path) {
+                *self.last_mark.lock() = path;
+                let Some(mark) = texts.next().flatten() else { return Ok(None) };
+                undigits(&mark).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
+                return Ok(texts.next().flatten());
+            }
+            guess = Some(path);
+        }
+        Err(busy(op).with_name(name))
     }
 
     /// Moves the mark and does `then` in one transaction, or tells the highest token.
@@ -293,6 +320,13 @@ impl Store {
         let written = self.link.within(op, Does::Write, give_up, writing).await?;
         written.map(drop).map_err(|error| self.link.told(op, Does::Write, error.into()))
     }
+}
+
+/// The path of the mark that the node `fence` names with `id`.
+fn mark_path(op: &'static str, name: &LeaseName, fence: &str, id: Vec<u8>) -> Result<String, BackendError> {
+    let id = String::from_utf8(id).ok().filter(|id| is_id(id));
+    id.map(|id| format!("{fence}/{id}"))
+        .ok_or_else(|| corrupt(op, "node of the fencing mark").with_name(name))
 }
 
 fn is_id(text: &str) -> bool {

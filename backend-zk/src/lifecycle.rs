@@ -65,6 +65,7 @@ impl Store {
             watch_changes: Arc::default(),
             profile,
             contended: Contended::default(),
+            last_mark: Mutex::default(),
             crowded: Mutex::new((false, BootTime::ZERO)),
             keeps_ends: std::sync::atomic::AtomicBool::new(false),
             closing: tokio::sync::watch::Sender::new(false),

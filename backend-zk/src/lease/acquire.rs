@@ -153,7 +153,8 @@ impl Store {
             };
         }
         let session = self.join(OP, request, asking, give_up).await?;
-        if self.table.is_unclear(tag) || self.contended.is_met(name, self.link.now()) {
+        let may_spare_a_write = !writes_anyway(request) && self.contended.is_met(name, self.link.now());
+        if self.table.is_unclear(tag) || may_spare_a_write {
             let line = match self.line(&session, OP, name, Read::Synced, give_up).await {
                 Err(Failure::SessionOver) => return Ok(Tried::SessionEnded),
                 line => line.or_error(OP)?,
@@ -594,8 +595,7 @@ impl Store {
         if line.is_free() {
             return Ok(None);
         }
-        if (request.admission == Admission::Queue || request.mode == Mode::Shared) && line.foreign.is_none() {
-            // It writes anyway.
+        if writes_anyway(request) && line.foreign.is_none() {
             return Ok(None);
         }
         let occupant = self.occupant(session, OP, name, line, give_up).await.or_error(OP)?;
@@ -605,6 +605,11 @@ impl Store {
             occupant => Tried::Held(occupant.contention()),
         }))
     }
+}
+
+/// Whether the request gets a node even if others are ahead of it.
+fn writes_anyway(request: &AcquireRequest) -> bool {
+    request.admission == Admission::Queue || request.mode == Mode::Shared
 }
 
 /// Nothing was done: this owner's last node is not deleted yet.

@@ -57,7 +57,7 @@ pub(crate) struct ZkWaiter {
     store: Arc<Store>,
     request: AcquireRequest,
     place: Option<Place>,
-    /// The queue as it was when the place was made, which spares the first wait a list.
+    /// The nodes that could block the place when it was made, which spares the first wait a list.
     line: Option<Line>,
     /// On the node before ours.
     watching: Option<Watch>,
@@ -104,6 +104,12 @@ impl ZkWaiter {
             return Ok(Stand::Yielding);
         }
         (self.place, self.line) = self.store.queue(OP, &self.request).await?.unzip();
+        if let Some((entry, line)) = self.store.table.entry(tag, name).zip(self.line.take()) {
+            let (own, give_up) =
+                ((&*entry.session, entry.place), self.store.link.give_up(entry.session.granted));
+            // After a failure, the first wait lists the queue again.
+            self.line = self.store.blocking(OP, &self.request, own, line, give_up).await.ok();
+        }
         Ok(if self.place.is_some() { Stand::Queued } else { Stand::Polling })
     }
 
@@ -141,10 +147,13 @@ impl ZkWaiter {
             let give_up = self.store.link.give_up(entry.session.granted);
             let line = match self.line.take() {
                 Some(line) => line,
-                None => self.store.line(&entry.session, OP, name, Read::Local, give_up).await?,
+                None => {
+                    let line = self.store.line(&entry.session, OP, name, Read::Local, give_up).await?;
+                    self.store
+                        .blocking(OP, &self.request, (&entry.session, entry.place), line, give_up)
+                        .await?
+                }
             };
-            let line =
-                self.store.blocking(OP, &self.request, (&entry.session, entry.place), line, give_up).await?;
             let Decision::Behind { before, .. } = line.decide(entry.place) else {
                 self.is_first = true;
                 return Ok(());

@@ -28,7 +28,11 @@ pub(super) async fn acquire(
     let (client, names) = (waiting.client, check(waiting.client, name, settings)?);
     let acquired = match client.profile().shared {
         Declared::Yes if !waiting.is_try() => {
-            waiting.acquire(&client.over(native(client), true), name, settings, Role::Lock).await?
+            let reader = client.over(native(client), true);
+            client.0.waited.pass_to(&reader.0.waited, name);
+            let acquired = waiting.acquire(&reader, name, settings, Role::Lock).await?;
+            reader.0.waited.pass_to(&client.0.waited, name);
+            acquired
         }
         Declared::Yes => try_patiently(client, name, settings, || native(client)).await?,
         Declared::No => {
