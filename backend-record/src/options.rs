@@ -84,6 +84,8 @@ impl Options {
     pub fn profile(&self) -> Profile {
         /// Each renewal is a write of its own.
         const BATCH_MAX: usize = 16;
+        /// More than a record takes besides its name and values.
+        const ENVELOPE_BYTES: usize = 160;
         let is_notified = self.can_watch || self.key_watches > 0;
         let mut profile = Profile::new(self.name)
             .with_durability(self.durability)
@@ -91,6 +93,7 @@ impl Options {
             .with_joint_renewal(Declared::Yes)
             .with_wait(if is_notified { WaitMode::Notify } else { WaitMode::Poll });
         profile.ttl_min = self.ttl_min;
+        profile.fenced_bytes_max = Some(self.record_bytes_max.saturating_sub(ENVELOPE_BYTES));
         profile.expiry_lag = self.tolerance().saturating_mul(2);
         if self.has_queue { profile.with_strict_queue() } else { profile }
     }

@@ -172,6 +172,19 @@ async fn a_value_that_overfills_its_record_is_refused_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn values_of_the_size_that_the_profile_declares_fit() {
+    let mut store = Memory::exact();
+    store.options.record_bytes_max = 2_000;
+    let world = World::of(store);
+    let client = world.client().await;
+    let declared = client.profile().fenced_bytes_max.expect("a limit");
+    let room = declared - (name().as_str().len() + 2) - (3 + 48);
+    assert!(room > 1_700, "{room}");
+    let fenced = client.facets().fenced.expect("offered");
+    fenced.put(&name(), "a", &vec![0; room / 4 * 3], Token::LAST).await.expect("it fits");
+}
+
+#[tokio::test]
 async fn a_collection_removes_free_records_and_keeps_held_and_foreign_ones_listed() {
     let world = World::of(Memory::exact());
     let client = world.client().await;
