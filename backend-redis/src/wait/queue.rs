@@ -76,8 +76,9 @@ impl WaitQueue for Queue {
             return Ok(left);
         }
         let has_missed_nothing = was_subscribed && store.hub.is_subscribed(&channel);
-        // After a failure, the next refresh finds a free name or tries again.
-        let Ok(subscription) = store.hub.watch_topics::<Subscriber>(&store, vec![channel]).await else {
+        // A stalled subscription must not let the entry expire. The next refresh finds a free name or tries again.
+        let subscribing = store.hub.watch_topics::<Subscriber>(&store, vec![channel]);
+        let Some(Ok(subscription)) = store.context.timeout(ttl / 6, subscribing).await else {
             return Ok(left);
         };
         self.keep(&store, subscription);
