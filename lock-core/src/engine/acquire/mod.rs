@@ -29,8 +29,8 @@ use attempt::Pursuit;
 use local_queue::Place;
 use meter::Acquiring;
 use readers::Gate;
-pub(crate) use step::Role;
-use step::{Action, Blocker, Event, FIRST_WAIT, Subscription, WaitState};
+pub(crate) use step::{FIRST_WAIT, Role};
+use step::{Action, Blocker, Event, Subscription, WaitState};
 
 /// How long a waiter stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
@@ -177,7 +177,11 @@ impl<'a> Waiting<'a> {
                         Event::Subscribed { is_blocked }
                     }
                     Some(Err(failure)) => failed(error.insert(failure.into())),
-                    None => Event::Done,
+                    None => {
+                        // The store may still be removing this owner's entry, and refuse the owner until then.
+                        pursuit = Pursuit::new(client, name, settings);
+                        Event::Done
+                    }
                 },
                 Action::Wait(until) => {
                     let Some((_, waiter)) = &mut waiter else {

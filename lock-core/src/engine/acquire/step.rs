@@ -32,7 +32,7 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const OUTAGE_BACKOFF_DIVISOR: u32 = 8;
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
-pub(super) const FIRST_WAIT: Duration = Duration::from_millis(500);
+pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
 const REFUSED_TURNS_MAX: u32 = 3;
 

@@ -11,7 +11,7 @@ use futures_util::future::{join, try_join};
 use super::bundle::Bundle;
 use super::limit::{Limit, LimitRecord};
 use super::{Error, InvalidLock};
-use crate::engine::acquire::{Role, Waiting, readers};
+use crate::engine::acquire::{FIRST_WAIT, Role, Waiting, readers};
 use crate::kit::watch::Watch;
 use crate::{
     BackendError, BootTime, Contention, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Settings,
@@ -68,7 +68,7 @@ pub(super) async fn acquire(
         Semaphore { client, settings, record, wanted, count, limit, read_at, ahead: 0, reserved, seen };
     semaphore.check_count()?;
     let needed = semaphore.needed_by(&queue);
-    semaphore.ahead = u32::try_from(needed).unwrap_or(u32::MAX);
+    semaphore.ahead = u32::try_from(needed).unwrap_or(u32::MAX) - needed_by_first(&queue).saturating_sub(1);
     // While most permits are free, a random one is.
     if (needed == 0 || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
         let index = if mutant!(PermitBeyondLimit) { limit.limit } else { fastrand::u32(..limit.limit) };
@@ -86,7 +86,7 @@ pub(super) async fn acquire(
             return Ok(lease);
         }
         waiting.observe(&semaphore.seen);
-        if queue.is_taken() {
+        if queue.is_taken() && queue.free_in.is_none_or(|left| left > FIRST_WAIT) {
             // An attempt on the gate would only be refused.
             client.0.waited.record(&gate, client.now());
         }
@@ -225,12 +225,11 @@ impl Semaphore<'_> {
             let permits = match &mut watch {
                 Some((_, watch)) => client.bounded_many(names.len(), watch.inspect()).await?,
                 // A permit is probably free, so the limit will be needed too.
-                None if self.is_stale() => {
-                    match try_join(async { Ok(client.inspect_many(&names).await?) }, self.refresh()).await? {
-                        (permits, true) => permits,
-                        (_, false) => continue,
-                    }
-                }
+                None if self.is_stale() => match join(client.inspect_many(&names), self.refresh()).await {
+                    (permits, Ok(true)) => permits?,
+                    (_, Ok(false)) => continue,
+                    (_, Err(error)) => return Err(error),
+                },
                 None => client.inspect_many(&names).await?,
             };
             waiting.answered();
