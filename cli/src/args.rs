@@ -405,10 +405,10 @@ pub(crate) struct ConformanceArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Print the schema SQL without connecting (PostgreSQL, MySQL)
+    /// Print the schema SQL (PostgreSQL, MySQL) or the Role (Kubernetes) without connecting
     #[arg(long)]
     pub(crate) print: bool,
-    /// Also print the privileges that this role needs
+    /// Also print the privileges that this role needs; on Kubernetes, the ServiceAccount's name
     #[arg(long, requires = "print", value_name = "ROLE")]
     pub(crate) role: Option<String>,
 }

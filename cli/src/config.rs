@@ -31,8 +31,10 @@ pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
 pub(crate) const CONFIG_VAR: &str = "LEASEHOLD_CONFIG";
 /// URL parameters that name a file.
 const FILE_PARAMS: &[&str] = &[
+    "kubeconfig",
     "password_file",
     "sentinel_password_file",
+    "socket",
     "ssl_ca_certs",
     "ssl_certfile",
     "ssl_keyfile",
@@ -634,6 +636,10 @@ mod tests {
         assert_eq!(from.file_path().expect("a file"), cwd.join("a.db"));
         assert_eq!(Path::new(&to.params()[0].1), cwd.join("Cargo.toml"));
         assert_eq!(store("redis://u:pw@h").for_job(), None);
+        let job: StoreUrl =
+            store("k8s://jobs?kubeconfig=Cargo.toml").for_job().expect("public").parse().expect("legal");
+        assert_eq!(job.param("kubeconfig").map(Path::new), Some(&*cwd.join("Cargo.toml")));
+        assert_eq!(store("s3://id:pw@bucket").for_job(), None);
         assert_eq!(store("sqlite:a.db?key=pw").for_job(), None);
         assert_eq!(store("memory://x").for_job().as_deref(), Some("memory://x"));
     }

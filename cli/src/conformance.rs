@@ -86,6 +86,8 @@ struct Link {
     server: SocketAddr,
     /// The name of its profile.
     profile: &'static str,
+    /// A record store, whose calls read before they write.
+    is_record: bool,
 }
 
 /// Where the server listens, if a proxy can stand in front of it, or why none can. Our own connections pass through it,
@@ -109,7 +111,8 @@ fn link(url: &StoreUrl) -> Result<Link, &'static str> {
             runtime.block_on(backend.close());
         }
         runtime.shutdown_background();
-        connected.map(|backend| Link { server, profile: backend.profile().name })
+        let profile = connected?.profile().clone();
+        Some(Link { server, profile: profile.name, is_record: !profile.expiry_lag.is_zero() })
     };
     behind().ok_or(
         "the server cannot be reached through a proxy (its certificate may cover only its own address)",
@@ -123,7 +126,7 @@ async fn connect(url: StoreUrl, context: BackendContext) -> Result<Arc<dyn Lease
 fn harness(url: StoreUrl, link: Result<Link, &'static str>) -> Store {
     let direct = url.clone();
     let store = Store::of_any("store", move |context| connect(direct.clone(), context)).shared();
-    let Link { server, profile } = match link {
+    let Link { server, profile, is_record } = match link {
         Ok(link) => link,
         Err(why) => return store.without_a_link(why),
     };
@@ -132,6 +135,7 @@ fn harness(url: StoreUrl, link: Result<Link, &'static str>) -> Store {
     match profile {
         "postgres-advisory" => store.ending_with_connections(),
         "postgres-pooler" => store.in_several_requests(),
+        _ if is_record => store.in_several_requests(),
         _ => store,
     }
 }

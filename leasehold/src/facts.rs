@@ -100,6 +100,27 @@ pub fn stores() -> Vec<StoreFacts> {
             profile: leasehold_zk::ZkBackend::PROFILE,
             diagnoses: leasehold_zk::examine::DIAGNOSES,
         },
+        #[cfg(feature = "kubernetes")]
+        StoreFacts {
+            title: "Kubernetes",
+            schemes: leasehold_kubernetes::SCHEMES,
+            params: leasehold_kubernetes::KubernetesConfig::PARAMS,
+            timeouts: Some((
+                leasehold_kubernetes::KubernetesConfig::CONNECT_TIMEOUT,
+                leasehold_kubernetes::KubernetesConfig::OP_TIMEOUT,
+            )),
+            profile: leasehold_kubernetes::KubernetesConfig::profile(),
+            diagnoses: leasehold_kubernetes::examine::DIAGNOSES,
+        },
+        #[cfg(feature = "s3")]
+        StoreFacts {
+            title: "S3",
+            schemes: leasehold_s3::SCHEMES,
+            params: leasehold_s3::S3Config::PARAMS,
+            timeouts: Some((leasehold_s3::S3Config::CONNECT_TIMEOUT, leasehold_s3::S3Config::OP_TIMEOUT)),
+            profile: leasehold_s3::S3Config::profile(),
+            diagnoses: leasehold_s3::examine::DIAGNOSES,
+        },
     ]
 }
 

@@ -33,6 +33,8 @@
 //! | `redis+cluster://h1,h2,h3`, `rediss+cluster:` (TLS) | a Redis or Valkey cluster | `redis` |
 //! | `etcd://h1:2379,h2:2379/prefix`, `etcds://` (TLS) | an etcd cluster | `etcd` (needs `protoc` to build) |
 //! | `zk://h1:2181,h2:2181/root`, `zookeeper://`, `zks://` (TLS) | a ZooKeeper ensemble | `zk` |
+//! | `k8s://NAMESPACE` | Kubernetes Leases | `kubernetes` (the program also chooses a version feature of k8s-openapi) |
+//! | `s3://BUCKET/PREFIX` | objects in an S3 bucket; experimental | `s3` |
 //! | `migrate:?id=ID&from=URL&to=URL` | clients that [move](migrate) from one store to another | always available |
 //! | `redis+quorum://a,b,c`, `quorum:?node=URL&node=URL&node=URL` (each percent-encoded) | a [quorum](QuorumBackend) of independent stores | always available |
 //!
@@ -81,12 +83,16 @@ pub use leasehold_core::*;
 pub use leasehold_core::{Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend};
 #[cfg(feature = "etcd")]
 pub use leasehold_etcd as etcd;
+#[cfg(feature = "kubernetes")]
+pub use leasehold_kubernetes as kubernetes;
 #[cfg(feature = "mysql")]
 pub use leasehold_mysql as mysql;
 #[cfg(feature = "postgres")]
 pub use leasehold_postgres as postgres;
 #[cfg(feature = "redis")]
 pub use leasehold_redis as redis;
+#[cfg(feature = "s3")]
+pub use leasehold_s3 as s3;
 #[cfg(feature = "sqlite")]
 pub use leasehold_sqlite as sqlite;
 #[cfg(feature = "zk")]

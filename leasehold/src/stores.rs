@@ -19,6 +19,8 @@ pub(crate) fn feature_of(scheme: &str) -> Option<&'static str> {
         "redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster" => "redis",
         "etcd" | "etcds" => "etcd",
         "zk" | "zookeeper" | "zks" => "zk",
+        "k8s" => "kubernetes",
+        "s3" => "s3",
         _ => return None,
     })
 }
@@ -63,6 +65,14 @@ pub(crate) fn register(builder: &mut RegistryBuilder) {
     #[cfg(feature = "zk")]
     for scheme in leasehold_zk::SCHEMES {
         builder.add(scheme, |url, context| async move { zk(&url, context).await });
+    }
+    #[cfg(feature = "kubernetes")]
+    for scheme in leasehold_kubernetes::SCHEMES {
+        builder.add(scheme, |url, context| async move { kubernetes(&url, context).await });
+    }
+    #[cfg(feature = "s3")]
+    for scheme in leasehold_s3::SCHEMES {
+        builder.add(scheme, |url, context| async move { s3(&url, context).await });
     }
 }
 
@@ -205,6 +215,26 @@ async fn zk(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBack
         url.params().to_vec(),
     )?;
     Ok(Arc::new(ZkBackend::connect(config, context).await?))
+}
+
+/// `k8s://NAMESPACE`.
+#[cfg(feature = "kubernetes")]
+async fn kubernetes(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
+    use leasehold_kubernetes::KubernetesConfig;
+    refuse_unknown(url, KubernetesConfig::PARAMS)?;
+    let config =
+        KubernetesConfig::from_params(&url.hosts()?, url.path(), url.user_info()?, url.params().to_vec())?;
+    Ok(Arc::new(leasehold_kubernetes::connect(config, context).await?))
+}
+
+/// `s3://KEY_ID:SECRET@BUCKET/PREFIX`.
+#[cfg(feature = "s3")]
+async fn s3(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
+    use leasehold_s3::S3Config;
+    refuse_unknown(url, S3Config::PARAMS)?;
+    let prefix = crate::url::decode(url.path(), "path")?;
+    let config = S3Config::from_params(&url.hosts()?, &prefix, url.user_info()?, url.params().to_vec())?;
+    Ok(Arc::new(leasehold_s3::connect(config, context).await?))
 }
 
 /// Refuses what is in the URL and not in `known`.

@@ -24,14 +24,18 @@ const SHOWN_PARAMETERS: &[&str] = &[
     "channel_binding",
     "connect_timeout",
     "connections",
+    "context",
     "create",
+    "credentials",
     "currentSchema",
     "db",
     "dbname",
     "demand",
     "durability",
+    "endpoint",
     "host",
     "immutable",
+    "kubeconfig",
     "max_ttl",
     "quorum_id",
     "max_client_cnxns",
@@ -45,7 +49,10 @@ const SHOWN_PARAMETERS: &[&str] = &[
     "pooler",
     "port",
     "protocol",
+    "queue",
+    "region",
     "schema",
+    "skew",
     "socket",
     "ssl",
     "sslcert",
@@ -231,6 +238,8 @@ impl StoreUrl {
                 "zk" => "list all hosts first, then the root once: write zk://h1:2181,h2:2181/root",
                 "etcd" => "list all hosts first, then the prefix once: write etcd://h1:2379,h2:2379/prefix",
                 "mysql" => "a MySQL store is one server: write mysql://user@host:3306/database",
+                "kubernetes" => "a Kubernetes store is one namespace: write k8s://NAMESPACE",
+                "s3" => "an S3 store is one bucket and one prefix: write s3://BUCKET/PREFIX",
                 "postgres" => {
                     "list all hosts first, then the database once: write postgres://user@h1:5432,h2:5432/database"
                 }
@@ -377,7 +386,16 @@ impl StoreUrl {
     /// ```
     pub fn server(&self) -> Option<(String, u16)> {
         let asks_others = self.scheme.ends_with("+sentinel") || self.scheme.ends_with("+cluster");
-        let hosts = if self.names_file() || asks_others { Vec::new() } else { self.hosts().ok()? };
+        // The host is then a name, not an address.
+        let is_elsewhere = match crate::stores::feature_of(&self.scheme) {
+            Some("kubernetes" | "s3") => true,
+            Some("mysql") => ["socket", "unix_socket", "socketPath", "localSocket"]
+                .iter()
+                .any(|name| self.param(name).is_some()),
+            _ => false,
+        };
+        let hosts =
+            if self.names_file() || asks_others || is_elsewhere { Vec::new() } else { self.hosts().ok()? };
         let [(host, port)] = hosts.as_slice() else { return None };
         let port = port.or_else(|| crate::stores::port_of(&self.scheme))?;
         Some((host.clone(), port))
@@ -464,7 +482,7 @@ impl StoreUrl {
             "password_file" => true,
             "id" => value.bytes().all(|b| b.is_ascii_hexdigit()),
             "from" | "to" | REPEATED => value.parse::<StoreUrl>().is_ok_and(|inner| inner.is_public()),
-            name => is_shown(name) && !is_pem(value),
+            name => is_shown(name) && !is_misused(name, value),
         };
         certain
             && self.split_authority().is_none_or(|(user, _)| user_is_a_name && !user.contains(':'))
@@ -509,9 +527,15 @@ fn is_shown(name: &str) -> bool {
     SHOWN_PARAMETERS.contains(&name)
 }
 
-/// A parameter that names a key file may be given the key itself.
-fn is_pem(value: &str) -> bool {
+/// Whether a parameter that takes no secret may have been given one, such as a key instead of its file.
+fn is_misused(name: &str, value: &str) -> bool {
     value.contains("-----BEGIN")
+        || match name {
+            "credentials" => !matches!(value, "instance" | "container" | "web-identity"),
+            "endpoint" => value.contains(['@', '?']),
+            "kubeconfig" => value.contains(['\n', '{']),
+            _ => false,
+        }
 }
 
 fn is_known(name: &str) -> bool {
@@ -556,7 +580,7 @@ impl fmt::Display for StoreUrl {
         for (i, (name, value)) in self.params.iter().enumerate() {
             f.write_str(if i == 0 { "?" } else { "&" })?;
             match self.shown_name(i) {
-                Some(_) if is_shown(name) && !is_pem(value) && !value.contains(['=', ';', '@']) => {
+                Some(_) if is_shown(name) && !is_misused(name, value) && !value.contains(['=', ';', '@']) => {
                     write!(f, "{name}={}", value.escape_debug())?;
                 }
                 Some(_) => write!(f, "{name}=***")?,
@@ -628,6 +652,9 @@ mod tests {
             ("redis+unix:///run/redis.sock", None),
             ("redis+sentinel://host:1/main", None),
             ("redis+cluster://host:1", None),
+            ("mysql://u@host:1/d?socket=/run/my", None),
+            ("k8s://jobs", None),
+            ("s3://bucket:1/x", None),
             #[cfg(feature = "postgres")]
             ("postgres://role@host/database", Some(("host", 5432))),
             #[cfg(feature = "redis")]
@@ -728,6 +755,14 @@ mod tests {
             "postgres://u:hunter2@h/db",
             "postgres://h/db?sslkey=-----BEGIN%20PRIVATE%20KEY-----%0Ahunter2",
             "quorum:?node=redis%3A%2F%2Fu%3Ahunter2%40h",
+            "s3://id:hunter2@bucket/p",
+            "s3://id:a/hunter2@bucket/p",
+            "s3://bucket?credentials=id:hunter2",
+            "s3://bucket?endpoint=https://id:hunter2@h",
+            "s3://bucket?endpoint=https://h/?hunter2",
+            "k8s://hunter2@jobs",
+            "k8s://jobs?token=hunter2",
+            "k8s://jobs?kubeconfig=users:%0A-%20token:%20hunter2",
         ] {
             let Ok(url) = text.parse::<StoreUrl>() else { continue };
             assert!(!format!("{url} {url:?}").contains(SECRET), "{text} is shown as {url}");
@@ -735,6 +770,12 @@ mod tests {
         }
         assert_eq!(url("sqlite:///a/b.db?mode=rwc").to_string(), "sqlite:///a/b.db?mode=rwc");
         assert!(url("sqlite:///a/b@c.db?mode=rwc").is_public());
+        for text in [
+            "k8s://jobs?kubeconfig=/a/b&context=prod&queue=1&skew=0",
+            "s3://bucket/env=prod?endpoint=http://h:1&region=r&credentials=instance",
+        ] {
+            assert!(url(text).is_public() && url(text).to_string() == text, "{text}");
+        }
     }
 
     proptest! {

@@ -27,6 +27,10 @@ const fn param(
 const TIME: &str = "`5s`, `250ms`, or milliseconds";
 const FLAG: &str = "`0`, `1`";
 const FILE: &str = "a PEM file";
+const SKEW: &str =
+    "how far apart the servers' clocks may be; if they differ by more, a lease can expire early";
+const POOL_AND_RENEWALS: &str = "size of the connection pool; renewals have as many again";
+const WHOLE_CALL: &str = "timeout of one call, with all of its requests";
 
 const PARAMS: &[Param] = &[
     param("", "connect_timeout", TIME, "`2s`", "timeout of one connection attempt"),
@@ -161,7 +165,7 @@ const PARAMS: &[Param] = &[
         "MySQL",
         "connections",
         "1 to 1000",
-        "`8`",
+        "`10`",
         "size of the connection pool; renewals have one more connection",
     ),
     param(
@@ -169,7 +173,7 @@ const PARAMS: &[Param] = &[
         "connect_timeout",
         TIME,
         "`2s`",
-        "timeout of one connection attempt, which counts towards `op_timeout`",
+        "timeout of one connection attempt; a reconnect also counts towards `op_timeout`",
     ),
     param(
         "MySQL",
@@ -179,6 +183,7 @@ const PARAMS: &[Param] = &[
         "whether the connection is encrypted, and whether the server is verified",
     ),
     param("MySQL", "tls_ca", FILE, "", "CA certificates that verify the server, besides the system's"),
+    param("MySQL", "op_timeout", TIME, "`2s`", WHOLE_CALL),
     param(
         "ZooKeeper",
         "max_client_cnxns",
@@ -187,6 +192,45 @@ const PARAMS: &[Param] = &[
         "the servers' `maxClientCnxns`; `0` for no limit",
     ),
     param("ZooKeeper", "tick", TIME, "`2s`", "the servers' `tickTime`"),
+    param(
+        "Kubernetes",
+        "kubeconfig",
+        "a file",
+        "`KUBECONFIG`, `~/.kube/config`, or the pod's account",
+        "the server and the credentials",
+    ),
+    param("Kubernetes", "context", "a name", "the current one", "the kubeconfig's context"),
+    param("Kubernetes", "queue", FLAG, "`0`", "serves waiters in order; each then writes every two seconds"),
+    param("Kubernetes", "skew", TIME, "`1s`", SKEW),
+    param("Kubernetes", "connections", "1 to 1000", "`4`", POOL_AND_RENEWALS),
+    param("Kubernetes", "op_timeout", TIME, "`2s`", WHOLE_CALL),
+    param(
+        "S3",
+        "endpoint",
+        "`https://HOST:PORT`, `http://HOST:PORT`",
+        "`AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or AWS",
+        "the server",
+    ),
+    param(
+        "S3",
+        "region",
+        "a name",
+        "`AWS_REGION`, `AWS_DEFAULT_REGION`, or `us-east-1`",
+        "the bucket's region",
+    ),
+    param("S3", "credentials", "`instance`, `container`, `web-identity`", "", "uses a role instead of keys"),
+    param("S3", "skew", TIME, "`1s`", SKEW),
+    param("S3", "poll_interval", TIME, "`500ms`", "the longest pause between two reads of a waiter"),
+    param("S3", "connections", "1 to 1000", "`8`", POOL_AND_RENEWALS),
+    param("S3", "op_timeout", TIME, "`2s`", WHOLE_CALL),
+    param(
+        "S3",
+        "password_file",
+        "a file",
+        "",
+        "file whose first line is the secret key; keeps it out of the URL",
+    ),
+    param("S3", "tls_ca", FILE, "`AWS_CA_BUNDLE`, or the system's", "CA certificates that verify the server"),
 ];
 
 /// What is known of a parameter of a store: in its own way, or as everywhere.
@@ -271,7 +315,7 @@ mod tests {
         assert!(page.contains(&format!("| `max_ttl` | {TIME} | `{minutes}m` |")));
     }
 
-    /// With all stores of the program in the build.
+    /// With the default stores in the build.
     #[cfg(all(
         feature = "sqlite",
         feature = "redis",
@@ -281,7 +325,10 @@ mod tests {
     ))]
     #[test]
     fn nothing_is_explained_that_no_store_reads() {
-        for Param { store, name, .. } in PARAMS {
+        let left_out = [("Kubernetes", !cfg!(feature = "kubernetes")), ("S3", !cfg!(feature = "s3"))];
+        for Param { store, name, .. } in
+            PARAMS.iter().filter(|param| !left_out.contains(&(param.store, true)))
+        {
             let is_read = stores()
                 .iter()
                 .any(|facts| (store.is_empty() || *store == facts.title) && facts.params.contains(name));

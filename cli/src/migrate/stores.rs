@@ -133,5 +133,7 @@ impl Stores {
 
 /// Whether a store refused only because it was told not to create its file or tables.
 fn is_missing(failure: &Failure) -> bool {
-    failure.ending == Exit::Config.into() && failure.message.contains("schema=refuse forbids")
+    // The second is MySQL's.
+    let signs = ["schema=refuse forbids", "run `leasehold init`, or"];
+    failure.ending == Exit::Config.into() && signs.iter().any(|sign| failure.message.contains(sign))
 }

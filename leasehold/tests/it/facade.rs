@@ -110,6 +110,36 @@ async fn sqlite_files_are_named_by_url() {
 async fn a_scheme_whose_feature_is_off_names_the_feature() {
     let error = refused("sqlite:x.db").await;
     assert!(matches!(error, ConnectError::FeatureMissing { feature: "sqlite", .. }), "{error}");
+    for (url, wanted, is_on) in [
+        ("mysql://h", "mysql", cfg!(feature = "mysql")),
+        ("k8s://u@jobs", "kubernetes", cfg!(feature = "kubernetes")),
+        ("s3://leases:1", "s3", cfg!(feature = "s3")),
+    ] {
+        let error = refused(url).await;
+        let is_named = matches!(error, ConnectError::FeatureMissing { feature, .. } if feature == wanted);
+        assert_eq!(is_named, !is_on, "{error}");
+    }
+}
+
+/// Each is refused before a kubeconfig or a credential is looked for.
+#[cfg(all(feature = "kubernetes", feature = "s3"))]
+#[tokio::test]
+async fn mistakes_in_a_namespace_or_bucket_url_say_what_to_write() {
+    for (wrong, advice) in [
+        ("k8s://", "k8s://NAMESPACE"),
+        ("k8s://me:hunter2@jobs", "k8s://NAMESPACE"),
+        ("k8s://jobs/a,b/c", "k8s://NAMESPACE"),
+        ("k8s://jobs?kubconfig=x", "did you mean \"kubeconfig\"?"),
+        ("s3://id:hunter2@127.0.0.1:1/leases", "s3://BUCKET/PREFIX?endpoint="),
+        ("s3://leases/a,b/c", "s3://BUCKET/PREFIX"),
+        ("s3://leases?endpont=x", "did you mean \"endpoint\"?"),
+        ("s3://leases?credentials=hunter2", "web-identity"),
+    ] {
+        let error = refused(wrong).await;
+        let (kind, said) = (error.kind(), error.to_string());
+        assert!(kind == ErrorKind::ConfigInvalid && said.contains(advice), "{wrong}: {said}");
+        assert!(!said.contains("hunter2"), "{said}");
+    }
 }
 
 /// What `main() -> Result<(), Box<dyn Error>>`, `unwrap` and `expect` print is `Debug`: it has to be the sentence

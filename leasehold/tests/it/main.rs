@@ -4,5 +4,6 @@ mod facade;
 mod figures;
 mod leader;
 mod locks;
+mod migration;
 mod pasted;
 mod quorum;

@@ -1,7 +1,7 @@
 //! A lease over TLS, in whatever build this is: with all stores, or with one feature alone, as `cargo xtask test tls` runs
 //! it. Each finds a crypto provider, and never two.
 
-#![cfg(any(feature = "etcd", feature = "postgres", feature = "redis", feature = "zk"))]
+#![cfg(any(feature = "etcd", feature = "mysql", feature = "postgres", feature = "redis", feature = "zk"))]
 
 use std::path::Path;
 use std::time::Duration;
@@ -38,6 +38,16 @@ async fn etcds() {
     let options = leasehold_testkit::etcd::EtcdOptions::new().tls(&pki, &pki.server(), false);
     let server = options.start().expect("apt-get install etcd-server");
     leases_over_tls(&format!("etcds://{}/?", server.addr()), &pki).await;
+}
+
+#[cfg(feature = "mysql")]
+#[tokio::test]
+async fn mysql_verify_full() {
+    let pki = Pki::new().expect("certificates");
+    let files = [("cert", pki.server().cert), ("key", pki.server().key)];
+    let options = files.map(|(what, path)| format!("--ssl-{what}={}", path.display()));
+    let server = leasehold_testkit::mysql::MysqlServer::start(&options).expect("a server");
+    leases_over_tls(&format!("mysql://root@{}/app?sslmode=verify-full&", server.addr()), &pki).await;
 }
 
 #[cfg(feature = "postgres")]
