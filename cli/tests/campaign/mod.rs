@@ -18,11 +18,11 @@
 #![allow(dead_code, reason = "each store's test uses a part")]
 
 pub(crate) mod faults;
+pub(crate) mod fleet;
 pub(crate) mod job;
 pub(crate) mod judge;
 pub(crate) mod plan;
 mod probe;
-#[cfg(any(feature = "redis", feature = "postgres"))]
 pub(crate) mod silence;
 mod store;
 mod verdict;
@@ -51,7 +51,13 @@ const CONTENDERS: usize = 12;
 /// The program under test: this build's, or the one that `LEASEHOLD_TEST_PROGRAM` names.
 pub(crate) fn leasehold() -> Command {
     let named = std::env::var_os("LEASEHOLD_TEST_PROGRAM");
-    Command::new(named.unwrap_or_else(|| env!("CARGO_BIN_EXE_leasehold").into()))
+    let mut command = Command::new(named.unwrap_or_else(|| env!("CARGO_BIN_EXE_leasehold").into()));
+    // No test may reach the developer's cloud or cluster.
+    let is_ambient = |name: &str| name.starts_with("AWS_") || name.starts_with("KUBE");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_ambient)) {
+        command.env_remove(name);
+    }
+    command
 }
 
 /// One run of the program: what it was to do, and what became of it.

@@ -2,8 +2,9 @@
 
 use fastrand::Rng;
 use leasehold_testkit::proxy::Proxy;
+use leasehold_testkit::{Proc, boot_now};
 
-use super::{Meetings, Outcome, TTL};
+use super::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
 
 /// A store that does not answer for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,5 +57,43 @@ impl Silence {
         let seen = Meetings::of(outcome, self.name());
         assert!(!self.is_long() || seen.lived == 0, "a lease was held through {self:?}");
         seen
+    }
+}
+
+const EACH: [Silence; 4] = [ShortCut, LongCut, ShortFreeze, LongFreeze];
+const BLOCK: &[Silence] = &[ShortCut, ShortCut, ShortCut, ShortFreeze, ShortFreeze, LongCut, LongFreeze];
+
+/// One server whose only faults are silences. `url` leads through `link`.
+pub(crate) struct Silenced<'a> {
+    pub(crate) url: String,
+    pub(crate) link: &'a Proxy,
+    pub(crate) server: &'a Proc,
+}
+
+impl Store for Silenced<'_> {
+    fn url(&self) -> String {
+        self.url.clone()
+    }
+
+    fn disturb(&self, campaign: &Campaign<'_>) {
+        let server = self.server;
+        campaign.sabotage(&EACH, BLOCK, (60, 130), |what, rng| {
+            let from = boot_now();
+            what.keep(self.link, |still| assert!(if still { server.freeze() } else { server.thaw() }), rng);
+            let to = boot_now();
+            let ends_leases = what.is_long() || StoreFault::is_too_long(from, to);
+            let backoff = std::time::Duration::ZERO;
+            StoreFault { what: what.name(), from, to, backoff, ends_leases, is_down: true, forgets: false }
+        });
+    }
+
+    fn assert_dangers(&self, outcome: &Outcome) {
+        let seen = EACH.map(|what| what.met(outcome));
+        assert!(seen.iter().any(|seen| seen.met > 0), "nothing met a holder");
+        assert!(
+            outcome.is_short || seen.iter().any(|seen| seen.lived > 0),
+            "nobody lived through a short fault"
+        );
+        assert!(outcome.is_short || seen.iter().any(|seen| seen.lost > 0), "no long fault cost a lease");
     }
 }

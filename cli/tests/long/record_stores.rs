@@ -1,0 +1,97 @@
+//! The program's commands on MySQL, Kubernetes and S3.
+
+#![cfg(all(feature = "kubernetes", feature = "mysql", feature = "s3", feature = "sqlite"))]
+
+use leasehold_testkit::kubernetes::KubeServer;
+use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
+use leasehold_testkit::mysql::MysqlServer;
+
+use crate::common::{Bench, Ran};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_leasehold");
+
+fn ran(bench: &Bench, url: &str, args: &[&str]) -> Ran {
+    bench.program_without_store().args(["--store", url]).args(args).output().expect("it starts").into()
+}
+
+#[track_caller]
+fn printed(bench: &Bench, url: &str, args: &[&str]) -> String {
+    let ran = ran(bench, url, args);
+    assert_eq!(ran.code, 0, "{args:?}: {ran:?}");
+    ran.stdout
+}
+
+/// `url` has no secret, so a job inherits it. Returns the output of `doctor`.
+fn commands_work(bench: &Bench, url: &str, backend: &str) -> String {
+    printed(bench, url, &["migrate", "plan", "--from", &used_source(bench), "--to", url]);
+    assert!(printed(bench, url, &["init"]).contains(&format!("The {backend} store is ready")));
+    let job = r#"cd / && "$0" list && "$0" run -n -E 9 nightly -- true; echo "code $?""#;
+    let said = printed(bench, url, &["run", "nightly", "--", "sh", "-c", job, PROGRAM]);
+    assert!(said.contains("nightly") && said.ends_with("code 9\n"), "{said}");
+    assert_eq!(printed(bench, url, &["list", "-o", "json"]).trim(), "[]");
+    let doctor = ran(bench, url, &["doctor"]);
+    // A busy machine causes a warning about latency.
+    assert!(doctor.code <= 1, "{doctor:?}");
+    // Each backend's own tests run the whole suite.
+    assert!(!printed(bench, url, &["conformance", "--filter", "fence/"]).contains(" 0 passed"));
+    doctor.stdout
+}
+
+fn used_source(bench: &Bench) -> String {
+    printed(bench, &bench.url(), &["fence", "report", "--token", "7"]);
+    bench.url()
+}
+
+#[test]
+fn mysql() {
+    let (bench, server) = (Bench::new(), MysqlServer::start(&[]).expect("a server"));
+    let url = format!("mysql://root@{}/app", server.addr());
+    printed(&bench, &url, &["migrate", "plan", "--from", &used_source(&bench), "--to", &url]);
+    assert_eq!(server.sql("SHOW TABLES"), "", "a plan creates nothing");
+    commands_work(&bench, &url, "mysql");
+    // Each call takes several requests, and the suite has to be told.
+    let said = printed(&bench, &url, &["conformance", "--filter", "link/applied_call"]);
+    assert!(said.contains(" 1 passed"), "{said}");
+}
+
+#[test]
+fn kubernetes() {
+    let (bench, server) = (Bench::new(), KubeServer::start(&[]).expect("a server"));
+    let write = |name: &str, text: String| std::fs::write(bench.path(name), text).expect("own directory");
+    // Unquoted, YAML would read it as a number.
+    server.kubectl(&["create", "namespace", "123"]);
+    write(
+        "role.yaml",
+        printed(&bench, "k8s://123?kubeconfig=absent", &["init", "--print", "--role", "worker"]),
+    );
+    assert_eq!(ran(&bench, "k8s://123", &["init", "--print", "--role", "a: b"]).code, 64);
+    server.kubectl(&["apply", "-f", &bench.path("role.yaml")]);
+    let token = server.kubectl(&["create", "token", "worker", "--namespace", "123"]);
+    write("worker", server.kubeconfig(server.addr(), &format!("token: {token}")));
+    let worker = "k8s://123?kubeconfig=worker&skew=0";
+    let job = r#"cd / && env && "$0" inspect first"#;
+    let said = printed(&bench, worker, &["run", "first", "--", "sh", "-c", job, PROGRAM]);
+    assert!(said.contains("LEASEHOLD_BACKEND=k8s") && !said.contains(&token), "{said}");
+    assert!(ran(&bench, worker, &["doctor"]).stdout.contains("LH803"));
+    assert_eq!(ran(&bench, worker, &["list"]).code, 77, "the minimal Role cannot list");
+
+    let url = format!("k8s://123?kubeconfig={}&skew=0", server.admin().display());
+    let findings = commands_work(&bench, &url, "k8s");
+    assert!(findings.contains("LH805") && !findings.contains("LH803"), "{findings}");
+}
+
+#[test]
+fn s3() {
+    let (bench, server) = (Bench::new(), MinioServer::start().expect("a server"));
+    let place = format!("{BUCKET}/app?endpoint={}&skew=0", server.endpoint());
+    std::fs::write(bench.path("secret"), SECRET).expect("own directory");
+    commands_work(&bench, &format!("s3://{KEY_ID}@{place}&password_file=secret"), "s3");
+
+    let with_secret = format!("s3://{KEY_ID}:{SECRET}@{place}");
+    let environment = printed(&bench, &with_secret, &["run", "first", "--", "env"]);
+    assert!(environment.contains("LEASEHOLD_BACKEND=s3") && !environment.contains(SECRET), "{environment}");
+    let findings = ran(&bench, &with_secret, &["doctor"]).stdout;
+    assert!(findings.contains(&format!("s3://***@{place}")) && !findings.contains(SECRET), "{findings}");
+    let without_keys = ran(&bench, &format!("s3://{place}"), &["list"]);
+    assert!(without_keys.code == 78 && without_keys.stderr.contains("no credentials"), "{without_keys:?}");
+}
