@@ -78,6 +78,8 @@ pub(crate) struct Campaign<'a> {
     scratch: Scratch,
     pub(crate) seed: u64,
     size: Size,
+    names: usize,
+    contenders: usize,
     next: AtomicUsize,
     /// Rounds that are over and had their grant.
     granted: AtomicUsize,
@@ -103,6 +105,8 @@ impl<'a> Campaign<'a> {
             scratch: Scratch::in_memory(),
             seed,
             size: Size::from_env(),
+            names: store.names(),
+            contenders: CONTENDERS,
             next: AtomicUsize::new(0),
             granted: AtomicUsize::new(0),
             done: Mutex::default(),
@@ -111,6 +115,12 @@ impl<'a> Campaign<'a> {
             over: AtomicBool::new(false),
             store_faults: Mutex::default(),
         }
+    }
+
+    /// Three runs for each of two names. A dozen would saturate two cores together with a Kubernetes API server, whose latency
+    /// is then too high for [`TTL`].
+    pub(crate) fn with_few_contenders(self) -> Self {
+        Campaign { names: 2, contenders: 6, ..self }
     }
 
     /// Runs until there were grants enough, with the store's part in a thread of its own, and judges them.
@@ -129,9 +139,9 @@ impl<'a> Campaign<'a> {
                 let _enough = Enough(campaign);
                 campaign.store.disturb(campaign);
             });
-            let names = self.store.names();
+            let names = self.names;
             let contend = |contender| scope.spawn(move || campaign.contend(contender % names));
-            let contenders: Vec<_> = (0..CONTENDERS).map(contend).collect();
+            let contenders: Vec<_> = (0..self.contenders).map(contend).collect();
             // All are waited for, so that one failure neither hides another nor leaves the probe running.
             let failed = contenders.into_iter().filter_map(|contender| contender.join().err()).count();
             campaign.over.store(true, Ordering::Release);

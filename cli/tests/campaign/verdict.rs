@@ -7,7 +7,7 @@ use leasehold_conformance::checker;
 
 use super::faults::{Fault, Late};
 use super::judge::{self, Grant, Wrong};
-use super::{CONTENDERS, Campaign, Round, StoreFault, TTL, plan};
+use super::{Campaign, Round, StoreFault, TTL, plan};
 
 /// What the log and the rounds showed.
 pub(crate) struct Outcome {
@@ -175,7 +175,7 @@ fn assert_dangers(campaign: &Campaign<'_>, outcome: &Outcome) {
         .collect();
     // Servers restart slowly on a busy machine. Every contender gives up once for each `PATIENCE` that they are away.
     let given_up: usize =
-        outages.iter().map(|outage| outage.div_duration_f64(PATIENCE) as usize * CONTENDERS).sum();
+        outages.iter().map(|outage| outage.div_duration_f64(PATIENCE) as usize * campaign.contenders).sum();
     println!("{unreached} rounds met a store that was down; outages: {outages:.1?}");
     assert!(
         unreached <= rounds.len() / 8 + given_up,

@@ -21,5 +21,5 @@ fn no_jobs_overlap_while_a_fleet_moves_from_redis_to_kubernetes_to_mysql() {
         format!("k8s://jobs?kubeconfig={}&skew=0", kubernetes.admin().display()),
         format!("mysql://root@{}/app", mysql.addr()),
     ];
-    Campaign::new(&Fleet::new(stores)).run();
+    Campaign::new(&Fleet::new(stores)).with_few_contenders().run();
 }
