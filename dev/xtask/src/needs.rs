@@ -4,9 +4,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use leasehold_testkit::kubernetes::KUBERNETES;
-use leasehold_testkit::minio::MINIO;
 use leasehold_testkit::{Tier, postgres, zk};
+
+/// The variables that name installed servers.
+const KUBERNETES: &str = "LEASEHOLD_TEST_KUBERNETES";
+const MINIO: &str = "LEASEHOLD_TEST_MINIO";
 
 /// A program or file, and the Debian package that has it. Only presence is checked, so other distributions work too.
 const NEEDS: &[(&str, &str, Tier)] = &[
