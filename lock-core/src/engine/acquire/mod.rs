@@ -29,8 +29,8 @@ use attempt::Pursuit;
 use local_queue::Place;
 use meter::Acquiring;
 use readers::Gate;
-pub(crate) use step::{FIRST_WAIT, Role};
 use step::{Action, Blocker, Event, Subscription, WaitState};
+pub(crate) use step::{FIRST_WAIT, Role};
 
 /// How long a waiter stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
