@@ -158,6 +158,22 @@ async fn records_of_format_1_are_read() {
 }
 
 #[tokio::test]
+async fn a_record_of_a_newer_format_is_refused_and_kept() {
+    let world = World::of(Memory::exact());
+    world.try_once().await.expect("free");
+    let before = {
+        let records = &mut world.store.contents.lock().records;
+        let (_, bytes) = records.get_mut("lease/job").expect("written");
+        *bytes = String::from_utf8_lossy(bytes).replace(r#""format":1"#, r#""format":2"#).into_bytes();
+        records.clone()
+    };
+    world.clock.advance(TTL * 2);
+    let error = world.client().await.acquire(&world.request()).await.expect_err("a newer format");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Corrupt, Effect::None));
+    assert_eq!(world.store.contents.lock().records, before);
+}
+
+#[tokio::test]
 async fn a_value_that_overfills_its_record_is_refused_and_changes_nothing() {
     let mut store = Memory::exact();
     store.options.record_bytes_max = 2_000;
