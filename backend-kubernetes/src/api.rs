@@ -1,10 +1,10 @@
 //! Requests to the API server, in raw JSON: typed ones would hide `Date` and drop unknown fields.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use kube_client::Client;
@@ -14,37 +14,10 @@ use leasehold_record::StoreError;
 use serde_json::Value;
 
 use crate::credentials::Access;
-use crate::error::of_transport;
+use crate::reply::Reply;
 
 /// The kubelet replaces a token long before it expires.
 const REREAD_TOKEN_AFTER: Duration = Duration::from_secs(60);
-
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    /// Since the Unix epoch, in whole seconds.
-    pub(crate) date: Option<Duration>,
-    /// Null if the body is not JSON.
-    pub(crate) json: Value,
-}
-
-impl Reply {
-    async fn of(response: Response<Body>) -> Result<Self, StoreError> {
-        let (head, body) = response.into_parts();
-        let date =
-            head.headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-        let date = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok());
-        let bytes = body.collect_bytes().await.map_err(of_transport)?;
-        Ok(Reply {
-            status: head.status.as_u16(),
-            date,
-            json: serde_json::from_slice(&bytes).unwrap_or_default(),
-        })
-    }
-
-    pub(crate) fn ok(self) -> Result<Value, StoreError> {
-        if (200..300).contains(&self.status) { Ok(self.json) } else { Err(self.error()) }
-    }
-}
 
 pub(crate) struct Api {
     pub(crate) access: Arc<Access>,

@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime};
 use http::Method;
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{Diagnosis, Finding, Severity};
-use leasehold_record::{RecordStore, StoreError};
+use leasehold_record::StoreError;
 use serde_json::json;
 
+use crate::api::Api;
 use crate::name::META;
-use crate::store::Leases;
 
 /// The client may not write Leases.
 pub const CANNOT_WRITE: Diagnosis = Diagnosis::new(
@@ -61,12 +61,16 @@ const NEEDS: [(&Diagnosis, &[&str]); 3] = [
     (&CANNOT_ADMINISTER, &["list", "delete"]),
 ];
 
-pub(crate) async fn findings(leases: &mut Leases) -> Result<Vec<Finding>, StoreError> {
-    let asked = SystemTime::now();
+/// `now_us` is the server's time in a request that was sent at `asked`, and has just ended.
+pub(crate) async fn findings(
+    api: &mut Api,
+    asked: SystemTime,
+    now_us: u64,
+) -> Result<Vec<Finding>, StoreError> {
     // `Date` is rounded down to a second.
-    let store = Duration::from_micros(leases.read("meta").await?.now_us + 500_000);
+    let store = Duration::from_micros(now_us + 500_000);
     let mut findings = Vec::from_iter(clock_offset(store, asked, SystemTime::now()));
-    let namespace = leases.api.access.settings.namespace.clone();
+    let namespace = api.access.settings.namespace.clone();
     for (diagnosis, verbs) in NEEDS {
         let mut denied = Vec::new();
         for &verb in verbs {
@@ -76,14 +80,14 @@ pub(crate) async fn findings(leases: &mut Leases) -> Result<Vec<Finding>, StoreE
                 "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "name": name, "verb": verb,
             }}});
             let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-            let answer = leases.api.call(Method::POST, path, Some(&review)).await?.ok()?;
+            let answer = api.call(Method::POST, path, Some(&review)).await?.ok()?;
             denied.extend((answer["status"]["allowed"] != true).then_some(verb));
         }
         if !denied.is_empty() {
             findings.push(diagnosis.found(format!("denied in {namespace}: {}", denied.join(", "))));
         }
     }
-    let access = &leases.api.access;
+    let access = &api.access;
     findings.extend(
         access.config.accept_invalid_certs.then(|| NOT_VERIFIED.found("insecure-skip-tls-verify is set")),
     );

@@ -27,6 +27,7 @@ mod error;
 pub mod examine;
 mod lease;
 mod name;
+mod reply;
 mod store;
 
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use crate::lease::{self, KIND};
 use crate::name::{kind_of, object_name};
 
 pub(crate) struct Leases {
-    pub(crate) api: Api,
+    api: Api,
     /// Of the namespace's collection.
     path: String,
 }
@@ -115,6 +115,7 @@ impl RecordStore for Leases {
     }
 
     async fn examine(&mut self) -> Result<Vec<Finding>, StoreError> {
-        crate::examine::findings(self).await
+        let (asked, meta) = (std::time::SystemTime::now(), self.read("meta").await?);
+        crate::examine::findings(&mut self.api, asked, meta.now_us).await
     }
 }

@@ -5,7 +5,7 @@ use leasehold_record::StoreError;
 use sqlx::MySqlConnection;
 
 use crate::error::of_statement;
-use crate::login::variables;
+use crate::show::variables;
 
 /// Commits are acknowledged before they are on disk.
 pub const NOT_FLUSHED: Diagnosis = Diagnosis::new(

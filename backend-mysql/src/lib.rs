@@ -19,6 +19,7 @@ mod error;
 pub mod examine;
 mod login;
 mod schema;
+mod show;
 mod table;
 mod url;
 

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 
 use leasehold_core::{BackendContext, ErrorKind};
 use leasehold_record::StoreError;
-use sqlx::mysql::{MySqlConnectOptions, MySqlRow, MySqlSslMode};
-use sqlx::{AssertSqlSafe, ConnectOptions, MySqlConnection, Row};
+use sqlx::ConnectOptions;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use crate::config::{MysqlConfig, SslMode};
-use crate::error::{of_login, of_statement, read_only};
+use crate::error::{of_login, read_only};
+use crate::show::variables;
 use crate::table::Table;
 
 /// Whatever the server's defaults are, each statement commits by itself and sees only committed rows. It stops waiting
@@ -50,20 +51,6 @@ pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Resu
     }
     let packet_bytes_max = variables.get("max_allowed_packet").and_then(|bytes| bytes.parse().ok());
     Ok(Table::new(connection, config.namespace.clone(), packet_bytes_max.unwrap_or(usize::MAX)))
-}
-
-/// The names and values that the `SHOW VARIABLES` and `SHOW STATUS` in `sql` return.
-pub(crate) async fn variables(
-    connection: &mut MySqlConnection,
-    sql: &str,
-) -> Result<HashMap<String, String>, StoreError> {
-    let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(connection).await.map_err(of_statement)?;
-    rows.iter().map(|row| Ok((text(row, 0)?, text(row, 1)?))).collect()
-}
-
-/// A column of a `SHOW` statement. The servers disagree on its type.
-pub(crate) fn text(row: &MySqlRow, at: usize) -> Result<String, sqlx::Error> {
-    row.try_get_unchecked::<Option<String>, _>(at).map(Option::unwrap_or_default)
 }
 
 fn has_several_writers(variables: &HashMap<String, String>) -> bool {

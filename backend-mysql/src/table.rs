@@ -9,8 +9,8 @@ use leasehold_record::{Body, Reading, RecordStore, StoreError, Written, async_tr
 use sqlx::{AssertSqlSafe, Connection, MySqlConnection};
 
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
-use crate::login::text;
 use crate::schema::{Namespace, fits, schema_sql};
+use crate::show::text;
 
 /// The server's time, whether it is read-only, and a record unless none was found.
 type Row = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);

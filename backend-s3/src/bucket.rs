@@ -1,14 +1,12 @@
-//! Records as objects, whose version is the ETag. Nothing is ever deleted: MinIO ignores the condition of a delete, and of a
-//! write to a missing key.
+//! Conditional reads and writes of objects, over one connection.
 
 use std::sync::Arc;
 
 use leasehold_backend_common::ConfigError;
 use leasehold_backend_common::rustls::ClientConfig;
-use leasehold_core::{ErrorKind, Finding};
-use leasehold_record::{Body, Reading, RecordStore, StoreError, Written, async_trait};
+use leasehold_core::ErrorKind;
+use leasehold_record::{StoreError, Written};
 use object_store::aws::AmazonS3;
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, PutMode, UpdateVersion};
 use tokio::sync::OnceCell;
@@ -16,8 +14,8 @@ use tokio::sync::OnceCell;
 use crate::config::S3Config;
 use crate::credentials::Signer;
 use crate::error::of_reply;
+use crate::key;
 use crate::transport::{Reply, Transport, tls_for};
-use crate::{examine, key, probe};
 
 /// The ETag and the bytes of an object, unless it is absent.
 type Found = Option<(String, Vec<u8>)>;
@@ -28,7 +26,7 @@ pub(crate) struct Shared {
     url: String,
     tls: ClientConfig,
     signer: Signer,
-    probed: OnceCell<()>,
+    pub(crate) probed: OnceCell<()>,
 }
 
 impl Shared {
@@ -49,18 +47,16 @@ impl Shared {
 pub(crate) struct Bucket {
     shared: Arc<Shared>,
     transport: Transport,
-    client: AmazonS3,
+    pub(crate) client: AmazonS3,
 }
 
 impl Bucket {
-    pub(crate) async fn open(shared: Arc<Shared>) -> Result<Self, StoreError> {
+    pub(crate) fn new(shared: Arc<Shared>) -> Result<Self, StoreError> {
         let transport = Transport::new(shared.tls.clone(), shared.config.connect_timeout);
         let builder = transport.builder(&shared.config).with_credentials(Arc::clone(&shared.signer.provider));
         // In this style the endpoint is used as it is.
         let client = builder.with_endpoint(&shared.url).with_virtual_hosted_style_request(true).build()?;
-        let bucket = Bucket { shared, transport, client };
-        bucket.shared.probed.get_or_try_init(|| probe::conditions(&bucket)).await?;
-        Ok(bucket)
+        Ok(Bucket { shared, transport, client })
     }
 
     pub(crate) fn prefix(&self) -> &str {
@@ -68,7 +64,7 @@ impl Bucket {
     }
 
     /// The response to the request that has just ended.
-    fn reply(&self) -> Result<Reply, StoreError> {
+    pub(crate) fn reply(&self) -> Result<Reply, StoreError> {
         self.transport.take().unwrap_or_else(|| Err(self.shared.signer.failure()))
     }
 
@@ -110,49 +106,4 @@ fn path(object: &str) -> Result<Path, StoreError> {
     let message = "the name does not fit into an object's key: shorten it";
     let path = Path::parse(object).ok().filter(|_| object.len() <= key::OBJECT_BYTES_MAX);
     path.ok_or_else(|| StoreError::refused(ErrorKind::ConfigInvalid, message))
-}
-
-#[async_trait]
-impl RecordStore for Bucket {
-    async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
-        let (found, reply) = self.get(&key::object(self.prefix(), key)).await?;
-        Ok(Reading::new(found, u64::try_from(reply.date()?.as_micros())?))
-    }
-
-    async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
-        let written = self.put(&key::object(self.prefix(), key), expected, body.bytes.clone()).await?;
-        Ok(written.unwrap_or(Written::Conflict))
-    }
-
-    async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
-        let kind = from.find('/').map_or("", |slash| &from[..=slash]);
-        let (directory, mut keys) = (format!("{}/{kind}", self.prefix()), Vec::<String>::new());
-        let offset = Some(key::stem(self.prefix(), from).chars().take(key::OBJECT_BYTES_MAX).collect());
-        let mut page = PaginatedListOptions { offset, max_keys: Some(limit), ..Default::default() };
-        let is_token = |token: &String| !token.is_empty();
-        while keys.len() < limit {
-            let listed = self.client.list_paginated(Some(&directory), page.clone()).await;
-            let reply = self.reply()?;
-            // object_store takes any XML without a token for the last page, and a migration would then skip holders.
-            let listed = listed.ok().filter(|it| reply.is_last_page || it.page_token.iter().any(is_token));
-            let listed = listed.ok_or_else(|| of_reply(&reply, "s3:ListBucket"))?;
-            let objects = listed.result.objects.iter();
-            let records = objects.filter_map(|object| key::record(self.prefix(), object.location.as_ref()));
-            keys.extend(records.filter(|key| key.as_str() >= from));
-            let Some(token) = listed.page_token.filter(is_token) else { break };
-            // Other objects have filled the page, and there may be many.
-            (page.page_token, page.max_keys) = (Some(token), None);
-        }
-        // A migration would otherwise skip holders.
-        if !keys.is_sorted() {
-            let message = "the server does not list keys in byte order: use another one for administration and migration";
-            return Err(StoreError::refused(ErrorKind::Unsupported, message));
-        }
-        keys.truncate(limit);
-        Ok(keys)
-    }
-
-    async fn examine(&mut self) -> Result<Vec<Finding>, StoreError> {
-        examine::bucket(self).await
-    }
 }

@@ -3,17 +3,57 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use leasehold_backend_common::{ConfigError, Params, timeout};
+use leasehold_backend_common::{ConfigError, Params, Secret, timeout};
 use leasehold_core::{Durability, Profile};
 use leasehold_record::Options;
 
-use crate::credentials::Credentials;
 use crate::key;
 
 pub(crate) const PARAMS: Params = Params::new("s3", S3Config::PARAMS);
 /// An HTTP `Date` has whole seconds.
 pub(crate) const CLOCK_RESOLUTION: Duration = Duration::from_secs(1);
 const SKEW_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// What requests are signed with. The keys of a role are fetched again before they expire.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Credentials {
+    /// An access key.
+    Keys {
+        /// The access key ID.
+        id: String,
+        /// The secret access key.
+        secret: Secret,
+        /// The token of a temporary key.
+        session_token: Option<Secret>,
+    },
+    /// The role of an EC2 instance, by IMDSv2.
+    Instance {
+        /// The metadata service, as `http://HOST`.
+        endpoint: String,
+    },
+    /// The role of an ECS task.
+    Task {
+        /// The path at the ECS agent.
+        path: String,
+    },
+    /// The role of a pod, by EKS Pod Identity.
+    Pod {
+        /// The agent's URL.
+        url: String,
+        /// The file with the token that the agent asks for.
+        token_file: String,
+    },
+    /// A role that is assumed with an OpenID Connect token.
+    WebIdentity {
+        /// The role.
+        role_arn: String,
+        /// The file with the token.
+        token_file: String,
+        /// The token service. `None` means that of AWS in the bucket's region.
+        endpoint: Option<String>,
+    },
+}
 
 /// The settings of a client. Start with [`S3Config::new`] or [`S3Config::from_params`].
 #[derive(Clone, Debug)]

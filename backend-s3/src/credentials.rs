@@ -2,55 +2,14 @@
 
 use std::sync::Arc;
 
-use leasehold_backend_common::{ConfigError, Secret};
+use leasehold_backend_common::ConfigError;
 use leasehold_core::ErrorKind;
 use leasehold_record::StoreError;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
 
-use crate::config::{PARAMS, S3Config, http_url, origin};
+use crate::config::{Credentials, PARAMS, S3Config, http_url, origin};
 use crate::transport::{Reply, Transport, tls_for};
-
-/// What requests are signed with. The keys of a role are fetched again before they expire.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum Credentials {
-    /// An access key.
-    Keys {
-        /// The access key ID.
-        id: String,
-        /// The secret access key.
-        secret: Secret,
-        /// The token of a temporary key.
-        session_token: Option<Secret>,
-    },
-    /// The role of an EC2 instance, by IMDSv2.
-    Instance {
-        /// The metadata service, as `http://HOST`.
-        endpoint: String,
-    },
-    /// The role of an ECS task.
-    Task {
-        /// The path at the ECS agent.
-        path: String,
-    },
-    /// The role of a pod, by EKS Pod Identity.
-    Pod {
-        /// The agent's URL.
-        url: String,
-        /// The file with the token that the agent asks for.
-        token_file: String,
-    },
-    /// A role that is assumed with an OpenID Connect token.
-    WebIdentity {
-        /// The role.
-        role_arn: String,
-        /// The file with the token.
-        token_file: String,
-        /// The token service. `None` means that of AWS in the bucket's region.
-        endpoint: Option<String>,
-    },
-}
 
 /// The keys that all connections of a backend share.
 pub(crate) struct Signer {

@@ -26,13 +26,13 @@ mod error;
 pub mod examine;
 mod key;
 mod probe;
+mod store;
 mod transport;
 mod url;
 
 use std::sync::Arc;
 
-pub use config::S3Config;
-pub use credentials::Credentials;
+pub use config::{Credentials, S3Config};
 pub use leasehold_backend_common::Secret;
 use leasehold_core::{BackendContext, BackendError};
 use leasehold_record::RecordBackend;
@@ -51,5 +51,5 @@ pub const SCHEMES: &[&str] = &["s3"];
 pub async fn connect(config: S3Config, context: BackendContext) -> Result<RecordBackend, BackendError> {
     let options = config.options();
     let shared = Arc::new(bucket::Shared::new(config)?);
-    RecordBackend::connect(options, context, move || bucket::Bucket::open(Arc::clone(&shared))).await
+    RecordBackend::connect(options, context, move || store::open(Arc::clone(&shared))).await
 }

@@ -2,8 +2,7 @@
 
 use leasehold_backend_common::{ConfigError, Secret};
 
-use crate::config::{PARAMS, S3Config};
-use crate::credentials::Credentials;
+use crate::config::{Credentials, PARAMS, S3Config};
 
 const DEFAULT_PREFIX: &str = "leasehold";
 
