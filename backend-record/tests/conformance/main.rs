@@ -13,9 +13,9 @@ use support::Memory;
 
 fn main() -> ExitCode {
     Deployments::default()
-        .with("record-exact", Tier::Default, || suite(|| Box::new(Memory::exact())))
+        .with("record-exact", Tier::Full, || suite(|| Box::new(Memory::exact())))
         .with("record-coarse", Tier::Default, || suite(|| Box::new(Memory::coarse())))
-        .with("record-unordered", Tier::Default, || suite(|| Box::new(unordered())))
+        .with("record-unordered", Tier::Full, || suite(|| Box::new(unordered())))
         .run()
 }
 

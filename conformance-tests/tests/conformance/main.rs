@@ -22,10 +22,10 @@ fn main() -> ExitCode {
         // Declares as little as a store may, so the suite checks that the rest is refused.
         .with("memory-plain", Tier::Default, || suite(|| Box::new(plain::Plain::default())))
         .with("quorum", Tier::Default, || suite(|| Box::new(quorum::Quorum::default())))
-        .with("migrating-source", Tier::Default, migrating(Stage::Source))
+        .with("migrating-source", Tier::Full, migrating(Stage::Source))
         .with("migrating-both", Tier::Default, migrating(Stage::Both))
-        .with("migrating-draining", Tier::Default, migrating(Stage::Draining))
-        .with("migrating-target", Tier::Default, migrating(Stage::Target))
+        .with("migrating-draining", Tier::Full, migrating(Stage::Draining))
+        .with("migrating-target", Tier::Full, migrating(Stage::Target))
         .with("stranger", Tier::Default, move || suite(move || Box::new(stranger())))
         .run()
 }

@@ -27,7 +27,8 @@ pub(crate) const SHARED_FEATURES: [&str; 4] = [
 ];
 
 /// Packages that test or measure the product and are not part of it.
-const FULL_ONLY: [&str; 4] = ["leasehold-bench", MODEL, "leasehold-overhead", "leasehold-sql-bugs"];
+const FULL_ONLY: [&str; 5] =
+    ["leasehold-bench", MODEL, "leasehold-overhead", "leasehold-sim", "leasehold-sql-bugs"];
 /// Its model checker enables features of serde that nothing else does.
 pub(crate) const MODEL: &str = "leasehold-model";
 
