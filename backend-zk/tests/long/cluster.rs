@@ -208,8 +208,10 @@ async fn a_member_that_lags_shows_no_earlier_holder() {
         (Rival::with(settings(&[follower.addr()])).await, Rival::with(settings(&[leader.addr()])).await);
     let operator = Operator::at(follower.addr()).await;
     let mut held = grant(&here.backend, "n", TTL).await;
-    let mut stale = 0;
-    for _ in 0..ROUNDS {
+    let (mut stale, mut rounds) = (0, 0);
+    // Whether the thawed member reads the question or the change first is a race between its threads.
+    while rounds < ROUNDS || (stale == 0 && rounds < 20 * ROUNDS) {
+        rounds += 1;
         let before = operator.children(&dir("n")).await;
         follower.freeze();
         release(&here.backend, &held).await;
@@ -229,7 +231,7 @@ async fn a_member_that_lags_shows_no_earlier_holder() {
         let seen = asked.await.expect("no panic").expect("answered");
         assert_eq!(seen.holder().map(|holder| holder.token), Some(held.token), "an earlier holder is shown");
     }
-    println!("{stale} of {ROUNDS} plain looks saw the earlier holder");
+    println!("{stale} of {rounds} plain looks saw the earlier holder");
     assert!(stale > 0, "the member never lagged");
 }
 
