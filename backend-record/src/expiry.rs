@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, OwnerId, Token};
 
-use crate::format::Lease;
-
 const SIGHTINGS_MAX: usize = 16_384;
 /// The store's clock may gain one part in this many on the boot clock before that counts as a jump.
 const DRIFT_PARTS: u32 = 1_000;
@@ -26,8 +24,6 @@ struct Sighting {
     free_at: BootTime,
     /// The grant that this client has checked against the floor and returned.
     confirmed: Option<(OwnerId, Token)>,
-    /// If this client wrote it: its version, its contents, and the read that the write was based on.
-    written: Option<(String, Lease, Timing)>,
 }
 
 pub(crate) struct Sightings {
@@ -99,15 +95,7 @@ impl Sightings {
             }
         }
         let confirmed = self.names.get(name).and_then(|seen| seen.confirmed);
-        self.names.insert(
-            name.clone(),
-            Sighting { write_id: write_id.to_owned(), free_at, confirmed, written: None },
-        );
-    }
-
-    /// The place for this client's own write, which lasts until another version is seen.
-    pub(crate) fn written(&mut self, name: &LeaseName) -> Option<&mut Option<(String, Lease, Timing)>> {
-        self.names.get_mut(name).map(|seen| &mut seen.written)
+        self.names.insert(name.clone(), Sighting { write_id: write_id.to_owned(), free_at, confirmed });
     }
 
     pub(crate) fn forget(&mut self, name: &LeaseName) {

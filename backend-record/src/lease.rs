@@ -12,9 +12,6 @@ use crate::call::{Call, Client, Raw, Slot};
 use crate::format::{Data, Lease, Revoked, StoredOwner, StoredToken};
 use crate::store::Foreign;
 
-/// A read also shows that the server is still the primary, so a later release repeats it.
-const READ_VALID_FOR: Duration = Duration::from_millis(100);
-
 /// A lease record as this client judges it. Its times are on the boot clock.
 pub(crate) struct Seen {
     name: LeaseName,
@@ -114,14 +111,7 @@ impl Call<'_> {
         };
         let is_written = self.swap(&mut seen.slot).await?;
         if is_written {
-            let mut sightings = self.client.sightings.lock();
-            sightings.insert(&seen.name, &seen.slot.write_id, record.expires, seen.now);
-            // Stores with single reads have large versions, or ignore the condition of a write to a deleted record.
-            if let Some(written) =
-                sightings.written(&seen.name).filter(|_| self.client.options.keys_per_read > 1)
-            {
-                *written = seen.slot.version.clone().map(|version| (version, seen.slot.data.clone(), read));
-            }
+            self.client.sightings.lock().insert(&seen.name, &seen.slot.write_id, record.expires, seen.now);
         }
         Ok(is_written)
     }
@@ -182,25 +172,8 @@ impl Call<'_> {
         }
     }
 
-    /// The claim's live grant, if this client has only just written it. A write over that version needs no read.
-    fn just_written(&self, claim: &Claim) -> Option<Seen> {
-        let (version, data, timing) = self.client.sightings.lock().written(&claim.name)?.take()?;
-        let (name, now) = (claim.name.clone(), self.client.context.now());
-        let is_own =
-            data.owner == Some(StoredOwner(claim.owner)) && data.token == claim.token.map(StoredToken);
-        let is_recent = now.since(timing.sent) < READ_VALID_FOR.min(Duration::from_nanos(data.ttl_ns));
-        let slot =
-            Slot { key: Lease::key(&name), version: Some(version), write_id: String::new(), data, timing };
-        (is_own && is_recent).then_some(Seen { name, slot, record: None, now })
-    }
-
     pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         self.client.watch.let_go(&Lease::key(&request.claim.name), request.claim.owner);
-        if let Some(mut seen) = self.just_written(&request.claim).filter(|_| request.keep_for.is_zero())
-            && self.vacate(&mut seen).await?
-        {
-            return Ok(Released::Released);
-        }
         loop {
             let mut seen = self.look(&request.claim.name).await?;
             let (released, write) = Record::release(seen.record.clone(), request, seen.now);

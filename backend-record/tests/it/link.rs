@@ -54,23 +54,6 @@ async fn an_acquire_takes_three_requests_and_a_renewal_and_a_release_two() {
 }
 
 #[tokio::test]
-async fn only_a_release_right_after_the_grant_skips_its_read() {
-    let world = World::of(Memory::exact());
-    let client = world.client().await;
-    for (hold_ms, is_deleted, requests) in [(1, false, 1), (200, false, 2), (1, true, 2)] {
-        let grant = granted(client.acquire(&world.request()).await).expect("free");
-        world.clock.advance(Duration::from_millis(hold_ms));
-        if is_deleted {
-            world.store.contents.lock().records.remove("lease/job");
-        }
-        world.store.contents.lock().requests = 0;
-        let released = client.release(&ReleaseRequest::new(grant.claim(), world.clock.now())).await;
-        assert_eq!(released.expect("an answer") == leasehold_core::Released::Released, !is_deleted);
-        assert_eq!(world.store.contents.lock().requests, requests, "after {hold_ms} ms");
-    }
-}
-
-#[tokio::test]
 async fn batches_and_scans_outlast_the_timeout_while_the_store_answers() {
     let world = World::unqueued();
     let (client, mut renewals) = (world.client().await, Vec::new());
