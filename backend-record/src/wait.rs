@@ -43,8 +43,9 @@ impl Poller {
         let pause = match trusts_watch && self.subscription.is_live() {
             true => options.poll_interval.max(PAUSE_WITH_WATCH),
             false => {
-                let pause =
-                    (context.now().since(self.changed_at) / 4).min(options.poll_interval).max(PAUSE_MIN);
+                // Without a queue, a waiter has to poll within the tenth of its hold for which a holder yields.
+                let part = context.now().since(self.changed_at) / if options.has_queue { 4 } else { 10 };
+                let pause = part.min(options.poll_interval).max(PAUSE_MIN);
                 pause.mul_f64(factor as f64 * (1.0 - fastrand::f64() / 4.0))
             }
         };
