@@ -158,7 +158,7 @@ impl LeaseAdmin for SqliteBackend {
             .run(OP, Driver::Io, async move |mut checkout| {
                 checkout.begin(OP).await?;
                 let connection = checkout.connection().map_err(|e| native(OP, e))?;
-                schema::ensure(OP, connection, mode, &patience).await.map(drop)
+                schema::ensure(OP, connection, mode, true, &patience).await.map(drop)
             })
             .await
     }

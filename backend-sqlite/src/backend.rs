@@ -170,7 +170,7 @@ impl LeaseBackend for SqliteBackend {
         let (store, claim) = (&self.store, &request.claim);
         if store.entries.take(&claim.owner) {
             // An entry that stays expires.
-            let _ = Queues(Arc::clone(store)).leave(claim).await;
+            let _ = Queues::new(store).leave(claim).await;
         }
         // The grant has gone with its file.
         let Ok(file) = store.recent_file("release")? else { return Ok(Released::AlreadyReleased) };
@@ -187,7 +187,7 @@ impl LeaseBackend for SqliteBackend {
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let file = self.store.file("inspect").await?;
-        let look = self.store.look(&file, "inspect", name).await?;
+        let look = self.store.look_with(&file, "inspect", name, None).await?;
         Ok(self.store.inspection(&file, name, &look))
     }
 

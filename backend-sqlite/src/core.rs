@@ -351,7 +351,7 @@ async fn open(
     for _ in 0..OPENINGS_MAX {
         let before = Identity::of(&place).map_err(unavailable)?;
         let mut writer = connect(op, &options, &patience).await?;
-        let has_queue = schema::ensure(op, &mut writer, config.schema, &patience).await?;
+        let has_queue = schema::ensure(op, &mut writer, config.schema, false, &patience).await?;
         let renewer = connect(op, &options, &patience).await?;
         let identity = Identity::of(&place).map_err(unavailable)?;
         if identity.database != before.database {

@@ -32,10 +32,11 @@ const LEASES: &str = include_str!("sql/schema_leases.sql");
 const NOTES: &str = include_str!("sql/schema_notes.sql");
 const SIGHTINGS: &str = include_str!("sql/schema_sightings.sql");
 const WAITERS: &str = include_str!("sql/schema_waiters.sql");
+const QUEUE_INDEX: &str = include_str!("sql/schema_queue.sql");
 const FLOOR: &str = include_str!("sql/schema_floor.sql");
 
 /// Makes sure that the tables are there and of this version; a busy file is asked again as long as there is `patience`.
-/// Returns whether the file has the table of waiters.
+/// Returns whether the file has the table of waiters. Unless the caller `needs_index`, a missing index is no error.
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and `mode` forbids to mend that, or newer than
@@ -44,10 +45,11 @@ pub(crate) async fn ensure(
     op: &'static str,
     connection: &mut SqliteConnection,
     mode: SchemaMode,
+    needs_index: bool,
     patience: &Patience,
 ) -> Result<bool, BackendError> {
     loop {
-        match attempt(op, connection, mode).await {
+        match attempt(op, connection, mode, needs_index).await {
             Ok(done) => return done,
             Err(e) if is_busy(&e) && patience.pause().await => {}
             Err(e) => return Err(opening(op, e)),
@@ -59,9 +61,17 @@ async fn attempt(
     op: &'static str,
     connection: &mut SqliteConnection,
     mode: SchemaMode,
+    needs_index: bool,
 ) -> Result<Result<bool, BackendError>, sqlx::Error> {
     let found = Found::read(connection).await?;
     match found.judge(op) {
+        Ok(None) if found.waiters && !found.queue_index && mode == SchemaMode::Auto => {
+            // It only saves time, so a connection leaves a busy or full file to the next one.
+            return match sqlx::raw_sql(QUEUE_INDEX).execute(&mut *connection).await {
+                Err(e) if needs_index => Err(e),
+                _ => Ok(Ok(true)),
+            };
+        }
         Ok(None) if found.waiters || mode == SchemaMode::Refuse => return Ok(Ok(found.waiters)),
         Ok(Some(what)) if mode == SchemaMode::Refuse => return Ok(Err(missing(op, &what))),
         Ok(_) => {}
@@ -85,6 +95,7 @@ async fn mend(connection: &mut SqliteConnection, found: &Found) -> Result<(), sq
         (!found.notes, NOTES),
         (true, SIGHTINGS),
         (true, WAITERS),
+        (true, QUEUE_INDEX),
         (true, FLOOR),
     ];
     for (_, step) in steps.into_iter().filter(|(is_missing, _)| *is_missing) {
@@ -105,6 +116,7 @@ struct Found {
     notes: bool,
     /// The queue: its table and its triggers.
     waiters: bool,
+    queue_index: bool,
     version: Value,
     floor: Value,
 }
@@ -127,6 +139,7 @@ impl Found {
             sightings: row.try_get("sightings")?,
             deleted: row.try_get("deleted")?,
             waiters: row.try_get("waiters")?,
+            queue_index: row.try_get("queue_index")?,
             notes: row.try_get("notes")?,
             ..Found::default()
         };

@@ -171,20 +171,34 @@ enum Tried {
 }
 
 impl Store {
-    /// One name as it stands now.
+    /// One name as it stands now, with the head of its queue.
     pub(crate) async fn look(
         self: &Arc<Self>,
         file: &File,
         op: &'static str,
         name: &LeaseName,
     ) -> Result<Look, BackendError> {
-        let (sql, wanted, clock_id) = (LOOK.of(file), name.as_str().to_owned(), Arc::clone(&self.clock_id));
-        let look = move |_| sqlx::query(sql).bind(wanted.clone()).bind(Arc::clone(&clock_id));
+        self.look_with(file, op, name, Some(Queue::HEAD)).await
+    }
+
+    /// As [`Store::look`], with at most so many `waiters`, or all.
+    pub(crate) async fn look_with(
+        self: &Arc<Self>,
+        file: &File,
+        op: &'static str,
+        name: &LeaseName,
+        waiters: Option<usize>,
+    ) -> Result<Look, BackendError> {
+        let (sql, wanted, clock_id) = (LOOK.of(file), Arc::<str>::from(name), Arc::clone(&self.clock_id));
+        let (now_ms, limit) = (self.unix_ms(), waiters.map_or(-1, |most| most as i64));
+        let look = move |_| {
+            with_room(sql, 4).bind(Arc::clone(&wanted)).bind(Arc::clone(&clock_id)).bind(now_ms).bind(limit)
+        };
         let rows = self.query(op, &file.reader, look).await?;
         match rows.first() {
             Some(found) => {
                 let look = Look::read(op, found).map_err(|e| e.with_name(name))?;
-                Ok(Look { queue: Queue::read(found, self.unix_ms()), ..look })
+                Ok(Look { queue: Queue::read(found, now_ms), ..look })
             }
             None => Ok(Look::default()),
         }

@@ -29,11 +29,14 @@ const FORMAT: i64 = 1;
 /// The time that a live queue entry has left, as in `sql/acquire.sql`.
 const LIVE_MS: std::ops::RangeInclusive<i64> = 1..=10_000;
 
-/// The live waiters of a name in order, with the time that their entries have left.
+/// The live waiters of a name in order, with their entries' ids and the time that those have left.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Queue(Vec<(OwnerId, Duration)>);
+pub(crate) struct Queue(Vec<(i64, OwnerId, Duration)>);
 
 impl Queue {
+    /// How many waiters an ordinary look reads.
+    pub(crate) const HEAD: usize = 8;
+
     /// Reads the column `queue` of a look. What is unreadable is no waiter.
     pub(crate) fn read(row: &SqliteRow, now_ms: i64) -> Self {
         let entry = |text: &str| {
@@ -45,7 +48,7 @@ impl Queue {
         let text: Option<&str> = row.try_get("queue").unwrap_or_default();
         let mut entries: Vec<_> = text.unwrap_or_default().split(',').filter_map(entry).collect();
         entries.sort_unstable_by_key(|(id, ..)| *id);
-        Queue(entries.into_iter().map(|(_, owner, left)| (owner, left)).collect())
+        Queue(entries)
     }
 
     pub(crate) fn waiting(&self) -> u64 {
@@ -53,17 +56,29 @@ impl Queue {
     }
 
     pub(crate) fn first(&self) -> Option<&OwnerId> {
-        self.0.first().map(|(owner, _)| owner)
+        self.0.first().map(|(_, owner, _)| owner)
     }
 
-    /// How many wait before `owner`: all, if it has no entry.
-    pub(crate) fn ahead_of(&self, owner: &OwnerId) -> usize {
-        self.0.iter().take_while(|(other, _)| other != owner).count()
+    /// The ids of the entries before `owner`'s: all, if it has none.
+    pub(crate) fn before(&self, owner: &OwnerId) -> impl Iterator<Item = i64> {
+        self.0.iter().take_while(move |(_, other, _)| other != owner).map(|(id, ..)| *id)
+    }
+
+    /// How many wait before `owner`, if this is the head of the queue. Behind the head, the `earlier` result of
+    /// [`Queue::before`] stands in, so those who have left from there still count.
+    pub(crate) fn ahead_of(&self, owner: &OwnerId, earlier: &[i64]) -> usize {
+        match (self.before(owner).count(), self.0.last()) {
+            (Self::HEAD, Some((last, ..))) => {
+                Self::HEAD + earlier.len() - earlier.partition_point(|id| id <= last)
+            }
+            (ahead, _) => ahead,
+        }
     }
 
     /// The refusal of a free name, if another waiter is next.
     pub(crate) fn contention(&self, owner: &OwnerId) -> Option<Contention> {
-        self.0.first().filter(|(first, _)| first != owner).map(|(_, left)| Contention::new(None, Some(*left)))
+        let (_, first, left) = self.0.first()?;
+        (first != owner).then(|| Contention::new(None, Some(*left)))
     }
 }
 
@@ -341,6 +356,18 @@ mod tests {
             info: HolderInfo::default(),
             revoked: None,
             sighted_until_us,
+        }
+    }
+
+    #[test]
+    fn a_position_behind_the_head_follows_from_the_earlier_ids() {
+        // Other names have the ids in between.
+        let all: Vec<_> = (0..40).map(|n| (n * 7, OwnerId::random(), Duration::ZERO)).collect();
+        let own = all[30].1;
+        let earlier: Vec<i64> = Queue(all.clone()).before(&own).collect();
+        for served in 0..=30 {
+            let head = Queue(all[served..served + Queue::HEAD].to_vec());
+            assert_eq!(head.ahead_of(&own, &earlier), 30 - served);
         }
     }
 

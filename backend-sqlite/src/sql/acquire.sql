@@ -63,5 +63,6 @@ ON CONFLICT (name) DO UPDATE
    AND (l.owner IS excluded.owner
      OR NOT EXISTS (SELECT 1 FROM leasehold_waiters AS w
                      WHERE w.name = ?1 AND w.expires_ms - ?11 BETWEEN 1 AND 10000
-                       AND w.id < coalesce((SELECT id FROM leasehold_waiters WHERE name = ?1 AND owner = ?2), w.id + 1)))
+                       AND w.id < coalesce((SELECT id FROM leasehold_waiters WHERE name = ?1 AND owner = ?2),
+                                           9223372036854775807)))
 RETURNING token

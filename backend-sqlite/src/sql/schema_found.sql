@@ -4,6 +4,7 @@ SELECT coalesce(max(type = 'table' AND name = 'leasehold_meta'), 0) AS meta,
        coalesce(max(type = 'table' AND name = 'leasehold_sightings'), 0) AS sightings,
        coalesce(max(type = 'trigger' AND name = 'leasehold_leases_deleted'), 0) AS deleted,
        coalesce(sum(name GLOB 'leasehold_waiters*'), 0) = 4 AS waiters,
+       coalesce(max(type = 'index' AND name = 'leasehold_queue'), 0) AS queue_index,
        EXISTS (SELECT 1 FROM pragma_table_info('leasehold_leases') WHERE name = 'revoked_until_ms') AS notes
   FROM sqlite_schema
  WHERE name GLOB 'leasehold_*'

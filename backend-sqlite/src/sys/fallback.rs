@@ -39,8 +39,16 @@ impl Handle {
 pub(crate) enum Writes {}
 
 impl Writes {
-    pub(crate) fn watch(_: &Place) -> io::Result<Self> {
+    pub(crate) fn new() -> io::Result<Self> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub(crate) fn watch(&self, _: &Place) -> io::Result<()> {
+        match *self {}
+    }
+
+    pub(crate) fn unwatch(&self) {
+        match *self {}
     }
 
     pub(crate) async fn count_in(&self, _: &watch::Sender<u64>) {

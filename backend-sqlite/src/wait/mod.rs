@@ -1,6 +1,7 @@
 //! Waiting for a name that is held.
 
 mod observe;
+mod pace;
 pub(crate) mod queue;
 mod signals;
 pub(crate) mod waiter;

@@ -73,8 +73,9 @@ struct SqliteWatcher {
 
 impl SqliteWatcher {
     fn new(store: &Arc<Store>, file: Arc<File>, names: &[LeaseName]) -> Self {
+        let wakeup = file.wakeups.watch(names.iter().map(LeaseName::as_str));
         SqliteWatcher {
-            signals: Signals::new(store, &file, file.wakeups.watch(names.iter().map(LeaseName::as_str))),
+            signals: Signals::new(store, wakeup, file.commits.subscribe()),
             store: Arc::clone(store),
             file,
             names: names.to_vec(),

@@ -3,12 +3,13 @@
 //! A file of an earlier release lacks that table where `schema=refuse` forbids creating it. Statements then read an empty
 //! one, and waiters are granted in any order.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_core::{BackendError, Claim, WaitQueue, async_trait};
 
 use crate::core::{File, Store, Want};
+use crate::lease::record::Queue;
 
 const OP: &str = "waiter";
 const JOIN: &str = "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALUES (?1, ?2, ?3)
@@ -53,10 +54,23 @@ impl Store {
     }
 }
 
-/// The queues of a backend.
-pub(crate) struct Queues(pub(crate) Arc<Store>);
+/// The queues of a backend, as one waiter uses them.
+pub(crate) struct Queues {
+    store: Arc<Store>,
+    /// Set by the first join, the only one that reads the whole queue.
+    earlier: OnceLock<Vec<i64>>,
+}
 
 impl Queues {
+    pub(crate) fn new(store: &Arc<Store>) -> Self {
+        Queues { store: Arc::clone(store), earlier: OnceLock::new() }
+    }
+
+    /// The ids of the entries that were ahead when the waiter joined.
+    pub(crate) fn earlier(&self) -> &[i64] {
+        self.earlier.get().map_or(&[], Vec::as_slice)
+    }
+
     /// Runs a statement with the claim's name and owner, and the entry's expiry if it has one.
     async fn change(
         &self,
@@ -64,7 +78,7 @@ impl Queues {
         claim: &Claim,
         ttl: Option<Duration>,
     ) -> Result<Arc<File>, BackendError> {
-        let (store, file) = (&self.0, self.0.file(OP).await?);
+        let (store, file) = (&self.store, self.store.file(OP).await?);
         if file.has_queue {
             let (name, owner) = (Arc::<str>::from(&claim.name), claim.owner.to_hex());
             let expires_ms = ttl.map(|ttl| store.unix_ms().saturating_add(ttl.as_millis() as i64));
@@ -81,14 +95,15 @@ impl Queues {
 #[async_trait]
 impl WaitQueue for Queues {
     async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
-        let (store, file) = (&self.0, self.change(JOIN, claim, Some(ttl)).await?);
-        let look = store.look(&file, OP, &claim.name).await?;
+        let (store, file) = (&self.store, self.change(JOIN, claim, Some(ttl)).await?);
+        let look = store.look_with(&file, OP, &claim.name, self.earlier.get().map(|_| Queue::HEAD)).await?;
+        self.earlier.get_or_init(|| look.queue.before(&claim.owner).collect());
         let seen =
             look.contention(&store.clock_id, store.now()).or_else(|| look.queue.contention(&claim.owner));
         Ok(seen.and_then(|seen| seen.remaining).unwrap_or_default())
     }
 
-    /// The other waiters see the commit.
+    /// The next waiter sees the commit.
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
         self.change(LEAVE, claim, None).await.map(drop)
     }

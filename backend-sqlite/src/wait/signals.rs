@@ -7,11 +7,12 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
 use leasehold_core::{BackendContext, BootTime, Contention, PollWaiter, Wakeup};
-use tokio::sync::watch;
 
-use crate::core::{File, Store};
+use crate::core::Store;
+use crate::wait::watch::{Commits, Subscription};
 
 /// Time between two looks: the first commit after a quiet time is looked at almost at once.
 pub(super) const LOOK_EVERY_MIN: Duration = Duration::from_millis(1);
@@ -27,7 +28,7 @@ const FOLLOW_UP_MAX: Duration = Duration::from_millis(64);
 pub(super) struct Signals {
     context: BackendContext,
     pub(super) wakeup: Wakeup,
-    commits: Option<watch::Receiver<u64>>,
+    commits: Option<Subscription>,
     poll: PollWaiter,
     /// When to look again after a commit.
     follow_up: Option<Duration>,
@@ -43,15 +44,29 @@ enum Woken {
 }
 
 impl Signals {
-    pub(super) fn new(store: &Store, file: &File, wakeup: Wakeup) -> Self {
+    pub(super) fn new(store: &Store, wakeup: Wakeup, commits: Option<Subscription>) -> Self {
         Signals {
             context: store.context.clone(),
             wakeup,
-            commits: file.commits.subscribe(),
+            commits,
             poll: PollWaiter::new(store.context.clone()),
             follow_up: None,
             lag: Duration::ZERO,
         }
+    }
+
+    /// Starts or stops reacting to commits.
+    pub(super) fn follow(&mut self, commits: Option<&Commits>) {
+        match commits {
+            None => self.commits = None,
+            Some(_) if self.follows_commits() => {}
+            // A commit since the last look was not counted.
+            Some(commits) => (self.commits, self.follow_up) = (commits.subscribe(), Some(FOLLOW_UP_MIN)),
+        }
+    }
+
+    pub(super) fn follows_commits(&self) -> bool {
+        self.commits.is_some()
     }
 
     /// Sleeps until a release wakes it, a commit is seen, or `until`.
@@ -59,8 +74,8 @@ impl Signals {
         let released = pin!(self.wakeup.woken());
         let commits = &mut self.commits;
         let commit = pin!(async {
-            if let Some(counted) = commits {
-                if counted.changed().await.is_ok() {
+            if let Some(subscription) = commits {
+                if subscription.next().await {
                     return;
                 }
                 // The task that counts has gone with its runtime.
@@ -97,7 +112,24 @@ impl Signals {
             }
         }
         // A release wakes through the spacing too; the commits that follow are in the same look.
-        let (context, until) = (&self.context, next_look.min(end));
+        self.sleep_until(next_look.min(end)).await
+    }
+
+    /// As [`Signals::is_look_due`], for a look at `until` whatever is committed.
+    pub(super) async fn is_poll_due(&mut self, until: BootTime) -> bool {
+        self.lag = Duration::ZERO;
+        let pause = until.since(self.context.now());
+        // Even if the look is due, a release comes first.
+        let is_due = self.wakeup.woken().now_or_never().is_none() && self.sleep_until(until).await;
+        if is_due {
+            self.lag = pause;
+        }
+        is_due
+    }
+
+    /// False if it ends early.
+    async fn sleep_until(&mut self, until: BootTime) -> bool {
+        let context = &self.context;
         context.now() >= until
             || (context.timeout_at(until, self.wakeup.woken()).await.is_none() && context.now() >= until)
     }

@@ -1,25 +1,27 @@
 //! Waiting for a name, with an entry in its queue ([`crate::wait::queue`]).
 //!
 //! 1. A release in this process wakes the first waiter.
-//! 2. After any commit, or a pause ([`Signals`]), the waiter checks with a cheap read that waits for no writer. It
-//!    returns when it is first, and the name is free or has another holder than the one it saw.
+//! 2. After any commit, or a pause ([`Signals`]), the waiters near the head check with a cheap read that waits for no
+//!    writer. The first returns when the name is free.
+//! 3. The others ignore commits. They check when their turn may be near ([`Pace`]), so they depend on nobody to wake them.
 //!
 //! Looks are spaced: a file that is written to all the time costs a waiter 60 looks a second, not one for each
-//! commit. Wake-up and watch are latching, and the spacing only delays a look, so that no wake-up is lost. A waiter further back
-//! in the queue checks less often.
+//! commit. Wake-up and watch are latching, and the spacing only delays a look, so that no wake-up is lost.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, HolderView, PollWaiter, QueueEntry, Waiter, async_trait,
+    AcquireRequest, BootTime, Claim, Contention, HolderInfo, HolderView, PollWaiter, QueueEntry, Waiter,
+    async_trait,
 };
 
 use crate::core::{File, Store};
-use crate::lease::record::Standing;
+use crate::lease::record::{Row, Standing};
+use crate::wait::pace::Pace;
 use crate::wait::queue::Queues;
-use crate::wait::signals::{LOOK_EVERY_MAX, LOOK_EVERY_MIN, Signals};
+use crate::wait::signals::{LOOK_EVERY_MAX, Signals};
 
 #[derive(Debug)]
 pub(crate) struct SqliteWaiter {
@@ -32,10 +34,9 @@ struct Watcher {
     store: Arc<Store>,
     file: Arc<File>,
     claim: Claim,
-    /// How many were ahead at the last look.
-    ahead: usize,
+    queues: Arc<Queues>,
+    pace: Pace,
     signals: Signals,
-    last_look: BootTime,
     /// No look before this.
     next_look: BootTime,
     spacing: Duration,
@@ -43,8 +44,10 @@ struct Watcher {
 
 impl SqliteWaiter {
     pub(crate) async fn new(store: &Arc<Store>, file: Arc<File>, request: &AcquireRequest) -> Self {
-        let watcher = Watcher::new(store, file, request.claim());
-        let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
+        let queues = Arc::new(Queues::new(store));
+        let mut watcher = Watcher::new(store, file, request.claim(), Arc::clone(&queues));
+        let entry = store.entries.join(queues, request, &store.context).await;
+        watcher.plan(watcher.queues.earlier().len());
         SqliteWaiter { entry, watcher }
     }
 }
@@ -73,57 +76,73 @@ impl Waiter for SqliteWaiter {
 }
 
 impl Watcher {
-    fn new(store: &Arc<Store>, file: Arc<File>, claim: Claim) -> Self {
+    fn new(store: &Arc<Store>, file: Arc<File>, claim: Claim, queues: Arc<Queues>) -> Self {
         Watcher {
-            signals: Signals::new(store, &file, file.wakeups.subscribe_as(claim.name.as_str(), &claim.owner)),
-            ahead: 0,
-            last_look: store.now(),
+            signals: Signals::new(store, file.wakeups.subscribe_as(claim.name.as_str(), &claim.owner), None),
+            queues,
+            pace: Pace::new(store.now()),
             next_look: store.now(),
-            spacing: LOOK_EVERY_MIN,
+            spacing: Duration::ZERO,
             claim,
             store: Arc::clone(store),
             file,
         }
     }
 
-    /// Whether trying again makes sense: this waiter is first and the name is free or has another holder, or the read fails.
-    async fn has_changed(&mut self, seen: Option<&HolderView>) -> bool {
+    /// Decides what prompts the next look of a waiter behind `ahead` others.
+    fn plan(&mut self, ahead: usize) {
         let now = self.store.now();
-        let Ok(look) = self.store.look(&self.file, "wait", &self.claim.name).await else { return true };
-        let ahead = look.queue.ahead_of(&self.claim.owner);
-        let places = u32::try_from(ahead + 1).unwrap_or(u32::MAX);
-        let advanced = u32::try_from(self.ahead.saturating_sub(ahead)).unwrap_or(u32::MAX);
-        self.spacing = if advanced > 0 {
-            // A quarter of the time until its turn, at the pace of the queue.
-            let per_place = (now.since(self.last_look) / advanced / 4).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
-            LOOK_EVERY_MIN + per_place * (places - 1)
-        } else if ahead != self.ahead || now.since(self.next_look) > LOOK_EVERY_MAX * places {
-            LOOK_EVERY_MIN * places
+        self.pace.record(ahead, now);
+        self.signals.follow(self.pace.is_near().then_some(&self.file.commits));
+        self.spacing = if self.signals.follows_commits() {
+            let was_quiet = now.since(self.next_look) > LOOK_EVERY_MAX;
+            self.pace.spacing(if was_quiet { Duration::ZERO } else { self.spacing }, now)
         } else {
-            (self.spacing * 2).min(LOOK_EVERY_MAX * places)
+            self.pace.pause(now)
         };
-        // Each look reads the whole queue, so a long one must be read less often.
-        let longest = PollWaiter::PAUSE_MAX.max(LOOK_EVERY_MAX / 2 * places);
-        (self.ahead, self.last_look, self.next_look) = (ahead, now, now + self.spacing.min(longest));
-        ahead == 0
-            && look.row.as_ref().is_none_or(|row| {
-                // A conversion keeps the token.
-                let holder = row.owner.map(|owner| (row.token, owner.fingerprint()));
-                let seen = seen.map(|seen| (seen.token, seen.fingerprint.clone()));
-                row.standing(&self.store.clock_id, self.store.now()) == Standing::Free || holder != seen
-            })
+        self.next_look = now + self.spacing;
+    }
+
+    /// Whether trying again before `end` makes sense, or the read fails.
+    async fn has_changed(&mut self, seen: Option<&HolderView>, end: BootTime) -> bool {
+        let Ok(look) = self.store.look(&self.file, "wait", &self.claim.name).await else { return true };
+        let ahead = look.queue.ahead_of(&self.claim.owner, self.queues.earlier());
+        self.plan(ahead);
+        ahead == 0 && look.row.as_ref().is_none_or(|row| self.is_worth_an_attempt(row, seen, end))
+    }
+
+    /// For the first waiter. Most new holders are not: the attempt would only compete with their release for the write lock.
+    fn is_worth_an_attempt(&self, row: &Row, seen: Option<&HolderView>, end: BootTime) -> bool {
+        let (clock_id, now) = (&self.store.clock_id, self.store.now());
+        let Standing::Taken { remaining, unsighted } = row.standing(clock_id, now) else { return true };
+        let holder = row.view(clock_id, now);
+        // A conversion keeps the token.
+        let is_new = holder.as_ref().map(|it| (it.token, &it.fingerprint))
+            != seen.map(|it| (it.token, &it.fingerprint));
+        // A reader can join them, and a writer has to stop more from joining.
+        let is_readers =
+            holder.is_some_and(|it| it.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY));
+        is_new && (is_readers || unsighted || now + remaining < end || row.owner == Some(self.claim.owner))
     }
 
     /// Completes when trying again makes sense.
     async fn changed(&mut self, seen: &Contention) {
         let started = self.store.now();
         let end = started + seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
-        while self.signals.is_look_due(seen, self.next_look, end).await {
+        while self.is_look_due(seen, end).await {
             // A removed file has no commits any more: the attempt opens its successor.
             let is_over = self.store.now() >= end || !matches!(self.store.same_file("wait"), Ok(Ok(_)));
-            if is_over || self.has_changed(seen.holder.as_ref()).await {
+            if is_over || self.has_changed(seen.holder.as_ref(), end).await {
                 return;
             }
+        }
+    }
+
+    async fn is_look_due(&mut self, seen: &Contention, end: BootTime) -> bool {
+        if self.signals.follows_commits() {
+            self.signals.is_look_due(seen, self.next_look, end).await
+        } else {
+            self.signals.is_poll_due(self.next_look.min(end)).await
         }
     }
 }

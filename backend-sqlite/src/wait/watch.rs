@@ -1,10 +1,9 @@
 //! Who wakes the waiters: releases in this process, by name; commits of other processes, by a watch on the
-//! directory.
+//! log.
 //!
 //! 1. All backends of one process on one file share one table of [`Wakeups`]; a release wakes its name there.
-//! 2. Every commit appends to the write-ahead log. The first waiter of a backend puts an inotify watch on the
-//!    directory of the file (the log itself may be removed and made anew), and a task on the I/O runtime
-//!    counts what happens to the log.
+//! 2. Every commit appends to the write-ahead log. While a backend has subscribers it has an inotify watch on the log, and
+//!    a task on the I/O runtime counts the events. Without subscribers, a commit does not wake the process.
 //! 3. A counted commit says that *something* was written: the waiter looks ([`crate::wait::waiter`]).
 //!
 //! What can go wrong, and where it is handled:
@@ -37,60 +36,95 @@ pub(crate) fn wakeups_of(file: (u64, u64)) -> Arc<Wakeups> {
     wakeups
 }
 
-/// Counts the commits on one file, from the first waiter on.
+/// Counts the commits on one file, while somebody is subscribed.
 pub(crate) struct Commits {
     context: BackendContext,
     place: Place,
-    watch: Mutex<Watch>,
+    watch: Arc<Mutex<Watch>>,
 }
 
 enum Watch {
-    /// Nobody has waited yet.
+    /// Nobody has subscribed yet, or no inotify instance could be had.
     Unset,
-    /// A task counts.
-    Counting(watch::Receiver<u64>, tokio::task::AbortHandle),
-    /// None could be had, or the file is closed.
-    Unavailable,
+    /// The instance outlasts its subscribers, because closing one blocks for milliseconds.
+    Open(Counter),
+    /// With the file.
+    Closed,
+}
+
+struct Counter {
+    /// Owned by the task.
+    writes: Weak<Writes>,
+    counted: watch::Receiver<u64>,
+    task: tokio::task::AbortHandle,
+    subscribers: usize,
+}
+
+/// Tells of the commits since it was made.
+pub(crate) struct Subscription {
+    counted: watch::Receiver<u64>,
+    watch: Arc<Mutex<Watch>>,
 }
 
 impl Commits {
     pub(crate) fn new(context: &BackendContext, place: &Place) -> Self {
-        Commits { context: context.clone(), place: place.clone(), watch: Mutex::new(Watch::Unset) }
+        Commits { context: context.clone(), place: place.clone(), watch: Arc::new(Mutex::new(Watch::Unset)) }
     }
 
-    /// A receiver that changes with every commit from now on.
-    pub(crate) fn subscribe(&self) -> Option<watch::Receiver<u64>> {
+    /// None if no watch can be had.
+    pub(crate) fn subscribe(&self) -> Option<Subscription> {
         let mut watch = self.watch.lock();
         if matches!(*watch, Watch::Unset) {
-            *watch = self.start().unwrap_or(Watch::Unavailable);
+            *watch = Watch::Open(self.start().ok()?);
         }
-        match &*watch {
-            Watch::Counting(counted, _) => {
-                let mut counted = counted.clone();
-                counted.mark_unchanged();
-                Some(counted)
-            }
-            Watch::Unset | Watch::Unavailable => None,
+        let Watch::Open(counter) = &mut *watch else { return None };
+        let writes = counter.writes.upgrade()?;
+        if counter.subscribers == 0 {
+            writes.watch(&self.place).ok()?;
         }
+        counter.subscribers += 1;
+        let mut counted = counter.counted.clone();
+        counted.mark_unchanged();
+        Some(Subscription { counted, watch: Arc::clone(&self.watch) })
     }
 
     /// Gives the watch up for good; waiters go on without it.
     pub(crate) fn close(&self) {
-        let before = std::mem::replace(&mut *self.watch.lock(), Watch::Unavailable);
-        if let Watch::Counting(_, task) = before {
-            task.abort();
+        let before = std::mem::replace(&mut *self.watch.lock(), Watch::Closed);
+        if let Watch::Open(counter) = before {
+            counter.task.abort();
         }
     }
 
-    fn start(&self) -> std::io::Result<Watch> {
+    fn start(&self) -> std::io::Result<Counter> {
         let _runtime = self.context.io().enter();
-        let writes = Writes::watch(&self.place)?;
+        let owned = Arc::new(Writes::new()?);
+        let writes = Arc::downgrade(&owned);
         let (count, counted) = watch::channel(0);
         // Ends with the last receiver, with the file, or with the runtime.
         let task = self.context.io().spawn(async move {
-            let followed = pin!(writes.count_in(&count));
+            let followed = pin!(owned.count_in(&count));
             select(pin!(count.closed()), followed).await;
         });
-        Ok(Watch::Counting(counted, task.abort_handle()))
+        Ok(Counter { writes, counted, task: task.abort_handle(), subscribers: 0 })
+    }
+}
+
+impl Subscription {
+    /// Waits for a commit. False if none is counted any more.
+    pub(crate) async fn next(&mut self) -> bool {
+        self.counted.changed().await.is_ok()
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        let Watch::Open(counter) = &mut *self.watch.lock() else { return };
+        counter.subscribers -= 1;
+        if counter.subscribers == 0
+            && let Some(writes) = counter.writes.upgrade()
+        {
+            writes.unwatch();
+        }
     }
 }

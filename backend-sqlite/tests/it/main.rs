@@ -12,4 +12,5 @@ mod limits;
 mod native;
 mod observe;
 mod operators;
+mod queue;
 mod waiting;

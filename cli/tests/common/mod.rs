@@ -270,8 +270,8 @@ pub fn guardian_of(proc: &Proc) -> Process {
     })
 }
 
-/// Waits until a run of the program on a SQLite store is refused and sleeps: it watches the store's directory then, and
-/// hears signals.
+/// Waits until a run of the program on a SQLite store is refused and sleeps: as one of the first two waiters it watches
+/// the store's log then, and hears signals.
 #[track_caller]
 pub fn wait_until_waiting(pid: i32) {
     eventually(SOON, "it opens the store and waits", || {

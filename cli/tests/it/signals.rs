@@ -79,7 +79,7 @@ fn a_wait_that_was_cancelled_is_granted_nothing_later() {
     let holder = bench.start(&["j", "--", "sh", "-c", "echo up >up; until [ -e go ]; do sleep 0.01; done"]);
     bench.written("up");
     let waiters: Vec<Proc> = (0..4).map(|_| bench.start(&["-v", "j", "--", "touch", "ran"])).collect();
-    waiters.iter().for_each(|waiter| wait_until_waiting(waiter.pid()));
+    bench.wait_for_waiters(&bench.url(), "j", waiters.len());
     // The release and the signals race: whoever was cancelled may not start its command.
     std::fs::write(bench.scratch.join("go"), "").expect("written");
     for waiter in &waiters {

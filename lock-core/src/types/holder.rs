@@ -47,7 +47,8 @@ crate::debug_as_display!(HolderInfoError);
 
 impl HolderInfo {
     /// The metadata key of a grant that readers share. Its value, `OWNER/TTL_NANOS`, permits a release, so `Debug` omits it.
-    pub(crate) const READERS_KEY: &str = "leasehold.readers";
+    #[doc(hidden)]
+    pub const READERS_KEY: &str = "leasehold.readers";
 
     /// The metadata key of a holder's further permits. Its value is the fingerprint of the first.
     pub(crate) const BUNDLE_KEY: &str = "leasehold.with";

@@ -1,10 +1,9 @@
-//! Writes to a database and its log, seen by inotify on their directory.
+//! Writes to a database's log, seen by inotify.
 
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 
+use parking_lot::Mutex;
 use rustix::fd::OwnedFd;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use tokio::io::Interest;
@@ -15,26 +14,38 @@ use crate::sys::files::Place;
 
 pub(crate) struct Writes {
     events: AsyncFd<OwnedFd>,
-    names: Vec<Vec<u8>>,
+    /// The watch's descriptor.
+    watched: Mutex<Option<i32>>,
 }
 
 impl Writes {
-    /// Registers with the current runtime.
-    pub(crate) fn watch(place: &Place) -> io::Result<Self> {
-        let directory = place.database.parent().unwrap_or(Path::new("/"));
+    /// Registers with the current runtime, and watches nothing yet.
+    pub(crate) fn new() -> io::Result<Self> {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
-        let interest = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE;
-        inotify::add_watch(&events, directory, interest | WatchFlags::ONLYDIR)?;
         // Its successor is unsafe for the sake of values that swap their descriptor; an OwnedFd does not.
         #[allow(deprecated)]
         let events = AsyncFd::with_interest(events, Interest::READABLE)?;
-        let names = [place.database.file_name(), place.wal.file_name()].into_iter().flatten();
-        Ok(Writes { events, names: names.map(|name| name.as_bytes().to_vec()).collect() })
+        Ok(Writes { events, watched: Mutex::new(None) })
+    }
+
+    /// Watches the log and not its directory: for that, the kernel would walk all its cached entries each time.
+    pub(crate) fn watch(&self, place: &Place) -> io::Result<()> {
+        // Removing a file that is open only changes its link count.
+        let interest = WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF;
+        *self.watched.lock() = Some(inotify::add_watch(self.events.get_ref(), &place.wal, interest)?);
+        Ok(())
+    }
+
+    pub(crate) fn unwatch(&self) {
+        if let Some(watched) = self.watched.lock().take() {
+            // Fails if the watch has gone with its file.
+            let _ = inotify::remove_watch(self.events.get_ref(), watched);
+        }
     }
 
     pub(crate) async fn count_in(&self, count: &watch::Sender<u64>) {
         while let Ok(mut ready) = self.events.readable().await {
-            if is_written(self.events.get_ref(), &self.names) {
+            if is_written(self.events.get_ref()) {
                 count.send_modify(|n| *n += 1);
             }
             ready.clear_ready();
@@ -42,15 +53,14 @@ impl Writes {
     }
 }
 
-/// Reads what has happened; whether any of it concerns these files.
-fn is_written(events: &OwnedFd, names: &[Vec<u8>]) -> bool {
+/// Reads what has happened; whether it is more than the end of a watch.
+fn is_written(events: &OwnedFd) -> bool {
     let mut buffer = [MaybeUninit::uninit(); 4096];
     let mut reader = inotify::Reader::new(events, &mut buffer);
     let mut written = false;
     // Ends with WOULDBLOCK when there is no more.
     while let Ok(event) = reader.next() {
-        written |= event.events().contains(ReadFlags::QUEUE_OVERFLOW)
-            || event.file_name().is_some_and(|name| names.iter().any(|known| known == name.to_bytes()));
+        written |= !event.events().contains(ReadFlags::IGNORED);
     }
     written
 }
