@@ -7,7 +7,6 @@ mod closing;
 mod combining;
 mod errors;
 mod events;
-mod limits;
 mod observing;
 mod operating;
 mod readers;

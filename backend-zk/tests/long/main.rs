@@ -6,6 +6,7 @@ mod clock_ahead;
 mod support;
 
 mod cluster;
+mod limits;
 mod native;
 mod order;
 mod servers;

@@ -26,6 +26,6 @@ fn main() -> ExitCode {
         .with("migrating-both", Tier::Default, migrating(Stage::Both))
         .with("migrating-draining", Tier::Full, migrating(Stage::Draining))
         .with("migrating-target", Tier::Full, migrating(Stage::Target))
-        .with("stranger", Tier::Default, move || suite(move || Box::new(stranger())))
+        .with("stranger", Tier::Full, move || suite(move || Box::new(stranger())))
         .run()
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | unit tests, `it`, `servers` and other test targets | default; full in the packages of [`FULL_ONLY`] |
 //! | `conformance` | default, but each deployment has a tier of its own |
-//! | `long` | full |
+//! | `long`, `real_time` | full |
 //! | `setup_conformance` | all setups |
 //! | `mutants`, `defects` | built apart, with the mutants compiled in |
 //! | `suite` | built apart, for Windows |
@@ -52,7 +52,7 @@ impl Target {
             ("example" | "custom-build", _) | ("test", "mutants" | "defects" | "suite") => None,
             ("lib" | "bin", _) if !self.by_default => None,
             ("test", "setup_conformance") => Some(Tier::AllSetups),
-            ("test", "long") => Some(Tier::Full),
+            ("test", "long" | "real_time") => Some(Tier::Full),
             _ if FULL_ONLY.contains(&&*self.package) => Some(Tier::Full),
             _ => Some(Tier::Default),
         }
