@@ -16,7 +16,7 @@ static ALLOCATOR: Counting = Counting;
 const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
        leasehold-bench --peers [--chart | --primitives] [OPTIONS] [STORE...]
-       leasehold-bench --primitives | --contention [OPTIONS] [STORE...]
+       leasehold-bench --primitives | --contention | --scale [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
 
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
@@ -32,6 +32,7 @@ zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
                 with --peers, only the rows of read-write locks and semaphores
       --contention
                 1 to 64 clients on one name: rate, requests, fairness and the spread of waits
+      --scale   10 to 1,000 waiters on one name: the server's CPU time and writes
       --quick   fewer and shorter rounds: a look, not a measurement
       --ratios  only the rates beside the raw clients, on the servers
       --json    print JSON instead of a table
@@ -57,6 +58,7 @@ struct Options {
     chart: bool,
     primitives: bool,
     contention: bool,
+    scale: bool,
     quick: bool,
     ratios: bool,
     json: bool,
@@ -73,6 +75,7 @@ fn options() -> Result<Options, String> {
             "--chart" => options.chart = true,
             "--primitives" => options.primitives = true,
             "--contention" => options.contention = true,
+            "--scale" => options.scale = true,
             "--quick" => options.quick = true,
             "--ratios" => options.ratios = true,
             "--json" => options.json = true,
@@ -99,7 +102,7 @@ fn measure(options: &Options) -> Result<Report, Failure> {
         etcd_held::measure(&mut report, if counts.is_empty() { &etcd_held::COUNTS } else { counts })?;
         return Ok(report);
     }
-    if options.peers || options.primitives || options.contention {
+    if options.peers || options.primitives || options.contention || options.scale {
         // Counting allocations would slow only our side.
         leasehold_bench::alloc::pause(true);
         for store in peers::STORES
@@ -112,6 +115,8 @@ fn measure(options: &Options) -> Result<Report, Failure> {
                 peers::measure(&mut report, store, options.quick, options.primitives)
             } else if options.contention {
                 peers::contention::measure(&mut report, store, options.quick)
+            } else if options.scale {
+                peers::scale::measure(&mut report, store)
             } else {
                 peers::primitives::measure(&mut report, store, options.quick)
             };

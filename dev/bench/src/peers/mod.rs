@@ -8,6 +8,7 @@ mod driver;
 mod fleet;
 pub mod primitives;
 mod queue;
+pub mod scale;
 mod server;
 
 use std::time::Duration;
@@ -65,17 +66,17 @@ const ROWS: &[Row] = &[
     ("redis", "redisson", ALONE, None),
     ("redis", "redisson", NAMES, None),
     ("redis", "redisson", TASKS, Some(1.1)),
-    ("redis", "redisson-fair", CLIENTS, Some(1.2)),
+    ("redis", "redisson-fair", CLIENTS, Some(1.25)),
     ("redis", "redisson-rw", READS, Some(1.0)),
     ("redis", "redisson-semaphore", PERMITS, Some(1.0)),
-    ("etcd", "go-mutex", ALONE, None),
+    ("etcd", "go-mutex", ALONE, Some(1.0)),
     ("etcd", "go-mutex", NAMES, Some(1.7)),
     ("etcd", "go-mutex", TASKS, Some(1.5)),
     ("etcd", "go-mutex", CLIENTS, Some(1.5)),
     ("zk", "curator", ALONE, None),
     ("zk", "curator", NAMES, Some(1.3)),
     ("zk", "curator", TASKS, None),
-    ("zk", "curator", CLIENTS, Some(1.0)),
+    ("zk", "curator", CLIENTS, Some(1.1)),
     ("zk", "curator-rw", READS, Some(1.0)),
     ("zk", "curator-semaphore", PERMITS, Some(1.0)),
     ("postgres", "spring", ALONE, None),

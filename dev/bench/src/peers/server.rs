@@ -1,6 +1,7 @@
 //! The server of a comparison, and the requests that it has counted.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use leasehold_testkit::Scratch;
 use leasehold_testkit::etcd::{EtcdOptions, EtcdServer};
@@ -67,6 +68,59 @@ impl Server {
             Server::Sqlite(dir) => format!("sqlite://{}", dir.join("leases.db").display()),
             Server::Memory => "memory://peers".to_owned(),
         }
+    }
+
+    /// Turns on Redis's append-only file, without which it writes nothing.
+    pub(super) fn log_writes(&self) {
+        if let Server::Redis(server) = self {
+            server.must(["CONFIG", "SET", "auto-aof-rewrite-percentage", "0"]);
+            server.must(["CONFIG", "SET", "appendonly", "yes"]);
+        }
+    }
+
+    /// The bytes in Redis's append-only file or PostgreSQL's log, or those that etcd has written to its disk.
+    pub(super) fn bytes_written(&self) -> Result<u64, Failure> {
+        let text = match self {
+            Server::Redis(server) => server.info("persistence").remove("aof_current_size"),
+            Server::Postgres { server, .. } => Some(server.sql("SELECT pg_current_wal_insert_lsn() - '0/0'")),
+            _ => {
+                let io = std::fs::read_to_string(format!("/proc/{}/io", self.pid()?))?;
+                io.lines().find_map(|line| line.strip_prefix("write_bytes:")).map(str::to_owned)
+            }
+        };
+        Ok(text.ok_or("the server does not count its writes")?.trim().parse()?)
+    }
+
+    pub(super) fn cpu_time(&self) -> Result<Duration, Failure> {
+        let pid = self.pid()?.to_string();
+        let mut ticks = 0;
+        for entry in std::fs::read_dir("/proc")? {
+            // Most entries are other processes, and some are none.
+            let Ok(stat) = std::fs::read_to_string(entry?.path().join("stat")) else { continue };
+            let Some((own, rest)) = stat.rsplit_once(") ") else { continue };
+            let fields: Vec<&str> = rest.split(' ').collect();
+            if own.split(' ').next() == Some(&pid) || fields.get(1) == Some(&pid.as_str()) {
+                // User and system time, and those of children that have ended.
+                ticks += fields
+                    .iter()
+                    .skip(11)
+                    .take(4)
+                    .map(|field| field.parse::<u64>())
+                    .sum::<Result<u64, _>>()?;
+            }
+        }
+        // Linux reports a hundred ticks a second on every architecture that the servers run on.
+        Ok(Duration::from_millis(ticks * 10))
+    }
+
+    fn pid(&self) -> Result<i32, Failure> {
+        let pid = match self {
+            Server::Redis(server) => server.pid(),
+            Server::Etcd(server) => server.pid(),
+            Server::Postgres { server, .. } => server.pid(),
+            _ => None,
+        };
+        Ok(pid.ok_or("this server's process is not measured")?)
     }
 
     /// None where they are not counted.
