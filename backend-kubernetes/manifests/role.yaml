@@ -11,7 +11,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    # Add list for `leasehold list` and `migrate`, and delete for `gc`.
+    # Add list for `leasehold list`, `top`, `watch`, `supervise` and `migrate`, and delete for `gc`.
     verbs: [get, create, update, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

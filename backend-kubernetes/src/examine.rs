@@ -31,7 +31,7 @@ pub const CANNOT_WATCH: Diagnosis = Diagnosis::new(
 pub const CANNOT_ADMINISTER: Diagnosis = Diagnosis::new(
     "LH803",
     Severity::Note,
-    "The client may not list or delete Leases, which `list`, `gc` and `migrate` need.",
+    "The client may not list or delete Leases, which `list`, `top`, `watch`, `supervise`, `gc` and `migrate` need.",
     "Run those commands with a Role that has list and delete on leases.coordination.k8s.io.",
 );
 

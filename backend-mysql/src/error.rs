@@ -80,6 +80,10 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
             ErrorKind::ConfigInvalid,
             "the account's authentication plugin needs TLS: remove sslmode=disable",
         ),
+        (_, sqlx::Error::Tls(cause)) if cause.to_string().contains("does not support TLS") => (
+            ErrorKind::ConfigInvalid,
+            "the server does not support TLS: enable it there, or give sslmode=disable and no certificates",
+        ),
         // The TLS library reports a rejected certificate as invalid data.
         (_, sqlx::Error::Io(io)) if io.kind() != std::io::ErrorKind::InvalidData => return error.into(),
         (_, sqlx::Error::Io(_) | sqlx::Error::Tls(_)) => {

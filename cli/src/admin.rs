@@ -143,6 +143,9 @@ pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending
 
 pub(crate) async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
     let seen = holders(client, &args.name).await?;
+    if seen.holders.iter().any(|holder| holder.is_group) {
+        write_line("leasehold: the readers are shown as one holder, because this login cannot list leases");
+    }
     let own = seen.lease(&args.name).cloned().unwrap_or_else(|| Inspection::free(args.name.clone()));
     let is_permit = |lease: &&Inspection| lease.name.slot_of() == Some((args.name.clone(), HoldMode::Permit));
     let taken: Vec<_> = seen.leases.iter().filter(is_permit).collect();

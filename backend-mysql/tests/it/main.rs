@@ -248,7 +248,11 @@ async fn a_read_only_server_is_refused_and_weak_settings_are_reported() {
         // MariaDB has no certificate of its own.
         let mut encrypted = config.clone();
         encrypted.ssl_mode = Some(SslMode::Require);
-        assert_refused(connect(&encrypted).await, ErrorKind::ConfigInvalid, "does not support TLS");
+        assert_refused(
+            connect(&encrypted).await,
+            ErrorKind::ConfigInvalid,
+            "does not support TLS: enable it",
+        );
     }
 
     // `root` could still write.

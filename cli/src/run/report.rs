@@ -113,7 +113,7 @@ pub(crate) fn held_by(seen: &Contention) -> String {
         return "not granted while the store is sealed for the last step of a migration".to_owned();
     }
     let mut text = match &seen.holder {
-        None => "reserved by a queued waiter, a minimum hold or a lock delay".to_owned(),
+        None => "reserved by a queued waiter, a minimum hold, a lock delay or a forced release".to_owned(),
         Some(holder) => {
             let label = match holder.info.label() {
                 "" => String::new(),

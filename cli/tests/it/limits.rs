@@ -98,7 +98,8 @@ fn a_kept_name_is_not_said_to_be_renewed() {
     let ran = bench.ran(&["run", "-n", "j", "--", "true"]);
     assert_eq!(ran.code, 75, "{ran:?}");
     assert!(
-        ran.stderr.contains("reserved by a queued waiter, a minimum hold or a lock delay, for "),
+        ran.stderr
+            .contains("reserved by a queued waiter, a minimum hold, a lock delay or a forced release, for "),
         "{ran:?}"
     );
     assert!(ran.stderr.contains(" at most") && !ran.stderr.contains("renewed"), "{ran:?}");

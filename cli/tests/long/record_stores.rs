@@ -74,6 +74,8 @@ fn kubernetes() {
     assert!(said.contains("LEASEHOLD_BACKEND=k8s") && !said.contains(&token), "{said}");
     assert!(ran(&bench, worker, &["doctor"]).stdout.contains("LH803"));
     assert_eq!(ran(&bench, worker, &["list"]).code, 77, "the minimal Role cannot list");
+    let reader = ran(&bench, worker, &["run", "--shared", "read", "--", PROGRAM, "inspect", "read"]);
+    assert!(reader.stderr.contains("the readers are shown as one holder"), "{reader:?}");
 
     let url = format!("k8s://123?kubeconfig={}&skew=0", server.admin().display());
     let findings = commands_work(&bench, &url, "k8s");
