@@ -18,11 +18,7 @@ pub(crate) fn registry() -> &'static Registry {
 
 /// The runtime of the program's own calls; renewals have the watchdog's.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
-    // With its feature `signal`, which kube-client enables, Tokio panics unless five descriptors are free.
-    let spare: std::io::Result<Vec<_>> = (0..3).map(|_| std::os::unix::net::UnixStream::pair()).collect();
-    spare
-        .map(drop)
-        .and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build())
+    leasehold::current_thread_runtime()
         .map_err(|e| Failure::new(Exit::Internal, format_args!("cannot start the async runtime ({e}): nothing was started. File descriptors or threads may be \
              exhausted (ulimit -n, ulimit -u)")))
 }

@@ -92,7 +92,7 @@ pub use engine::metrics;
 pub use engine::settings::{Plan, Settings, SettingsError};
 pub use engine::state::{EndReason, LeaseOver, LeaseState};
 #[doc(hidden)]
-pub use engine::watchdog::Driven;
+pub use engine::watchdog::{Driven, current_thread_runtime};
 pub use engine::watchdog::{Watchdog, WatchdogError, WatchdogStats};
 pub use engine::work::{Permit, RunError};
 pub use kit::events;

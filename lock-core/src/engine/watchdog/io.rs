@@ -205,7 +205,7 @@ pub(super) fn start(
     shared: Weak<WatchdogShared>,
     inbox: mpsc::UnboundedReceiver<IoTask>,
 ) -> std::io::Result<tokio::runtime::Handle> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = current_thread_runtime()?;
     let handle = runtime.handle().clone();
     let runtime = EndsQuietly(Some(runtime));
     std::thread::Builder::new().name("leasehold-io".into()).spawn(move || {
@@ -214,6 +214,17 @@ pub(super) fn start(
         }
     })?;
     Ok(handle)
+}
+
+/// Builds a runtime with all drivers. Public for the CLI.
+///
+/// # Errors
+/// The process is out of file descriptors.
+pub fn current_thread_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    // With its feature `signal`, which kube-client enables, Tokio panics unless five descriptors are free.
+    #[cfg(unix)]
+    drop((0..3).map(|_| std::os::unix::net::UnixStream::pair()).collect::<std::io::Result<Vec<_>>>()?);
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// A runtime whose drop waits for nobody. Tasks that are left hang in a store that does not answer:

@@ -40,6 +40,7 @@ use crate::types::sync::{Arc, Mutex, MutexExt, MutexGuard, guarded, lock};
 use crate::{Alarm, BackendContext, BootTime, Clock, LeaseBackend, LeaseState, OwnerId, SystemClock};
 
 pub use driven::Driven;
+pub use io::current_thread_runtime;
 pub(crate) use io::{Abandoned, CLEANUPS_MAX, IoTask, Lanes, Pending, ReleaseTask};
 pub(crate) use on_tokio::TokioClock;
 use pause::{Pauses, suspended};
