@@ -1,10 +1,12 @@
 //! The attempts that a wait costs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
-use leasehold_core::{Settings, Wait};
+use leasehold_core::{LeaseClient, ManualClock, Settings, Wait, Watchdog};
 
+use crate::moody::Moody;
 use crate::support::{granted, name};
 
 #[tokio::test]
@@ -35,4 +37,27 @@ async fn a_client_that_has_just_waited_queues_before_its_first_attempt() {
 
     store.pass(Duration::from_secs(2)).await;
     assert_eq!(refusals().await, 2, "the last wait is too old");
+}
+
+#[tokio::test]
+async fn an_owner_whose_subscription_was_cut_off_is_not_used_again() {
+    let clock = ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+    let store = Moody::new(&watchdog);
+    let [client, rival] = [(); 2].map(|()| LeaseClient::with_backend(store.clone(), &watchdog));
+    let (name, settings, second) = (name("n"), Settings::new(), Duration::from_secs(1));
+    let mut held = Some(granted(rival.try_acquire(&name, &settings).await.expect("answer")));
+    let waited = client.acquire_observed(&name, &settings, Wait::Forever, |_| drop(held.take())).await;
+    waited.expect("granted").release().await.expect("released");
+
+    let (subscribing, owners) = std::sync::mpsc::channel();
+    let acquiring = subscribing.clone();
+    *store.acquire.lock().expect("hook") = Some(Box::new(move |owner| acquiring.send(owner).expect("open")));
+    *store.waiter.lock().expect("hook") = Some(Box::new(move |owner| {
+        subscribing.send(owner).expect("open");
+        clock.advance(second);
+    }));
+    let _lease = client.acquire(&name, &settings, Wait::AtMost(second)).await.expect("free");
+    let owners: Vec<_> = owners.try_iter().collect();
+    assert!(matches!(owners[..], [subscribed, granted] if subscribed != granted), "{owners:?}");
 }

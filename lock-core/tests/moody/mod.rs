@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Grant, Inspection, LeaseBackend,
-    LeaseName, MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
-    Watchdog, async_trait,
+    LeaseName, MemoryBackend, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token,
+    Waiter, Watchdog, async_trait,
 };
 
 type Hook<A, R> = Mutex<Option<Box<dyn Fn(A) -> R + Send>>>;
@@ -27,6 +27,10 @@ pub(crate) struct Moody {
     pub(crate) token: Hook<Token, Token>,
     /// The floor of each acquire.
     pub(crate) floors: Mutex<Vec<Option<Token>>>,
+    /// Called before an acquire, which yields afterwards, so that a timeout can end it.
+    pub(crate) acquire: Hook<OwnerId, ()>,
+    /// Called in place of a subscription, which then never ends.
+    pub(crate) waiter: Hook<OwnerId, ()>,
     /// What is not answered.
     silent: Mutex<HashSet<&'static str>>,
 }
@@ -40,6 +44,8 @@ impl Moody {
             inspect: Mutex::default(),
             token: Mutex::default(),
             floors: Mutex::default(),
+            acquire: Mutex::default(),
+            waiter: Mutex::default(),
             silent: Mutex::default(),
         })
     }
@@ -63,6 +69,11 @@ impl Moody {
     }
 }
 
+/// Returns whether the hook is set.
+fn call(hook: &Hook<OwnerId, ()>, owner: OwnerId) -> bool {
+    hook.lock().expect("hook").as_ref().map(|f| f(owner)).is_some()
+}
+
 pub(crate) fn unknown() -> BackendError {
     BackendError::new(ErrorKind::Unavailable, Effect::Unknown, "moody", "renew", "the link is cut")
 }
@@ -80,6 +91,9 @@ impl LeaseBackend for Moody {
     }
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.answers("acquire")?;
+        if call(&self.acquire, request.owner) {
+            tokio::task::yield_now().await;
+        }
         self.floors.lock().expect("floors").push(request.token_floor);
         let attempt = self.inner.acquire(request).await?;
         Ok(match (attempt, &*self.token.lock().expect("hook")) {
@@ -112,6 +126,9 @@ impl LeaseBackend for Moody {
         self.inner.inspect(name).await
     }
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        if call(&self.waiter, request.owner) {
+            std::future::pending::<()>().await;
+        }
         self.inner.waiter(request).await
     }
     fn facets(&self) -> Facets<'_> {

@@ -139,7 +139,10 @@ impl<'a> Pursuit<'a> {
         }
         match answer {
             Some(Ok(answer)) => {
-                client.0.lanes.trips.add_acquire(answered_at.since(sent_at));
+                // A reader's join takes many round trips, so the handshake says more about its renewals.
+                if !client.0.is_shared || client.round_trip().is_zero() {
+                    client.0.lanes.trips.add_acquire(answered_at.since(sent_at));
+                }
                 // A grant is unclear until somebody holds it; a refusal tells that nothing is held.
                 attempting.pursuit.unclear = matches!(answer, Attempt::Granted(_));
                 Ok((sent_at, answered_at, answer))

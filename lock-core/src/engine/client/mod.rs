@@ -28,6 +28,10 @@ use crate::{
     Watchdog,
 };
 
+/// One call of a wrapper is many calls of the store, so its timeout grows by this many of the measured round trips. The last
+/// reader's release makes 13 calls, each of up to three requests.
+const WRAPPER_ROUND_TRIPS: u32 = 40;
+
 /// Acquires leases from one store. Clones share all state.
 ///
 /// See [`LeaseClient::acquire`] for an example.
@@ -102,9 +106,14 @@ impl LeaseClient {
 
     /// A client of a wrapper around this client's backend. This client's shutdown waits for its clean-ups too.
     pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>, is_shared: bool) -> Self {
-        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, self.0.operation_timeout);
+        let round_trip = self.round_trip();
+        let timeout = self.0.operation_timeout.saturating_add(round_trip * WRAPPER_ROUND_TRIPS);
+        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, timeout);
         if let Some(inner) = Arc::get_mut(&mut client.0) {
             (inner.pending, inner.is_shared) = (Arc::clone(&self.0.pending), is_shared);
+        }
+        if !round_trip.is_zero() {
+            client.set_round_trip(round_trip);
         }
         client
     }

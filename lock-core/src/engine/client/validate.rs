@@ -23,14 +23,14 @@ impl LeaseClient {
     /// later increase in latency only causes a warning.
     ///
     /// # Errors
-    /// The backend's error, or a timeout. The client is then unchanged.
+    /// The backend's error, or a timeout.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the client is unchanged.
+    /// If the future is dropped before the second response, the client is unchanged.
     pub async fn handshake(&self) -> Result<Duration, BackendError> {
         let name = LeaseName::new("leasehold-handshake").expect("legal");
         let mut round_trip = Duration::MAX;
-        for _ in 0..HANDSHAKE_TRIES {
+        for tried in 0..HANDSHAKE_TRIES {
             let asked_at = self.now();
             self.inspect(&name).await?;
             let took = self.now().since(asked_at);
@@ -40,10 +40,18 @@ impl LeaseClient {
             if is_confirmed || round_trip * ROUND_TRIPS_MIN <= self.profile().ttl_min {
                 break;
             }
+            if tried > 0 {
+                // On a slow link the caller may not wait for another.
+                self.0.round_trip_nanos.store(round_trip.as_nanos() as u64, Ordering::Relaxed);
+            }
         }
+        self.set_round_trip(round_trip);
+        Ok(round_trip)
+    }
+
+    pub(super) fn set_round_trip(&self, round_trip: Duration) {
         self.0.lanes.trips.add(round_trip);
         self.0.round_trip_nanos.store(round_trip.as_nanos() as u64, Ordering::Relaxed);
-        Ok(round_trip)
     }
 
     /// What the handshake measured; zero before.
