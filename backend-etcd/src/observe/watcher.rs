@@ -3,7 +3,7 @@
 //! As for a [waiter](crate::wait::waiter), the watch starts at the current revision and the read follows it, because etcd
 //! serves a watch of a past revision only every 100 ms.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +38,8 @@ pub(super) struct EtcdWatcher {
 
 #[derive(Debug)]
 struct Subscription {
-    /// The last revision that ended a record. Closed when the stream or its connection ends.
-    ended: watch::Receiver<i64>,
+    /// The last revision that ended a record, and the position of its name. Closed when the stream or its connection ends.
+    ended: watch::Receiver<(i64, usize)>,
     /// Until the first read: the revision at which the watch began, and the signal to watch again.
     unchecked: Option<(i64, oneshot::Sender<()>)>,
     _reader: AbortOnDrop,
@@ -64,17 +64,22 @@ impl EtcdWatcher {
             return Ok(None);
         }
         // A range can contain other names.
-        let watched: HashSet<_> = self.names.iter().map(|name| keys.lease(name).into_bytes()).collect();
+        let watched: HashMap<_, _> =
+            self.names.iter().map(|name| keys.lease(name).into_bytes()).zip(0..).collect();
         let (members, (mut requests, mut responses)) = (Arc::clone(&link.members), stream.split());
-        let ((signal, ended), (repeat, repeated)) = (watch::channel(0), oneshot::channel());
+        let ((signal, ended), (repeat, repeated)) = (watch::channel((0, 0)), oneshot::channel());
         let reader = link.context.io().spawn(async move {
             let reading = pin!(async {
                 while let Ok(Some(response)) = responses.message().await
                     && !response.canceled()
                 {
                     let ends = response.events().iter().filter(|event| ends_record(event));
-                    for kv in ends.filter_map(|event| event.kv()).filter(|kv| watched.contains(kv.key())) {
-                        signal.send_modify(|last: &mut i64| *last = kv.mod_revision().max(*last));
+                    for kv in ends.filter_map(|event| event.kv()) {
+                        if let Some(&at) = watched.get(kv.key()) {
+                            signal.send_modify(|last: &mut (i64, usize)| {
+                                *last = (kv.mod_revision(), at).max(*last)
+                            });
+                        }
                     }
                 }
             });
@@ -131,9 +136,14 @@ impl Watcher for EtcdWatcher {
         let revision = self.revision;
         match &mut self.subscription {
             // A broken stream may have lost an event, so it counts as one.
-            Some(subscription) => drop(subscription.ended.wait_for(|ended| *ended > revision).await),
+            Some(subscription) => drop(subscription.ended.wait_for(|(ended, _)| *ended > revision).await),
             None if self.names.is_empty() => std::future::pending().await,
             None => self.store.link.context.sleep_until(self.read_at + POLL_EVERY).await,
         }
+    }
+
+    fn released(&self) -> Option<usize> {
+        let (ended, at) = *self.subscription.as_ref()?.ended.borrow();
+        (ended > self.revision).then_some(at)
     }
 }

@@ -22,6 +22,7 @@ async fn a_thousand_permits_cost_one_read_and_one_watch() {
     keeping.keep_for = TTL;
     rival.release(&keeping).await.expect("released");
     tokio::time::timeout(TTL, watcher.changed()).await.expect("a signal");
+    assert_eq!(watcher.released(), Some(70));
 
     names.push(name("a-b"));
     let mut waiters = Vec::new();

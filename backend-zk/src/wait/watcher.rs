@@ -3,7 +3,7 @@
 //! The watch is on the name's directory, or for several names on the parent of all directories. It ends with its connection,
 //! because the servers replay no event that it missed. That signals the watcher, whose next `inspect` sets a new one.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,16 +25,17 @@ pub(crate) struct ZkWatcher {
     names: Vec<LeaseName>,
     /// The paths that were deleted in the names' directories. Closed when the watch has ended.
     deleted: Option<mpsc::UnboundedReceiver<String>>,
-    /// The nodes that held or kept a name at the last `inspect`.
-    armed: HashSet<String>,
+    /// The nodes that held or kept a name at the last `inspect`, with the position of that name.
+    armed: HashMap<String, usize>,
     is_signalled: bool,
+    released: Option<usize>,
 }
 
 impl ZkWatcher {
     /// The first `inspect` sets the watch.
     pub(crate) fn new(store: &Arc<Store>, names: &[LeaseName]) -> Self {
         let (store, names) = (Arc::clone(store), names.to_vec());
-        ZkWatcher { store, names, deleted: None, armed: HashSet::new(), is_signalled: false }
+        ZkWatcher { store, names, deleted: None, armed: HashMap::new(), is_signalled: false, released: None }
     }
 
     async fn subscribe(&self) -> Result<mpsc::UnboundedReceiver<String>, BackendError> {
@@ -100,14 +101,14 @@ impl Watcher for ZkWatcher {
         }
         let read = self.store.inspect_many(&self.names).await?;
         self.armed.clear();
-        self.is_signalled = false;
-        for (seen, line) in &read {
+        (self.is_signalled, self.released) = (false, None);
+        for (at, (seen, line)) in read.iter().enumerate() {
             let dir = self.store.keys.dir(&seen.name);
             let holders: HashSet<&str> = seen.holders.iter().map(|it| it.fingerprint.as_str()).collect();
             let places =
                 line.places.iter().filter(|place| holders.contains(place.tag.fingerprint().as_str()));
             let nodes = places.map(|place| place.to_text()).chain(line.is_kept.then(|| KEPT.to_owned()));
-            self.armed.extend(nodes.map(|node| format!("{dir}/{node}")));
+            self.armed.extend(nodes.map(|node| (format!("{dir}/{node}"), at)));
         }
         Ok(read.into_iter().map(|(seen, _)| seen).collect())
     }
@@ -115,8 +116,14 @@ impl Watcher for ZkWatcher {
     async fn changed(&mut self) {
         let Some(deleted) = &mut self.deleted else { return std::future::pending().await };
         while !self.is_signalled {
-            self.is_signalled = deleted.recv().await.is_none_or(|path| self.armed.contains(&path));
+            let path = deleted.recv().await;
+            self.released = path.as_ref().and_then(|path| self.armed.get(path)).copied();
+            self.is_signalled = path.is_none() || self.released.is_some();
         }
+    }
+
+    fn released(&self) -> Option<usize> {
+        self.released
     }
 }
 

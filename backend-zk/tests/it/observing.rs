@@ -26,4 +26,5 @@ async fn more_names_than_fit_into_a_packet_are_read_and_watched() {
     assert!(watcher.changed().now_or_never().is_none());
     release(backend, &last).await;
     tokio::time::timeout(Duration::from_secs(10), watcher.changed()).await.expect("a signal");
+    assert_eq!(watcher.released(), Some(2_999));
 }

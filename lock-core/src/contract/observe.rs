@@ -49,4 +49,10 @@ pub trait Watcher: Debug + Send {
     /// # Cancel safety
     /// Dropping the future loses no notification.
     async fn changed(&mut self);
+
+    /// The position of a name whose release ended the last [`Watcher::changed`], if the notification told. A semaphore's waiter
+    /// tries that permit first, which saves it a read. A wrong answer costs one refused attempt.
+    fn released(&self) -> Option<usize> {
+        None
+    }
 }

@@ -29,6 +29,17 @@ pub(crate) async fn inspect_many(
     Ok(seen)
 }
 
+/// The state of one name, with no more than [`inspect_many`] shows. The exact remaining time costs some stores a request.
+pub(crate) async fn inspect_one(
+    store: &dyn LeaseBackend,
+    name: &LeaseName,
+) -> Result<Inspection, BackendError> {
+    match inspect_many(store, std::slice::from_ref(name)).await?.pop() {
+        Some(seen) => Ok(seen),
+        None => store.inspect(name).await,
+    }
+}
+
 /// A wait for the release of any of several names.
 pub(crate) struct Watch {
     store: Arc<dyn LeaseBackend>,
@@ -65,6 +76,11 @@ impl Watch {
             Some(watcher) => _ = self.context.timeout(limit, watcher.changed()).await,
             None => self.pause(limit).await,
         }
+    }
+
+    /// See [`Watcher::released`].
+    pub(crate) fn released(&self) -> Option<usize> {
+        self.watcher.as_ref()?.released().filter(|index| *index < self.names.len())
     }
 
     /// Waits with a backoff, for a change that no store announces.

@@ -9,7 +9,7 @@ use leasehold_core::{
     Clock, Error, ForceRelease, InvalidLock, Lease, LeaseClient, LeaseName, Settings, Token, Wait,
 };
 
-use crate::support::name;
+use crate::support::{PATIENCE, name};
 
 const S: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -396,6 +396,41 @@ async fn bad_numbers_of_permits_are_rejected() -> Result<(), Error> {
         Err(Error::Invalid(InvalidLock::Permits { permits: 2, limit: 1 }))
     ));
     Ok(())
+}
+
+#[tokio::test]
+async fn a_higher_limit_reaches_every_waiter_within_two_seconds() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let _held = store.client().lock("n").limit(1).acquire().await?;
+    let mut waiters = Vec::new();
+    for _ in 0..3 {
+        let lock = store.rival()?.lock("n").limit(1);
+        waiters.push(tokio::spawn(async move { lock.acquire().await }));
+    }
+    store.pass(S * 3).await;
+    store.client().set_limit(&name("n"), 4).await?;
+    store.pass(S * 2).await;
+    let granted = tokio::time::timeout(PATIENCE, futures_util::future::try_join_all(waiters)).await;
+    assert!(granted.expect("no more time passes").expect("joined").iter().all(Result::is_ok));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let (one, five) = (store.rival()?.lock("n").limit(1), store.client().lock("n").limit(5));
+    let held = store.client().lock("n").limit(1).acquire().await?;
+    let mut waiting = std::pin::pin!(one.acquire());
+    tokio::select! {
+        granted = &mut waiting => panic!("{granted:?}"),
+        () = store.pass(S) => {}
+    }
+    // The waiter is not polled, so every permit stays free.
+    held.complete().await?;
+    let refused = five.try_acquire().await;
+    assert!(matches!(refused, Err(Error::LimitMismatch { requested: 5, in_use: 1, .. })), "{refused:?}");
+    waiting.await?.complete().await?;
+    five.try_run(async |_| ()).await
 }
 
 #[tokio::test]

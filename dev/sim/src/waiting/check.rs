@@ -301,7 +301,7 @@ impl Liveness<'_> {
         Ok(())
     }
 
-    /// A limit is refused only while a permit is taken under another one.
+    /// A limit is refused only while a permit is taken, or waited for, under another one.
     fn limit_mismatch(&self, request: &Request) -> Checked {
         let mut present = self.rivals(request).filter(|other| self.overlaps(other, request));
         let has_reason = present.any(|other| other.limit != request.limit);

@@ -204,6 +204,11 @@ impl Watcher for Watching {
     async fn changed(&mut self) {
         self.wakeup.woken().await;
     }
+
+    /// Any answer must be harmless.
+    fn released(&self) -> Option<usize> {
+        fastrand::choice(0..self.names.len() * 2).filter(|at| *at < self.names.len())
+    }
 }
 
 impl Debug for Link {

@@ -10,7 +10,7 @@ use super::group::{Founding, Group, Membership, Recent, is_blocking};
 use super::roster::Roster;
 use super::waiter::ReaderWaiter;
 use crate::kit::names::Names;
-use crate::kit::watch::inspect_many;
+use crate::kit::watch::{inspect_many, inspect_one};
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, Facets,
@@ -253,7 +253,7 @@ impl Reader {
         if self.roster.is_open(group).await? {
             renewed = match member.renewed.filter(|(anchor, ttl)| self.now().since(*anchor) < *ttl / 8) {
                 Some(recently) => {
-                    let name = self.roster.store.inspect(&request.name).await?;
+                    let name = inspect_one(&*self.roster.store, &request.name).await?;
                     (Group::of(name.holder()) == Some(group)).then_some(recently)
                 }
                 None => match self.renew_group(group).await? {
@@ -458,7 +458,7 @@ impl Reader {
         let mut outcome = left;
         if let (Some(member), None) = (&member, &outcome) {
             // Before the slot is released: from then on, another reader may rightly end the group.
-            let holder = self.roster.store.inspect(name).await?.holders.into_iter().next();
+            let holder = inspect_one(&*self.roster.store, name).await?.holders.into_iter().next();
             let is_held = holder.as_ref().is_some_and(|holder| holder.token == member.group.token);
             outcome = (!is_held).then_some(Released::NotHeld { by: holder });
         }

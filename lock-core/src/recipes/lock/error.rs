@@ -41,9 +41,9 @@ pub enum Error {
     /// The lock's options are invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidLock),
-    /// Permits of the semaphore are taken under another limit.
+    /// Permits of the semaphore are taken, or waited for, under another limit.
     #[error(
-        "the semaphore {name:?} is in use with a limit of {in_use}, not {requested}: nothing was acquired. Use the same limit everywhere; it can change once all permits are released"
+        "the semaphore {name:?} is in use with a limit of {in_use}, not {requested}: nothing was acquired. Use the same limit everywhere; it can change once all permits are released and nobody waits. A killed waiter counts for up to 6 s"
     )]
     #[non_exhaustive]
     LimitMismatch {
@@ -51,7 +51,7 @@ pub enum Error {
         name: LeaseName,
         /// The limit that this client requested.
         requested: u32,
-        /// The limit of the current holders.
+        /// The limit of the current holders and waiters.
         in_use: u32,
     },
     /// The last run of a periodic job is recorded far in the future.

@@ -98,16 +98,23 @@ impl<'a> LimitRecord<'a> {
         value.map(|value| parse(&value.value).ok_or_else(|| self.client.unreadable(&self.name))).transpose()
     }
 
-    /// The limit for a caller that gives `wanted`, where the record was `found` so. Stores that one if no permit is taken.
-    pub(super) async fn settle(&self, mut found: Option<Limit>, wanted: u32) -> Result<Limit, Error> {
+    /// The limit for a caller that gives `wanted`, where the record was `found` so. Stores that one if the semaphore is
+    /// [unused](Self::is_unused).
+    pub(super) async fn settle(
+        &self,
+        mut found: Option<Limit>,
+        wanted: u32,
+        is_arriving: bool,
+    ) -> Result<Limit, Error> {
         let give_up = self.client.now() + self.client.0.operation_timeout;
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         loop {
             if let Some(limit) = found.filter(|found| found.admits(wanted)) {
                 return Ok(limit);
             }
-            if let Some(limit) = self.guarded(async |guard, old| self.adopt(guard, old, wanted).await).await?
-            {
+            let adopt =
+                async |guard: &Lease, old: Option<Limit>| self.adopt(guard, old, wanted, is_arriving).await;
+            if let Some(limit) = self.guarded(adopt).await? {
                 return Ok(limit);
             }
             if self.client.now() >= give_up {
@@ -141,16 +148,22 @@ impl<'a> LimitRecord<'a> {
         changed.map(Some)
     }
 
-    async fn adopt(&self, guard: &Lease, old: Option<Limit>, wanted: u32) -> Result<Limit, Error> {
+    async fn adopt(
+        &self,
+        guard: &Lease,
+        old: Option<Limit>,
+        wanted: u32,
+        is_arriving: bool,
+    ) -> Result<Limit, Error> {
         let new = Limit { limit: wanted, is_changing: false, is_set: false, lowered_from: None };
         let Some(old) = old else { return self.write(guard, new).await };
         let kept = Limit { is_changing: false, ..old };
         // The first check spares the holders a change that cannot succeed.
         let mut is_marked = old.is_changing;
-        if !kept.admits(wanted) && self.is_free(old, 0).await? {
+        if !kept.admits(wanted) && self.is_unused(old, is_arriving).await? {
             self.write(guard, Limit { is_changing: true, ..old }).await?;
             is_marked = true;
-            if self.is_free(old, 0).await? {
+            if self.is_unused(old, is_arriving).await? {
                 return self.write(guard, new).await;
             }
         }
@@ -174,6 +187,18 @@ impl<'a> LimitRecord<'a> {
             _ => Ok(()),
         };
         let _ = self.guarded(forget).await;
+    }
+
+    /// Whether all permits are free and, for a caller that `is_arriving`, nobody waits.
+    async fn is_unused(&self, limit: Limit, is_arriving: bool) -> Result<bool, BackendError> {
+        // The gate comes first: a waiter takes its permit before it leaves the gate.
+        if is_arriving {
+            let gate = self.client.inspect(&self.gate()).await?;
+            if gate.is_taken() || gate.waiting > Some(0) {
+                return Ok(false);
+            }
+        }
+        self.is_free(limit, 0).await
     }
 
     /// Whether all permits from index `first` on are free.
@@ -251,7 +276,7 @@ impl LeaseClient {
     }
 
     /// Ends the effect of [`LeaseClient::set_limit`]: callers must again agree on the limit, which can change while no
-    /// permit is taken.
+    /// permit is taken and nobody waits.
     ///
     /// # Errors
     /// As [`LeaseClient::set_limit`].

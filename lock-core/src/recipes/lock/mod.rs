@@ -92,7 +92,7 @@ impl Lock {
     /// Takes one of `limit` permits of a semaphore. Each permit is an exclusive lease named `NAME#permit-K`, and its
     /// token orders the holders of that permit only. Permits do not exclude a lock on `NAME` itself.
     ///
-    /// Waiters are served in order. While a permit is taken, another limit fails with [`Error::LimitMismatch`], unless the
+    /// Waiters are served in order. While a permit is taken or a caller waits, another limit fails with [`Error::LimitMismatch`], unless the
     /// limit was [set](LeaseClient::set_limit). The store needs fenced values.
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = Some(limit);

@@ -22,7 +22,7 @@ use crate::{
 const COUNT_KEY: &str = "leasehold.permits";
 /// How often the first waiter reads the limit, and makes up for a lost notification.
 const REFRESH: Duration = Duration::from_secs(2);
-/// A limit that was read this recently is not read again before a permit is taken. If each waiter ahead has passed the gate
+/// A limit that was read this recently is not read again at the head of the queue. If each waiter ahead has passed the gate
 /// in less time, a permit is probably free, and a subscription not worth its requests.
 const RECENTLY: Duration = Duration::from_millis(20);
 
@@ -61,7 +61,7 @@ pub(super) async fn acquire(
     let (client, record) = (waiting.client, LimitRecord::new(waiting.client, name)?);
     let gate = record.gate();
     let (found, queue) = try_join(record.read(), client.inspect(&gate)).await?;
-    let limit = record.settle(found, wanted).await?;
+    let limit = record.settle(found, wanted, true).await?;
     waiting.answered();
     let (read_at, reserved, seen) = (client.now(), Vec::new(), Contention::default());
     let mut semaphore =
@@ -70,11 +70,9 @@ pub(super) async fn acquire(
     let needed = semaphore.needed_by(&queue);
     semaphore.ahead = u32::try_from(needed).unwrap_or(u32::MAX) - needed_by_first(&queue).saturating_sub(1);
     // While most permits are free, a random one is.
-    if (needed == 0 || mutant!(PermitPassesWaiters)) && count == 1 && limit.lowered_from.is_none() {
+    if needed == 0 || mutant!(PermitPassesWaiters) {
         let index = if mutant!(PermitBeyondLimit) { limit.limit } else { fastrand::u32(..limit.limit) };
-        if let Taken::Granted(lease) =
-            semaphore.take(vec![semaphore.record.names.slot("permit", index)], &mut None).await?
-        {
+        if let Taken::Granted(lease) = semaphore.take_likely(index, &mut None).await? {
             return Ok(lease);
         }
     }
@@ -141,13 +139,10 @@ impl Semaphore<'_> {
         self.client.now().since(self.read_at) > RECENTLY
     }
 
-    /// Reads the limit, and returns whether it is unchanged.
-    async fn refresh(&mut self) -> Result<bool, Error> {
-        let limit = self.record.settle(self.record.read().await?, self.wanted).await?;
+    async fn refresh(&mut self) -> Result<(), Error> {
+        self.limit = self.record.settle(self.record.read().await?, self.wanted, false).await?;
         self.read_at = self.client.now();
-        let is_same = std::mem::replace(&mut self.limit, limit) == limit;
-        self.check_count()?;
-        Ok(is_same)
+        Ok(self.check_count()?)
     }
 
     /// Takes permits that no waiter needs. None if there are too few, or if other callers are faster twice and this one does not
@@ -215,21 +210,31 @@ impl Semaphore<'_> {
         let client = self.client;
         let mut watch: Option<(Limit, Watch)> = None;
         let mut subscribes = client.now().since(self.read_at) > RECENTLY * self.ahead.max(1);
-        let mut refresh_at = client.now() + REFRESH;
+        // A permit that is taken under an old limit would make the current one look in use. One read is enough, because no
+        // arriving caller changes the limit while the gate is taken.
+        if self.is_stale() {
+            self.refresh().await?;
+        }
+        let mut likely: Option<u32> = None;
         let mut backoff = PollWaiter::new(client.0.watchdog.context());
         loop {
+            if let Some(index) = likely.take() {
+                let taken = self.take_likely(index, gate).await?;
+                if matches!(taken, Taken::Granted(_)) || gate.is_none() {
+                    return Ok(taken);
+                }
+                // The permit may only be kept, which the read shows.
+                self.reserved.clear();
+            }
+            if client.now() >= self.read_at + REFRESH {
+                self.refresh().await?;
+            }
             let (limit, names) = (self.limit, self.record.permits(self.limit));
             if subscribes && watch.as_ref().is_none_or(|(watched, _)| *watched != limit) {
                 watch = Some((limit, client.watch(names.clone()).await?));
             }
             let permits = match &mut watch {
                 Some((_, watch)) => client.bounded_many(names.len(), watch.inspect()).await?,
-                // A permit is probably free, so the limit will be needed too.
-                None if self.is_stale() => match join(client.inspect_many(&names), self.refresh()).await {
-                    (permits, Ok(true)) => permits?,
-                    (_, Ok(false)) => continue,
-                    (_, Err(error)) => return Err(error),
-                },
                 None => client.inspect_many(&names).await?,
             };
             waiting.answered();
@@ -252,18 +257,23 @@ impl Semaphore<'_> {
             waiting.observe(&self.seen);
             let expiry =
                 self.seen.remaining.map_or(REFRESH, |left| left.saturating_add(Duration::from_millis(1)));
-            let longest = left.min(expiry).min(refresh_at.since(client.now()));
+            let longest = left.min(expiry).min((self.read_at + REFRESH).since(client.now()));
             // Nobody announces that a waiter has left a permit's queue.
             match std::mem::take(&mut self.reserved).is_empty() {
                 true => watch.changed(longest).await,
                 false => watch.pause(longest).await,
             }
             waiting.answered();
-            if client.now() >= refresh_at {
-                self.refresh().await?;
-                refresh_at = client.now() + REFRESH;
-            }
+            likely = watch.released().and_then(|index| u32::try_from(index).ok());
         }
+    }
+
+    /// Tries the permit `index` without reading the others, where one permit is all that the caller needs.
+    async fn take_likely(&mut self, index: u32, gate: &mut Option<Lease>) -> Result<Taken, Error> {
+        if self.count > 1 || self.limit.lowered_from.is_some() {
+            return Ok(Taken::Missed);
+        }
+        self.take(vec![self.record.names.slot("permit", index)], gate).await
     }
 
     /// Takes free permits of those that were inspected, if `spared` more stay free.
@@ -288,10 +298,6 @@ impl Semaphore<'_> {
         let mut chosen = fastrand::choose_multiple(free, self.count as usize);
         chosen.sort_unstable_by_key(|(index, _)| *index);
         let chosen = chosen.into_iter().map(|(_, permit)| permit.name.clone()).collect();
-        // A permit that is taken under an old limit would make that limit look in use.
-        if gate.is_some() && self.is_stale() && !self.refresh().await? {
-            return Ok(Taken::Missed);
-        }
         self.take(chosen, gate).await
     }
 
@@ -311,8 +317,9 @@ impl Semaphore<'_> {
                 return Ok(Taken::Missed);
             }
         };
-        // A limit that changes while in use may not admit these permits, and this waiter then keeps its place.
-        let gate = gate.take_if(|_| !self.limit.is_set && self.limit.lowered_from.is_none());
+        // A limit that is set, or may have been since it was read, may not admit these permits. This waiter then keeps its place.
+        let gate =
+            gate.take_if(|_| !self.limit.is_set && self.limit.lowered_from.is_none() && !self.is_stale());
         let leaving = async {
             if let Some(gate) = gate {
                 gate.release_unused().await;
@@ -323,7 +330,7 @@ impl Semaphore<'_> {
             unconfirmed => {
                 lease.release_unused().await;
                 unconfirmed?;
-                self.refresh().await.map(|_| Taken::Missed)
+                self.refresh().await.map(|()| Taken::Missed)
             }
         }
     }
