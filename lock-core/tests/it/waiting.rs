@@ -44,7 +44,7 @@ async fn an_owner_whose_subscription_was_cut_off_is_not_used_again() {
     let clock = ManualClock::new();
     let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
     let store = Moody::new(&watchdog);
-    let [client, rival] = [(); 2].map(|()| LeaseClient::with_backend(store.clone(), &watchdog));
+    let [client, rival] = [(); 2].map(|()| LeaseClient::with_backend(Arc::<Moody>::clone(&store), &watchdog));
     let (name, settings, second) = (name("n"), Settings::new(), Duration::from_secs(1));
     let mut held = Some(granted(rival.try_acquire(&name, &settings).await.expect("answer")));
     let waited = client.acquire_observed(&name, &settings, Wait::Forever, |_| drop(held.take())).await;
