@@ -184,7 +184,15 @@ impl ZkServer {
             *proc = None;
             Some(status)
         };
-        poll_ready((START_WITHIN, LOOK_EVERY), || self.log(), exited, || self.mode())?;
+        let serves = || {
+            // It opens its TLS port after the plain one has begun to answer.
+            #[cfg(feature = "tls")]
+            if self.secure.as_ref().is_some_and(|port| crate::port::listeners(port.number()).is_empty()) {
+                return Err(io::Error::other("its TLS port is not open yet"));
+            }
+            self.mode()
+        };
+        poll_ready((START_WITHIN, LOOK_EVERY), || self.log(), exited, serves)?;
         let pid = self.pid().unwrap_or(0);
         #[cfg(feature = "tls")]
         self.secure.iter().try_for_each(|port| check_port(pid, port.number()))?;
