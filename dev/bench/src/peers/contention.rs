@@ -14,6 +14,8 @@ const CLIENTS: [usize; 4] = [1, 2, 16, 64];
 const DEVIATION_MAX: f64 = 10.0;
 const REQUESTS_MAX: f64 = 8.0;
 const TAIL_MAX: f64 = 1.5;
+/// For each client. Its first grants open connections and prepare statements.
+const WARM_UP_GRANTS: u64 = 4;
 
 /// What the rounds with one number of clients gave.
 #[derive(Default)]
@@ -65,7 +67,10 @@ impl Rounds {
     /// The clients are new, because idle ones from a larger round would cost the server time.
     fn add(&mut self, server: &Server, clients: usize) -> Result<(), Failure> {
         let (mut fleet, load) = (Fleet::new(server.url())?, contended(clients, clients));
-        fleet.round(load, Duration::from_millis(300))?;
+        let mut warm_up = 0;
+        while warm_up < WARM_UP_GRANTS * clients as u64 {
+            warm_up += fleet.round(load, Duration::from_millis(300))?.iter().sum::<u64>();
+        }
         let before = server.requests()?;
         let (grants, waits) = fleet.timed_round(load, ROUND)?;
         let total = grants.iter().sum::<u64>() as f64;
