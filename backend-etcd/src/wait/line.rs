@@ -12,7 +12,7 @@
 //!
 //! What can go wrong, and where it is handled:
 //! * A process dies in line: its place stays for [`PLACE_TTL`] at most, and holds up those behind it so long.
-//! * A waiter is dropped, or runs out of time: the sweeper deletes its place; a backend that is closed does it first.
+//! * A waiter runs out of time: it deletes its place. If it is dropped, the sweeper does; a backend that is closed does it first.
 //! * A request for a place has no answer: it counts as one that may stand, and is deleted in the end. Where it arrives
 //!   later still, the janitor finds it.
 
@@ -268,7 +268,12 @@ impl Store {
     }
 
     /// Deletes a place.
-    async fn unstand(&self, op: &'static str, place: &Place, give_up: BootTime) -> Result<(), BackendError> {
+    pub(super) async fn unstand(
+        &self,
+        op: &'static str,
+        place: &Place,
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
         let is_same = match place.created {
             0 => Compare::lease(place.key.as_str(), CompareOp::Equal, place.chunk.id),
             created => Compare::create_revision(place.key.as_str(), CompareOp::Equal, created),

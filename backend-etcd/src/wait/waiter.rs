@@ -267,6 +267,17 @@ impl Waiter for EtcdWaiter {
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }
+
+    async fn leave(&mut self) {
+        let (store, owner) = (&self.store, &self.request.owner);
+        self.watch = None;
+        // After a failure, dropping the waiter hands the entry to the sweeper.
+        if let Some(place) = store.places.of(owner, &self.request.name, store.link.now())
+            && store.unstand("leave", &place, store.link.give_up(place.chunk.granted)).await.is_ok()
+        {
+            store.places.remove(owner);
+        }
+    }
 }
 
 impl Drop for EtcdWaiter {

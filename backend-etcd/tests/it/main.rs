@@ -10,5 +10,6 @@ mod events;
 mod fence;
 mod joint;
 mod observe;
+mod queue;
 mod resending;
 mod secrets;

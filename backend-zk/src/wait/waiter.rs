@@ -92,6 +92,11 @@ impl ZkWaiter {
         Ok(waiter)
     }
 
+    /// The owner's entry, if this waiter has queued.
+    fn entry(&self) -> Option<Entry> {
+        self.store.table.entry(self.place?.tag, &self.request.name)
+    }
+
     /// Stands in line, unless it does, or has to poll.
     async fn stand(&mut self) -> Result<Stand, BackendError> {
         let (name, tag) = (&self.request.name, Tag::of(&self.request.owner));
@@ -230,13 +235,24 @@ impl Waiter for ZkWaiter {
     fn lag(&self) -> Option<Duration> {
         self.was_notified.then_some(Duration::ZERO)
     }
+
+    async fn leave(&mut self) {
+        let Some(entry) = self.entry().filter(|entry| entry.kind == Kind::Waiting) else { return };
+        let store = &self.store;
+        // This does not wake the sweeper. Dropping the waiter does, if the delete fails or is cancelled.
+        store.table.mark(entry.place, Kind::Ended, entry.keep_until);
+        let give_up = store.link.give_up(entry.session.granted);
+        if let Ok(()) | Err(Failure::NoNode) =
+            store.delete(&entry.session, "leave", &entry.path, give_up).await
+        {
+            store.table.remove(entry.place);
+        }
+    }
 }
 
 impl Drop for ZkWaiter {
     fn drop(&mut self) {
-        let Some(place) = self.place else { return };
-        let entry = self.store.table.entry(place.tag, &self.request.name);
-        if let Some(entry) = entry.filter(|entry| entry.kind == Kind::Waiting) {
+        if let Some(entry) = self.entry().filter(|entry| matches!(entry.kind, Kind::Waiting | Kind::Ended)) {
             self.store.table.end_now(entry.place, self.store.link.now());
         }
     }

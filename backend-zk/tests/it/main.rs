@@ -9,6 +9,7 @@ mod errors;
 mod events;
 mod observing;
 mod operating;
+mod queue;
 mod readers;
 mod reconnecting;
 mod secrets;

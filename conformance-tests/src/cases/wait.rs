@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireError, BackendError, Contention, Lease, LeaseBackend, LeaseName, PollWaiter, Released, Settings,
-    Wait, WaitMode,
+    AcquireError, Attempt, BackendError, Contention, Lease, LeaseBackend, LeaseName, PollWaiter, Released,
+    Settings, Wait, WaitMode,
 };
 use tokio::task::JoinHandle;
 
@@ -160,8 +160,16 @@ pub(crate) async fn wait_ends_with_the_holder_seen(bench: Bench) -> Result<(), F
     check!(holder == Some(grant.token), "expected the error to show the holder's token, got {holder:?}");
     // B91: nothing of it comes back when the name is free.
     a.release(&grant.claim()).await?;
-    check!(a.is_free(&name).await?.is_some(), "expected a free name, but the timed-out waiter took it");
-    Ok(())
+    match a.attempt(&a.request(&name, a.long_ttl())).await? {
+        Attempt::Granted(grant) => a.release(&grant.claim()).await.map(drop),
+        Attempt::Held(seen) => {
+            check!(seen.holder.is_none(), "expected a free name, but the timed-out waiter took it");
+            // A client waits only briefly for the removal of its entry, and finishes it in the background.
+            Err(Failed::timing(
+                "expected a free name, but the timed-out waiter's queue entry still blocks it",
+            ))
+        }
+    }
 }
 
 /// A holder that releases and immediately acquires again does not always win against a waiter in another process.
