@@ -23,7 +23,7 @@ use self::check::{Bounds, Violation};
 use self::history::Recorder;
 use self::link::Link;
 use self::plan::Workload;
-use self::store::Store;
+use self::store::{Queues, Store};
 use crate::cluster::Cluster;
 use crate::counts::Counts;
 use crate::plan::Kind;
@@ -86,6 +86,8 @@ pub(crate) const REQUIRED_OF_MEMORY: &[&str] = &[
     "reply lost: put",
     "free name refused for an earlier waiter",
     "expired queue entry passed",
+    "queue entry extended by another waiter",
+    "queue entry outlived its grant",
     // Too rare for the fewer seeds of `waiting-records`.
     "leader elected again",
 ];
@@ -144,7 +146,8 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let mut rng = fastrand::Rng::with_seed(seed);
     let (plan, workload) = plan::draw(&mut rng);
     let mut cluster = Cluster::new(plan, rng);
-    let (store, recorder) = (Store::new(&cluster, logs_calls), Recorder::new(&cluster.time));
+    let (store, recorder) =
+        (Store::new(&cluster, Queues::of(seed), logs_calls), Recorder::new(&cluster.time));
     let (wrap, records): (Wrap, _) = match setup {
         Setup::Memory(wrap) => (wrap, None),
         Setup::Records(defect) => {

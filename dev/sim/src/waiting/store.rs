@@ -21,6 +21,26 @@ use crate::net::Net;
 /// How many calls before a violation are printed.
 const CALLS_SHOWN: usize = 300;
 
+/// How long the entry of a holder stays on etcd.
+const LINGER: Duration = Duration::from_millis(50);
+
+/// How the store keeps its queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Queues {
+    /// A refresh extends its entry, and a grant removes it.
+    Plain,
+    /// As on PostgreSQL: a refresh leaves a heartbeat, and a waiter whose entry runs low extends all entries.
+    Heartbeats,
+    /// As on etcd between brief holds: an exclusive holder's entry stays until its release, or for [`LINGER`].
+    Lingering,
+}
+
+impl Queues {
+    pub(super) fn of(seed: u64) -> Self {
+        [Queues::Plain, Queues::Plain, Queues::Heartbeats, Queues::Lingering][(seed % 4) as usize]
+    }
+}
+
 /// The one store of a run. Clones share it.
 #[derive(Clone)]
 pub(super) struct Store(Arc<Mutex<Server>>);
@@ -32,6 +52,7 @@ pub(super) struct Server {
     net: Net,
     /// The memory backend does not say whom it wakes, so this copy of its queues addresses the notifications.
     entries: Vec<Entry>,
+    queues: Queues,
     /// Owners that were released: an attempt of theirs that arrives late is refused (I7).
     released: HashSet<OwnerId>,
     /// The watched names, each with its process.
@@ -49,6 +70,8 @@ pub(super) struct Subscriber {
 struct Entry {
     claim: Claim,
     expires: BootTime,
+    /// The expiry in its waiter's last heartbeat.
+    heartbeat: BootTime,
     subscriber: Subscriber,
 }
 
@@ -58,13 +81,14 @@ pub(super) fn ready<T>(call: impl Future<Output = T>) -> T {
 }
 
 impl Store {
-    pub(super) fn new(cluster: &Cluster, logs_calls: bool) -> Self {
+    pub(super) fn new(cluster: &Cluster, queues: Queues, logs_calls: bool) -> Self {
         Store(Arc::new(Mutex::new(Server {
             memory: MemoryBackend::new(Arc::clone(&cluster.store_clock).into_context()),
             clock: Arc::clone(&cluster.store_clock),
             time: cluster.time.clone(),
             net: cluster.net.clone(),
             entries: Vec::new(),
+            queues,
             released: HashSet::new(),
             watches: Vec::new(),
             calls: logs_calls.then(Vec::new),
@@ -114,7 +138,14 @@ impl Server {
                 if first.is_some_and(|first| first.expires <= self.clock.now()) {
                     Counts::add("expired queue entry passed");
                 }
-                self.forget(request.owner);
+                let own = self.entries.iter_mut().find(|entry| entry.claim.owner == request.owner);
+                match own.filter(|_| self.queues == Queues::Lingering && !request.is_joint) {
+                    Some(own) => {
+                        Counts::add("queue entry outlived its grant");
+                        own.expires = own.expires.min(self.clock.now() + LINGER);
+                    }
+                    None => _ = self.forget(request.owner),
+                }
             }
             Attempt::Held(seen) if seen.holder.is_none() => {
                 Counts::add("free name refused for an earlier waiter")
@@ -145,12 +176,41 @@ impl Server {
         ttl: Duration,
         subscriber: Subscriber,
     ) -> Result<Duration, BackendError> {
+        if let Some(blocked_for) = self.beat(claim, ttl)? {
+            return Ok(blocked_for);
+        }
         let expires = self.clock.now() + ttl;
         match self.entries.iter_mut().find(|entry| entry.claim.owner == claim.owner) {
             Some(entry) => entry.expires = expires,
-            None => self.entries.push(Entry { claim: claim.clone(), expires, subscriber }),
+            None => {
+                self.entries.push(Entry { claim: claim.clone(), expires, heartbeat: expires, subscriber })
+            }
         }
         ready(self.memory.join(claim, ttl))
+    }
+
+    /// Refreshes an entry by a heartbeat, and returns the holder's remaining time. None if the waiter has to write its entry.
+    fn beat(&mut self, claim: &Claim, ttl: Duration) -> Result<Option<Duration>, BackendError> {
+        if self.queues != Queues::Heartbeats {
+            return Ok(None);
+        }
+        let (now, held_for) = (self.clock.now(), ready(self.memory.inspect(&claim.name))?.free_in);
+        let mut queue: Vec<_> =
+            self.entries.iter_mut().filter(|entry| entry.claim.name == claim.name).collect();
+        let may_beat = held_for.is_some() && queue.first().is_some_and(|first| now < first.expires);
+        let own = queue.iter_mut().find(|entry| entry.claim.owner == claim.owner && now < entry.expires);
+        let Some(own) = own.filter(|_| may_beat) else { return Ok(None) };
+        own.heartbeat = now + ttl;
+        if own.expires.since(now) < ttl * 3 / 5 {
+            for entry in queue.into_iter().filter(|entry| entry.heartbeat > entry.expires.max(now)) {
+                if entry.claim.owner != claim.owner {
+                    Counts::add("queue entry extended by another waiter");
+                }
+                entry.expires = entry.heartbeat;
+                ready(self.memory.join(&entry.claim, entry.expires.since(now)))?;
+            }
+        }
+        Ok(held_for)
     }
 
     pub(super) fn leave(&mut self, claim: &Claim) -> Result<(), BackendError> {
@@ -186,6 +246,7 @@ impl Server {
         from: &Claim,
         to: &AcquireRequest,
     ) -> Result<Option<Grant>, BackendError> {
+        self.forget(from.owner);
         let grant = ready(self.memory.convert(from, to))?;
         self.notify_first(&to.name);
         Ok(grant)
