@@ -27,6 +27,7 @@ use crate::lease::recent::RecentLease;
 use crate::lease::record::{KeyRecord, Note, corrupt, is_same};
 use crate::lease::table::{ASIDE_TTL_S, Table};
 use crate::lease::tokens::Tokens;
+use crate::wait::brief::BriefHolds;
 use crate::wait::places::Places;
 
 /// Attempts of unknown outcome that are remembered; above it the oldest are forgotten.
@@ -45,6 +46,7 @@ pub(crate) struct Store {
     pub(crate) recent: RecentLease,
     pub(crate) table: Arc<Table>,
     pub(crate) places: Places,
+    pub(crate) brief: BriefHolds,
     /// Names that others had lately.
     pub(crate) contended: Contended,
     /// Owners with attempts under way, or of unknown outcome.
@@ -86,6 +88,7 @@ impl Store {
             recent: RecentLease::default(),
             table: Arc::default(),
             places: Places::default(),
+            brief: BriefHolds::default(),
             contended: Contended::default(),
             unclear: Mutex::default(),
             stale: std::sync::atomic::AtomicU64::new(0),

@@ -3,7 +3,7 @@
 //! | key | what | lives |
 //! |---|---|---|
 //! | `PREFIX/lease/NAME` | the record of a grant | with its etcd lease |
-//! | `PREFIX/wait/NAME/OWNER` | a place in the line of those who wait for a name | with its etcd lease |
+//! | `PREFIX/wait/NAME/CLIENT-N` | a place in the line of those who wait for a name | with its etcd lease |
 //! | `PREFIX/note/NAME` | who forced a release, and why | two minutes |
 //! | `PREFIX/gone/OWNER` | an owner whose attempt may still be under way and is not wanted any more | two minutes |
 //! | `PREFIX/mark/NAME`, `PREFIX/value/NAME/KEY` | fencing mark and fenced values | for ever |
@@ -56,8 +56,9 @@ impl Keys {
         format!("{}/wait/{}/", self.prefix, name.percent_encoded())
     }
 
-    pub(crate) fn place(&self, name: &LeaseName, owner: &OwnerId) -> String {
-        format!("{}{}", self.places(name), tag(owner))
+    /// What the keys of one client's places begin with. A number follows.
+    pub(crate) fn own_places(&self, name: &LeaseName, client: &OwnerId) -> String {
+        format!("{}{}-", self.places(name), tag(client))
     }
 
     /// A key that is somebody's place in a line.
@@ -138,11 +139,13 @@ mod tests {
         let owner = OwnerId::random();
         let name = LeaseName::new("a/b").expect("legal");
         let keys = Keys::new("p");
-        for key in [keys.gone(&owner), keys.place(&name, &owner)] {
+        for key in [keys.gone(&owner), keys.own_places(&name, &owner)] {
             assert!(!key.contains(&owner.to_hex()[..9]), "{key}");
         }
-        assert!(keys.as_place(keys.place(&name, &owner).as_bytes()).is_some());
-        assert!(!keys.place(&name, &owner).starts_with(&keys.places(&LeaseName::new("a").expect("legal"))));
+        assert!(keys.as_place(keys.own_places(&name, &owner).as_bytes()).is_some());
+        assert!(
+            !keys.own_places(&name, &owner).starts_with(&keys.places(&LeaseName::new("a").expect("legal")))
+        );
         assert_eq!(keys.as_place(keys.lease(&name).as_bytes()), None);
         assert_ne!(Keys::new("p").gone(&owner), Keys::new("p").gone(&OwnerId::random()));
     }

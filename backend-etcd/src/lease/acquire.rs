@@ -20,6 +20,7 @@ use crate::lease::chunk::{Fresh, Seat, seconds};
 use crate::lease::record::KeyRecord;
 use crate::lease::table::Entry;
 use crate::lease::tokens::Known;
+use crate::wait::brief::LINGER;
 use crate::wait::line::{Between, Sight};
 use crate::wait::places::{Place, Position};
 
@@ -123,8 +124,6 @@ impl Store {
             }
             match self.try_once(request, place, known, carrier, give_up, may_come_again).await? {
                 Tried::Granted(token, revision) => {
-                    // It was deleted by the same transaction.
-                    self.places.remove(owner);
                     let before = before.max(known.revision.saturating_add(1));
                     if self.tokens.saw(revision, before).is_err() {
                         // The store has gone back behind what was read of it: this token may have been granted before.
@@ -215,7 +214,8 @@ impl Store {
         compares.extend(self.tokens.is_same(known));
         compares.extend(self.is_next(&request.name, place));
         let mut writes = vec![TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))];
-        writes.extend(place.map(|place| TxnOp::delete(place.key.as_str(), None)));
+        let lingers = place.is_some() && !request.is_joint && self.brief.has(&request.name, link.now());
+        writes.extend(place.filter(|_| !lingers).map(|place| TxnOp::delete(place.key.as_str(), None)));
         let txn = Txn::new().when(compares).and_then(writes).or_else(self.sights(&request.name, place));
         let answered = match link.write(OP, &key, txn, give_up).await {
             Ok(answered) => answered,
@@ -231,6 +231,15 @@ impl Store {
         *may_come_again |= answered.may_come_again;
         let (answer, revision) = (answered.response, answered.revision);
         if answer.succeeded() {
+            if place.is_some() {
+                self.brief.granted(request.owner, link.now());
+            }
+            if lingers {
+                self.places.linger(&request.owner, link.now() + LINGER);
+                self.table.ring();
+            } else {
+                self.places.remove(&request.owner);
+            }
             if let Some(seat) = seat {
                 let (name, expires) = (request.name.clone(), seat.anchor + seat.chunk.granted);
                 let entry = Entry::new(name, key, text.as_bytes(), (revision, revision), seat, expires);

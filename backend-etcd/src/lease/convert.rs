@@ -44,6 +44,8 @@ impl Store {
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Adopted>, BackendError> {
         let (give_up, ttl_s) = (self.link.give_up(to.store_ttl), seconds(to.store_ttl));
         let key = self.keys.lease(&to.name);
+        // Readers would take it for a waiting writer's.
+        self.end_lingering(OP, &from.owner, give_up).await;
         let mut seen = self.read(OP, &to.name, give_up).await?;
         for _ in 0..TRIES_MAX {
             let Some(found) = seen else { return Ok(None) };
@@ -66,7 +68,7 @@ impl Store {
             let record =
                 KeyRecord { owner: Some(to.owner), ttl_s, info: to.holder_info.clone(), ..found.record };
             let put = TxnOp::put(key.as_str(), record.to_text(), Some(PutOptions::new().with_lease(lease)));
-            match self.replace(OP, &key, compares, put, give_up).await? {
+            match self.replace(OP, &key, compares, [put], give_up).await? {
                 Ended::Done => {
                     return Ok(Some(Adopted::Kept {
                         token: found.token,

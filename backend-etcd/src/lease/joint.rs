@@ -53,7 +53,7 @@ impl Store {
             }
             let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
             let put = TxnOp::put(key.as_str(), &*found.value, Some(PutOptions::new().with_lease(lease)));
-            match self.replace(op, &key, found.is_same(&key), put, give_up).await? {
+            match self.replace(op, &key, found.is_same(&key), [put], give_up).await? {
                 Ended::Done => return Ok(kept),
                 Ended::Instead(other) | Ended::Unclear(other) => (seen, races) = (other, races + 1),
             }

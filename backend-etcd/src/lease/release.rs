@@ -47,11 +47,15 @@ impl Store {
         if self.places.leave(&claim.owner) {
             self.table.ring();
         }
+        self.brief.releasing(&claim.owner, &claim.name, || self.link.now());
         let give_up = self.link.give_up(Duration::MAX);
         let ending = Ending::begin(self, claim, request.keep_for);
         let answer = self.end_for_good(request, give_up).await;
         match &answer {
-            Ok(_) => ending.gone(),
+            Ok(_) => {
+                ending.gone();
+                self.end_lingering(OP, &claim.owner, give_up).await;
+            }
             Err(error) if error.effect() == Effect::None => ending.taken_back(),
             // What may be left is ended by the sweeper.
             Err(_) => drop(ending),
@@ -95,7 +99,7 @@ impl Store {
         for _ in 0..TRIES_MAX {
             let ended = match compares.take() {
                 Some(compares) if request.keep_for.is_zero() => {
-                    self.delete(OP, &claim.name, compares, give_up).await?
+                    self.delete_with_place(claim, compares, give_up).await?
                 }
                 _ => match self.read(OP, &claim.name, give_up).await? {
                     Some(found) if found.record.owner != Some(claim.owner) => {
@@ -131,6 +135,25 @@ impl Store {
         Ok(note.map_err(BackendError::with_unknown_effect)?.is_some())
     }
 
+    /// As [`Store::delete`], and deletes the place that the grant has left in the same step.
+    async fn delete_with_place(
+        &self,
+        claim: &Claim,
+        compares: Vec<etcd_client::Compare>,
+        give_up: BootTime,
+    ) -> Result<Ended, BackendError> {
+        let Some(place) = self.places.lingering(&claim.owner) else {
+            return self.delete(OP, &claim.name, compares, give_up).await;
+        };
+        let key = self.keys.lease(&claim.name);
+        let deletes = [key.as_str(), place.key.as_str()].map(|key| TxnOp::delete(key, None));
+        let ended = self.replace(OP, &key, compares, deletes, give_up).await?;
+        if matches!(ended, Ended::Done) {
+            self.places.remove_left(&claim.owner);
+        }
+        Ok(ended)
+    }
+
     /// Deletes a key that is as `compares` say.
     pub(crate) async fn delete(
         &self,
@@ -143,7 +166,7 @@ impl Store {
         if leasehold_core::mutant!(EtcdReleaseIgnoresOwner) {
             compares.clear();
         }
-        self.replace(op, &key, compares, TxnOp::delete(key.as_str(), None), give_up).await
+        self.replace(op, &key, compares, [TxnOp::delete(key.as_str(), None)], give_up).await
     }
 
     /// Leaves the name taken without an owner, on a lease of its own.
@@ -165,7 +188,7 @@ impl Store {
         let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
         (found.record.owner, found.record.info, found.record.ttl_s) = (None, HolderInfo::default(), ttl_s);
         let put = TxnOp::put(key.as_str(), found.record.to_text(), Some(PutOptions::new().with_lease(lease)));
-        match self.replace(op, &key, compares, put, give_up).await? {
+        match self.replace(op, &key, compares, [put], give_up).await? {
             // An earlier copy of the same request.
             Ended::Unclear(Some(found)) if found.lease == lease => Ok(Ended::Done),
             ended => {
@@ -177,16 +200,16 @@ impl Store {
         }
     }
 
-    /// Does one thing to a key, or reads what stands there instead.
+    /// Changes a key, or reads what stands there instead.
     pub(crate) async fn replace(
         &self,
         op: &'static str,
         key: &str,
         compares: Vec<etcd_client::Compare>,
-        then: TxnOp,
+        then: impl Into<Vec<TxnOp>>,
         give_up: BootTime,
     ) -> Result<Ended, BackendError> {
-        let txn = Txn::new().when(compares).and_then([then]).or_else([TxnOp::get(key, None)]);
+        let txn = Txn::new().when(compares).and_then(then).or_else([TxnOp::get(key, None)]);
         let answered = self.link.write(op, key, txn, give_up).await.or_error(op)?;
         if answered.response.succeeded() {
             return Ok(Ended::Done);

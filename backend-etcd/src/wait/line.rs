@@ -3,7 +3,8 @@
 //! 1. Whoever is to wait puts a key under `PREFIX/wait/NAME/`, on a shared etcd lease: a *place*. The revision that made
 //!    it tells who came first.
 //! 2. A name is granted to the oldest place, and to those without a place only while there is none: the transaction of
-//!    every acquire compares that, beside the holder's key. A grant deletes its place in the same step.
+//!    every acquire compares that, beside the holder's key. A grant deletes its place in the same step, or leaves it
+//!    to the release of a [brief hold](super::brief).
 //! 3. Each waits for the end of the place before it; the first one waits for the end of the holder's key. So an end wakes
 //!    one, which is granted, and the next moves up.
 //! 4. A place lives while its waiter keeps its lease alive ([`Store::keep_place`]). From a lease that is left to run out it
@@ -198,14 +199,13 @@ impl Store {
     ) -> Result<(), BackendError> {
         let AcquireRequest { name, owner, .. } = request;
         let ttl_s = seconds(request.store_ttl.min(PLACE_TTL));
-        let key = self.keys.place(name, owner);
+        let stem = self.keys.own_places(name, &self.places.client);
         for _ in 0..TRIES_MAX {
             let seat =
                 self.pool.join(&self.link, op, ttl_s, Fresh::Enough, self.tokens.key(), give_up).await?;
             self.look_after(&seat.chunk);
-            let chunk = Arc::clone(&seat.chunk);
-            self.places.begin(*owner, name, &key, seat, self.link.now());
-            let mut place = Place { key: key.clone(), chunk, created: 0, position: Position::Unknown };
+            let mut place = self.places.begin(*owner, name, &stem, seat, self.link.now());
+            let key = place.key.clone();
             let put = TxnOp::put(key.as_str(), PLACE, Some(PutOptions::new().with_lease(place.chunk.id)));
             let txn = Txn::new()
                 .when([
@@ -280,6 +280,15 @@ impl Store {
         };
         let txn = Txn::new().when([is_same]).and_then([TxnOp::delete(place.key.as_str(), None)]);
         self.link.txn(op, Does::Guarded, give_up, txn).await.map(drop).or_error(op)
+    }
+
+    /// Deletes the place that the owner's grant has left, if any. After a failure the sweeper does.
+    pub(crate) async fn end_lingering(&self, op: &'static str, owner: &OwnerId, give_up: BootTime) {
+        if let Some(place) = self.places.lingering(owner)
+            && self.unstand(op, &place, give_up).await.is_ok()
+        {
+            self.places.remove_left(owner);
+        }
     }
 
     /// Keeps a place alive, whoever else is on its lease; returns when it is lost.

@@ -1,5 +1,6 @@
 //! Waiting for a name that is held.
 
+pub(crate) mod brief;
 pub(crate) mod line;
 pub(crate) mod places;
 pub(crate) mod waiter;

@@ -13,9 +13,17 @@ use crate::lease::chunk::{Chunk, Seat};
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// All places of this process, by owner.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Places {
+    /// Tells this client's keys from those of others.
+    pub(crate) client: OwnerId,
     inner: Mutex<Inner>,
+}
+
+impl Default for Places {
+    fn default() -> Self {
+        Places { client: OwnerId::random(), inner: Mutex::default() }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +57,8 @@ struct Entry {
     /// Deleted then, unless its owner asks again.
     until: BootTime,
     is_leaving: bool,
+    /// Its owner holds the name, and the release is to delete it ([`crate::wait::brief`]).
+    lingers: bool,
 }
 
 /// A place, as the store has it.
@@ -83,13 +93,38 @@ pub(crate) struct Before {
 
 impl Places {
     /// A place is asked for: from here on it is deleted in the end, whatever the answer is.
-    pub(crate) fn begin(&self, owner: OwnerId, name: &LeaseName, key: &str, seat: Seat, now: BootTime) {
+    ///
+    /// Its key is `stem` and the lowest number that is not in use. Keys are reused because a range read visits every key that
+    /// was deleted since the last compaction, so new ones would make each hand-over slower than the one before.
+    pub(crate) fn begin(
+        &self,
+        owner: OwnerId,
+        name: &LeaseName,
+        stem: &str,
+        seat: Seat,
+        now: BootTime,
+    ) -> Place {
         let chunk = Arc::clone(&seat.chunk);
         let until = now + chunk.granted;
-        let place = Place { key: key.to_owned(), chunk, created: 0, position: Position::Unknown };
-        let entry = Entry { name: name.clone(), place, seat, until, is_leaving: false };
-        let old = self.inner.lock().insert(owner, entry);
+        let mut inner = self.inner.lock();
+        // The owner's earlier place may still stand, and only a request for the same key finds it.
+        let earlier = inner.entries.get(&owner).filter(|entry| entry.name == *name);
+        let unused =
+            || (0u64..).map(|number| format!("{stem}{number}")).find(|key| !inner.owners.contains_key(key));
+        let key = earlier.map(|entry| entry.place.key.clone()).or_else(unused).unwrap_or_default();
+        let place = Place { key, chunk, created: 0, position: Position::Unknown };
+        let entry = Entry {
+            name: name.clone(),
+            place: place.clone(),
+            seat,
+            until,
+            is_leaving: false,
+            lingers: false,
+        };
+        let old = inner.insert(owner, entry);
+        drop(inner);
         drop(old);
+        place
     }
 
     /// The place stands since this revision.
@@ -124,12 +159,27 @@ impl Places {
         }
     }
 
-    /// The owner waits no more: the sweeper deletes the place. False when it has none.
+    /// The owner waits no more: the sweeper deletes the place. False when it has none, or one that lingers.
     pub(crate) fn leave(&self, owner: &OwnerId) -> bool {
         let mut inner = self.inner.lock();
-        let Some(entry) = inner.entries.get_mut(owner) else { return false };
+        let Some(entry) = inner.entries.get_mut(owner).filter(|entry| !entry.lingers) else { return false };
         (entry.until, entry.is_leaving) = (BootTime::default(), true);
         true
+    }
+
+    /// The owner was granted the name. The sweeper deletes its place at `until`, unless the release has.
+    pub(crate) fn linger(&self, owner: &OwnerId, until: BootTime) {
+        if let Some(entry) = self.inner.lock().entries.get_mut(owner) {
+            (entry.until, entry.is_leaving, entry.lingers) = (until, true, true);
+        }
+    }
+
+    /// The place that the owner's grant has left. The caller is about to delete it, so the sweeper waits.
+    pub(crate) fn lingering(&self, owner: &OwnerId) -> Option<Place> {
+        let mut inner = self.inner.lock();
+        let entry = inner.entries.get_mut(owner).filter(|entry| entry.lingers)?;
+        entry.until = entry.until + AGAIN_AFTER;
+        Some(entry.place.clone())
     }
 
     /// Forgets a place that is known to be gone.

@@ -6,7 +6,8 @@
 //!    because etcd serves a watch of a past one only every 100 ms. A read must therefore follow it: the caller's first
 //!    attempt, or the wait's own. A write that etcd applies while it sets up the watch has the same effect as a past
 //!    revision. If the read shows that there was one, the key is watched a second time.
-//! 3. When the place before it ends, it watches the holder's key. When that ends, it returns.
+//! 3. When the place before it ends, it watches the holder's key. When that ends, it returns. Between
+//!    [brief holds](super::brief), it returns at once.
 //! 4. The stream breaks, or the member that it came from is left: the waiter returns at once, and the next wait watches
 //!    again.
 //! 5. Whatever happens, its caller looks every few seconds, as where waiting means polling. Meanwhile the waiter keeps its
@@ -238,6 +239,9 @@ impl Waiter for EtcdWaiter {
             let Either::Left((event, _)) = select(&mut watch.reader, over).await else { return };
             let event = event.unwrap_or(Event::Broken);
             (self.watch, self.was_notified) = (None, event != Event::Broken);
+            let is_brief = || !self.request.is_joint && store.brief.has(&self.request.name, link.now());
+            let event =
+                if event == Event::PredecessorEnded && is_brief() { Event::HolderEnded } else { event };
             let position = match event {
                 Event::HolderEnded => Position::Front,
                 // Most likely it was granted. No revision is known, so a read follows the watch.
