@@ -11,7 +11,8 @@ use leasehold_core::{
 
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::wait::waiter::{self, Queues};
+use crate::wait::queue::Queue;
+use crate::wait::waiter;
 use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 
 /// Leases in a PostgreSQL database, as rows. Cloning shares the connections.
@@ -139,7 +140,7 @@ impl LeaseBackend for PostgresBackend {
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         if self.store.entries.take(&request.claim.owner) {
             // An entry that stays expires.
-            let _ = Queues(Arc::clone(&self.store)).leave(&request.claim).await;
+            let _ = Queue::new(&self.store).leave(&request.claim).await;
         }
         self.store.release(request).await.map_err(|e| e.with_name(&request.claim.name))
     }

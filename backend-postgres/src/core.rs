@@ -91,6 +91,8 @@ pub(crate) struct Store {
     pub(crate) channel: String,
     pub(crate) hub: Arc<Hub>,
     pub(crate) listener_calls: ListenerCalls,
+    /// The server has refused a [heartbeat](crate::wait::heartbeats), for example for lack of permissions.
+    pub(crate) lacks_heartbeats: AtomicBool,
     pub(crate) upkeep: Upkeep,
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
@@ -119,6 +121,7 @@ impl Store {
             channel: format!("leasehold.{}", config.namespace.as_str()),
             hub: Hub::new(ERRORS, conn.context.clone(), config.op_timeout, config.password.clone()),
             listener_calls: ListenerCalls::default(),
+            lacks_heartbeats: AtomicBool::new(false),
             upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
             // Overdue calls always leave one for the next try.

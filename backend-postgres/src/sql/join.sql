@@ -18,4 +18,5 @@ RETURNING CASE WHEN l.expires_at > clock_timestamp()
                THEN ceil(1000 * extract(epoch FROM LEAST(l.expires_at, now() + interval '1 hour') - clock_timestamp()))::bigint
                WHEN right(l.queue[1], 8) <> {ticket} THEN left(l.queue[1], 13)::bigint - w.now + 1
                ELSE 0 END AS blocked_ms,
+          cardinality(l.queue) AS waiting, -- queue
           set_config('synchronous_commit', 'off', true) AS unflushed

@@ -1,5 +1,8 @@
-//! Statements that a client without other connections sends over the listener's.
+//! Work for the listener's connection: heartbeats, and the statements of a client without other connections.
 
+use std::pin::pin;
+
+use futures_util::future::{Either, select};
 use leasehold_core::BootTime;
 use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
@@ -9,6 +12,13 @@ use crate::conn::connector::Connector;
 use crate::conn::session::Failure;
 use crate::error::Does;
 use crate::statements::PgQuery;
+use crate::wait::heartbeats::{Heartbeat, LOCKS_MAX};
+
+/// What the listener does between notifications.
+pub(crate) enum Request {
+    Call(Call),
+    Heartbeat(Heartbeat),
+}
 
 /// A statement for the listener's connection.
 pub(crate) struct Call {
@@ -20,17 +30,46 @@ pub(crate) struct Call {
     pub(super) answer: oneshot::Sender<Option<Result<Vec<PgRow>, Failure>>>,
 }
 
-/// The queue of the current listener. It is closed while no connection listens.
+/// The queues of the current listener. They are closed while no connection listens.
 #[derive(Default)]
-pub(crate) struct ListenerCalls(Mutex<Option<mpsc::Sender<Call>>>);
+pub(crate) struct ListenerCalls(Mutex<Option<(mpsc::Sender<Call>, mpsc::Sender<Heartbeat>)>>);
+
+/// The listener's end of its queues.
+pub(super) struct Requests(mpsc::Receiver<Call>, mpsc::Receiver<Heartbeat>);
+
+impl Requests {
+    /// Calls go first, because a heartbeat has a fallback.
+    pub(super) async fn next(&mut self) -> Option<Request> {
+        match select(pin!(self.0.recv()), pin!(self.1.recv())).await {
+            Either::Left((call, _)) => call.map(Request::Call),
+            Either::Right((heartbeat, _)) => heartbeat.map(Request::Heartbeat),
+        }
+    }
+
+    /// Tells the callers that are still waiting that nothing was sent.
+    pub(super) async fn close(mut self) {
+        self.0.close();
+        while let Some(unsent) = self.0.recv().await {
+            let _ = unsent.answer.send(None);
+        }
+    }
+}
 
 impl ListenerCalls {
-    /// Opens the queue for a new connection.
-    pub(super) fn accept(&self) -> mpsc::Receiver<Call> {
-        let (sender, calls) = mpsc::channel(1);
-        // Dropped outside the lock, because that wakes the old receiver.
-        let _replaced = self.0.lock().replace(sender);
-        calls
+    /// Opens the queues for a new connection.
+    pub(super) fn accept(&self) -> Requests {
+        let (calls, heartbeats) = (mpsc::channel(1), mpsc::channel(LOCKS_MAX));
+        // Dropped outside the lock, because that wakes the old receivers.
+        let _replaced = self.0.lock().replace((calls.0, heartbeats.0));
+        Requests(calls.1, heartbeats.1)
+    }
+
+    /// The heartbeat is dropped if the listener is down or has too many.
+    pub(super) fn beat(&self, heartbeat: Heartbeat) {
+        let senders = self.0.lock().clone();
+        if let Some((_, heartbeats)) = senders {
+            let _ = heartbeats.try_send(heartbeat);
+        }
     }
 
     /// Runs a statement. None if the listener is down or busy: nothing was sent then.
@@ -46,7 +85,7 @@ impl ListenerCalls {
         query: PgQuery,
     ) -> Option<Result<Vec<PgRow>, Failure>> {
         let (answer, answered) = oneshot::channel();
-        let calls = self.0.lock().clone()?;
+        let (calls, _) = self.0.lock().clone()?;
         calls.try_send(Call { op, does, give_up, query, answer }).ok()?;
         let started = conn.now();
         match conn.context.timeout_at(give_up, answered).await {

@@ -1,4 +1,6 @@
 //! The connection that listens. One channel serves all names of a namespace, and a notification carries the name.
+//!
+//! It also holds its waiters' [heartbeats](crate::wait::heartbeats).
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -6,10 +8,9 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::listen::{LOST, Listener, OP};
-use leasehold_core::{BackendError, ErrorKind, Wakeups, async_trait, events};
-use sqlx::Executor as _;
-use sqlx::postgres::{PgListener, PgPool, PgPoolOptions};
-use tokio::sync::mpsc;
+use leasehold_core::{BackendError, BootTime, ErrorKind, Wakeups, async_trait, events};
+use sqlx::postgres::{PgListener, PgPool, PgPoolOptions, PgRow};
+use sqlx::{Executor as _, Row as _};
 
 use crate::conn::abandoned::Process;
 use crate::conn::connector::{Connector, InUse};
@@ -18,14 +19,17 @@ use crate::conn::login::{Purpose, log_in};
 use crate::conn::session::{Failure, Session};
 use crate::core::Store;
 use crate::error::{Does, ERRORS, Spoiled, connecting, native, spoils};
-use crate::wait::calls::Call;
+use crate::statements::PgQuery;
+use crate::wait::calls::{Call, Request, Requests};
+use crate::wait::heartbeats::{Heartbeat, Heartbeats};
+use crate::wait::queue::query;
 use crate::{Host, SCHEME};
 
 pub(crate) struct Connection {
     listener: PgListener,
     pool: PgPool,
     process: Process,
-    calls: mpsc::Receiver<Call>,
+    requests: Requests,
     conn: Arc<Connector>,
     in_use: InUse,
     /// False once it is known that the statistics are hidden from this role.
@@ -33,24 +37,99 @@ pub(crate) struct Connection {
     /// The name in the last notification, if that had a ticket. A release follows it with a plain one, for clients without a
     /// queue.
     addressed: Option<String>,
+    heartbeats: Heartbeats,
+}
+
+impl Connection {
+    /// sqlx buffers the notifications that arrive meanwhile.
+    async fn run(
+        &mut self,
+        store: &Store,
+        op: &'static str,
+        does: Does,
+        give_up: BootTime,
+        query: PgQuery,
+    ) -> Result<Vec<PgRow>, Failure> {
+        store.sent.fetch_add(1, Ordering::Relaxed);
+        let (limit, in_flight) = (give_up.since(store.now()), store.conn.abandoned.in_flight(self.process));
+        match store.context.timeout_at(give_up, self.listener.fetch_all(query)).await {
+            Some(result) => {
+                in_flight.answered();
+                result.map_err(|e| Failure::of(op, does, e))
+            }
+            None => {
+                drop(in_flight);
+                Err(Failure::unanswered(ERRORS.timed_out(op, does, limit)))
+            }
+        }
+    }
+
+    async fn call(&mut self, store: &Store, call: Call) -> Result<(), BackendError> {
+        let Call { op, does, give_up, query, answer } = call;
+        if answer.is_closed() {
+            return Ok(());
+        }
+        let result = self.run(store, op, does, give_up, query).await;
+        let broken = result.as_ref().err().filter(|failure| failure.spoiled != Spoiled::No);
+        let broken = broken.map(|failure| failure.error.clone());
+        let _ = answer.send(Some(result));
+        broken.map_or(Ok(()), Err)
+    }
+
+    async fn beat(&mut self, store: &Store, heartbeat: Heartbeat) -> Result<(), BackendError> {
+        let Heartbeat { claim, ttl, answer } = heartbeat;
+        if answer.is_closed() {
+            return Ok(());
+        }
+        let Some(obsolete) = self.heartbeats.make_room(&claim, store.now()) else { return Ok(()) };
+        let query =
+            query(&store.statements.heartbeat, &claim).bind(ttl.as_millis() as i64).bind(obsolete.clone());
+        match self.run(store, OP, Does::Read, store.give_up(), query).await {
+            Ok(mut rows) => {
+                if let Some(row) = rows.pop()
+                    && let Ok(key) = row.try_get::<i64, _>("key")
+                {
+                    self.heartbeats.add(claim, key, store.now() + ttl);
+                    let _ = answer.send(row);
+                }
+            }
+            Err(failure) if failure.spoiled != Spoiled::No => return Err(failure.error),
+            Err(failure) => {
+                store.lacks_heartbeats.fetch_or(!failure.error.is_outage(), Ordering::Relaxed);
+                // The next heartbeat unlocks them.
+                obsolete.into_iter().for_each(|key| self.heartbeats.add(claim.clone(), key, BootTime::ZERO));
+            }
+        }
+        Ok(())
+    }
 }
 
 #[async_trait]
 impl Listener for Connection {
     type Store = Store;
-    type Request = Call;
+    type Request = Request;
     const IS_SHARED: bool = false;
 
     async fn connect(store: &Arc<Store>, was_lost: bool) -> Result<Self, BackendError> {
         let (conn, in_use) = (Arc::clone(&store.conn), store.conn.in_use());
         // Only a primary sends notifications.
         let (listener, pool, process) = first_primary(OP, &conn, |host| listen_at(store, host)).await?;
-        let calls = store.listener_calls.accept();
+        let requests = store.listener_calls.accept();
         store.hub.set_crowded(false);
         if was_lost {
             events::reconnected(SCHEME, "the connection that listens");
         }
-        Ok(Connection { listener, pool, process, calls, conn, in_use, may_see_room: true, addressed: None })
+        Ok(Connection {
+            listener,
+            pool,
+            process,
+            requests,
+            conn,
+            in_use,
+            may_see_room: true,
+            addressed: None,
+            heartbeats: Heartbeats::default(),
+        })
     }
 
     /// Also asks how full the server is.
@@ -69,13 +148,13 @@ impl Listener for Connection {
         Ok(())
     }
 
-    async fn receive(&mut self, wakeups: &Wakeups) -> Result<Option<Call>, BackendError> {
+    async fn receive(&mut self, wakeups: &Wakeups) -> Result<Option<Request>, BackendError> {
         let lost = || ERRORS.refused(OP, ErrorKind::Unavailable, LOST);
-        let notification = match select(pin!(self.listener.try_recv()), pin!(self.calls.recv())).await {
+        let notification = match select(pin!(self.listener.try_recv()), pin!(self.requests.next())).await {
             Either::Left((received, _)) => {
                 received.map_err(|e| native(OP, Does::Read, e))?.ok_or_else(lost)?
             }
-            Either::Right((call, _)) => return call.map(Some).ok_or_else(lost),
+            Either::Right((request, _)) => return request.map(Some).ok_or_else(lost),
         };
         let (ticket, name) = notification.payload().split_once('\n').unwrap_or(("", notification.payload()));
         let is_echo = self.addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
@@ -86,38 +165,18 @@ impl Listener for Connection {
         Ok(None)
     }
 
-    /// sqlx buffers the notifications that arrive meanwhile.
-    async fn serve(&mut self, store: &Store, call: Call) -> Result<(), BackendError> {
-        let Call { op, does, give_up, query, answer } = call;
-        if answer.is_closed() {
-            return Ok(());
+    async fn serve(&mut self, store: &Store, request: Request) -> Result<(), BackendError> {
+        match request {
+            Request::Call(call) => self.call(store, call).await,
+            Request::Heartbeat(heartbeat) => self.beat(store, heartbeat).await,
         }
-        store.sent.fetch_add(1, Ordering::Relaxed);
-        let (limit, in_flight) = (give_up.since(store.now()), store.conn.abandoned.in_flight(self.process));
-        let result = match store.context.timeout_at(give_up, self.listener.fetch_all(query)).await {
-            Some(result) => {
-                in_flight.answered();
-                result.map_err(|e| Failure::of(op, does, e))
-            }
-            None => {
-                drop(in_flight);
-                Err(Failure::unanswered(ERRORS.timed_out(op, does, limit)))
-            }
-        };
-        let broken = result.as_ref().err().filter(|failure| failure.spoiled != Spoiled::No);
-        let broken = broken.map(|failure| failure.error.clone());
-        let _ = answer.send(Some(result));
-        broken.map_or(Ok(()), Err)
     }
 
     async fn close(self) {
-        let Connection { listener, pool, mut calls, conn, in_use, .. } = self;
+        let Connection { listener, pool, requests, conn, in_use, .. } = self;
         // This returns the connection to its pool. Closing the pool then ends the session in order.
         drop(listener);
-        calls.close();
-        while let Some(unsent) = calls.recv().await {
-            let _ = unsent.answer.send(None);
-        }
+        requests.close().await;
         tokio::spawn(async move {
             conn.context.timeout(conn.config.op_timeout, pool.close()).await;
             drop(in_use);

@@ -1,8 +1,10 @@
 //! Waiting for a name that is held.
 
 pub(crate) mod calls;
+pub(crate) mod heartbeats;
 pub(crate) mod listener;
 pub(crate) mod polls;
+pub(crate) mod queue;
 pub(crate) mod room;
 pub(crate) mod waiter;
 pub(crate) mod watcher;

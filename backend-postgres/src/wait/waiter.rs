@@ -7,48 +7,14 @@
 //! keeps no connection in between ([`crate::wait::room`]). It gets a listener when there is room again.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use leasehold_backend_common::listen::OP;
 use leasehold_backend_common::queue_waiter::{self, Place, Policy};
-use leasehold_core::{AcquireRequest, BackendError, Claim, Contention, WaitQueue, Waiter, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, Contention, Waiter, async_trait};
 
-use crate::conn::login::Purpose;
 use crate::core::Store;
-use crate::error::Does;
-use crate::lease::record::get;
 use crate::lease::released::Hint;
-use crate::statements::{PgQuery, Statement};
 use crate::wait::polls::Polls;
-
-/// The queues of a backend.
-pub(crate) struct Queues(pub(crate) Arc<Store>);
-
-fn query(statement: &Statement, claim: &Claim) -> PgQuery {
-    statement.query().bind(claim.name.as_str().to_owned()).bind(claim.owner.as_bytes().to_vec())
-}
-
-#[async_trait]
-impl WaitQueue for Queues {
-    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
-        let store = &self.0;
-        let query = || query(&store.statements.join, claim).bind(ttl.as_millis() as i64);
-        let rows = store.call(OP, Does::Write, query).await?;
-        let blocked_ms: i64 = rows.first().map_or(Ok(0), |row| get(OP, row, "blocked_ms"))?;
-        Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))
-    }
-
-    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
-        let store = &self.0;
-        if !store.statements.has_queue() {
-            return Ok(());
-        }
-        // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
-        let purpose = if store.is_lean() { Purpose::Calls } else { Purpose::Renewals };
-        let query = || query(&store.statements.leave, claim).bind(store.channel.clone());
-        store.run(OP, Does::Write, purpose, store.give_up(), query).await.map(drop)
-    }
-}
+use crate::wait::queue::Queue;
 
 /// Subscribes and joins the queue, unless the server has no room for a listener.
 pub(crate) async fn start(
@@ -72,7 +38,7 @@ impl Waiting {
         let Some(subscription) = store.subscribe(request.name.as_str(), &request.owner).await? else {
             return Ok(false);
         };
-        let entry = store.entries.join(Arc::new(Queues(Arc::clone(store))), request, &store.context).await;
+        let entry = store.entries.join(Arc::new(Queue::new(store)), request, &store.context).await;
         *place = Place { entry: Some(entry), subscription: Some(subscription) };
         Ok(true)
     }

@@ -8,6 +8,7 @@ mod support;
 mod advisory;
 mod crowd;
 mod full_disk;
+mod heartbeats;
 mod links;
 mod native;
 mod pooler;

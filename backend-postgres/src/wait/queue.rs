@@ -1,0 +1,113 @@
+//! A waiter's statements on the queue in the name's row.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use leasehold_backend_common::listen::OP;
+use leasehold_core::{BackendError, BootTime, Claim, ErrorKind, WaitQueue, async_trait};
+use sqlx::Row as _;
+use sqlx::postgres::PgRow;
+use tokio::sync::oneshot;
+
+use crate::Mode;
+use crate::conn::login::Purpose;
+use crate::core::Store;
+use crate::error::Does;
+use crate::lease::record::get;
+use crate::statements::{PgQuery, Statement};
+use crate::wait::heartbeats::Heartbeat;
+
+/// From this many entries on, waiters use [heartbeats](crate::wait::heartbeats).
+const LONG: i32 = 5;
+/// With heartbeats, an entry may have only a quarter of its TTL left at its next refresh. Shorter ones need all their margin.
+const TTL_MIN: Duration = Duration::from_secs(3);
+
+/// One waiter's access to its queue.
+pub(crate) struct Queue {
+    store: Arc<Store>,
+    since: BootTime,
+    is_long: AtomicBool,
+    /// A heartbeat took too long. More of them would delay this waiter's turn.
+    is_slow: AtomicBool,
+}
+
+pub(super) fn query(statement: &Statement, claim: &Claim) -> PgQuery {
+    statement.query().bind(claim.name.as_str().to_owned()).bind(claim.owner.as_bytes().to_vec())
+}
+
+impl Queue {
+    pub(crate) fn new(store: &Arc<Store>) -> Self {
+        Queue {
+            store: Arc::clone(store),
+            since: store.now(),
+            is_long: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
+        }
+    }
+
+    /// Refreshes the entry by a heartbeat. None if the waiter has to write its entry instead.
+    async fn beat(&self, claim: &Claim, ttl: Duration) -> Option<PgRow> {
+        let store = &self.store;
+        // In a queue that moves fast, the name is often free, and a heartbeat would only precede a write.
+        if ttl < TTL_MIN
+            || store.now() < self.since + ttl / 4
+            || !self.is_long.load(Ordering::Relaxed)
+            || self.is_slow.load(Ordering::Relaxed)
+            || store.lacks_heartbeats.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        let (answer, answered) = oneshot::channel();
+        store.listener_calls.beat(Heartbeat { claim: claim.clone(), ttl, answer });
+        // A busy or silent listener must leave time to write the entry.
+        let answer = store.context.timeout(ttl / 10, answered).await;
+        self.is_slow.store(answer.is_none(), Ordering::Relaxed);
+        let row = answer?.ok()?;
+        // Just under the two thirds that the previous heartbeat has left, if it was copied.
+        let low_ms = ttl.as_millis() as i64 * 3 / 5;
+        let left_ms = row.try_get::<i64, _>("left_ms").ok();
+        // After a stall, entries have expired in the row, and `join.sql` would drop them in spite of their heartbeats.
+        if left_ms.is_none_or(|left_ms| left_ms < low_ms) {
+            let extend = || query(&store.statements.extend, claim).bind(low_ms);
+            if let Err(error) = store.call(OP, Does::Write, extend).await {
+                store
+                    .lacks_heartbeats
+                    .fetch_or(error.kind() == ErrorKind::PermissionDenied, Ordering::Relaxed);
+                return None;
+            }
+        }
+        left_ms.map(|_| row)
+    }
+}
+
+#[async_trait]
+impl WaitQueue for Queue {
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let (store, ttl_ms) = (&self.store, ttl.as_millis() as i64);
+        let row = match self.beat(claim, ttl).await {
+            Some(row) => Some(row),
+            None => {
+                store.call(OP, Does::Write, || query(&store.statements.join, claim).bind(ttl_ms)).await?.pop()
+            }
+        };
+        let Some(row) = row else { return Ok(Duration::ZERO) };
+        // In advisory mode, operators expect only leases in `pg_locks`.
+        let is_long = store.config.mode == Mode::Rows
+            && row.try_get("waiting").is_ok_and(|waiting: i32| waiting >= LONG);
+        self.is_long.store(is_long, Ordering::Relaxed);
+        let blocked_ms: i64 = get(OP, &row, "blocked_ms")?;
+        Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))
+    }
+
+    async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
+        let store = &self.store;
+        if !store.statements.has_queue() {
+            return Ok(());
+        }
+        // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
+        let purpose = if store.is_lean() { Purpose::Calls } else { Purpose::Renewals };
+        let query = || query(&store.statements.leave, claim).bind(store.channel.clone());
+        store.run(OP, Does::Write, purpose, store.give_up(), query).await.map(drop)
+    }
+}
