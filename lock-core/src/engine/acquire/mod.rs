@@ -116,7 +116,7 @@ impl<'a> Waiting<'a> {
         let is_metered = role == Role::Lock && !client.0.is_shared;
         let meter = is_metered.then(|| Acquiring::new(client, name, !is_try)).flatten();
         let mut gate = Gate::default();
-        let answer = self.run(client, name, settings, role, &mut gate).instrument(span).await;
+        let answer = pin!(self.run(client, name, settings, role, &mut gate)).instrument(span).await;
         Acquiring::end(meter, || match &answer {
             Ok(TryAcquire::Granted(_)) => "granted",
             Ok(TryAcquire::Held(_)) if is_try => "busy",
@@ -168,7 +168,7 @@ impl<'a> Waiting<'a> {
                     client.0.watchdog.sleep_until(until).await;
                     Event::Done
                 }
-                Action::Subscribe(until) => match gate.beside(client.by(until, pursuit.waiter())).await {
+                Action::Subscribe(until) => match subscribe(client, &pursuit, gate, until).await {
                     Some(Ok(new)) => {
                         // Until a refusal says more.
                         seen = Contention::new(None, Some(FIRST_WAIT));
@@ -187,10 +187,10 @@ impl<'a> Waiting<'a> {
                     let Some((_, waiter)) = &mut waiter else {
                         unreachable!("a wait follows a subscription")
                     };
-                    let woken = gate.beside(client.by(until, waiter.wait(&seen))).await;
+                    let woken = gate.beside(pin!(client.by(until, waiter.wait(&seen)))).await;
                     woken.map_or(Event::Done, |()| Event::Woken { lag: waiter.lag() })
                 }
-                Action::Attempt => match gate.beside(pursuit.attempt()).await {
+                Action::Attempt => match attempt(&mut pursuit, gate).await {
                     Ok(TryAcquire::Granted(granted)) => {
                         lease = Some(granted);
                         Event::Granted
@@ -211,12 +211,12 @@ impl<'a> Waiting<'a> {
                     Event::Done
                 }
                 Action::Leave => {
-                    gate.beside(leave(client, waiter.take())).await;
+                    gate.beside(pin!(leave(client, waiter.take()))).await;
                     Event::Done
                 }
                 Action::BackOff(until) => {
                     let cause = error.as_ref().and_then(AcquireError::backend);
-                    gate.beside(back_off(client, name, cause, until)).await;
+                    gate.beside(pin!(back_off(client, name, cause, until))).await;
                     Event::Done
                 }
                 Action::Grant { lag, waited_until } => {
@@ -263,6 +263,20 @@ impl<'a> Waiting<'a> {
         }
         client.by(until, entering).await
     }
+}
+
+async fn attempt(pursuit: &mut Pursuit<'_>, gate: &mut Gate) -> Result<TryAcquire, AcquireError> {
+    gate.beside(pin!(pursuit.attempt())).await
+}
+
+async fn subscribe(
+    client: &LeaseClient,
+    pursuit: &Pursuit<'_>,
+    gate: &mut Gate,
+    until: BootTime,
+) -> Option<Result<Box<dyn Waiter>, BackendError>> {
+    // Boxed, because every acquire would copy this large future, although few subscribe.
+    gate.beside(Box::pin(client.by(until, pursuit.waiter())).as_mut()).await
 }
 
 fn at_head(client: &LeaseClient, name: &LeaseName) -> Event {

@@ -4,7 +4,7 @@
 //! only fairness: mutual exclusion never depends on it.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 
@@ -51,17 +51,18 @@ impl Gate {
         })));
     }
 
-    /// Awaits `future`, and drives the gate's acquire meanwhile.
-    pub(super) async fn beside<T>(&mut self, future: impl Future<Output = T> + Send) -> T {
-        let mut future = pin!(future);
-        poll_fn(|cx| {
+    /// Awaits `future`, and drives the gate's acquire meanwhile. An `async fn` would hold two copies of `future`.
+    pub(super) fn beside<F: Future + Send>(
+        &mut self,
+        mut future: Pin<&mut F>,
+    ) -> impl Future<Output = F::Output> {
+        poll_fn(move |cx| {
             let polled = future.as_mut().poll(cx);
             if let (Some(gate), true) = (&mut self.0, polled.is_pending()) {
                 let _ = Pin::new(gate).poll(cx);
             }
             polled
         })
-        .await
     }
 
     pub(super) async fn open(self) {
