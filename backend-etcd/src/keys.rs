@@ -97,7 +97,7 @@ impl Keys {
 
 /// An owner in a key. The owner id itself stays out of keys, which people list and access logs show: 128 bits are its
 /// fingerprint and a second, independent one.
-fn tag(owner: &OwnerId) -> String {
+pub(crate) fn tag(owner: &OwnerId) -> String {
     let turned: Vec<u8> = owner.as_bytes().iter().rev().map(|byte| byte ^ 0x5a).collect();
     let mut other = [0; 16];
     other.copy_from_slice(&turned);

@@ -22,6 +22,7 @@ use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{OrError, busy, is_full, refused};
 use crate::lease::chunk::{grant, revoke, seconds};
 use crate::lease::record::is_same;
+use crate::wait::line::removal;
 
 /// Longest `keep_for`: what is longer is for ever.
 pub(crate) const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
@@ -146,7 +147,7 @@ impl Store {
             return self.delete(OP, &claim.name, compares, give_up).await;
         };
         let key = self.keys.lease(&claim.name);
-        let deletes = [key.as_str(), place.key.as_str()].map(|key| TxnOp::delete(key, None));
+        let deletes = [TxnOp::delete(key.as_str(), None), TxnOp::txn(removal(&claim.owner, &place))];
         let ended = self.replace(OP, &key, compares, deletes, give_up).await?;
         if matches!(ended, Ended::Done) {
             self.places.remove_left(&claim.owner);

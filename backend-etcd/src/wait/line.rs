@@ -32,13 +32,17 @@ use leasehold_core::{
 use crate::conn::link::backlog::Applied;
 use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{Does, Failure, OrError, busy, refused};
+use crate::keys::tag;
 use crate::lease::chunk::{Fresh, seconds};
 use crate::wait::places::{Before, Place, Position};
 
 /// How long a place lives at most unless it is kept alive: as long as a lease that outlives the loss of a leader.
 const PLACE_TTL: Duration = Duration::from_secs(6);
-/// What stands in a place: its key and its revision tell everything.
-const PLACE: &str = "leasehold-etcd place 1\n";
+
+/// What stands in a place. Keys are reused, so only this tells the owner's place from an earlier or later one.
+fn place_value(owner: &OwnerId) -> String {
+    format!("leasehold-etcd place 1\n{}\n", tag(owner))
+}
 
 /// What the store has of a name: read by itself, or by a transaction that was refused.
 pub(crate) struct Sight {
@@ -206,7 +210,11 @@ impl Store {
             self.look_after(&seat.chunk);
             let mut place = self.places.begin(*owner, name, &stem, seat, self.link.now());
             let key = place.key.clone();
-            let put = TxnOp::put(key.as_str(), PLACE, Some(PutOptions::new().with_lease(place.chunk.id)));
+            let put = TxnOp::put(
+                key.as_str(),
+                place_value(owner),
+                Some(PutOptions::new().with_lease(place.chunk.id)),
+            );
             let txn = Txn::new()
                 .when([
                     Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
@@ -241,21 +249,24 @@ impl Store {
                 return Ok(());
             }
             let there = match answer.op_responses().into_iter().next() {
-                Some(TxnOpResponse::Get(get)) => {
-                    get.kvs().first().map(|kv| (kv.lease(), kv.create_revision()))
-                }
+                Some(TxnOpResponse::Get(get)) => get.kvs().first().map(|kv| {
+                    (
+                        kv.lease() == place.chunk.id && kv.value() == place_value(owner).as_bytes(),
+                        kv.create_revision(),
+                    )
+                }),
                 _ => None,
             };
             match there {
                 // An earlier copy of this very request.
-                Some((lease, created)) if lease == place.chunk.id => {
+                Some((true, created)) => {
                     self.places.stands(owner, created);
                     return Ok(());
                 }
-                // One that the owner has left, and that is still being deleted.
+                // One that was left, and that is still being deleted.
                 Some((_, created)) => {
                     self.places.remove(owner);
-                    self.unstand(op, &Place { created, ..place }, give_up).await?;
+                    self.unstand(op, owner, &Place { created, ..place }, give_up).await?;
                 }
                 None => {
                     self.places.remove(owner);
@@ -271,21 +282,17 @@ impl Store {
     pub(super) async fn unstand(
         &self,
         op: &'static str,
+        owner: &OwnerId,
         place: &Place,
         give_up: BootTime,
     ) -> Result<(), BackendError> {
-        let is_same = match place.created {
-            0 => Compare::lease(place.key.as_str(), CompareOp::Equal, place.chunk.id),
-            created => Compare::create_revision(place.key.as_str(), CompareOp::Equal, created),
-        };
-        let txn = Txn::new().when([is_same]).and_then([TxnOp::delete(place.key.as_str(), None)]);
-        self.link.txn(op, Does::Guarded, give_up, txn).await.map(drop).or_error(op)
+        self.link.txn(op, Does::Guarded, give_up, removal(owner, place)).await.map(drop).or_error(op)
     }
 
     /// Deletes the place that the owner's grant has left, if any. After a failure the sweeper does.
     pub(crate) async fn end_lingering(&self, op: &'static str, owner: &OwnerId, give_up: BootTime) {
         if let Some(place) = self.places.lingering(owner)
-            && self.unstand(op, &place, give_up).await.is_ok()
+            && self.unstand(op, owner, &place, give_up).await.is_ok()
         {
             self.places.remove_left(owner);
         }
@@ -336,7 +343,7 @@ impl Store {
         let on_lease = PutOptions::new().with_lease(seat.chunk.id);
         let txn = Txn::new()
             .when([Compare::create_revision(place.key.as_str(), CompareOp::Equal, place.created)])
-            .and_then([TxnOp::put(place.key.as_str(), PLACE, Some(on_lease))]);
+            .and_then([TxnOp::put(place.key.as_str(), place_value(owner), Some(on_lease))]);
         match self.link.txn(op, Does::Guarded, give_up, txn).await {
             Ok(answered) if answered.value.succeeded() => {
                 self.places.moved(owner, place.created, seat);
@@ -356,8 +363,17 @@ impl Store {
     pub(crate) async fn leave_all(&self, op: &'static str, give_up: BootTime) {
         let places = self.places.close();
         // What stays runs out by itself.
-        join_all(places.iter().map(|place| self.unstand(op, place, give_up))).await;
+        join_all(places.iter().map(|(owner, place)| self.unstand(op, owner, place, give_up))).await;
     }
+}
+
+/// The transaction that deletes a place, and no later one with the same key.
+pub(crate) fn removal(owner: &OwnerId, place: &Place) -> Txn {
+    let is_same = match place.created {
+        0 => Compare::value(place.key.as_str(), CompareOp::Equal, place_value(owner)),
+        created => Compare::create_revision(place.key.as_str(), CompareOp::Equal, created),
+    };
+    Txn::new().when([is_same]).and_then([TxnOp::delete(place.key.as_str(), None)])
 }
 
 /// Deletes places that nobody waits at any more. What fails is tried again by the next sweep.
@@ -365,7 +381,7 @@ pub(crate) async fn leave(store: Weak<Store>, places: Vec<(OwnerId, Place)>) {
     let Some(store) = store.upgrade() else { return };
     let leaving = places.iter().map(async |(owner, place)| {
         let give_up = store.link.give_up(place.chunk.granted);
-        if store.unstand("leave", place, give_up).await.is_ok() {
+        if store.unstand("leave", owner, place, give_up).await.is_ok() {
             store.places.remove_left(owner);
         }
     });

@@ -233,9 +233,9 @@ impl Places {
     }
 
     /// Takes everything out, when the backend is closed.
-    pub(crate) fn close(&self) -> Vec<Place> {
+    pub(crate) fn close(&self) -> Vec<(OwnerId, Place)> {
         let all = std::mem::take(&mut *self.inner.lock());
-        all.entries.into_values().map(|entry| entry.place).collect()
+        all.entries.into_iter().map(|(owner, entry)| (owner, entry.place)).collect()
     }
 }
 

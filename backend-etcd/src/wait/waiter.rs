@@ -89,7 +89,7 @@ impl EtcdWaiter {
     pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
         store.link.refuse_closed(OP)?;
         let give_up = store.link.give_up(Duration::MAX);
-        store.stand(OP, request, give_up).await?;
+        // Made first, so that its drop removes the place if this call is cancelled.
         let mut waiter = EtcdWaiter {
             store: Arc::clone(store),
             request: request.clone(),
@@ -98,6 +98,7 @@ impl EtcdWaiter {
             was_notified: false,
             is_first: false,
         };
+        store.stand(OP, request, give_up).await?;
         if let Some(place) = store.places.of(&request.owner, &request.name, store.link.now())
             && let Position::After(before) = &place.position
         {
@@ -277,7 +278,7 @@ impl Waiter for EtcdWaiter {
         self.watch = None;
         // After a failure, dropping the waiter hands the entry to the sweeper.
         if let Some(place) = store.places.of(owner, &self.request.name, store.link.now())
-            && store.unstand("leave", &place, store.link.give_up(place.chunk.granted)).await.is_ok()
+            && store.unstand("leave", owner, &place, store.link.give_up(place.chunk.granted)).await.is_ok()
         {
             store.places.remove(owner);
         }

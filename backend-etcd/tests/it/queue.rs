@@ -83,3 +83,18 @@ async fn a_client_reuses_the_keys_of_its_entries() {
     }
     assert_eq!(keys.len(), 2, "{keys:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_that_is_cancelled_while_it_joins_leaves_no_entry() {
+    let fixture = Fixture::new().await;
+    grant(&fixture.rival().await, "n", TTL).await;
+    let has_entry = || fixture.keys().iter().any(|key| key.contains("/wait/"));
+    let wanted = request("n", TTL);
+    let mut joining = fixture.backend.waiter(&wanted);
+    // The last poll sends the write, and nobody reads its response.
+    while !has_entry() && futures_util::future::poll_immediate(&mut joining).await.is_none() {
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    drop(joining);
+    until("the entry is removed", SHORT, async || (!has_entry()).then_some(())).await;
+}

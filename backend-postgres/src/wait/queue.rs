@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_backend_common::listen::OP;
 use leasehold_core::{BackendError, BootTime, Claim, ErrorKind, WaitQueue, async_trait};
+use parking_lot::Mutex;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use tokio::sync::oneshot;
@@ -26,10 +27,9 @@ const TTL_MIN: Duration = Duration::from_secs(3);
 /// One waiter's access to its queue.
 pub(crate) struct Queue {
     store: Arc<Store>,
-    since: BootTime,
+    /// Heartbeats begin a quarter of the entry's TTL after this.
+    since: Mutex<BootTime>,
     is_long: AtomicBool,
-    /// A heartbeat took too long. More of them would delay this waiter's turn.
-    is_slow: AtomicBool,
 }
 
 pub(super) fn query(statement: &Statement, claim: &Claim) -> PgQuery {
@@ -38,12 +38,7 @@ pub(super) fn query(statement: &Statement, claim: &Claim) -> PgQuery {
 
 impl Queue {
     pub(crate) fn new(store: &Arc<Store>) -> Self {
-        Queue {
-            store: Arc::clone(store),
-            since: store.now(),
-            is_long: AtomicBool::new(false),
-            is_slow: AtomicBool::new(false),
-        }
+        Queue { store: Arc::clone(store), since: Mutex::new(store.now()), is_long: AtomicBool::new(false) }
     }
 
     /// Refreshes the entry by a heartbeat. None if the waiter has to write its entry instead.
@@ -51,9 +46,8 @@ impl Queue {
         let store = &self.store;
         // In a queue that moves fast, the name is often free, and a heartbeat would only precede a write.
         if ttl < TTL_MIN
-            || store.now() < self.since + ttl / 4
+            || store.now() < *self.since.lock() + ttl / 4
             || !self.is_long.load(Ordering::Relaxed)
-            || self.is_slow.load(Ordering::Relaxed)
             || store.lacks_heartbeats.load(Ordering::Relaxed)
         {
             return None;
@@ -61,9 +55,12 @@ impl Queue {
         let (answer, answered) = oneshot::channel();
         store.listener_calls.beat(Heartbeat { claim: claim.clone(), ttl, answer });
         // A busy or silent listener must leave time to write the entry.
-        let answer = store.context.timeout(ttl / 10, answered).await;
-        self.is_slow.store(answer.is_none(), Ordering::Relaxed);
-        let row = answer?.ok()?;
+        let Some(answer) = store.context.timeout(ttl / 10, answered).await else {
+            // Waiting for it at every refresh would delay this waiter's turn.
+            *self.since.lock() = store.now() + ttl * 5;
+            return None;
+        };
+        let row = answer.ok()?;
         // Just under the two thirds that the previous heartbeat has left, if it was copied.
         let low_ms = ttl.as_millis() as i64 * 3 / 5;
         let left_ms = row.try_get::<i64, _>("left_ms").ok();
