@@ -143,12 +143,11 @@ impl Store {
         compares: Vec<etcd_client::Compare>,
         give_up: BootTime,
     ) -> Result<Ended, BackendError> {
-        let Some(place) = self.places.lingering(&claim.owner) else {
+        let Some(place) = self.places.claim_lingering(&claim.owner) else {
             return self.delete(OP, &claim.name, compares, give_up).await;
         };
-        let key = self.keys.lease(&claim.name);
-        let deletes = [TxnOp::delete(key.as_str(), None), TxnOp::txn(removal(&claim.owner, &place))];
-        let ended = self.replace(OP, &key, compares, deletes, give_up).await?;
+        let also = TxnOp::txn(removal(&claim.owner, &place));
+        let ended = self.delete_and(OP, &claim.name, compares, Some(also), give_up).await?;
         if matches!(ended, Ended::Done) {
             self.places.remove_left(&claim.owner);
         }
@@ -160,14 +159,26 @@ impl Store {
         &self,
         op: &'static str,
         name: &LeaseName,
+        compares: Vec<etcd_client::Compare>,
+        give_up: BootTime,
+    ) -> Result<Ended, BackendError> {
+        self.delete_and(op, name, compares, None, give_up).await
+    }
+
+    async fn delete_and(
+        &self,
+        op: &'static str,
+        name: &LeaseName,
         mut compares: Vec<etcd_client::Compare>,
+        also: Option<TxnOp>,
         give_up: BootTime,
     ) -> Result<Ended, BackendError> {
         let key = self.keys.lease(name);
         if leasehold_core::mutant!(EtcdReleaseIgnoresOwner) {
             compares.clear();
         }
-        self.replace(op, &key, compares, [TxnOp::delete(key.as_str(), None)], give_up).await
+        let writes: Vec<TxnOp> = std::iter::once(TxnOp::delete(key.as_str(), None)).chain(also).collect();
+        self.replace(op, &key, compares, writes, give_up).await
     }
 
     /// Leaves the name taken without an owner, on a lease of its own.

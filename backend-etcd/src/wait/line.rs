@@ -291,7 +291,7 @@ impl Store {
 
     /// Deletes the place that the owner's grant has left, if any. After a failure the sweeper does.
     pub(crate) async fn end_lingering(&self, op: &'static str, owner: &OwnerId, give_up: BootTime) {
-        if let Some(place) = self.places.lingering(owner)
+        if let Some(place) = self.places.claim_lingering(owner)
             && self.unstand(op, owner, &place, give_up).await.is_ok()
         {
             self.places.remove_left(owner);

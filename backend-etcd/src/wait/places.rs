@@ -56,9 +56,15 @@ struct Entry {
     seat: Seat,
     /// Deleted then, unless its owner asks again.
     until: BootTime,
-    is_leaving: bool,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Waiting,
     /// Its owner holds the name, and the release is to delete it ([`crate::wait::brief`]).
-    lingers: bool,
+    Lingering,
+    Leaving,
 }
 
 /// A place, as the store has it.
@@ -113,14 +119,7 @@ impl Places {
             || (0u64..).map(|number| format!("{stem}{number}")).find(|key| !inner.owners.contains_key(key));
         let key = earlier.map(|entry| entry.place.key.clone()).or_else(unused).unwrap_or_default();
         let place = Place { key, chunk, created: 0, position: Position::Unknown };
-        let entry = Entry {
-            name: name.clone(),
-            place: place.clone(),
-            seat,
-            until,
-            is_leaving: false,
-            lingers: false,
-        };
+        let entry = Entry { name: name.clone(), place: place.clone(), seat, until, state: State::Waiting };
         let old = inner.insert(owner, entry);
         drop(inner);
         drop(old);
@@ -162,22 +161,23 @@ impl Places {
     /// The owner waits no more: the sweeper deletes the place. False when it has none, or one that lingers.
     pub(crate) fn leave(&self, owner: &OwnerId) -> bool {
         let mut inner = self.inner.lock();
-        let Some(entry) = inner.entries.get_mut(owner).filter(|entry| !entry.lingers) else { return false };
-        (entry.until, entry.is_leaving) = (BootTime::default(), true);
+        let entry = inner.entries.get_mut(owner).filter(|entry| entry.state != State::Lingering);
+        let Some(entry) = entry else { return false };
+        (entry.until, entry.state) = (BootTime::default(), State::Leaving);
         true
     }
 
     /// The owner was granted the name. The sweeper deletes its place at `until`, unless the release has.
     pub(crate) fn linger(&self, owner: &OwnerId, until: BootTime) {
         if let Some(entry) = self.inner.lock().entries.get_mut(owner) {
-            (entry.until, entry.is_leaving, entry.lingers) = (until, true, true);
+            (entry.until, entry.state) = (until, State::Lingering);
         }
     }
 
-    /// The place that the owner's grant has left. The caller is about to delete it, so the sweeper waits.
-    pub(crate) fn lingering(&self, owner: &OwnerId) -> Option<Place> {
+    /// Returns the place that the owner's grant has left, for the caller to delete, and postpones its sweep.
+    pub(crate) fn claim_lingering(&self, owner: &OwnerId) -> Option<Place> {
         let mut inner = self.inner.lock();
-        let entry = inner.entries.get_mut(owner).filter(|entry| entry.lingers)?;
+        let entry = inner.entries.get_mut(owner).filter(|entry| entry.state == State::Lingering)?;
         entry.until = entry.until + AGAIN_AFTER;
         Some(entry.place.clone())
     }
@@ -191,7 +191,7 @@ impl Places {
     /// As [`Places::remove`], unless the owner stands in line anew.
     pub(crate) fn remove_left(&self, owner: &OwnerId) {
         let mut inner = self.inner.lock();
-        let gone = if inner.entries.get(owner).is_some_and(|entry| entry.is_leaving) {
+        let gone = if inner.entries.get(owner).is_some_and(|entry| entry.state != State::Waiting) {
             inner.remove(owner)
         } else {
             None
@@ -207,7 +207,7 @@ impl Places {
             .owners
             .get(key)
             .and_then(|owner| inner.entries.get(owner))
-            .is_some_and(|entry| !entry.is_leaving)
+            .is_some_and(|entry| entry.state == State::Waiting)
     }
 
     /// Places to be deleted now, and the moment of the next one.
@@ -217,13 +217,16 @@ impl Places {
         let over: Vec<OwnerId> = inner
             .entries
             .iter()
-            .filter(|(_, entry)| entry.is_leaving && entry.place.chunk.is_over(now))
+            .filter(|(_, entry)| entry.state != State::Waiting && entry.place.chunk.is_over(now))
             .map(|(owner, _)| *owner)
             .collect();
         let gone: Vec<Option<Entry>> = over.iter().map(|owner| inner.remove(owner)).collect();
         let mut due = Vec::new();
         for (owner, entry) in inner.entries.iter_mut().filter(|(_, entry)| entry.until <= now) {
-            (entry.is_leaving, entry.until) = (true, now + AGAIN_AFTER);
+            if entry.state == State::Waiting {
+                entry.state = State::Leaving;
+            }
+            entry.until = now + AGAIN_AFTER;
             due.push((*owner, entry.place.clone()));
         }
         let next = inner.entries.values().map(|entry| entry.until).min();
@@ -241,6 +244,6 @@ impl Places {
 
 impl Entry {
     fn stands(&self) -> bool {
-        self.place.created > 0 && !self.is_leaving
+        self.place.created > 0 && self.state == State::Waiting
     }
 }
