@@ -95,7 +95,7 @@ impl Connection {
             }
             Err(failure) if failure.spoiled != Spoiled::No => return Err(failure.error),
             Err(failure) => {
-                store.lacks_heartbeats.fetch_or(!failure.error.is_outage(), Ordering::Relaxed);
+                store.heartbeat_failed(&failure.error);
                 // The next heartbeat unlocks them.
                 obsolete.into_iter().for_each(|key| self.heartbeats.add(claim.clone(), key, BootTime::ZERO));
             }
@@ -150,19 +150,24 @@ impl Listener for Connection {
 
     async fn receive(&mut self, wakeups: &Wakeups) -> Result<Option<Request>, BackendError> {
         let lost = || ERRORS.refused(OP, ErrorKind::Unavailable, LOST);
-        let notification = match select(pin!(self.listener.try_recv()), pin!(self.requests.next())).await {
-            Either::Left((received, _)) => {
-                received.map_err(|e| native(OP, Does::Read, e))?.ok_or_else(lost)?
+        // The echo arrives with its notification. Reading both here saves every listener a turn of the hub's loop.
+        loop {
+            let told = match select(pin!(self.listener.try_recv()), pin!(self.requests.next())).await {
+                Either::Left((received, _)) => {
+                    received.map_err(|e| native(OP, Does::Read, e))?.ok_or_else(lost)?
+                }
+                Either::Right((request, _)) => return request.map(Some).ok_or_else(lost),
+            };
+            let (ticket, name) = told.payload().split_once('\n').unwrap_or(("", told.payload()));
+            let is_echo = self.addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
+            if !is_echo {
+                wakeups.wake_ticket(name, ticket);
             }
-            Either::Right((request, _)) => return request.map(Some).ok_or_else(lost),
-        };
-        let (ticket, name) = notification.payload().split_once('\n').unwrap_or(("", notification.payload()));
-        let is_echo = self.addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
-        if !is_echo {
-            wakeups.wake_ticket(name, ticket);
+            if ticket.is_empty() {
+                return Ok(None);
+            }
+            self.addressed = Some(name.to_owned());
         }
-        self.addressed = (!ticket.is_empty()).then(|| name.to_owned());
-        Ok(None)
     }
 
     async fn serve(&mut self, store: &Store, request: Request) -> Result<(), BackendError> {

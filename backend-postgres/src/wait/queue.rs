@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_backend_common::listen::OP;
-use leasehold_core::{BackendError, BootTime, Claim, ErrorKind, WaitQueue, async_trait};
+use leasehold_core::{BackendError, BootTime, Claim, WaitQueue, async_trait};
 use parking_lot::Mutex;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
@@ -34,6 +34,13 @@ pub(crate) struct Queue {
 
 pub(super) fn query(statement: &Statement, claim: &Claim) -> PgQuery {
     statement.query().bind(claim.name.as_str().to_owned()).bind(claim.owner.as_bytes().to_vec())
+}
+
+impl Store {
+    /// Stops heartbeats after an error that a retry cannot fix, such as a missing permission.
+    pub(super) fn heartbeat_failed(&self, error: &BackendError) {
+        self.lacks_heartbeats.fetch_or(!error.is_outage(), Ordering::Relaxed);
+    }
 }
 
 impl Queue {
@@ -68,9 +75,7 @@ impl Queue {
         if left_ms.is_none_or(|left_ms| left_ms < low_ms) {
             let extend = || query(&store.statements.extend, claim).bind(low_ms);
             if let Err(error) = store.call(OP, Does::Write, extend).await {
-                store
-                    .lacks_heartbeats
-                    .fetch_or(error.kind() == ErrorKind::PermissionDenied, Ordering::Relaxed);
+                store.heartbeat_failed(&error);
                 return None;
             }
         }

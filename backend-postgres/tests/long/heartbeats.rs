@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold_core::{LeaseBackend, queue_ticket};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend};
 use leasehold_testkit::postgres::PostgresOptions;
+use leasehold_testkit::proxy::{Action, When};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -28,19 +29,22 @@ fn number(fixture: &Fixture, sql: &str) -> u64 {
 async fn idle_waiters(fixture: &Fixture, role: &str, text: &str, count: usize) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for _ in 0..count / 10 {
-        let backend = connect(fixture, role).await;
-        let seen = refusal(&backend, text, TTL).await;
-        for _ in 0..10 {
-            let mut waiter = backend.waiter(&request(text, TTL)).await.expect("queued");
-            let seen = seen.clone();
-            tasks.spawn(async move {
-                loop {
-                    waiter.wait(&seen).await;
-                }
-            });
-        }
+        add_ten_waiters(&connect(fixture, role).await, text, &mut tasks).await;
     }
     tasks
+}
+
+async fn add_ten_waiters(backend: &PostgresBackend, text: &str, tasks: &mut JoinSet<()>) {
+    let seen = refusal(backend, text, TTL).await;
+    for _ in 0..10 {
+        let mut waiter = backend.waiter(&request(text, TTL)).await.expect("queued");
+        let seen = seen.clone();
+        tasks.spawn(async move {
+            loop {
+                waiter.wait(&seen).await;
+            }
+        });
+    }
 }
 
 /// Waits until every entry that is in the queue now has been extended or has expired.
@@ -118,4 +122,20 @@ async fn a_silent_waiter_is_dropped_from_the_middle_with_or_without_heartbeats()
         let locks = number(&fixture, "SELECT count(*) FROM pg_locks WHERE objsubid = 1");
         assert!(locks <= 22, "{locks} locks for 21 waiters");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_keep_their_places_while_a_heartbeat_gets_no_response() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    // As a holder, the client keeps a connection beside the listener's.
+    grant(&fixture.backend, "n", LONG_TTL).await;
+    let held = fixture.proxy.always(When::request().containing("pg_try_advisory_lock_shared"), Action::Hold);
+    let mut waiters = JoinSet::new();
+    add_ten_waiters(&fixture.backend, "n", &mut waiters).await;
+    let order = fixture.field("n", TICKETS);
+    for _ in 0..2 {
+        until_refreshed(&fixture, "n").await;
+        assert_eq!(fixture.field("n", TICKETS), order, "a waiter has lost its place");
+    }
+    assert!(held.hits() > 0, "no heartbeat was sent");
 }
