@@ -129,7 +129,8 @@ impl RedisBackend {
     pub(crate) async fn server(&self, op: &'static str, slot: u16) -> Result<Arc<Store>, BackendError> {
         match &self.cluster {
             None => Ok(Arc::clone(&self.store)),
-            Some(cluster) => cluster.store(op, slot).await,
+            // Boxed like other rare paths, because every acquire and release copies its whole future to the heap.
+            Some(cluster) => Box::pin(cluster.store(op, slot)).await,
         }
     }
 

@@ -323,7 +323,7 @@ impl Store {
         let request = importing.as_ref().unwrap_or(request);
         match self.ask(op, does, wire, &request.command, give_up, &request.script.text).await {
             Err(e) if is_unknown_script(&e) => {
-                self.ask(op, does, wire, &request.by_text(), give_up, &request.script.text).await
+                Box::pin(self.ask(op, does, wire, &request.by_text(), give_up, &request.script.text)).await
             }
             answer => answer,
         }
@@ -369,7 +369,7 @@ impl Store {
             return Ok(());
         }
         let wait = redis::cmd("WAIT").arg(wanted).arg(millis(patience)).take();
-        match self.ask(op, does, wire, &wait, give_up, "").await {
+        match Box::pin(self.ask(op, does, wire, &wait, give_up, "")).await {
             Ok(Value::Int(have)) if have >= i64::from(wanted) => Ok(()),
             Ok(Value::Int(have)) => Err(few_replicas(op, does, wanted, have)),
             Ok(_) => Err(strange(op, does)),

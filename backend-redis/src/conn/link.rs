@@ -123,7 +123,7 @@ impl Link {
         let made = Box::pin(self.make(op, conn, purpose));
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
-        let revived = pin!(revived(silent, &conn.context));
+        let revived = Box::pin(revived(silent, &conn.context));
         match conn.context.timeout_at(give_up, select(made, revived)).await {
             Some(Either::Left((made, _))) => made,
             Some(Either::Right((wire, made))) => {

@@ -272,7 +272,7 @@ impl Wire {
         context: &BackendContext,
     ) -> Result<Value, Unanswered> {
         let mut connection = self.connection.clone();
-        self.bounded(connection.send_packed_command(command), give_up, context).await
+        self.bounded(pin!(connection.send_packed_command(command)), give_up, context).await
     }
 
     /// As [`Wire::call`], right behind `ASKING`, which holds for the next request of the connection.

@@ -124,7 +124,7 @@ impl LeaseBackend for RedisBackend {
         let name = &request.claim.name;
         if self.store.entries.take(&request.claim.owner) {
             // An entry that stays expires.
-            let _ = queue::leave(self, &request.claim).await;
+            let _ = Box::pin(queue::leave(self, &request.claim)).await;
         }
         let released = at!(self, "release", self.slot(name), server => server.release(request));
         released.map_err(|e| e.with_name(name))

@@ -245,7 +245,7 @@ impl Store {
             run.is_forgettable = true;
             run.arg(keys.key(What::Lease)).arg(record::unwanted(&claim.owner));
             return match self.run(OP, Does::Write, Purpose::Release, &run, give_up).await? {
-                Value::Int(2) => self.not_released(claim, give_up).await,
+                Value::Int(2) => Box::pin(self.not_released(claim, give_up)).await,
                 answer => released(OP, answer),
             };
         }
