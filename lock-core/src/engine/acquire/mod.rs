@@ -47,7 +47,8 @@ impl<'a> Waiting<'a> {
     pub(crate) fn new(client: &'a LeaseClient, settings: &Settings, wait: Option<Wait>) -> Self {
         // A try has no deadline, so it saves the readings of the clock.
         let now = wait.map_or(BootTime::ZERO, |_| client.now());
-        Waiting { client, state: WaitState::new(now, wait, settings.outage_limit), observer: None }
+        let state = WaitState::new(now, wait, settings.outage_limit, client.0.operation_timeout);
+        Waiting { client, state, observer: None }
     }
 
     pub(crate) fn observed_by(self, observer: &'a mut (dyn FnMut(&Contention) + Send)) -> Self {

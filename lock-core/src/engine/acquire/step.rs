@@ -31,6 +31,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const OUTAGE_BACKOFF_DIVISOR: u32 = 8;
+/// A request that fails this much later than its timeout shows that the process was paused.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
 pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
@@ -132,8 +134,10 @@ pub(super) struct WaitState {
     /// `None` for a try.
     until: Option<BootTime>,
     outage_limit: Option<Duration>,
+    operation_timeout: Duration,
     /// The store's last response, or the end of the last wait. An outage is counted from here.
     answered: BootTime,
+    has_failed_since: bool,
     backoff: Duration,
     /// The last action that was returned.
     action: Action,
@@ -155,13 +159,27 @@ struct Progress {
 
 impl WaitState {
     /// `wait` is `None` for a try.
-    pub(super) fn new(now: BootTime, wait: Option<Wait>, outage_limit: Option<Duration>) -> Self {
+    pub(super) fn new(
+        now: BootTime,
+        wait: Option<Wait>,
+        outage_limit: Option<Duration>,
+        operation_timeout: Duration,
+    ) -> Self {
         let until = wait.map(|wait| match wait {
             Wait::Forever => BootTime::MAX,
             Wait::AtMost(limit) => now + limit,
         });
-        let (action, acquire) = (Action::Fail, Progress::default());
-        WaitState { started: now, until, outage_limit, answered: now, backoff: BACKOFF_MIN, action, acquire }
+        WaitState {
+            started: now,
+            until,
+            outage_limit,
+            operation_timeout,
+            answered: now,
+            has_failed_since: false,
+            backoff: BACKOFF_MIN,
+            action: Action::Fail,
+            acquire: Progress::default(),
+        }
     }
 
     pub(super) fn is_try(&self) -> bool {
@@ -185,7 +203,7 @@ impl WaitState {
 
     /// Ends the current outage.
     pub(super) fn answered(&mut self, now: BootTime) {
-        (self.answered, self.backoff) = (now, BACKOFF_MIN);
+        (self.answered, self.has_failed_since, self.backoff) = (now, false, BACKOFF_MIN);
     }
 
     pub(super) fn step(&mut self, event: Event, now: BootTime) -> Action {
@@ -209,7 +227,10 @@ impl WaitState {
                 Action::Wait(now + FIRST_WAIT)
             }
             // The attempt reports what is wrong.
-            (Action::Subscribe(_), Event::Failed { .. }) if is_first_round => Action::Attempt,
+            (Action::Subscribe(_), Event::Failed { .. }) if is_first_round => {
+                self.record_failure(now);
+                Action::Attempt
+            }
             (_, Event::Woken { lag }) => self.after_wait(lag, now),
             (Action::Wait(_), Event::Done) if is_first_round => self.after_wait(None, now),
             (Action::Enter(_) | Action::Wait(_), Event::Done) => Action::TimeOut,
@@ -273,7 +294,16 @@ impl WaitState {
         Action::Grant { lag, waited_until }
     }
 
+    /// A pause during the first failed request is not an outage. Later ones count, so that every outage reaches its limit.
+    fn record_failure(&mut self, now: BootTime) {
+        let is_first = !std::mem::replace(&mut self.has_failed_since, true);
+        if is_first && now.since(self.answered) > self.operation_timeout.saturating_add(PAUSE_MIN) {
+            self.answered = now;
+        }
+    }
+
     fn failed(&mut self, is_outage: bool, now: BootTime) -> Action {
+        self.record_failure(now);
         self.acquire.lag = None;
         let outage = now.since(self.answered);
         if !is_outage || now >= self.deadline() || self.outage_limit.is_some_and(|limit| outage >= limit) {
@@ -295,6 +325,7 @@ mod tests {
     use super::*;
 
     const HEAD: Event = AtHead { pause: None, has_just_waited: false };
+    const TIMEOUT: Duration = Duration::from_secs(2);
     const OUTAGE: Event = Failed { is_outage: true };
 
     fn at(ms: u64) -> BootTime {
@@ -307,7 +338,8 @@ mod tests {
 
     /// A wait of 10 s whose first attempt is under way.
     fn attempting(role: Role, outage_limit: Option<Duration>) -> WaitState {
-        let mut state = WaitState::new(at(0), Some(Wait::AtMost(Duration::from_secs(10))), outage_limit);
+        let mut state =
+            WaitState::new(at(0), Some(Wait::AtMost(Duration::from_secs(10))), outage_limit, TIMEOUT);
         expect(&mut state, &[(0, Start(role), Enter(at(10_000))), (0, HEAD, Attempt)]);
         state
     }
@@ -322,7 +354,7 @@ mod tests {
     #[test]
     fn a_try_makes_one_attempt() {
         for (event, end) in [(refused(Blocker::Readers, Subscription::None), TimeOut), (OUTAGE, Fail)] {
-            let mut state = WaitState::new(at(5), None, None);
+            let mut state = WaitState::new(at(5), None, None, TIMEOUT);
             expect(&mut state, &[(5, Start(Role::Lock), Attempt), (5, event, end)]);
         }
     }
@@ -399,6 +431,14 @@ mod tests {
         }
         assert!((at(7_000)..=at(7_500)).contains(&now), "{now:?}");
         assert!(pauses[0] <= BACKOFF_MIN && pauses[pauses.len() - 1] >= BACKOFF_MAX / 2, "{pauses:?}");
+    }
+
+    #[test]
+    fn a_pause_during_a_request_is_not_an_outage() {
+        expect(&mut attempting(Role::Lock, Some(TIMEOUT)), &[(2_010, OUTAGE, Fail)]);
+        let mut paused = attempting(Role::Lock, Some(TIMEOUT));
+        assert!(matches!(paused.step(OUTAGE, at(3_000)), BackOff(_)));
+        expect(&mut paused, &[(3_025, Done, Attempt), (6_000, OUTAGE, Fail)]);
     }
 
     #[test]
