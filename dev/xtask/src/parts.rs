@@ -30,6 +30,8 @@ pub(crate) struct Turn<'a> {
     /// The targets of the selected packages.
     pub(crate) targets: &'a Targets,
     pub(crate) filter: Option<&'a str>,
+    /// Whether the user has selected packages or tests.
+    pub(crate) is_narrowed: bool,
     pub(crate) mark: &'a Marked,
     pub(crate) until: Instant,
 }
@@ -74,6 +76,24 @@ pub(crate) const PARTS: &[Part] = &[
     part("tls", Tier::AllSetups, 30, tls, "the examples and a lease over TLS with each store's feature alone"),
     part("packages", Tier::AllSetups, 45, packages, "each crate builds from its own package"),
     part("models", Tier::AllSetups, 60, models, "the large scopes of the model checker"),
+];
+
+/// Jobs that the default tier leaves to `--full`, so that a cold CI run stays under 30 minutes. Each takes about 20 s or more.
+const DEFERRED: [&str; 14] = [
+    "backend-record/conformance/record-coarse",
+    "backend-sqlite/it/clocks",
+    "backend-sqlite/it/native",
+    "backend-zk/it/errors",
+    "backend-zk/it/readers",
+    "cli/it/conformance",
+    "cli/it/terminal",
+    "cli/it/wallclock",
+    "cli/servers/outages",
+    "conformance-tests/conformance/memory-plain",
+    "conformance-tests/it/defects",
+    "conformance-tests/it/migrating",
+    "conformance-tests/it/suite",
+    "leasehold/servers/quorum_servers",
 ];
 
 impl Turn<'_> {
@@ -151,7 +171,11 @@ fn build_examples(turn: &Turn<'_>) -> Result<(), String> {
 
 fn tests(turn: &Turn<'_>) -> Result<Done, String> {
     build_examples(turn)?;
-    turn.run_mixed(turn.jobs(&turn.targets.up_to(Tier::Default), Tier::Default)?)
+    let mut jobs = turn.jobs(&turn.targets.up_to(Tier::Default), Tier::Default)?;
+    if turn.tier == Tier::Default && !turn.is_narrowed {
+        jobs.retain(|job| !DEFERRED.contains(&&*job.name));
+    }
+    turn.run_mixed(jobs)
 }
 
 fn doctests(turn: &Turn<'_>) -> Result<Done, String> {

@@ -155,8 +155,8 @@ fn summary(total: &Counts, ok: bool, took: Duration) -> String {
 fn run_part(part: &Part, options: &Options, targets: &Targets, total: &mut Counts) -> Result<String, String> {
     let mark = Marked::new(part.name);
     let until = Instant::now() + Duration::from_secs(part.limit_mins * 60);
-    let filter = options.filter.as_deref();
-    let done = (part.run)(&Turn { tier: options.tier, targets, filter, mark: &mark, until });
+    let (filter, is_narrowed) = (options.filter.as_deref(), options.is_narrowed());
+    let done = (part.run)(&Turn { tier: options.tier, targets, filter, is_narrowed, mark: &mark, until });
     // Also after a failure: nothing may run on into the next part.
     let left = mark.check();
     let what = match done? {
