@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_core::{LeaseName, Observe};
+use leasehold_testkit::zk::ZkOptions;
 
 use crate::support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn more_names_than_fit_into_a_packet_are_read_and_watched() {
-    let fixture = Fixture::new().await;
+    // One call sends 1.4 MB to a server that has just started, beside other tests.
+    let fixture = Fixture::with(ZkOptions::new(), |config| config.op_timeout = Duration::from_secs(20)).await;
     let backend = &fixture.backend;
     let names: Vec<LeaseName> = (0..3_000).map(|at| name(&format!("{}{at}", "#".repeat(150)))).collect();
     let last = grant(backend, names[2_999].as_str(), TTL).await;
