@@ -14,6 +14,10 @@ const MERGED: [&str; 3] = ["it", "servers", "long"];
 /// Targets that run the conformance suite without deployments; like `conformance`, they take one filter only.
 const SUITES: [&str; 2] = ["dir", "real_time"];
 
+/// Jobs of several minutes. They start first, so that others run beside them.
+const LONGEST: [&str; 3] =
+    ["conformance-tests/long/timeouts", "sql-bugs/conformance", "conformance-tests/real_time"];
+
 /// Which tests of a binary to run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Selection<'a> {
@@ -132,7 +136,7 @@ pub(crate) fn interleaved(jobs: Vec<Job>) -> Vec<Job> {
         let count = jobs.len();
         placed.extend(jobs.into_iter().enumerate().map(|(at, job)| (at * 1_000 / count, job)));
     }
-    placed.sort_by_key(|(place, _)| *place);
+    placed.sort_by_key(|(place, job)| (!LONGEST.iter().any(|name| job.name.starts_with(name)), *place));
     placed.into_iter().map(|(_, job)| job).collect()
 }
 

@@ -15,6 +15,7 @@ const NEEDS: &[(&str, &str, Tier)] = &[
     ("cc", "gcc", Tier::Default),
     ("/usr/include/stdlib.h", "libc6-dev", Tier::Default),
     ("setpriv", "util-linux", Tier::Default),
+    ("chrt", "util-linux", Tier::Default),
     ("taskset", "util-linux", Tier::Default),
     ("ps", "procps", Tier::Default),
     ("bash", "bash", Tier::Default),

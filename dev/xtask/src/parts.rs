@@ -120,7 +120,9 @@ impl Turn<'_> {
             suites.iter().any(|suite| job.name.starts_with(suite))
                 || matches!(job.module(), "stock_servers" | "crowd" | "record_stores")
         };
-        let (heavy, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
+        let (mut heavy, mut others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
+        // The models have no deadlines, and use the processor time that the heavy jobs leave.
+        heavy.extend(others.extract_if(.., |job| job.name.starts_with("model/")).map(Job::in_background));
         both(self.run(jobs::interleaved(others), at_once), self.run(heavy, 1))
     }
 }

@@ -32,16 +32,27 @@ pub(crate) struct Job {
     pub(crate) must_pass_a_test: bool,
     /// Where its result is recorded. It does not run if one is there.
     pub(crate) entry: Option<Entry>,
+    pub(crate) is_in_background: bool,
 }
 
 impl Job {
     pub(crate) fn new(name: String, command: Command) -> Self {
-        Job { name, command, must_pass_a_test: true, entry: None }
+        Job { name, command, must_pass_a_test: true, entry: None, is_in_background: false }
+    }
+
+    /// For a job that only computes. It runs beside the others, one such job at a time, while a processor is idle.
+    pub(crate) fn in_background(self) -> Self {
+        let mut idle = Command::new("chrt");
+        idle.args(["--idle", "0"]).arg(self.command.get_program());
+        Job { command: self.copy_into(idle), is_in_background: true, ..self }
     }
 
     /// A copy of its command.
     pub(crate) fn command_again(&self) -> Command {
-        let mut command = Command::new(self.command.get_program());
+        self.copy_into(Command::new(self.command.get_program()))
+    }
+
+    fn copy_into(&self, mut command: Command) -> Command {
         command.args(self.command.get_args());
         command.envs(self.command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         if let Some(folder) = self.command.get_current_dir() {
@@ -72,6 +83,7 @@ struct Running {
     child: Child,
     must_pass_a_test: bool,
     entry: Option<Entry>,
+    is_in_background: bool,
 }
 
 /// Runs all, at most `at_once` at a time, and ends them when `until` comes first.
@@ -108,7 +120,7 @@ fn run_in(
     mark: &Marked,
     until: Instant,
 ) -> Result<Counts, String> {
-    let mut waiting: VecDeque<Job> = VecDeque::new();
+    let (mut waiting, mut background) = (VecDeque::new(), VecDeque::new());
     let mut running: Vec<Running> = Vec::new();
     let (mut counts, mut failures, mut times) = (Counts::default(), Vec::new(), Vec::new());
     let mut count = |name: String, finished: Finished| {
@@ -119,15 +131,22 @@ fn run_in(
     for job in jobs {
         match job.entry.as_ref().and_then(Entry::load) {
             Some(finished) => count(job.name, finished),
+            None if job.is_in_background => background.push_back(job),
             None => waiting.push_back(job),
         }
     }
     let mut load = Load::default();
     loop {
         load.sample();
+        if !running.iter().any(|one| one.is_in_background)
+            && let Some(job) = background.pop_front()
+        {
+            running.push(start(job, folder, mark)?);
+        }
+        let in_background = running.iter().filter(|one| one.is_in_background).count();
         // Two keep a run within its limit. More only use processors that are idle: tests have deadlines.
-        while running.len() < at_once.max(1)
-            && (running.len() < 2 || shown == Shown::Line || load.has_room())
+        while running.len() - in_background < at_once.max(1)
+            && (running.len() - in_background < 2 || shown == Shown::Line || load.has_room())
             && let Some(job) = waiting.pop_front()
         {
             running.push(start(job, folder, mark)?);
@@ -140,6 +159,7 @@ fn run_in(
             // Their pipes and descendants too; what they had said so far is shown.
             mark.kill_all();
             waiting.clear();
+            background.clear();
         }
         let mut still = Vec::new();
         for mut one in running {
@@ -170,14 +190,14 @@ fn run_in(
 }
 
 fn start(job: Job, folder: &Path, mark: &Marked) -> Result<Running, String> {
-    let Job { name, command, must_pass_a_test, entry } = job;
+    let Job { name, command, must_pass_a_test, entry, is_in_background } = job;
     let output = output_of(folder, &name);
     let fail = |e: std::io::Error| format!("{name}: {e}");
     let file = File::create(&output).map_err(fail)?;
     let mut command = with_default_signals(command);
     mark.put_on(&mut command).stdin(Stdio::null()).stdout(file.try_clone().map_err(fail)?).stderr(file);
     let child = command.spawn().map_err(fail)?;
-    Ok(Running { name, output, began: Instant::now(), child, must_pass_a_test, entry })
+    Ok(Running { name, output, began: Instant::now(), child, must_pass_a_test, entry, is_in_background })
 }
 
 /// Shows what a program said; what it counted, and why it failed.
@@ -263,6 +283,22 @@ mod tests {
             until,
         );
         assert_eq!(counts, Ok(Counts { passed: 2, ignored: 1, ..Counts::default() }));
+    }
+
+    #[test]
+    fn a_background_job_runs_at_idle_priority_beside_the_only_other_one() {
+        let (mark, folder) = (Marked::new("side-idle"), leasehold_testkit::Scratch::new());
+        let (policy, done) = (folder.join("policy"), folder.join("done"));
+        let (policy, done, ok) = (policy.display(), done.display(), "echo 'test result: ok. 1 passed'");
+        let jobs = vec![
+            sh("first", &format!("until [ -e {policy} ]; do sleep 0.01; done; touch {done}; {ok}")),
+            sh("idle", &format!("chrt -p $$ > {policy}; until [ -e {done} ]; do sleep 0.01; done; {ok}"))
+                .in_background(),
+        ];
+        let until = Instant::now() + Duration::from_secs(60);
+        let counts = run_in(folder.path(), (&mut std::io::sink(), Shown::Whole), jobs, 1, &mark, until);
+        assert_eq!(counts.map(|counts| counts.passed), Ok(2));
+        assert!(folder.read("policy").contains("SCHED_IDLE"), "{}", folder.read("policy"));
     }
 
     #[test]
