@@ -159,7 +159,7 @@ fn limits(history: &History, request: &Request, from: u64, to: u64) -> Vec<u32> 
     let changes = || history.requests.iter().filter(|it| it.kind.changes_limit() && it.began < to);
     let last = changes().filter(|it| it.end == End::Done && it.ended < from).map(|it| it.began).max();
     let set = changes().filter(|change| Some(change.ended) >= last).map(|change| change.limit);
-    set.chain(last.is_none().then_some(request.limit)).collect()
+    last.is_none().then_some(request.limit).into_iter().chain(set).collect()
 }
 
 /// The highest limit that may have applied while `request` waited.
@@ -418,9 +418,10 @@ impl Liveness<'_> {
             }
             Counts::add("checked: order of two permits");
             // A caller takes a permit that no waiter needs, while those are being served. That takes longer if it has
-            // read a new limit before them.
-            let is_limit_new = self.believed_limits(waiter, until, until).len() > 1;
-            let serving = self.bounds.handover + if is_limit_new { LIMIT_REFRESH } else { 0 };
+            // read a raised limit before them.
+            let believed = self.believed_limits(waiter, until, until);
+            let is_raised = believed.windows(2).any(|pair| pair[0] < pair[1]);
+            let serving = self.bounds.handover + if is_raised { LIMIT_REFRESH } else { 0 };
             let is_spare = waiter.waited_until() < later.served.saturating_add(serving)
                 && (later.wait != NEVER || later.served < later.began + self.bounds.cleanup);
             ensure!(!self.passes(later, waiter) || is_spare, later.served, "order: {later} passed {waiter}");
