@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
-const TABLE: &str = "src/table.rs";
+const TABLES: [&str; 2] = ["src/table.rs", "src/endurance/table.rs"];
 const CASES: &str = "src/cases";
 
 /// A documented `async fn`.
@@ -18,12 +18,16 @@ struct Function {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed={TABLE}");
+    let mut tables = String::new();
+    for table in TABLES {
+        println!("cargo::rerun-if-changed={table}");
+        tables += &fs::read_to_string(table)?;
+    }
     println!("cargo::rerun-if-changed={CASES}");
     let mut functions = Vec::new();
     collect(Path::new(CASES), &mut functions)?;
     let mut out = String::from("&[\n");
-    for (case, path) in rows(&fs::read_to_string(TABLE)?) {
+    for (case, path) in rows(&tables) {
         if let Some(function) = resolve(path, &functions) {
             writeln!(out, "    ({case:?}, {:?}),", rule(&function.doc))?;
         }

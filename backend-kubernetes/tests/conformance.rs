@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 
+use leasehold_conformance::endurance::ServerControl;
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_kubernetes::object_name;
@@ -62,6 +63,10 @@ impl Harness for Kubernetes {
         Some(self)
     }
 
+    fn control(&self) -> &dyn ServerControl {
+        self
+    }
+
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
         Ok(Box::new(Kubernetes::new(namespace.to_owned(), self.has_queue)))
     }
@@ -106,5 +111,18 @@ impl FaultInjector for Kubernetes {
             _ => request("DELETE", &path, Value::Null).await,
         };
         if status == 200 { Ok(()) } else { Err(said.to_string()) }
+    }
+}
+
+#[async_trait]
+impl ServerControl for Kubernetes {
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        let (_, said) =
+            request("GET", lease_path(&self.namespace, "").trim_end_matches('/'), Value::Null).await;
+        said["items"].as_array().map(|items| items.len() as u64).ok_or_else(|| said.to_string())
     }
 }

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode};
@@ -11,7 +13,9 @@ use leasehold_testkit::mysql::{MYSQL, MysqlServer};
 use leasehold_testkit::{Deployments, Tier};
 
 static SERVER: LazyLock<MysqlServer> = LazyLock::new(|| {
-    MysqlServer::start(&[]).unwrap_or_else(|error| panic!("cannot start the server: {error}"))
+    let stock_limit = endurance::is_requested().then(|| "--max-connections=151".to_owned());
+    MysqlServer::start(stock_limit.as_slice())
+        .unwrap_or_else(|error| panic!("cannot start the server: {error}"))
 });
 
 fn main() -> ExitCode {
@@ -48,6 +52,10 @@ impl Harness for Mysql {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn control(&self) -> &dyn ServerControl {
+        self
     }
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
@@ -95,5 +103,44 @@ impl FaultInjector for Mysql {
             _ => format!("DELETE FROM {table} WHERE name = x'{key}'"),
         });
         Ok(())
+    }
+}
+
+/// Waits until the session that blocks writes is, or is no longer, asleep with its lock.
+async fn until_backup(is_running: bool) {
+    let sessions = "SELECT count(*) FROM information_schema.processlist WHERE info LIKE 'DO SLEEP%'";
+    let began = std::time::Instant::now();
+    while (SERVER.sql(sessions) != "0") != is_running {
+        assert!(began.elapsed() < Duration::from_secs(30), "the backup did not begin or end");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+#[async_trait]
+impl ServerControl for Mysql {
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        if condition == Condition::BlockedWrites { Ok(()) } else { Err("the harness can only block writes") }
+    }
+
+    async fn begin(&self, _: Condition) -> Result<(), String> {
+        // The lock lasts as long as its session.
+        let backup = format!("FLUSH TABLES WITH READ LOCK; DO SLEEP({})", endurance::OUTAGE.as_secs());
+        std::thread::spawn(move || SERVER.sql(&backup));
+        until_backup(true).await;
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        until_backup(false).await;
+        Ok(Misconduct::default())
+    }
+
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        let said = SERVER.sql(&format!("SELECT count(*) FROM `{}_records`", self.namespace));
+        said.parse().map_err(|_| said)
     }
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use leasehold_conformance::endurance::ServerControl;
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_s3::{Credentials, S3Config, Secret};
@@ -43,6 +44,10 @@ impl Harness for S3 {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn control(&self) -> &dyn ServerControl {
+        self
     }
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
@@ -91,5 +96,19 @@ impl FaultInjector for S3 {
         let (method, body) = if fault == Fault::CorruptRecord { ("PUT", "{}") } else { ("DELETE", "") };
         SERVER.request(method, &format!("/{BUCKET}/{object}"), &[], body);
         Ok(())
+    }
+}
+
+#[async_trait]
+impl ServerControl for S3 {
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        // One page of 1,000 keys is far above the size of a clean store.
+        let listing =
+            SERVER.request("GET", &format!("/{BUCKET}?list-type=2&prefix={}", self.prefix), &[], "");
+        Ok(listing.matches("<Key>").count() as u64)
     }
 }

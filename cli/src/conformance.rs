@@ -20,7 +20,9 @@ use std::time::{Duration, Instant};
 
 use leasehold::{BackendContext, BackendError, LeaseBackend, StoreUrl, Watchdog};
 use leasehold_conformance::proxy::{Framing, Proxy};
-use leasehold_conformance::{Capability, Case, Cleaned, FailureKind, Outcome, Row, Store, Suite, junit};
+use leasehold_conformance::{
+    Capability, Case, Cleaned, FailureKind, Outcome, Row, Store, Suite, endurance, junit,
+};
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -38,10 +40,14 @@ const LINK_LIMIT: Duration = Duration::from_secs(5);
 
 /// Judges the store.
 pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, Failure> {
-    let cases = Suite::chosen(&args.filter);
+    let (group, example) = match args.endurance {
+        true => (endurance::CASES, "endurance/many_leases_are_kept"),
+        false => (leasehold_conformance::CASES, "mutex/second_holder_is_refused"),
+    };
+    let cases: Vec<_> = group.iter().filter(|case| case.name.contains(&args.filter)).collect();
     if cases.is_empty() {
         return Err(Failure::usage(format_args!(
-            "no case's name contains {:?}: names look like mutex/second_holder_is_refused",
+            "no case's name contains {:?}: names look like {example}",
             args.filter
         )));
     }
@@ -52,8 +58,14 @@ pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, 
     write_junit(args.junit.as_deref(), "")?;
     let interruption = Interruption::watch()?;
     let (url, link) = (store.url.clone(), link(&store.url));
-    let suite = Suite::new(move || Box::new(harness(url.clone(), link)))
+    let mut suite = Suite::new(move || Box::new(harness(url.clone(), link)))
         .map_err(|why| Failure::new(Exit::Unavailable, format_args!("{}: {why}", store.url)))?;
+    if let Some(limit) = args.case_timeout.or(args.endurance.then_some(endurance::CASE_LIMIT)) {
+        suite = suite.limited_to(limit);
+    }
+    if args.endurance {
+        write_line(&format!("leasehold: {}", endurance::NOTICE));
+    }
     let mut results = Results { json: args.json, started: Instant::now(), rows: Vec::new() };
     results.begin(&store.url, &suite, &cases)?;
     let mut trouble = Ok(());

@@ -21,7 +21,7 @@ use crate::faulty::yield_times;
 use crate::history::{Action, Recorder};
 use crate::retry::CallRetries;
 use crate::standstill::{Standstill, Still};
-use crate::{Failed, FailureKind, Fault, Faulty, Harness, Node, OverTcp};
+use crate::{Factory, Failed, FailureKind, Fault, Faulty, Harness, Node, OverTcp};
 
 /// The ttl of leases that are to run out in a case, in virtual time: no whole number of seconds, so
 /// that rounding shows.
@@ -62,6 +62,8 @@ struct Inner {
     excused: Mutex<Vec<Property>>,
     /// Set when the run was interrupted: whoever waits gives up.
     stop: OnceLock<Arc<AtomicBool>>,
+    /// What made `harness`.
+    factory: OnceLock<Factory>,
 }
 
 impl Bench {
@@ -87,6 +89,7 @@ impl Bench {
             retries: CallRetries::default(),
             excused: Mutex::default(),
             stop: OnceLock::new(),
+            factory: OnceLock::new(),
         }))
     }
 
@@ -336,6 +339,21 @@ impl Bench {
     pub(crate) fn obey(&self, stop: Arc<AtomicBool>) {
         // Only the first one is obeyed; there is no second.
         let _ = self.0.stop.set(stop);
+    }
+
+    /// What is set when the run is interrupted.
+    pub(crate) fn stop(&self) -> Option<&AtomicBool> {
+        self.0.stop.get().map(Arc::as_ref)
+    }
+
+    /// Lets the case create further harnesses.
+    pub(crate) fn made_by(self, factory: Factory) -> Self {
+        self.0.factory.get_or_init(|| factory);
+        self
+    }
+
+    pub(crate) fn factory(&self) -> Result<Factory, Failed> {
+        self.0.factory.get().cloned().ok_or_else(|| Failed::new("this run cannot create further harnesses"))
     }
 
     /// Fails if the run was interrupted.

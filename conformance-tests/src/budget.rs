@@ -6,8 +6,9 @@
 use std::cmp::Reverse;
 use std::sync::{Condvar, Mutex, PoisonError};
 
-use crate::Case;
+use crate::cases::store_rules;
 use crate::presence::Presence;
+use crate::{Case, endurance};
 
 /// Connections where leases share them, and where every lease has its own.
 type Connections = [usize; 2];
@@ -72,13 +73,16 @@ impl Budget {
 
     fn needs(&self, case: &Case) -> usize {
         let heavy = HEAVY.iter().find(|(name, _)| *name == case.name);
-        self.column.map_or(0, |column| heavy.map_or(USUAL, |(_, needs)| *needs)[column])
+        let usual = if endurance::runs_alone(case) { ROOM } else { USUAL };
+        self.column.map_or(0, |column| heavy.map_or(usual, |(_, needs)| *needs)[column])
     }
 
     /// Heavy cases first: later they would wait for the slowest of the running ones, and hold up all behind them.
+    /// Those that run alone come last, so that they split no others.
     pub(crate) fn ordered(&self, cases: impl IntoIterator<Item = &'static Case>) -> Vec<&'static Case> {
         let mut cases: Vec<_> = cases.into_iter().collect();
-        cases.sort_by_key(|case| Reverse(self.needs(case)));
+        cases.sort_by_key(|case| (endurance::runs_alone(case), Reverse(self.needs(case))));
+        cases.sort_by_key(|case| case.name != store_rules::NAME);
         cases
     }
 
@@ -109,10 +113,23 @@ mod tests {
     use crate::CASES;
 
     #[test]
+    fn the_rules_of_the_store_are_checked_first() {
+        assert_eq!(Budget::new(Some(0)).ordered(CASES)[0].name, store_rules::NAME);
+    }
+
+    #[test]
     fn every_heavy_case_exists() {
         for (name, _) in HEAVY {
             assert!(CASES.iter().any(|case| case.name == *name), "{name}");
         }
+    }
+
+    #[test]
+    fn light_endurance_cases_come_first_and_each_other_takes_all_room() {
+        let budget = Budget::new(Some(0));
+        let needs: Vec<_> = budget.ordered(endurance::CASES).iter().map(|case| budget.needs(case)).collect();
+        let (light, alone) = needs.split_at(endurance::TOGETHER);
+        assert!(light.iter().sum::<usize>() <= ROOM[0] && alone.iter().all(|it| *it == ROOM[0]), "{needs:?}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use leasehold_core::{Declared, LeaseBackend, Order, Profile, TokenSource, TtlChange};
 
 use crate::bench::scratch_namespace;
+use crate::endurance::{Condition, jittery};
 use crate::{Bench, Failed, Fault, Harness, system_clock};
 
 /// The future of a case. It runs on a thread of its own and need not be `Send`.
@@ -71,6 +72,15 @@ impl Need {
     /// Waiters are served [in order](leasehold_core::Order::Fifo).
     pub const FIFO: Need = Need::Fault(Fault::Fifo);
 
+    // Of the endurance group.
+    pub(crate) const READERS: Need = Need::Fault(Fault::Readers);
+    pub(crate) const JITTER: Need = Need::Fault(Fault::Jitter);
+    pub(crate) const SIZE: Need = Need::Fault(Fault::Size);
+    pub(crate) const DENIAL: Need = Need::Fault(Fault::Denial);
+    pub(crate) const THROTTLING: Need = Need::Fault(Fault::Throttling);
+    pub(crate) const BLOCKED_WRITES: Need = Need::Fault(Fault::BlockedWrites);
+    pub(crate) const RESTART: Need = Need::Fault(Fault::Restart);
+
     /// Checks whether the store meets this requirement.
     ///
     /// # Errors
@@ -78,6 +88,9 @@ impl Need {
     pub fn met(self, harness: &dyn Harness, backend: &dyn LeaseBackend) -> Result<(), String> {
         let profile: &Profile = backend.profile();
         let declared = |met: bool, why: &str| if met { Ok(()) } else { Err(why.to_owned()) };
+        let offered = |condition: Condition| {
+            harness.control().offers(condition).map_err(|why| format!("no {condition:?}: {why}"))
+        };
         match self {
             Need::Admin => declared(backend.facets().admin.is_some(), "the store offers no admin facet"),
             Need::Fenced => declared(backend.facets().fenced.is_some(), "the store offers no fenced values"),
@@ -132,12 +145,29 @@ impl Need {
             Need::EXAMINE => {
                 declared(backend.facets().examine.is_some(), "the store offers no examine facet")
             }
+            Need::READERS => declared(has_readers(backend), "the store has no shared locks"),
+            Need::JITTER if harness.control().offers(jittery::JITTER).is_ok() => Ok(()),
+            Need::JITTER => Need::Link.met(harness, backend),
+            Need::SIZE => {
+                declared(harness.control().has_size(), "the harness cannot measure the store's size")
+            }
+            Need::DENIAL => offered(Condition::Denial),
+            Need::THROTTLING => offered(Condition::Throttling),
+            Need::BLOCKED_WRITES => offered(Condition::BlockedWrites),
+            Need::RESTART => offered(Condition::Restart),
             Need::Fault(fault) => match harness.fault() {
                 None => Err(format!("the harness has no hook for {fault:?}")),
                 Some(injector) => injector.offers(fault).map_err(|why| format!("no {fault:?}: {why}")),
             },
         }
     }
+}
+
+/// Whether the store supports shared locks, natively or by joint renewal.
+pub(crate) fn has_readers(backend: &dyn LeaseBackend) -> bool {
+    let profile = backend.profile();
+    profile.shared == Declared::Yes
+        || (backend.facets().fenced.is_some() && profile.joint_renewal == Declared::Yes)
 }
 
 /// Fails the case unless the condition holds: a safety failure.

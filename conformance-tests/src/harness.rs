@@ -6,6 +6,7 @@ use std::sync::Arc;
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 
 use crate::Gate;
+use crate::endurance::{NoControl, ServerControl};
 
 pub(crate) const NOT_ISOLATED: &str = "the harness provides none (`Harness::isolated`)";
 
@@ -95,6 +96,17 @@ pub trait Harness: Send + Sync + 'static {
         Err(NOT_ISOLATED)
     }
 
+    /// Whether the test runs the [endurance group](crate::endurance) instead of the ordinary cases, as it does with the
+    /// argument `--endurance`.
+    fn runs_endurance(&self) -> bool {
+        false
+    }
+
+    /// The hooks of the [endurance group](crate::endurance). The default offers none.
+    fn control(&self) -> &dyn ServerControl {
+        &NoControl
+    }
+
     /// A list of skipped cases, as earlier releases required it. It skips nothing and fails nothing: skips
     /// follow from the profile, the facets and the harness.
     fn ignored(&self) -> &'static str {
@@ -174,6 +186,20 @@ pub enum Fault {
     Convert,
     #[doc(hidden)]
     Fifo,
+    #[doc(hidden)]
+    Readers,
+    #[doc(hidden)]
+    Jitter,
+    #[doc(hidden)]
+    Size,
+    #[doc(hidden)]
+    Denial,
+    #[doc(hidden)]
+    Throttling,
+    #[doc(hidden)]
+    BlockedWrites,
+    #[doc(hidden)]
+    Restart,
 }
 
 /// Injects faults into a store.

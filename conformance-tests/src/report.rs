@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use crate::presence::Presence;
 use crate::seed::seed;
-use crate::{CASES, FailureKind, Outcome, Row, declared};
+use crate::{CASES, FailureKind, Outcome, Row, declared, endurance};
 
 pub(crate) mod capabilities;
 pub(crate) mod junit;
@@ -19,6 +19,9 @@ pub(crate) fn text(presence: &Presence, rows: &[Row]) -> String {
     let name = presence.harness.name();
     if let Err(error) = &presence.backend {
         return format!("{name} cannot be reached: {error}\n");
+    }
+    if is_endurance(rows) {
+        return summary(presence, rows);
     }
     let mut out = format!("{name} declares:\n");
     for line in declared::lines(presence, |case| rows.iter().any(|row| row.case.name == case.name)) {
@@ -48,12 +51,20 @@ pub(crate) fn text(presence: &Presence, rows: &[Row]) -> String {
 
 /// Capabilities, skips, retries and failures. The failures come last, where a reader looks first.
 pub(crate) fn summary(presence: &Presence, rows: &[Row]) -> String {
+    if is_endurance(rows) {
+        return skips(rows) + &failures(rows);
+    }
     let mut out = String::from("capabilities:\n");
     for Capability { name, coverage, detail } in capabilities::of(presence, rows) {
         let detail = if detail.is_empty() { detail } else { format!(" ({detail})") };
         let _ = writeln!(out, "  {:<14} {name}{detail}", coverage.word());
     }
     out + &skips(rows) + &retries(rows) + &failures(rows)
+}
+
+/// The endurance group tests no capability or declared property, and retries nothing.
+fn is_endurance(rows: &[Row]) -> bool {
+    !rows.is_empty() && rows.iter().all(|row| endurance::includes(row.case))
 }
 
 /// The heading of a list of `count` entries.
@@ -76,17 +87,15 @@ fn skips(rows: &[Row]) -> String {
     out
 }
 
+/// One line for each case, with its first cause: causes contain lease names, so few are equal.
 fn retries(rows: &[Row]) -> String {
-    let mut repeated: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for row in rows {
-        for why in &row.retries {
-            *repeated.entry((row.case.name, why)).or_default() += 1;
-        }
-    }
-    let (count, flaky) = (repeated.values().sum(), rows.iter().filter(|row| row.flaky.is_some()).count());
+    let mut repeated: Vec<&Row> = rows.iter().filter(|row| !row.retries.is_empty()).collect();
+    repeated.sort_by_key(|row| row.case.name);
+    let count = repeated.iter().map(|row| row.retries.len()).sum();
+    let flaky = rows.iter().filter(|row| row.flaky.is_some()).count();
     let mut out = heading(format!("{count} retries, {flaky} flaky (passed only on a retry)"), count);
-    for ((case, why), count) in repeated {
-        let _ = writeln!(out, "  {count:>3}  {case}: {why}");
+    for row in repeated {
+        let _ = writeln!(out, "  {:>3}  {}: {}", row.retries.len(), row.case.name, row.retries[0]);
     }
     out
 }
@@ -117,4 +126,17 @@ pub(crate) fn json(harness: &str, rows: &[Row]) -> String {
         }
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_with_different_causes_take_one_line_per_case() {
+        let causes = (0..1_000).map(|n| format!("name-{n} timed out")).collect();
+        let row = Row { retries: causes, ..Row::new(&CASES[0], Outcome::Passed) };
+        let expected = format!("1000  {}: name-0 timed out", CASES[0].name);
+        assert_eq!(retries(&[row]).lines().skip(1).map(str::trim).collect::<Vec<_>>(), [expected]);
+    }
 }

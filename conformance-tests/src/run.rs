@@ -4,7 +4,9 @@
 //! connection, whose failure is told by every case; `--list` connects to nothing. When several cases
 //! in a row had to be stopped by force the store is given up: the others fail without being run.
 
+use std::ffi::OsStr;
 use std::io::Write;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -21,7 +23,7 @@ use crate::presence::{Presence, introduced};
 use crate::report::junit::{Test, document};
 use crate::retry::{CallRetries, Retries};
 use crate::shipped::Deployment;
-use crate::{Bench, CASES, Case, Failed, FailureKind, Harness, Outcome, Row, report};
+use crate::{Bench, CASES, Case, Failed, FailureKind, Harness, Outcome, Row, endurance, report};
 
 /// Making a harness and connecting for the first time may start a server: so long, and no longer.
 pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
@@ -29,6 +31,9 @@ pub(crate) const CONNECT_LIMIT: Duration = Duration::from_secs(30);
 pub(crate) const HUNG_IN_A_ROW_MAX: u32 = 5;
 /// How many usual cases fit into the connection budget.
 const BUDGETED_CASES_MAX: usize = 8;
+
+/// The environment variable with the timeout of one case, in seconds.
+const CASE_TIMEOUT: &str = "LEASEHOLD_TEST_CASE_TIMEOUT";
 
 /// Creates the harness for one case.
 pub type Factory = Arc<dyn Fn() -> Box<dyn Harness> + Send + Sync>;
@@ -72,7 +77,7 @@ pub(crate) fn run_limited(
     let (factory, prefix) = (Arc::clone(factory), prefix.to_owned());
     let started = Instant::now();
     let body = move || {
-        let bench = Bench::new(factory(), case.name, &prefix, limits.patience);
+        let bench = Bench::new(factory(), case.name, &prefix, limits.patience).made_by(factory);
         meet(&bench);
         on_this_thread(case, bench)
     };
@@ -100,6 +105,8 @@ pub(crate) fn run_retrying(
     meet: impl FnOnce(&Bench) + Clone + Send + 'static,
 ) -> (Row, bool) {
     let started = Instant::now();
+    // Leases of the default TTL outlast a stall, and a second try would take minutes.
+    let retries = retries.filter(|_| !endurance::includes(case));
     let (tries, calls_of_tries) = std::sync::mpsc::channel::<CallRetries>();
     let run = || {
         let (meet, tries) = (meet.clone(), tries.clone());
@@ -136,21 +143,58 @@ fn on_this_thread(case: &'static Case, bench: Bench) -> Result<(), Failed> {
 
 /// The `main` of [`crate::conformance_main!`]: runs all cases with libtest's command line (`--list`, filters,
 /// `--test-threads`, `--format json`). If `LEASEHOLD_TEST_JUNIT` names a file or an existing directory, it also writes
-/// the results there as JUnit XML.
+/// the results there as JUnit XML. `--endurance` selects the [endurance group](crate::endurance) instead, and
+/// `LEASEHOLD_TEST_CASE_TIMEOUT` sets the timeout of a case, in seconds.
 pub fn main(factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> ExitCode {
-    table(Arguments::from_args(), Arc::new(factory), junit_path().as_deref())
+    table(arguments(), Arc::new(factory), junit_path().as_deref())
 }
 
 /// The `main` of [`crate::setup_main!`]: runs all cases if the command line requests ignored tests, and
 /// otherwise prints one ignored line with the test program's name.
 pub fn setup_main(program: &str, factory: impl Fn() -> Box<dyn Harness> + Send + Sync + 'static) -> ExitCode {
-    let mut arguments = Arguments::from_args();
+    let mut arguments = arguments();
     if asks_for_setups(&mut arguments) {
         return table(arguments, Arc::new(factory), junit_path().as_deref());
     }
     // The harness is not even made: that may start a cluster.
     let why = || Ok(Completion::ignored_with("a separate deployment: run with --ignored"));
     libtest_mimic::run(&arguments, vec![Trial::ignorable_test(program, why)]).exit_code()
+}
+
+/// The command line, without the argument that libtest does not know.
+fn arguments() -> Arguments {
+    Arguments::from_iter(std::env::args_os().filter(|argument| argument != endurance::ARGUMENT))
+}
+
+fn is_endurance(harness: &dyn Harness) -> bool {
+    harness.runs_endurance() || endurance::is_requested()
+}
+
+/// The cases that a test runs.
+fn group(harness: &dyn Harness) -> &'static [Case] {
+    if is_endurance(harness) { endurance::CASES } else { CASES }
+}
+
+/// The deployment whose capabilities are checked beside the ordinary cases.
+fn deployment(harness: &dyn Harness) -> Option<&'static Deployment> {
+    Deployment::of(harness).filter(|_| !is_endurance(harness))
+}
+
+/// The limits of a test, given the value of [`CASE_TIMEOUT`].
+fn limits(is_endurance: bool, timeout: Option<&OsStr>) -> Result<Limits, String> {
+    let usual = Limits::default();
+    let case = match timeout.filter(|text| !text.is_empty()) {
+        Some(text) => {
+            let seconds = text.to_str().and_then(|text| text.parse::<NonZeroU32>().ok());
+            let invalid = || {
+                format!("{CASE_TIMEOUT}={text:?} is invalid: give a positive number of seconds, such as 180")
+            };
+            Duration::from_secs(seconds.ok_or_else(invalid)?.get().into())
+        }
+        None if is_endurance => endurance::CASE_LIMIT,
+        None => usual.case,
+    };
+    Ok(Limits { case, ..usual })
 }
 
 /// Whether ignored tests are wanted. The cases of a set-up are not marked as ignored one by one.
@@ -176,20 +220,30 @@ fn table(mut arguments: Arguments, factory: Factory, junit: Option<&Path>) -> Ex
         list(&arguments, &*said.harness, std::io::stdout());
         return ExitCode::SUCCESS;
     }
-    if !said.harness.on_context_clock() {
+    let (is_endurance, cases) = (is_endurance(&*said.harness), group(&*said.harness));
+    let limits = match limits(is_endurance, std::env::var_os(CASE_TIMEOUT).as_deref()) {
+        Ok(limits) => limits,
+        Err(why) => {
+            say(std::io::stderr(), &format!("{why}\n"));
+            return ExitCode::FAILURE;
+        }
+    };
+    if is_endurance {
+        say(std::io::stderr(), &format!("{name}: {}\n", endurance::NOTICE));
+        arguments.test_threads.get_or_insert(endurance::TOGETHER);
+    } else if !said.harness.on_context_clock() {
         arguments.test_threads.get_or_insert(said.harness.cases_at_once().max(1));
     }
     if let Some(reason) = said.unavailable {
         return unavailable(&arguments, &*said.harness, &reason, junit);
     }
-    let run = Arc::new(Run::new(factory, Presence::of(said.harness, CONNECT_LIMIT), Limits::default()));
+    let run = Arc::new(Run::new(factory, Presence::of(said.harness, CONNECT_LIMIT), limits));
     let trial = |case: &'static Case| {
         let run = Arc::clone(&run);
         Trial::ignorable_test(format!("{name}/{}", case.name), move || Ok(run.outcome(case)?))
     };
-    let mut trials: Vec<Trial> = run.budget.ordered(CASES).into_iter().map(trial).collect();
-    let deployment =
-        Deployment::of(&*run.presence.harness).filter(|_| is_chosen(&arguments, name, NOTHING_LOST));
+    let mut trials: Vec<Trial> = run.budget.ordered(cases).into_iter().map(trial).collect();
+    let deployment = deployment(&*run.presence.harness).filter(|_| is_chosen(&arguments, name, NOTHING_LOST));
     let nothing_lost = deployment
         .map(|deployment| deployment.check(&run.presence).map_or_else(Outcome::Failed, |()| Outcome::Passed));
     trials.extend(nothing_lost.clone().map(|outcome| settled(name, NOTHING_LOST, outcome)));
@@ -253,7 +307,7 @@ fn say(mut out: impl Write, text: &str) {
 
 /// The names that the command line selects, as libtest prints them. Nothing is connected to.
 fn list(arguments: &Arguments, harness: &dyn Harness, out: impl Write) {
-    let names = CASES.iter().map(|case| case.name).chain(Deployment::of(harness).map(|_| NOTHING_LOST));
+    let names = group(harness).iter().map(|case| case.name).chain(deployment(harness).map(|_| NOTHING_LOST));
     let harness = harness.name();
     let chosen = names.filter(|name| is_chosen(arguments, harness, name));
     let lines: String = chosen.map(|name| format!("{harness}/{name}: test\n")).collect();
@@ -309,7 +363,7 @@ impl Run {
         }
         // A built-in deployment asks for more cases only if its server has no connection limit.
         let harness = &*self.presence.harness;
-        let is_unlimited = harness.cases_at_once() > BUDGETED_CASES_MAX && Deployment::of(harness).is_some();
+        let is_unlimited = harness.cases_at_once() > BUDGETED_CASES_MAX && deployment(harness).is_some();
         let _admitted = (!is_unlimited).then(|| self.budget.admit(case));
         // A stall does not move virtual time, so it excuses nothing there.
         let retries = (!self.presence.harness.on_context_clock()).then_some(&self.retries);
@@ -338,14 +392,16 @@ fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str, junit
         true => Outcome::Failed(format!("the store is required, but unavailable: {reason}")),
         false => Outcome::Ignored(reason.to_owned()),
     };
-    let trials = CASES.iter().map(|case| settled(name, case.name, outcome.clone()));
+    let trials = group(harness).iter().map(|case| settled(name, case.name, outcome.clone()));
     let conclusion = libtest_mimic::run(arguments, trials.collect());
-    let chosen = CASES.iter().filter(|case| is_chosen(arguments, name, case.name));
+    let chosen = group(harness).iter().filter(|case| is_chosen(arguments, name, case.name));
     let rows: Vec<Row> = chosen.map(|case| Row::new(case, outcome.clone())).collect();
     let tests: Vec<Test<'_>> = rows.iter().map(Test::from).collect();
     if write_junit(junit, name, &tests) { conclusion.exit_code() } else { ExitCode::FAILURE }
 }
 
+#[cfg(test)]
+mod groups;
 #[cfg(test)]
 mod lists;
 #[cfg(test)]

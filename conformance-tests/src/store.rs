@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, async_trait};
 
+use crate::endurance::{NoControl, ServerControl};
 use crate::harness::NOT_ISOLATED;
 use crate::{Gate, Gated, Harness, OverTcp};
 
@@ -34,6 +35,8 @@ pub struct Store {
     gated: Option<ThroughGate>,
     spans_hosts: bool,
     isolated: Option<Isolate>,
+    runs_endurance: bool,
+    control: Box<dyn ServerControl>,
 }
 
 type Isolate = Box<dyn Fn(&str) -> Store + Send + Sync>;
@@ -117,6 +120,8 @@ impl Store {
             gated: None,
             spans_hosts: false,
             isolated: None,
+            runs_endurance: false,
+            control: Box::new(NoControl),
         }
     }
 
@@ -202,6 +207,20 @@ impl Store {
         self
     }
 
+    /// Selects the endurance group instead of the ordinary cases. See [`Harness::runs_endurance`].
+    #[must_use]
+    pub fn endurance(mut self) -> Self {
+        self.runs_endurance = true;
+        self
+    }
+
+    /// Sets the hooks of the endurance group. The stores of [`Store::isolating`] need them too.
+    #[must_use]
+    pub fn controlled_by(mut self, control: impl ServerControl + 'static) -> Self {
+        self.control = Box::new(control);
+        self
+    }
+
     /// Accepts a list of skipped cases, which is no longer needed. See [`Harness::ignored`].
     #[must_use]
     pub fn ignoring(mut self, list: &'static str) -> Self {
@@ -256,6 +275,14 @@ impl Harness for Store {
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
         Ok(Box::new(self.isolated.as_ref().ok_or(NOT_ISOLATED)?(namespace)))
+    }
+
+    fn runs_endurance(&self) -> bool {
+        self.runs_endurance
+    }
+
+    fn control(&self) -> &dyn ServerControl {
+        &*self.control
     }
 
     fn ignored(&self) -> &'static str {

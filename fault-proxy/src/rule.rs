@@ -21,6 +21,7 @@ pub struct When {
     pub(super) what: What,
     contains: Vec<Vec<u8>>,
     contains_one_of: Vec<Vec<u8>>,
+    one_in: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub(super) enum What {
 
 impl When {
     fn of(what: What) -> Self {
-        When { what, contains: Vec::new(), contains_one_of: Vec::new() }
+        When { what, contains: Vec::new(), contains_one_of: Vec::new(), one_in: 1 }
     }
 
     /// Requests: what a client sends.
@@ -63,8 +64,15 @@ impl When {
         self
     }
 
+    /// Only one in so many, at random. Zero and one mean all.
+    pub fn one_in(mut self, count: u32) -> Self {
+        self.one_in = count;
+        self
+    }
+
     fn matches(&self, message: &[u8]) -> bool {
-        self.contains.iter().all(|wanted| contains(message, wanted))
+        (self.one_in <= 1 || fastrand::u32(..self.one_in) == 0)
+            && self.contains.iter().all(|wanted| contains(message, wanted))
             && (self.contains_one_of.is_empty()
                 || self.contains_one_of.iter().any(|wanted| contains(message, wanted)))
     }
@@ -294,6 +302,14 @@ mod tests {
         assert!(!taken(b"a") && taken(b"b..a") && taken(b"ab") && !taken(b"ab"));
         assert!(rules.judge(Direction::ToClient, b"ab").doing.is_none());
         assert_eq!((rule.hits(), rule.captured()), (2, vec![b"b..a".to_vec(), b"ab".to_vec()]));
+    }
+
+    #[test]
+    fn a_rule_for_one_in_three_takes_about_a_third() {
+        let rules = Rules::default();
+        rules.add(&Rule::new(When::reply().one_in(3), Action::Hold, u64::MAX));
+        let taken = (0..3_000).filter(|_| rules.judge(Direction::ToClient, b"x").doing.is_some()).count();
+        assert!((750..1_250).contains(&taken), "{taken}");
     }
 
     #[test]

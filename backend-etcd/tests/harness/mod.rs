@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_etcd::{Endpoint, EtcdBackend, EtcdConfig, Secret};
@@ -107,7 +108,9 @@ impl Etcd {
         let mut config = EtcdConfig::new(addrs.iter().map(endpoint));
         config.prefix = self.prefix.clone();
         // The suite connects many at a time, on a machine that may be busy.
-        config.connect_timeout = Duration::from_secs(20);
+        if !endurance::is_requested() {
+            config.connect_timeout = Duration::from_secs(20);
+        }
         if !matches!(self.servers(), Servers::Plain(..)) {
             let client = PKI.client();
             config.encrypted = true;
@@ -152,6 +155,10 @@ impl Harness for Etcd {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn control(&self) -> &dyn ServerControl {
+        self
     }
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
@@ -201,5 +208,31 @@ impl FaultInjector for Etcd {
             _ => return Err("nobody wrote it yet".to_owned()),
         }
         Ok(())
+    }
+}
+
+#[async_trait]
+impl ServerControl for Etcd {
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        if condition == Condition::Restart { Ok(()) } else { Err("the harness can only restart the server") }
+    }
+
+    async fn begin(&self, _: Condition) -> Result<(), String> {
+        self.first_member().kill();
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        self.first_member().restart().map_err(|e| e.to_string())?;
+        Ok(Misconduct::default())
+    }
+
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        let keys = self.first_member().must(["get", "--prefix", "--keys-only", &format!("{}/", self.prefix)]);
+        Ok(keys.lines().filter(|line| !line.is_empty()).count() as u64)
     }
 }

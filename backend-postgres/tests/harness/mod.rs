@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_postgres::{
@@ -118,13 +119,19 @@ impl Postgres {
         config.mode = self.mode;
         if let Some((namespace, created)) = &self.scratch {
             // The role may not create tables.
-            let sql = || format!("{}{}", schema_sql(namespace), rights_sql(namespace, ROLE));
-            created.call_once(|| drop(self.place().expect("looked at before").server.sql(&sql())));
+            let mut sql = format!("{}{}", schema_sql(namespace), rights_sql(namespace, ROLE));
+            if endurance::is_requested() {
+                // A complete clean-up removes the marks of internal records too.
+                sql += &format!("GRANT DELETE ON {}.fence TO {ROLE};", namespace.as_str());
+            }
+            created.call_once(|| drop(self.place().expect("looked at before").server.sql(&sql)));
             config.namespace = namespace.clone();
         }
         config.pooler = if self.is_pooled() { Pooler::Transaction } else { Pooler::None };
         // The suite connects eight at a time, on a machine that may be busy.
-        config.connect_timeout = Duration::from_secs(20);
+        if !endurance::is_requested() {
+            config.connect_timeout = Duration::from_secs(20);
+        }
         config
     }
 
@@ -166,6 +173,10 @@ impl Harness for Postgres {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
+    }
+
+    fn control(&self) -> &dyn ServerControl {
+        self
     }
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
@@ -228,5 +239,46 @@ impl FaultInjector for Postgres {
             _ => return Err("nobody wrote it yet".to_owned()),
         }
         Ok(())
+    }
+}
+
+#[async_trait]
+impl ServerControl for Postgres {
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        match condition {
+            Condition::Restart if self.mode == Mode::Advisory => Err("a lease ends with its connection"),
+            Condition::Restart => Ok(()),
+            _ => Err("the harness can only restart the server"),
+        }
+    }
+
+    async fn begin(&self, _: Condition) -> Result<(), String> {
+        self.place()?.server.stop();
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        self.place()?.server.restart().map_err(|e| e.to_string())?;
+        Ok(Misconduct::default())
+    }
+
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        let namespace = self.scratch.as_ref().map_or("leasehold", |(namespace, _)| namespace.as_str());
+        let counts = ["leases", "locks", "fence", "fence_values"]
+            .map(|it| format!("(SELECT count(*) FROM {namespace}.{it})"));
+        let said = self.place()?.server.sql(&format!("SELECT {}", counts.join(" + ")));
+        said.parse().map_err(|_| said)
+    }
+
+    /// The harness is a superuser, for whom connections are reserved. So it counts those that are left for others.
+    async fn log_in(&self) -> Result<(), String> {
+        let left = "SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
+                    > count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()";
+        let said = self.place()?.server.try_sql(left).map_err(|e| e.to_string())?;
+        if said == "t" { Ok(()) } else { Err("only reserved connections are left".to_owned()) }
     }
 }

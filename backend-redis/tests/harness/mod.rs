@@ -7,12 +7,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_redis::{Address, RedisBackend, RedisConfig, Secret};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::redis::{
-    ClientAuth, Persistence, RedisCluster, RedisOptions, RedisSentinels, RedisServer,
+    ClientAuth, Keep, Persistence, RedisCluster, RedisOptions, RedisSentinels, RedisServer,
 };
 use leasehold_testkit::tls::Pki;
 
@@ -72,7 +73,9 @@ enum Servers {
 type Started = LazyLock<Result<Servers, String>>;
 
 static PLAIN: Started = LazyLock::new(|| {
-    let server = RedisServer::plain().map_err(|e| e.to_string())?;
+    // The endurance group restarts it.
+    let persistence = if endurance::is_requested() { Persistence::AppendAlways } else { Persistence::Off };
+    let server = RedisOptions::new().persistence(persistence).start().map_err(|e| e.to_string())?;
     let proxy = Proxy::start(server.addr(), Framing::Resp).map_err(|e| e.to_string())?;
     Ok(Servers::Plain(server, proxy))
 });
@@ -141,7 +144,9 @@ impl Redis {
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let mut config = RedisConfig::new(address);
         // The suite connects eight at a time, on a machine that may be busy.
-        config.connect_timeout = Duration::from_secs(20);
+        if !endurance::is_requested() {
+            config.connect_timeout = Duration::from_secs(20);
+        }
         config.namespace = self.namespace.parse().expect("legal");
         if !matches!(self.servers(), Servers::Plain(..)) {
             let client = PKI.client();
@@ -216,6 +221,10 @@ impl Harness for Redis {
         true
     }
 
+    fn control(&self) -> &dyn ServerControl {
+        self
+    }
+
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
         Ok(Box::new(Redis { namespace: namespace.to_owned(), ..*self }))
     }
@@ -270,5 +279,39 @@ impl FaultInjector for Redis {
             _ => return Err("nobody wrote it yet".to_owned()),
         }
         Ok(())
+    }
+}
+
+#[async_trait]
+impl ServerControl for Redis {
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        match condition {
+            Condition::BlockedWrites | Condition::Restart if std::ptr::eq(self.started, &PLAIN) => Ok(()),
+            _ => Err("the harness can only block writes or restart, on the plain server"),
+        }
+    }
+
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        match condition {
+            Condition::Restart => self.primary("").stop(),
+            _ => drop(self.primary("").must(["CONFIG", "SET", "min-replicas-to-write", "1"])),
+        }
+        Ok(())
+    }
+
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        match condition {
+            Condition::Restart => self.primary("").restart(Keep::Data).map_err(|e| e.to_string())?,
+            _ => drop(self.primary("").must(["CONFIG", "SET", "min-replicas-to-write", "0"])),
+        }
+        Ok(Misconduct::default())
+    }
+
+    fn has_size(&self) -> bool {
+        !std::ptr::eq(self.started, &CLUSTER)
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        Ok(self.primary("").must(["KEYS", &format!("lh:{}:*", self.namespace)]).items().len() as u64)
     }
 }

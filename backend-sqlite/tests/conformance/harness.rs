@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leasehold_conformance::endurance::ServerControl;
 use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_sqlite::{SqliteBackend, SqliteConfig};
@@ -46,6 +47,10 @@ impl Harness for Sqlite {
         Ok(self)
     }
 
+    fn control(&self) -> &dyn ServerControl {
+        self
+    }
+
     fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
         Ok(Box::new(Sqlite::default()))
     }
@@ -88,5 +93,20 @@ impl Gated for Sqlite {
         gate: Gate,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         Ok(gate.wrap(self.connect(context).await?))
+    }
+}
+
+#[async_trait]
+impl ServerControl for Sqlite {
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        let sql = "SELECT (SELECT count(*) FROM leasehold_leases) + (SELECT count(*) FROM leasehold_fence) \
+                   + (SELECT count(*) FROM leasehold_fence_values)";
+        let options = SqliteConnectOptions::new().filename(self.path());
+        let mut raw = options.connect().await.map_err(|e| e.to_string())?;
+        sqlx::query_scalar(sql).fetch_one(&mut raw).await.map_err(|e| e.to_string())
     }
 }

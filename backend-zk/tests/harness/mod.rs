@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
-use leasehold_testkit::zk::ZkOptions;
+use leasehold_testkit::zk::{ZkOptions, ZkServer};
 use leasehold_zk::{Endpoint, Secret, ZkBackend, ZkConfig};
 use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 
@@ -31,7 +32,7 @@ const DIGEST: &str = "VievAzx3rToI268m+i61YwmNT8Q=";
 
 /// What is running, and how to reach it.
 pub struct Server {
-    _running: Running,
+    running: Running,
     /// Where an operator comes in, in the clear and past every proxy.
     straight: SocketAddr,
     login: Option<String>,
@@ -109,7 +110,7 @@ impl Server {
 
     fn new(running: Running, clients: SocketAddr, straight: SocketAddr) -> Result<Self, String> {
         let proxy = Proxy::start(clients, Framing::Reads).map_err(|e| e.to_string())?;
-        Ok(Server { _running: running, straight, login: None, proxy, pki: None })
+        Ok(Server { running, straight, login: None, proxy, pki: None })
     }
 
     /// The settings of a client that comes in at `addr`.
@@ -118,7 +119,9 @@ impl Server {
         let mut config = ZkConfig::new([Endpoint { host, port }]);
         (config.root, config.tick) = (root.to_owned(), ZkOptions::TICK);
         // All cases connect at once, on a machine that may be busy with more than that.
-        config.connect_timeout = Duration::from_secs(20);
+        if !endurance::is_requested() {
+            config.connect_timeout = Duration::from_secs(20);
+        }
         if let Some(pki) = &self.pki {
             let client = pki.client();
             config.encrypted = true;
@@ -164,6 +167,11 @@ impl Zk {
         self.server.as_ref().map_err(Clone::clone)
     }
 
+    fn standalone(&self) -> Result<&'static ZkServer, &'static str> {
+        let server = self.server().ok().and_then(|server| server.running.downcast_ref());
+        server.ok_or("the harness restarts only a standalone server")
+    }
+
     fn dir(&self, name: &LeaseName) -> String {
         format!("{}/lease/{}", self.root, name.percent_encoded())
     }
@@ -201,6 +209,10 @@ impl Harness for Zk {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn control(&self) -> &dyn ServerControl {
+        self
     }
 
     fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
@@ -259,5 +271,35 @@ impl FaultInjector for Zk {
             _ => return Err("nobody wrote it yet".to_owned()),
         }
         Ok(())
+    }
+}
+
+#[async_trait]
+impl ServerControl for Zk {
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        match condition {
+            Condition::Restart => self.standalone().map(drop),
+            _ => Err("the harness can only restart the server"),
+        }
+    }
+
+    async fn begin(&self, _: Condition) -> Result<(), String> {
+        self.standalone()?.kill();
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        self.standalone()?.restart().map_err(|e| e.to_string())?;
+        Ok(Misconduct::default())
+    }
+
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        let server = self.server()?;
+        let operator = Operator::with(server.straight, server.login.as_deref()).await;
+        Ok(operator.0.count_descendants_number(&self.root).await.map_err(|e| e.to_string())? as u64)
     }
 }

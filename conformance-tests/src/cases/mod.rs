@@ -10,6 +10,7 @@ pub(crate) mod clock;
 pub(crate) mod collection;
 pub(crate) mod config;
 pub(crate) mod convert;
+pub(crate) mod endurance;
 pub(crate) mod expiry;
 pub(crate) mod facet;
 pub(crate) mod fault;
@@ -33,6 +34,7 @@ pub(crate) mod revoke;
 pub(crate) mod semaphore;
 pub(crate) mod shared;
 pub(crate) mod skew;
+pub(crate) mod store_rules;
 pub(crate) mod wait;
 
 use std::time::Duration;

@@ -15,7 +15,10 @@ pub(crate) async fn expired_grant_is_not_revived(bench: Bench) -> Result<(), Fai
     let name = bench.name();
     let grant = a.grant(&name, a.ttl()).await?;
     let gone = async || Ok(b.store_inspect(&name).await?.holders.is_empty().then_some(()));
-    bench.until("the grant expires", a.ttl() * 2, gone).await?;
+    let lag = a.profile().expiry_lag;
+    bench.until("the grant expires", a.ttl() * 2 + lag, gone).await?;
+    // Where clients judge expiry, one may see it this much later than another.
+    bench.pass(lag).await;
     let answer = a.renew(&grant.claim(), a.long_ttl()).await?;
     check!(matches!(answer, RenewAnswer::Lost(_)), "expected `Lost` for an expired grant, got {answer:?}");
     check!(b.is_free(&name).await?.is_some(), "expected a free name, but renewing an expired grant took it");

@@ -2,6 +2,7 @@
 
 use leasehold_core::{Declared, LeaseBackend, Order, TtlChange};
 
+use crate::case::has_readers;
 use crate::presence::Presence;
 use crate::{CASES, Case, Fault, Need, Outcome, Row};
 
@@ -57,6 +58,7 @@ enum Cases {
 impl Cases {
     fn include(self, case: &Case) -> bool {
         match self {
+            _ if crate::endurance::includes(case) => false,
             Cases::Named(prefixes) => prefixes.iter().any(|prefix| case.name.starts_with(prefix)),
             Cases::Needing(need) => case.needs.contains(&need),
             Cases::NeedingFaults => [Fault::LoseRecord, Fault::CorruptRecord, Fault::LoseNextReply]
@@ -87,7 +89,7 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
         ("FIFO order", profile.order == Order::Fifo, Named(&["wait/waiters_are_served_past", "wait/a_try_does_not_pass"])),
         ("TTL changes", profile.ttl_change != TtlChange::Refused, Needing(Need::TtlChange)),
         ("minimum hold", yes(profile.keep_for), Needing(Need::KeepFor)),
-        ("shared locks", yes(profile.shared) || (fenced && yes(profile.joint_renewal)), Named(&["shared/"])),
+        ("shared locks", has_readers(backend), Named(&["shared/"])),
         ("semaphores", fenced, Named(&["semaphore/"])),
         ("watching several names", facets.observe.is_some(), Needing(Need::OBSERVE)),
         ("downgrades", facets.convert.is_some(), Needing(Need::CONVERT)),

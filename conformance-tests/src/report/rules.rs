@@ -5,7 +5,7 @@ use crate::Case;
 const RULES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/rules.rs"));
 
 impl Case {
-    /// The rule that this case checks, in one sentence. `None` for a case that is not in [`crate::CASES`].
+    /// The rule that this case checks, in one sentence. `None` for a case that is not the suite's own.
     pub fn rule(&self) -> Option<&'static str> {
         RULES.iter().find(|(name, _)| *name == self.name).map(|(_, rule)| *rule)
     }
@@ -20,7 +20,7 @@ mod tests {
     #[test]
     fn every_case_has_a_rule_of_its_own() {
         let mut seen = BTreeSet::new();
-        for case in CASES {
+        for case in CASES.iter().chain(crate::endurance::CASES) {
             let rule =
                 case.rule().unwrap_or_else(|| panic!("the function of {} needs a doc comment", case.name));
             assert!(

@@ -3,6 +3,7 @@
 mod client;
 mod defects;
 mod ends;
+mod endurance;
 mod histories;
 mod isolation;
 mod migrating;

@@ -1,0 +1,192 @@
+//! The endurance group in small, on a record store in memory whose requests take time and can be refused.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl, Sizes};
+use leasehold_conformance::{Outcome, Store, Suite};
+use leasehold_core::{BackendContext, BootTime, ErrorKind};
+use leasehold_record::{
+    Body, Options, Reading, RecordBackend, RecordStore, Replacement, StoreError, Written, async_trait,
+};
+use parking_lot::Mutex;
+
+use crate::support::{Connection, Memory};
+
+const RETRY_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+struct State {
+    outage: Option<Condition>,
+    /// By how much, and one reply in how many.
+    delay: Option<(Duration, u32)>,
+    seen: Misconduct,
+}
+
+#[derive(Clone)]
+struct Server {
+    store: Memory,
+    state: Arc<Mutex<State>>,
+}
+
+#[async_trait]
+impl ServerControl for Server {
+    fn sizes(&self) -> Option<Sizes> {
+        Some(Sizes::small())
+    }
+
+    fn offers(&self, _: Condition) -> Result<(), &'static str> {
+        Ok(())
+    }
+
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        match condition {
+            Condition::Delay { by, one_in } => self.state.lock().delay = Some((by, one_in)),
+            outage => self.state.lock().outage = Some(outage),
+        }
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        Ok(std::mem::take(&mut *self.state.lock()).seen)
+    }
+
+    fn has_size(&self) -> bool {
+        true
+    }
+
+    async fn size(&self) -> Result<u64, String> {
+        Ok(self.store.contents.lock().records.len() as u64)
+    }
+}
+
+struct Remote {
+    inner: Connection,
+    state: Arc<Mutex<State>>,
+    context: BackendContext,
+    /// The end of the last `Retry-After`.
+    quiet_until: BootTime,
+}
+
+impl Remote {
+    /// One round trip, in which the server applies `request` unless it refuses it.
+    async fn trip<T>(
+        &mut self,
+        is_write: bool,
+        request: impl AsyncFnOnce(&mut Connection) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let (now, outage, delay) = {
+            let (now, mut state) = (self.context.now(), self.state.lock());
+            state.seen.early_requests += u64::from(now < self.quiet_until);
+            (now, state.outage, state.delay)
+        };
+        let result = match outage {
+            Some(Condition::Denial) => Err(StoreError::refused(ErrorKind::PermissionDenied, "denied")),
+            Some(Condition::Throttling) => {
+                self.quiet_until = now + RETRY_AFTER;
+                Err(StoreError::throttled("slow down", Some(RETRY_AFTER)))
+            }
+            Some(Condition::BlockedWrites) if is_write => Err(StoreError::throttled("locked", None)),
+            Some(Condition::Restart) => Err(StoreError::unknown(ErrorKind::Unavailable, "reset")),
+            _ => request(&mut self.inner).await,
+        };
+        if let Some((by, _)) = delay.filter(|(by, one_in)| !by.is_zero() && fastrand::u32(..*one_in) == 0) {
+            self.context.sleep(by).await;
+        }
+        result
+    }
+}
+
+impl Drop for Remote {
+    fn drop(&mut self) {
+        let mut state = self.state.lock();
+        state.seen.dropped_connections += u64::from(state.outage.is_some());
+    }
+}
+
+#[async_trait]
+impl RecordStore for Remote {
+    async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
+        self.trip(false, async |store| store.read(key).await).await
+    }
+
+    async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
+        self.trip(true, async |store| store.write(key, expected, body).await).await
+    }
+
+    async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        self.trip(false, async |store| store.read_many(keys).await).await
+    }
+
+    async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
+        self.trip(true, async |store| store.replace_many(records).await).await
+    }
+
+    async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
+        self.trip(false, async |store| store.list(from, limit).await).await
+    }
+
+    async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
+        self.trip(true, async |store| store.delete(key, expected).await).await
+    }
+}
+
+/// Runs a case on a store that reads and writes `batch` records in a request.
+fn passes(name: &str, batch: usize) {
+    let suite = Suite::new(move || {
+        let mut options = Options::new("record-remote");
+        (options.can_list, options.keys_per_read, options.keys_per_write) = (true, batch, batch);
+        let server = Server { store: Memory { options, contents: Arc::default() }, state: Arc::default() };
+        let control = server.clone();
+        let connect = move |context: BackendContext| {
+            let Server { store, state } = server.clone();
+            RecordBackend::connect(store.options.clone(), context.clone(), move || {
+                let (inner, state) = (store.connection(context.clone(), None), Arc::clone(&state));
+                std::future::ready(Ok(Remote {
+                    inner,
+                    state,
+                    context: context.clone(),
+                    quiet_until: BootTime::ZERO,
+                }))
+            })
+        };
+        Box::new(Store::new("record", connect).on_context_clock().controlled_by(control))
+    });
+    let case = endurance::CASES.iter().find(|case| case.name.ends_with(name)).expect("a case");
+    let mut outcome = None;
+    suite.expect("connected").run(&[case], 1, &AtomicBool::new(false), |row| outcome = Some(row.outcome));
+    assert_eq!(outcome, Some(Outcome::Passed));
+}
+
+macro_rules! pass {
+    ($batch:literal: $($name:ident),+) => {$(
+        #[test]
+        fn $name() {
+            super::passes(stringify!($name), $batch);
+        }
+    )+};
+}
+
+mod one_by_one {
+    pass!(1:
+        jitter_causes_no_safety_failure,
+        slow_store_keeps_its_holder,
+        many_readers_are_kept,
+        many_permits_are_kept,
+        many_leases_are_kept,
+        overload_costs_only_the_excess,
+        waiting_clients_leave_room,
+        reading_clients_leave_room,
+        tokens_rise_after_a_clean_up,
+        single_use_names_leave_nothing,
+        denials_end_nobody,
+        throttling_ends_nobody,
+        blocked_writes_end_nobody,
+        restart_ends_nobody
+    );
+}
+
+mod in_batches {
+    pass!(16: many_readers_are_kept, many_permits_are_kept, many_leases_are_kept, blocked_writes_end_nobody);
+}

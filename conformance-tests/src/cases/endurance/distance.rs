@@ -1,0 +1,74 @@
+//! A store whose replies are slow or uneven.
+
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use super::HOLD;
+use crate::case::{check, in_time};
+use crate::endurance::jittery::{self, Jittery};
+use crate::endurance::site::{Site, all_held, retire};
+use crate::{Bench, Failed, FailureKind, Outcome, Suite};
+
+const SLOW: Duration = Duration::from_millis(1_500);
+/// Behind jitter, an ordinary case takes longer than usual.
+const JITTERED_CASE_LIMIT: Duration = Duration::from_secs(180);
+/// Leaves connections for the endurance cases that run beside this one.
+const AT_ONCE_MAX: usize = 6;
+const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
+/// The case of a small run: it depends on two clients' views of one expiry.
+const SMALL_FILTER: &str = "renew/expired_grant_is_not_revived";
+
+/// If every request takes 1.5 s from the first connection on, a client connects, and its holder keeps its lease.
+pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Failed> {
+    Site::run(bench, async |site| {
+        let link = site.link(SLOW).await?;
+        let client = link.client().await?;
+        let sent = site.context().now();
+        let lease = client.lock(site.name()).wait(HOLD).acquire().await?;
+        let took = site.context().now().since(sent);
+        check!(took >= SLOW, "expected the acquire to meet a delay of {SLOW:?}, but it took {took:?}");
+        site.sleep(HOLD).await;
+        all_held("leases", std::slice::from_ref(&lease))?;
+        lease.complete().await?;
+        retire(&client).await;
+        Ok(())
+    })
+    .await
+}
+
+/// If a third of the replies are 80 ms late, the ordinary suite reports no safety failure.
+pub(crate) async fn jitter_causes_no_safety_failure(bench: Bench) -> Result<(), Failed> {
+    let (harness, factory) = (bench.store(), bench.factory()?);
+    let (proxy, rule) = harness.over_tcp().ok().map(|tcp| jittery::proxy(tcp.server())).transpose()?.unzip();
+    let is_small = harness.control().sizes().is_some_and(|sizes| sizes.is_small);
+    let cases = Suite::chosen(if is_small { SMALL_FILTER } else { "" });
+    let suite = Suite::new(move || Box::new(Jittery { inner: factory(), proxy: proxy.clone() }));
+    let suite = suite.map_err(Failed::new)?.limited_to(JITTERED_CASE_LIMIT);
+    let (mut rows, never) = (Vec::new(), AtomicBool::new(false));
+    // This blocks the case's thread, on which nothing else runs.
+    suite.run(&cases, harness.cases_at_once().min(AT_ONCE_MAX), bench.stop().unwrap_or(&never), |row| {
+        rows.push(row)
+    });
+    suite.clean_up(CLEAN_UP_LIMIT);
+    bench.go_on()?;
+
+    let unsafe_rows = rows.iter().filter(|row| row.failure == Some(FailureKind::Safety));
+    let failures: Vec<_> = unsafe_rows
+        .filter_map(|row| match &row.outcome {
+            Outcome::Failed(why) => Some(format!("{}: {why}", row.case.name)),
+            _ => None,
+        })
+        .collect();
+    check!(
+        failures.is_empty(),
+        "expected no safety failure, got {}:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
+    check!(rule.is_none_or(|rule| rule.hits() > 0), "expected late replies, but none passed the proxy");
+    // Timing failures are excused, but a run that consists of them has shown nothing.
+    let passed = rows.iter().filter(|row| row.outcome == Outcome::Passed).count();
+    let late = rows.iter().filter(|row| row.failure.is_some()).count();
+    in_time!(passed > late, "expected most cases to pass, but {passed} did and {late} missed a time bound");
+    Ok(())
+}

@@ -1,0 +1,130 @@
+//! Names that are used once.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use leasehold_core::{Error, Lease, LeaseClient, OwnerId, Token};
+
+use super::HOLD;
+use crate::case::{check, has_readers};
+use crate::endurance::site::{Site, retire};
+use crate::{Bench, Failed};
+
+/// How many tasks use names at once.
+const TASKS: usize = 4;
+/// Between two clean-ups. Some records go only once they have expired.
+const CLEAN_UP_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+enum Primitive {
+    Lock,
+    Several,
+    Election,
+    Reader,
+    Permit,
+    Period,
+}
+
+/// A name, and the token that it was granted with.
+struct Used(Primitive, String, Token);
+
+/// After many single-use names of every primitive and a clean-up, each name gets a larger token than before.
+pub(crate) async fn tokens_rise_after_a_clean_up(bench: Bench) -> Result<(), Failed> {
+    Site::run(bench, async |site| {
+        let link = site.link(Duration::ZERO).await?;
+        let client = link.client().await?;
+        let used = use_names(site, &client, site.sizes.names / 4 + 1).await?;
+        client.collect_garbage().await?;
+        retire(&client).await;
+        // A new client remembers no token.
+        let client = link.client().await?;
+        for Used(primitive, name, before) in used {
+            let after = use_name(&client, primitive, &name).await?;
+            check!(
+                after > before,
+                "expected a token above {before} for the {primitive:?} {name}, got {after}"
+            );
+        }
+        retire(&client).await;
+        Ok(())
+    })
+    .await
+}
+
+/// After many single-use names of every primitive, rising and random, a clean-up returns the store to its former size.
+pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), Failed> {
+    Site::run(bench, async |site| {
+        let link = site.link(Duration::ZERO).await?;
+        let client = link.client().await?;
+        let size = async || site.hook(async |control| control.size().await).await;
+        // The first use creates what a namespace has once.
+        use_names(site, &client, 1).await?;
+        client.collect_garbage().await?;
+        let before = size().await?;
+
+        let used = use_names(site, &client, site.sizes.names).await?.len();
+        let give_up = site.context().now() + HOLD * 2;
+        let after = loop {
+            client.collect_garbage().await?;
+            let after = size().await?;
+            if after <= before || site.context().now() >= give_up {
+                break after;
+            }
+            site.sleep(CLEAN_UP_EVERY).await;
+        };
+        check!(
+            after <= before,
+            "expected a size of {before} again after {used} names and a clean-up, got {after}"
+        );
+
+        let lease = client.lock(site.name()).try_acquire().await?;
+        let with_lease = size().await?;
+        check!(with_lease > 0, "expected the harness to count a held lease, but its size is 0");
+        lease.complete().await?;
+        retire(&client).await;
+        Ok(())
+    })
+    .await
+}
+
+/// Uses `count` names for each primitive that the store supports. Every other name is random, and the rest rise.
+async fn use_names(site: &Site, client: &LeaseClient, count: usize) -> Result<Vec<Used>, Failed> {
+    let mut primitives = vec![Primitive::Lock, Primitive::Several, Primitive::Election];
+    if client.backend().facets().fenced.is_some() {
+        primitives.extend([Primitive::Permit, Primitive::Period]);
+    }
+    if has_readers(&**client.backend()) {
+        primitives.push(Primitive::Reader);
+    }
+    let prefix = site.name();
+    let uses = (0..count).flat_map(|nth| primitives.iter().map(move |primitive| (nth, *primitive)));
+    let used = stream::iter(uses).map(async |(nth, primitive)| {
+        let tail = if nth % 2 == 0 { format!("{nth:08}") } else { OwnerId::random().fingerprint() };
+        let name = format!("{prefix}/{primitive:?}-{tail}");
+        let token = use_name(client, primitive, &name).await?;
+        Ok(Used(primitive, name, token))
+    });
+    used.buffer_unordered(TASKS).try_collect().await
+}
+
+async fn use_name(client: &LeaseClient, primitive: Primitive, name: &str) -> Result<Token, Failed> {
+    let (lock, token) = (client.lock(name), async |lease: &Lease| lease.token());
+    let token = match primitive {
+        Primitive::Lock => Some(lock.run(token).await?),
+        Primitive::Several => {
+            client.lock_all([name, &format!("{name}+")]).run(async |leases| leases.token(name)).await?
+        }
+        Primitive::Election => Some(client.election(name).run(token).await?),
+        Primitive::Reader => Some(lock.shared().run(token).await?),
+        // With one permit, each use has the same lease name.
+        Primitive::Permit => Some(lock.limit(1).run(token).await?),
+        Primitive::Period => {
+            let once = lock.clone().once_for("key");
+            let token = once.run(async |lease| Ok::<_, Error>(lease.token())).await?;
+            // A finished period goes only on request.
+            lock.reset_periods(None).await?;
+            token
+        }
+    };
+    token.ok_or_else(|| Failed::new(format!("expected the {primitive:?} {name} to run, but it did not")))
+}

@@ -1,0 +1,76 @@
+//! How large the endurance cases are.
+
+use std::time::Duration;
+
+use leasehold_core::Profile;
+
+/// The sizes of the endurance cases. Start with [`Sizes::full`] or [`Sizes::small`], and assign the fields that differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Sizes {
+    /// The distance at which one client holds many leases, readers or permits.
+    pub round_trip: Duration,
+    /// Leases in one client.
+    pub leases: usize,
+    /// Leases in one client, 250 ms away.
+    pub too_many_leases: usize,
+    /// Readers of one name in one client.
+    pub readers: usize,
+    /// Permits in one call.
+    pub permits: u32,
+    /// Clients that wait for one name.
+    pub waiting_clients: usize,
+    /// Clients that read one name, 70 ms away.
+    pub reading_clients: usize,
+    /// Single-use names for each primitive.
+    pub names: usize,
+    pub(crate) is_small: bool,
+}
+
+impl Sizes {
+    /// What a store should hold.
+    pub const fn full() -> Self {
+        Sizes {
+            round_trip: Duration::from_millis(5),
+            leases: 10_000,
+            too_many_leases: 1_000,
+            readers: 100,
+            permits: 800,
+            waiting_clients: 200,
+            reading_clients: 40,
+            names: 200,
+            is_small: false,
+        }
+    }
+
+    /// Less load at a greater distance, for every test run. Time is virtual if the store is
+    /// [on the context's clock](crate::Harness::on_context_clock), and its calls must then wait for nothing but that clock.
+    /// Only one ordinary case runs behind jitter.
+    pub const fn small() -> Self {
+        Sizes {
+            round_trip: Duration::from_millis(25),
+            leases: 200,
+            too_many_leases: 400,
+            readers: 30,
+            permits: 160,
+            waiting_clients: 12,
+            reading_clients: 8,
+            names: 10,
+            is_small: true,
+        }
+    }
+
+    /// [`Sizes::full`], within the limits that the server of a built-in store imposes.
+    pub fn of(profile: &Profile) -> Self {
+        let full = Sizes::full();
+        match profile.name {
+            // Every renewal is an HTTP request.
+            "k8s" | "s3" => Sizes { leases: 1_000, names: 50, ..full },
+            // Every lease has a connection. A client opens 64, and the permits share the server with other cases.
+            "postgres-advisory" => Sizes { leases: 60, too_many_leases: 100, permits: 16, ..full },
+            // The server takes 60 connections from one address, and all clients of a run have the same.
+            "zk" => Sizes { waiting_clients: 25, reading_clients: 25, ..full },
+            _ => full,
+        }
+    }
+}
