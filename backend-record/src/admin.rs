@@ -2,52 +2,86 @@
 
 use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
 use futures_util::{TryStreamExt, stream};
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{
     BackendError, ErrorKind, Examine, Finding, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page,
-    Released, Token, async_trait,
+    RecordKind, Released, Removal, Thoroughness, Token, Verification, async_trait,
 };
 
-use crate::call::{Call, Client, Scan, Slot};
+use crate::call::{Call, Client, Slot};
 use crate::format::{Data, Lease, META, Meta, Queue, StoredToken, Values};
 use crate::pool::Does;
+use crate::scan::Scan;
+
+/// Which free names a collection removes.
+#[derive(Clone, Copy)]
+pub(crate) enum Sweep {
+    All,
+    /// In the background: those with a token up to this one. It spares the notes of forced releases, records that another
+    /// program uses, and half of the connections.
+    UpTo(Token),
+}
 
 impl Call<'_> {
     /// Deletes the records of the free names among `names`, and returns their number. Unreadable records stay.
-    async fn collect_leases(&mut self, names: &[LeaseName]) -> Result<u64, BackendError> {
-        self.extend();
-        let raw = self.read_many(names.iter().map(Lease::key).collect()).await?;
-        let seen = names.iter().zip(raw).filter_map(|(name, raw)| self.judge(name, Some(raw)).ok());
-        let free: Vec<_> = seen.filter(|seen| seen.live().is_none()).map(|seen| seen.slot).collect();
+    pub(crate) async fn collect_leases(
+        &mut self,
+        names: &[LeaseName],
+        sweep: Sweep,
+    ) -> Result<u64, BackendError> {
+        let (mut free, connections) = (Vec::new(), self.client.options.connections);
+        for (name, raw) in names.iter().zip(self.read_many(names.iter().map(Lease::key).collect()).await?) {
+            let is_foreign = raw.foreign.is_some();
+            let Ok(seen) = self.judge(name, Some(raw)) else { continue };
+            let Lease { token, revoked, .. } = &seen.slot.data;
+            let is_due = match sweep {
+                Sweep::All => true,
+                Sweep::UpTo(old) => !is_foreign && revoked.is_none() && *token <= Some(StoredToken(old)),
+            };
+            if is_due && seen.live().is_none() {
+                free.push(seen.slot);
+            }
+        }
         // The floor comes first, so no token is ever forgotten (I2).
         if let Some(highest) = free.iter().filter_map(|slot| slot.data.token).max() {
-            self.extend();
             self.update_meta(|meta| {
                 meta.raise_floor(highest.0);
                 meta.collected = meta.collected.max(Some(highest));
             })
             .await?;
         }
-        let mut removed = 0;
-        for slot in &free {
-            self.extend();
-            removed += u64::from(self.delete(slot).await?);
-        }
-        Ok(removed)
+        let at_once = if matches!(sweep, Sweep::All) { connections } else { connections.div_ceil(2) };
+        self.delete_all(free, at_once).await
     }
 
-    async fn collect_queues(&mut self, names: &[LeaseName]) -> Result<(), BackendError> {
-        self.extend();
+    async fn collect_queues(&mut self, names: &[LeaseName]) -> Result<u64, BackendError> {
+        let mut empty = Vec::new();
         for raw in self.read_many(names.iter().map(Queue::key).collect()).await? {
             let Ok(mut queue) = self.decode(Some(raw)) else { continue };
             self.client.prune(&mut queue);
             if queue.data.entries.is_empty() {
-                self.extend();
-                self.delete(&queue).await?;
+                empty.push(queue);
             }
         }
-        Ok(())
+        self.delete_all(empty, self.client.options.connections).await
+    }
+
+    /// Deletes the records that are unchanged, and returns their number.
+    async fn delete_all<T: Data>(&self, slots: Vec<Slot<T>>, at_once: usize) -> Result<u64, BackendError> {
+        let (mut deletions, mut removed) = (FuturesUnordered::new(), 0);
+        for slot in slots {
+            if deletions.len() >= at_once {
+                removed += u64::from(deletions.try_next().await? == Some(true));
+            }
+            let mut call = self.clone();
+            deletions.push(async move { call.delete(&slot).await });
+        }
+        while let Some(is_deleted) = deletions.try_next().await? {
+            removed += u64::from(is_deleted);
+        }
+        Ok(removed)
     }
 }
 
@@ -97,11 +131,14 @@ impl LeaseAdmin for Client {
     }
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        if !self.options.can_delete {
+            return Ok(0);
+        }
         let mut call = self.call("collect", None);
         let (mut leases, mut queues) = (Scan::of::<Lease>("", None), Scan::of::<Queue>("", None));
         let mut removed = 0;
         while let names @ [_, ..] = &call.next_names(&mut leases).await?[..] {
-            removed += call.collect_leases(names).await?;
+            removed += call.collect_leases(names, Sweep::All).await?;
         }
         while let names @ [_, ..] = &call.next_names(&mut queues).await?[..] {
             call.collect_queues(names).await?;
@@ -109,13 +146,24 @@ impl LeaseAdmin for Client {
         Ok(removed)
     }
 
+    fn can_delete(&self) -> bool {
+        self.options.can_delete
+    }
+
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        let (mut call, mut scan, mut count) = (self.call("count", None), Scan::of::<Lease>("", None), 0);
+        while count < enough
+            && let found @ 1.. = call.next_names(&mut scan).await?.len()
+        {
+            count += found as u64;
+        }
+        Ok(Some(count))
+    }
+
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         let mut call = self.call("forget", Some(name));
         // These values list the readers of a lock. A delayed renewal would revive its group without them.
-        let lock = name.as_str().strip_prefix(LeaseName::RESERVED).and_then(|rest| rest.split_once('/'));
-        // Pages of finished keys list no readers, and are removed while the lock is held.
-        let lock = lock.filter(|(kind, _)| !kind.starts_with("once-keys-"));
-        if let Some(lock) = lock.and_then(|(_, lock)| LeaseName::new(lock).ok())
+        if let Some(lock) = RecordKind::lock_of(name, Removal::WithGroup)
             && !call.bury(&lock).await?
         {
             return Ok(false);
@@ -139,6 +187,10 @@ impl Movable for Client {
         Ok(self.call("epoch", None).read_meta().await?.epoch)
     }
 
+    async fn has_granted(&self) -> Result<bool, BackendError> {
+        self.call("has_granted", None).has_granted().await
+    }
+
     fn fenced_names(&self) -> NameStream<'_> {
         let pages = stream::try_unfold(Scan::of::<Values>("", None), move |mut scan| async move {
             let names = self.call("fenced_names", None).next_names(&mut scan).await?;
@@ -154,5 +206,9 @@ impl Movable for Client {
 impl Examine for Client {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         self.call("examine", None).send(Does::Read, |store| store.examine()).await
+    }
+
+    async fn verify_rules(&self, thoroughness: Thoroughness) -> Result<Verification, BackendError> {
+        crate::verify::run(self, thoroughness).await
     }
 }

@@ -57,7 +57,7 @@ pub(crate) async fn run(client: &LeaseClient, args: &LimitArgs) -> Result<Ending
         Some((0, _)) => format!("{name:?} is paused: jobs wait for a higher limit, or for --reset\n"),
         Some((limit, true)) => format!("{name:?} has a limit of {limit}, whatever --limit says\n"),
         Some((limit, false)) => format!("{name:?} has a limit of {limit}\n"),
-        None => format!("{name:?} has not been used as a semaphore\n"),
+        None => format!("{name:?} has no stored limit: it is not in use as a semaphore\n"),
     })
 }
 

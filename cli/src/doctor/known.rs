@@ -72,6 +72,12 @@ pub(super) const NO_TOKEN: Diagnosis = Diagnosis::new(
      quorum have lost their data.",
     "After a migration use the new store. Otherwise do what the message says.",
 );
+pub(super) const BROKEN_RULE: Diagnosis = Diagnosis::new(
+    "LH018",
+    Severity::Error,
+    "The store breaks a rule of compare-and-swap, so a name can get two holders, or none.",
+    "Check any proxy or cache in front of it, and report it to the backend's author; `leasehold conformance` tries more rules.",
+);
 pub(super) const TTL: Diagnosis = Diagnosis::new(
     "LH020",
     Severity::Error,
@@ -90,13 +96,20 @@ pub(super) const SLOW: Diagnosis = Diagnosis::new(
     "The store's latency is high for this ttl: a few consecutive slow responses lose a lease.",
     "Choose a longer ttl, or a faster store.",
 );
+pub(super) const GROWN: Diagnosis = Diagnosis::new(
+    "LH023",
+    Severity::Note,
+    "Many records have accumulated, as they do if names are used only once.",
+    "Run `leasehold gc` regularly. Fenced values go only with `gc --forget NAME`, and finished periods with `reset-periods`.",
+);
 
 /// All of them, by id.
 pub(crate) fn all() -> Vec<&'static Diagnosis> {
     let mut all = vec![
         &CONFIG, &SCHEME, &DEMAND, &AWAY, &SILENT, &RIGHTS, &UNFIT, &CORRUPT, &OTHER, &LIST, &NO_TOKEN, &TTL,
-        &TOO_SLOW, &SLOW,
+        &TOO_SLOW, &SLOW, &GROWN,
     ];
+    all.push(&BROKEN_RULE);
     all.extend(leasehold::diagnoses());
     all.sort_by_key(|diagnosis| diagnosis.id);
     all

@@ -4,7 +4,7 @@
 //!    error, and the last one.
 //! 2. The store looks at its own settings ([`leasehold::Examine`]).
 //! 3. A name of the doctor's own is acquired, renewed and released a few times, and the round trips are compared with
-//!    what a ttl leaves time for ([`trips`]).
+//!    what a ttl leaves time for ([`trips`]). Then its records are counted ([`growth`]).
 //! 4. Everything is shown at once: what the store promises, what was measured, how leases would be renewed, what was found.
 //!
 //! The exit code is that of the worst finding: 0 for none and for notes, 1 for a warning, 2 for an error.
@@ -13,6 +13,7 @@
 //! * The store hangs: each step ends with the operation timeout, and that is a finding.
 //! * A probe's outcome is unknown: the client cleans up behind it, and the grant ends within the ttl of the probe.
 
+mod growth;
 pub(crate) mod known;
 mod trips;
 
@@ -125,8 +126,18 @@ impl Examination {
             Ok(trips) => {
                 self.findings.extend(trips.judge(ttl));
                 self.trips = Some(trips);
+                self.findings.extend(growth::accumulated(client).await);
             }
             Err(e) => self.findings.push(failed(&e)),
+        }
+        if let Some(examine) = facets.examine {
+            match examine.verify_rules(leasehold::Thoroughness::Quick).await {
+                Ok(tried) => {
+                    self.findings.extend(tried.broken.iter().map(|rule| known::BROKEN_RULE.found(rule)))
+                }
+                // Without round trips the cause has been reported already.
+                Err(e) => self.findings.extend(self.trips.is_some().then(|| failed(&e))),
+            }
         }
         if let Some(admin) = facets.admin {
             let mut page = Page::first();

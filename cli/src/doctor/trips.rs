@@ -7,7 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use leasehold::{
-    BackendError, Finding, LeaseClient, LeaseName, OwnerId, Plan, RenewError, Settings, TryAcquire, Watchdog,
+    BackendError, Finding, LeaseClient, LeaseName, Plan, RenewError, Settings, TryAcquire, Watchdog,
 };
 use serde_json::{Value, json};
 
@@ -19,6 +19,8 @@ use crate::show::millis;
 pub(super) const PREFIX: &str = "leasehold-doctor/";
 /// How often each call is made.
 const ROUNDS: usize = 5;
+/// The names are reused, so that runs leave no more records. There are spare ones for simultaneous runs.
+const NAMES_MAX: usize = 64;
 /// Of a ttl, the time for repeated renewals, in percent.
 const ROOM: u32 = 40;
 /// A renewal can be tried so often in that time, or the store is slow.
@@ -47,15 +49,21 @@ impl Trips {
         let context = watchdog.context();
         let settings = Settings::new().ttl(ttl);
         let mut trips = Trips::default();
-        for _ in 0..ROUNDS {
-            // A fresh one each time: whoever takes a name back yields to others first.
-            let Ok(name) = LeaseName::new(format!("{PREFIX}{}", OwnerId::random().fingerprint())) else {
+        let mut rounds = 0;
+        // Another one each time: whoever takes a name back yields to others first.
+        for name in (0..NAMES_MAX).filter_map(|index| LeaseName::new(format!("{PREFIX}{index}")).ok()) {
+            if rounds == ROUNDS {
                 break;
-            };
+            }
+            rounds += 1;
             let began = context.now();
             let lease = match client.try_acquire(&name, &settings).await {
                 Ok(TryAcquire::Granted(lease)) => lease,
-                // Nobody else knows the name: what was met is an answer that came too late, and counts below.
+                // Another doctor has it.
+                Ok(TryAcquire::Held(seen)) if seen.holder.is_some() => {
+                    rounds -= 1;
+                    continue;
+                }
                 Ok(TryAcquire::Held(_)) => continue,
                 Err(e) => match e.backend() {
                     Some(e) => return Err(e.clone()),

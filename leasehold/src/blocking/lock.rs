@@ -35,6 +35,22 @@ impl LeaseClient {
     pub fn reset_limit(&self, name: &LeaseName) -> Result<(), Error> {
         self.io.block_on(self.client.reset_limit(name))
     }
+
+    /// Removes unused records, as `leasehold gc` does, and returns their number.
+    ///
+    /// # Errors
+    /// As [`leasehold::LeaseClient::collect_garbage`](crate::LeaseClient::collect_garbage).
+    pub fn collect_garbage(&self) -> Result<u64, crate::BackendError> {
+        self.io.block_on(self.client.collect_garbage())
+    }
+
+    /// Removes the fenced values of a free name and their high-water mark. The name then accepts any token again.
+    ///
+    /// # Errors
+    /// As [`leasehold::LeaseClient::forget_values`](crate::LeaseClient::forget_values).
+    pub fn forget_values(&self, name: &LeaseName) -> Result<bool, Error> {
+        self.io.block_on(self.client.forget_values(name))
+    }
 }
 
 impl Lease {

@@ -265,8 +265,27 @@ pub trait LeaseAdmin: Debug + Send + Sync {
         Ok(0)
     }
 
+    /// False if the store never deletes a record, so that garbage collection frees nothing.
+    fn can_delete(&self) -> bool {
+        true
+    }
+
+    /// The number of names that have a lease record, whether taken or free, for `leasehold doctor`. It may stop counting at
+    /// `enough`. The default is `None`, which suits a store that removes the records of free names by itself.
+    ///
+    /// # Errors
+    /// As [`LeaseAdmin::list`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        let _ = enough;
+        Ok(None)
+    }
+
     /// Removes the high-water mark and the fenced values of `name` if the mark equals `mark`, in one atomic step, and returns
-    /// whether it did. The name then accepts any token again, so this is only for leasehold's own bookkeeping.
+    /// whether it did. The name then accepts any token again, so use [`LeaseClient::forget_values`](crate::LeaseClient::forget_values)
+    /// for a name of your own.
     ///
     /// The default removes nothing.
     ///

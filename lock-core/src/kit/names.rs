@@ -1,5 +1,6 @@
 //! The names that locks derive from a user's name. They are part of the stored format.
 
+use super::kinds::RecordKind;
 use crate::LeaseName;
 
 /// A name that is short enough to derive others from.
@@ -25,12 +26,17 @@ impl Names {
 
     /// The lease that waiting readers take in turn, and with which a waiting writer stops new readers.
     pub(crate) fn gate(&self) -> LeaseName {
-        self.internal("gate")
+        self.internal(RecordKind::Gate)
     }
 
     /// A lease or a set of fenced values for bookkeeping.
-    pub(crate) fn internal(&self, kind: &str) -> LeaseName {
-        legal(format!("{}{kind}/{}", LeaseName::RESERVED, self.0))
+    pub(crate) fn internal(&self, kind: RecordKind) -> LeaseName {
+        legal(format!("{}{}{}", LeaseName::RESERVED, kind.prefix(), self.0))
+    }
+
+    /// A page of finished keys.
+    pub(crate) fn key_page(&self, index: u32) -> LeaseName {
+        legal(format!("{}{}{index}/{}", LeaseName::RESERVED, RecordKind::KeyPage.prefix(), self.0))
     }
 }
 

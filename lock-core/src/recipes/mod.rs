@@ -1,5 +1,6 @@
 //! What is built on exclusive leases and fenced values: locks, revocation, step logs and supervision.
 
+mod accumulated;
 mod force;
 pub(crate) mod holders;
 pub(crate) mod lock;

@@ -4,7 +4,7 @@
 //! readers may never end. So the notes of one kind share 256 values, chosen by the fingerprint's first two digits, and each
 //! value keeps its latest notes. Of two simultaneous writes to one value, one can be lost.
 
-use crate::kit::readers::NOTES;
+use crate::kit::kinds::RecordKind;
 use crate::{BackendError, Effect, Holder, LeaseClient, LeaseName, Token};
 
 /// Notes per value: room for about 1,000 readers at once, and within the size limit for the longest requests.
@@ -25,7 +25,8 @@ impl<'a> ReaderNotes<'a> {
 
     /// Not the name's own values: a write there would raise the mark against older readers.
     fn place(&self, kind: &str) -> Result<(LeaseName, String), BackendError> {
-        let name = LeaseName::new(format!("{}{NOTES}/{}", LeaseName::RESERVED, self.name))
+        let prefix = RecordKind::ReaderNotes.prefix();
+        let name = LeaseName::new(format!("{}{prefix}{}", LeaseName::RESERVED, self.name))
             .map_err(|_| self.client.unsupported("revoke", "the name is too long for a shared lock"))?;
         Ok((name, format!("{kind}/{}", self.fingerprint.get(..2).unwrap_or_default())))
     }

@@ -10,8 +10,8 @@ use futures_util::future::poll_immediate;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Clock, Error, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
-    ForceRelease, Inspection, InvalidLock, LeaseBackend, LeaseClient, LeaseName, Profile, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Schedule, Token, Waiter, Watchdog, async_trait,
+    ForceRelease, Inspection, InvalidLock, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, Page, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Schedule, Token, Waiter, Watchdog, async_trait,
 };
 use serde_json::{Value, json};
 
@@ -19,11 +19,11 @@ use crate::periods::{DAY, NOON_MS, at_noon, runs};
 use crate::support::name;
 
 /// A key of the largest size: each character takes two bytes in JSON.
-fn large(index: usize) -> String {
+pub(crate) fn large(index: usize) -> String {
     format!("{index:0128b}").replace('0', "\"").replace('1', "\\")
 }
 
-fn values(client: &LeaseClient) -> &dyn FencedStore {
+pub(crate) fn values(client: &LeaseClient) -> &dyn FencedStore {
     client.backend().facets().fenced.expect("values")
 }
 
@@ -49,7 +49,7 @@ async fn as_released(client: &LeaseClient, change: impl FnOnce(&mut Vec<Value>) 
     put(client, "once-for", json!({ "format": 1, "requested_unix_ms": NOON_MS, "runs": runs })).await
 }
 
-async fn released_runs(client: &LeaseClient, keys: Range<usize>) -> Result<(), Error> {
+pub(crate) async fn released_runs(client: &LeaseClient, keys: Range<usize>) -> Result<(), Error> {
     let run = |index| json!({ "per": "key", "label": large(index), "requested_unix_ms": NOON_MS });
     as_released(client, |runs| runs.extend(keys.map(run))).await
 }
@@ -236,14 +236,23 @@ async fn an_index_that_missed_splits_still_leads_to_every_key() -> Result<(), Er
 
 /// Counts the calls for fenced values, and yields before each.
 #[derive(Debug)]
-struct Stepped {
+pub(crate) struct Stepped {
     inner: LeaseClient,
     calls: AtomicUsize,
+    has_admin: bool,
 }
 
 impl Stepped {
+    pub(crate) fn with_admin(store: &TestStore) -> Self {
+        Stepped { inner: store.client(), calls: AtomicUsize::new(0), has_admin: true }
+    }
+
+    fn admin(&self) -> &dyn LeaseAdmin {
+        self.inner.backend().facets().admin.expect("admin")
+    }
+
     fn client(store: &TestStore) -> Result<(Arc<Self>, LeaseClient), Error> {
-        let stepped = Arc::new(Stepped { inner: store.client(), calls: AtomicUsize::new(0) });
+        let stepped = Arc::new(Stepped { has_admin: false, ..Self::with_admin(store) });
         let watchdog = Watchdog::with_clock(Arc::new(store.clock().clone()))?;
         Ok((Arc::clone(&stepped), LeaseClient::with_backend(stepped, &watchdog)))
     }
@@ -278,9 +287,39 @@ impl LeaseBackend for Stepped {
     fn facets(&self) -> Facets<'_> {
         let mut facets = Facets::default();
         facets.fenced = Some(self);
+        if self.has_admin {
+            facets.admin = Some(self);
+            facets.movable = self.inner.backend().facets().movable;
+        }
         facets
     }
     async fn close(&self) {}
+}
+
+#[async_trait]
+impl LeaseAdmin for Stepped {
+    async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
+        self.admin().list(prefix, page).await
+    }
+    async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
+        self.admin().force_release(request).await
+    }
+    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
+        self.admin().raise_floor(name, token).await
+    }
+    async fn raise_epoch(&self) -> Result<u64, BackendError> {
+        self.admin().raise_epoch().await
+    }
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        self.step().await;
+        self.admin().forget_fenced(name, mark).await
+    }
+    async fn prepare(&self) -> Result<(), BackendError> {
+        self.admin().prepare().await
+    }
+    async fn probe(&self) -> Result<(), BackendError> {
+        self.admin().probe().await
+    }
 }
 
 #[async_trait]

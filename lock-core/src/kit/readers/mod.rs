@@ -35,7 +35,7 @@ pub(crate) use group::is_blocking;
 pub(crate) use group::{Founding, Group, Recent, marked_as_blocking};
 pub(crate) use native::NativeReader;
 pub(crate) use reader::{Reader, Stance};
-pub(crate) use roster::{NOTES, Roster, forget_ended_groups, forget_groups_ended_in};
+pub(crate) use roster::{Roster, forget_ended_groups, forget_groups_ended_in, forget_if_ended};
 
 use super::names::Names;
 use crate::{BackendContext, BackendError, Declared, ErrorKind, LeaseBackend, LeaseName};

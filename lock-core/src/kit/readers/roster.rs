@@ -8,6 +8,7 @@ use futures_util::future::try_join;
 
 use super::Group;
 use crate::kit::fence::high_water_mark;
+use crate::kit::kinds::{RecordKind, Removal};
 use crate::kit::names::Names;
 use crate::kit::watch::inspect_many;
 use crate::types::sync::MutexExt;
@@ -16,15 +17,6 @@ use crate::{
     HolderInfo, Inspection, LeaseBackend, LeaseName, OwnerId, ReleaseRequest, Released, Token,
 };
 
-/// Fenced values whose keys are the registered slots. Slot 0 needs no registration.
-const MEMBERS: &str = "readers";
-/// The fenced value with the owner ID and token of the last closed group.
-const CLOSED: &str = "readers-closed";
-/// The same two for a group that [is apart](Group::is_apart).
-const MEMBERS_APART: &str = "migration:readers";
-const CLOSED_APART: &str = "migration:closed";
-/// The fenced values with revocations and progress of single readers.
-pub(crate) const NOTES: &str = "reader-notes";
 /// How long a client that dies while it closes a group keeps new readers waiting.
 const CLOSING_TTL: Duration = Duration::from_secs(2);
 /// How many slots of other readers a leaving reader tries before it lists them all.
@@ -61,19 +53,25 @@ impl Roster {
     }
 
     pub(super) fn closing(&self) -> LeaseName {
-        self.names.internal("closing")
+        self.names.internal(RecordKind::Closing)
     }
 
     pub(super) async fn release(&self, claim: Claim) -> Result<Released, BackendError> {
         self.store.release(&ReleaseRequest::new(claim, self.context.now())).await
     }
 
+    /// Fenced values whose keys are the registered slots. Slot 0 needs no registration.
     fn members(&self, is_apart: bool) -> LeaseName {
-        self.names.internal(if is_apart { MEMBERS_APART } else { MEMBERS })
+        self.names.internal(if is_apart { RecordKind::ReadersApart } else { RecordKind::Readers })
     }
 
+    /// The fenced value with the owner ID and token of the last closed group.
     fn closed(&self, group: Group) -> LeaseName {
-        self.names.internal(if group.is_apart { CLOSED_APART } else { CLOSED })
+        self.names.internal(if group.is_apart {
+            RecordKind::ClosedGroupApart
+        } else {
+            RecordKind::ClosedGroup
+        })
     }
 
     /// Registers a held slot for the group with `token`. Returns false if a later group has registered one.
@@ -86,6 +84,13 @@ impl Roster {
         let members = self.members(is_apart);
         Ok(index == 0
             || self.values()?.put(&members, &index.to_string(), b"", token).await? == Fenced::Accepted)
+    }
+
+    /// The slots that readers of `group` may hold. A reader is admitted only after its slot is among them.
+    pub(crate) async fn slots(&self, group: Group) -> Result<Vec<LeaseName>, BackendError> {
+        let keys = self.values()?.list(&self.members(group.is_apart), "").await?;
+        let indexes = keys.iter().filter_map(|key| key.parse().ok()).chain([0]);
+        Ok(indexes.map(|index| self.names.slot("reader", index)).collect())
     }
 
     pub(super) async fn is_open(&self, group: Group) -> Result<bool, BackendError> {
@@ -215,25 +220,25 @@ pub(crate) async fn forget_groups_ended_in(
     locks: &dyn LeaseBackend,
 ) -> Result<u64, BackendError> {
     let facets = store.facets();
-    let (Some(admin), Some(values), Some(movable)) = (facets.admin, facets.fenced, facets.movable) else {
-        return Ok(0);
-    };
-    let locked_name = |record: &LeaseName| {
-        let (kind, name) = record.as_str().strip_prefix(LeaseName::RESERVED)?.split_once('/')?;
-        LeaseName::new(name)
-            .ok()
-            .filter(|_| [MEMBERS, CLOSED, MEMBERS_APART, CLOSED_APART, NOTES].contains(&kind))
-    };
-    let (mut records, mut found) = (movable.fenced_names(), Vec::new());
+    let (Some(_), Some(movable)) = (facets.admin, facets.movable) else { return Ok(0) };
+    let (mut records, mut forgotten) = (movable.fenced_names(), 0);
     while let Some(record) = records.try_next().await? {
-        found.extend(locked_name(&record).map(|name| (record, name)));
-    }
-    let mut forgotten = 0;
-    for (record, name) in found {
-        let mark = high_water_mark(values, &record).await?;
-        if !locks.inspect(&name).await?.is_taken() || mutant!(LiveGroupIsForgotten) {
-            forgotten += u64::from(admin.forget_fenced(&record, mark).await?);
-        }
+        forgotten += u64::from(forget_if_ended(store, locks, &record).await?);
     }
     Ok(forgotten)
+}
+
+/// As [`forget_groups_ended_in`], for one record of any kind.
+pub(crate) async fn forget_if_ended(
+    store: &dyn LeaseBackend,
+    locks: &dyn LeaseBackend,
+    record: &LeaseName,
+) -> Result<bool, BackendError> {
+    let (facets, name) = (store.facets(), RecordKind::lock_of(record, Removal::WithGroup));
+    let (Some(admin), Some(values), Some(name)) = (facets.admin, facets.fenced, name) else {
+        return Ok(false);
+    };
+    let mark = high_water_mark(values, record).await?;
+    let has_ended = !locks.inspect(&name).await?.is_taken() || mutant!(LiveGroupIsForgotten);
+    Ok(has_ended && admin.forget_fenced(record, mark).await?)
 }

@@ -3,6 +3,11 @@
 //! A client reads it again after it has taken a permit. To change it, a client writes the value and then inspects the
 //! permits. One of the two sees the other's write, so no permit is held that the current limit does not count.
 //!
+//! Garbage collection removes the record by the same handshake, and a client that finds none gives its permit back. The
+//! mark goes too, so a write of an earlier guard that is still under way can create the record again. No permit is held
+//! without a record, so any limit is right then, and the next guard fences such writes again. This assumes that two guards'
+//! writes of different limits are not both delayed past their leases and the removal.
+//!
 //! Earlier releases share the record, and drop the fields that they do not know when they write it. 4ac1830 knows `limit` and
 //! `is_changing`; 5e4a0d5 also `is_set` and `lowered_from`.
 
@@ -13,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, InvalidLock, Lock, names_of};
 use crate::engine::acquire::{Waiting, readers};
+use crate::kit::kinds::RecordKind;
 use crate::kit::names::Names;
 use crate::{
     BackendError, Contention, Effect, Fenced, FencedStore, HoldMode, Inspection, Lease, LeaseClient,
@@ -106,6 +112,15 @@ impl Limit {
     }
 }
 
+/// What garbage collection did with a limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Collected {
+    Removed,
+    InUse,
+    /// The store removes no marks, so other limits are not worth the attempt.
+    StoreCannot,
+}
+
 /// The stored limit of one semaphore.
 pub(super) struct LimitRecord<'a> {
     client: &'a LeaseClient,
@@ -121,14 +136,14 @@ impl<'a> LimitRecord<'a> {
         Ok(LimitRecord {
             client,
             values: client.values_for("a semaphore")?,
-            name: names.internal("limit"),
+            name: names.internal(RecordKind::Limit),
             names,
         })
     }
 
     /// The lease that waiters take in turn.
     pub(super) fn gate(&self) -> LeaseName {
-        self.names.internal("permit-gate")
+        self.names.internal(RecordKind::PermitGate)
     }
 
     /// The names of all permits that may be held.
@@ -249,6 +264,40 @@ impl<'a> LimitRecord<'a> {
         let _ = self.guarded(forget).await;
     }
 
+    /// Removes the record if the semaphore is unused, and its limit was not set.
+    pub(super) async fn collect(&self) -> Result<Collected, Error> {
+        // The first check spares the holders a removal that cannot succeed.
+        if let Some(found) = self.read().await?
+            && (found.is_set || !self.is_unused(found, true).await?)
+        {
+            return Ok(Collected::InUse);
+        }
+        let remove = async |guard: &Lease, old: Option<Limit>| self.remove(guard, old).await;
+        Ok(self.guarded(remove).await?.unwrap_or(Collected::InUse))
+    }
+
+    async fn remove(&self, guard: &Lease, old: Option<Limit>) -> Result<Collected, Error> {
+        let mut is_unused = true;
+        if let Some(old) = old {
+            if old.is_set {
+                return Ok(Collected::InUse);
+            }
+            self.write(guard, Limit { is_changing: true, ..old }).await?;
+            is_unused = self.is_unused(old, true).await?;
+        }
+        // After an error the removal may still arrive, so the limit stays marked. The next guard settles it.
+        if is_unused && self.client.forget_at(&self.name, guard.token()).await? {
+            return Ok(Collected::Removed);
+        }
+        if guard.check().is_err() {
+            return Ok(Collected::InUse);
+        }
+        if let Some(old) = old {
+            self.write(guard, Limit { is_changing: false, ..old }).await?;
+        }
+        Ok(if is_unused { Collected::StoreCannot } else { Collected::InUse })
+    }
+
     /// Whether all permits are free and, for a caller that `is_arriving`, nobody waits.
     async fn is_unused(&self, limit: Limit, is_arriving: bool) -> Result<bool, BackendError> {
         // The gate comes first: a waiter takes its permit before it leaves the gate.
@@ -272,6 +321,8 @@ impl<'a> LimitRecord<'a> {
     }
 
     async fn write_key(&self, guard: &Lease, key: &str, limit: Limit) -> Result<Limit, Error> {
+        // The mark that would reject this write may have been collected.
+        guard.check().map_err(|_| self.contended())?;
         let text = serde_json::to_vec(&limit).unwrap_or_default();
         self.accepted(self.values.put(&self.name, key, &text, guard.token())).await?;
         Ok(limit)
@@ -359,7 +410,7 @@ impl LeaseClient {
     }
 
     /// The current limit of the [semaphore](Lock::limit) `name`, and whether it was [set](LeaseClient::set_limit). None if
-    /// the name was never used as a semaphore.
+    /// the name was never used as a semaphore, or its limit was [collected](LeaseClient::collect_garbage).
     ///
     /// # Errors
     /// The backend's error, or a timeout.

@@ -8,6 +8,7 @@ mod all;
 mod bundle;
 #[cfg(feature = "calendar")]
 mod calendar;
+mod collect;
 mod election;
 mod error;
 mod limit;
@@ -15,6 +16,7 @@ mod nested;
 mod once;
 mod period;
 mod period_admin;
+mod period_collect;
 mod period_keys;
 mod period_pages;
 mod period_record;

@@ -7,12 +7,13 @@ use futures_util::FutureExt;
 use super::period::millis;
 use super::period_keys::Keys;
 use super::period_pages::Entry;
-use super::period_record::{Record, Run, Shift, TIMES, ZoneRules};
+use super::period_record::{Record, Run, Shift, ZoneRules};
 #[cfg(feature = "calendar")]
 use super::{CalendarUnit, Zone};
 use super::{Error, InvalidLock, Lock, Period, PeriodOffset, PeriodStatus, PeriodWarning, run_and_release};
 use crate::engine::acquire::Waiting;
 use crate::engine::events;
+use crate::kit::kinds::RecordKind;
 use crate::{Lease, LeaseName, RenewError};
 
 /// A record may be this far ahead of the local clock, or one period if that is longer.
@@ -317,7 +318,7 @@ impl OncePer {
                 async { Keys::read(&self.lock, None).await?.contains(&period.label).await }.boxed().await?;
             return Ok(PeriodStatus { is_done, warning: None });
         };
-        let record: Record = self.lock.stored(TIMES)?.read(None).await?;
+        let record: Record = self.lock.stored(RecordKind::Periods)?.read(None).await?;
         let run = record.run(&period.schedule);
         let covers = |done: u64| {
             if mutant!(SlowClockRepeatsPeriod) { span.contains(&done) } else { done >= span.start }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use super::period::millis;
 use super::period_keys::Keys;
-use super::period_record::{Record, TIMES};
+use super::period_record::Record;
 use super::{Error, FinishedPeriod, Lock, Schedule};
 use crate::Lease;
+use crate::kit::kinds::RecordKind;
 
 impl Lock {
     /// The recorded runs of this name: the last one of each duration and calendar unit, and then the keys, oldest first.
@@ -17,7 +18,7 @@ impl Lock {
     /// # Cancel safety
     /// Dropping the future has no side effects.
     pub async fn finished_periods(&self) -> Result<Vec<FinishedPeriod>, Error> {
-        let mut finished = self.stored(TIMES)?.read::<Record>(None).await?.take(None);
+        let mut finished = self.stored(RecordKind::Periods)?.read::<Record>(None).await?.take(None);
         finished.extend(Keys::read(self, None).await?.list().await?);
         Ok(finished)
     }
@@ -67,7 +68,7 @@ impl Lock {
 
     async fn acquire_for_reset(&self) -> Result<Lease, Error> {
         // Refuses a lock that can have no record before anything is written.
-        self.stored(TIMES)?;
+        self.stored(RecordKind::Periods)?;
         self.acquire().await
     }
 

@@ -16,10 +16,9 @@ use super::period_pages::{Entry, Pages};
 use super::period_record::Record;
 use super::period_value::Content;
 use super::{Error, FinishedPeriod, Lock, Period, Schedule};
+use crate::kit::kinds::RecordKind;
 use crate::{FENCED_VALUE_BYTES_MAX, Lease};
 
-const LIST: &str = "once-for";
-const INDEX: &str = "once-keys";
 const FORMAT: u32 = 1;
 
 #[derive(Default, Serialize, Deserialize)]
@@ -45,7 +44,7 @@ pub(super) struct Keys<'a> {
 impl<'a> Keys<'a> {
     /// A caller that will write passes its lease.
     pub(super) async fn read(lock: &'a Lock, writer: Option<&Lease>) -> Result<Self, Error> {
-        let (list, index) = (lock.stored(LIST)?, lock.stored(INDEX)?);
+        let (list, index) = (lock.stored(RecordKind::KeyList)?, lock.stored(RecordKind::KeyIndex)?);
         let (list, index) = (list.read::<Record>(writer), index.read::<Index>(writer));
         let (list, index) = match writer {
             Some(_) => {
@@ -68,6 +67,16 @@ impl<'a> Keys<'a> {
     pub(super) async fn list(mut self) -> Result<Vec<FinishedPeriod>, Error> {
         let older = self.pages.all(None).await?.into_iter().flatten().collect();
         Ok(finished(older, self.latest, self.pages.now_unix_ms))
+    }
+
+    pub(super) fn has_pages(&self) -> bool {
+        self.pages.count > 0
+    }
+
+    /// The number of pages, if no key counts any more.
+    pub(super) async fn spent_pages(mut self) -> Result<Option<u32>, Error> {
+        let is_spent = self.latest.is_empty() && self.pages.are_spent().await?;
+        Ok(is_spent.then_some(self.pages.count))
     }
 
     pub(super) async fn add(mut self, lease: &Lease, entry: Entry) -> Result<(), Error> {
@@ -110,8 +119,8 @@ impl<'a> Keys<'a> {
         }
         let index = Index { format: FORMAT, pages: pages.count, seed: pages.seed, latest };
         let index = (list.is_some() || index.pages > 0).then(|| index.to_text());
-        pages.lock.stored(INDEX)?.write(lease, index).await?;
-        pages.lock.stored(LIST)?.write(lease, list).await
+        pages.lock.stored(RecordKind::KeyIndex)?.write(lease, index).await?;
+        pages.lock.stored(RecordKind::KeyList)?.write(lease, list).await
     }
 }
 

@@ -114,6 +114,19 @@ impl<'a> Pages<'a> {
         Ok(removed)
     }
 
+    /// Whether every key has expired. It reads one page at a time, and stops at the first key that counts.
+    pub(super) async fn are_spent(&mut self) -> Result<bool, Error> {
+        let mut index = 0;
+        while index < self.count {
+            let page = self.read(index, None).await?;
+            if page.keys.iter().any(|entry| entry.counts_at(self.now_unix_ms)) {
+                return Ok(false);
+            }
+            (self.count, index) = (self.count.max(page.pages), index + 1);
+        }
+        Ok(true)
+    }
+
     /// The keys of each page.
     pub(super) async fn all(&mut self, writer: Option<&Lease>) -> Result<Vec<Vec<Entry>>, Error> {
         let (mut all, mut read) = (Vec::new(), 0);
@@ -181,7 +194,7 @@ impl<'a> Pages<'a> {
     }
 
     fn stored(&self, index: u32) -> Result<Stored<'a>, Error> {
-        self.lock.stored(&format!("once-keys-{index}"))
+        self.lock.stored_page(index)
     }
 }
 

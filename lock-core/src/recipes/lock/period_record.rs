@@ -17,9 +17,8 @@ use super::period_pages::Entry;
 use super::period_value::Content;
 use super::{CalendarUnit, Error, Lock, Period, PeriodOffset, Schedule};
 use crate::Lease;
+use crate::kit::kinds::RecordKind;
 
-/// The kind of internal name for durations and calendar units.
-pub(super) const TIMES: &str = "once";
 const FORMAT: u32 = 1;
 /// Keeps the record within one fenced value if a caller keeps changing its duration.
 const SCHEDULES_KEPT: usize = 200;
@@ -179,7 +178,7 @@ impl Record {
         lease: &Lease,
         change: impl FnOnce(&mut Record) -> T + Send,
     ) -> Result<T, Error> {
-        let stored = lock.stored(TIMES)?;
+        let stored = lock.stored(RecordKind::Periods)?;
         let mut record: Record = stored.read(Some(lease)).await?;
         let output = change(&mut record);
         stored.write(lease, record.into_text()).await.map(|()| output)

@@ -5,6 +5,8 @@ use serde::de::DeserializeOwned;
 
 use super::{Error, InvalidLock, Lock, names_of};
 use crate::engine::acquire::Waiting;
+use crate::kit::kinds::RecordKind;
+use crate::kit::names::Names;
 use crate::{BackendError, Effect, FencedStore, Lease, LeaseClient, LeaseName, Mode, Settings, Wait};
 
 const KEY: &str = "done";
@@ -28,11 +30,19 @@ pub(super) struct Stored<'a> {
 }
 
 impl Lock {
-    pub(super) fn stored(&self, kind: &str) -> Result<Stored<'_>, Error> {
+    pub(super) fn stored(&self, kind: RecordKind) -> Result<Stored<'_>, Error> {
+        self.stored_as(|names| names.internal(kind))
+    }
+
+    pub(super) fn stored_page(&self, index: u32) -> Result<Stored<'_>, Error> {
+        self.stored_as(|names| names.key_page(index))
+    }
+
+    fn stored_as(&self, record: impl FnOnce(&Names) -> LeaseName) -> Result<Stored<'_>, Error> {
         if self.mode()? != Mode::Exclusive {
             return Err(InvalidLock::PeriodNotExclusive.into());
         }
-        let (client, name) = (&self.options.client, names_of(&self.name.clone()?)?.internal(kind));
+        let (client, name) = (&self.options.client, record(&names_of(&self.name.clone()?)?));
         Ok(Stored { client, values: client.values_for("a job that runs once per period")?, name })
     }
 }
@@ -53,7 +63,7 @@ impl Stored<'_> {
         Ok(content.ok_or_else(|| self.client.unreadable(&self.name))?)
     }
 
-    /// `None` deletes the value.
+    /// `None` deletes the value. Its mark stays against a former holder, until garbage is collected.
     pub(super) async fn write(&self, lease: &Lease, text: Option<Vec<u8>>) -> Result<(), Error> {
         let write = || match &text {
             Some(text) => self.values.put(&self.name, KEY, text, lease.token()),
@@ -65,13 +75,8 @@ impl Stored<'_> {
     /// Deletes the value, and its high-water mark where the store can.
     pub(super) async fn remove(&self, lease: &Lease) -> Result<(), Error> {
         self.write(lease, None).await?;
-        if let Some(admin) = self.client.backend().facets().admin {
-            // A mark that stays only takes space.
-            let _ = self
-                .client
-                .bounded(OP, Effect::Unknown, admin.forget_fenced(&self.name, lease.token()))
-                .await;
-        }
+        // A mark that stays only takes space.
+        let _ = self.client.forget_at(&self.name, lease.token()).await;
         Ok(())
     }
 

@@ -208,7 +208,7 @@ impl Lease {
 
 impl LeaseClient {
     /// Removes the fenced values that [readers](super::Lock::shared) have left for names that are free, and returns their
-    /// number. `leasehold gc` calls this after [`LeaseAdmin::collect_garbage`](crate::LeaseAdmin::collect_garbage). It
+    /// number. [`LeaseClient::collect_garbage`] does this too. It
     /// removes nothing on a store without [`forget_fenced`](crate::LeaseAdmin::forget_fenced).
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Access to the fenced values in which locks keep their records.
 
-use crate::{BackendError, Effect, ErrorKind, FencedStore, LeaseClient, LeaseName};
+use crate::{BackendError, Effect, ErrorKind, FencedStore, LeaseClient, LeaseName, Token};
 
 impl LeaseClient {
     /// The store's fenced values, which `what` needs.
@@ -11,6 +11,12 @@ impl LeaseClient {
             );
             self.unsupported("acquire", &message)
         })
+    }
+
+    /// Removes the values and the mark of `name` if the mark equals `mark` and the store can, and returns whether it did.
+    pub(super) async fn forget_at(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        let Some(admin) = self.backend().facets().admin else { return Ok(false) };
+        self.bounded("forget_fenced", Effect::Unknown, admin.forget_fenced(name, mark)).await
     }
 
     pub(super) fn unreadable(&self, record: &LeaseName) -> BackendError {

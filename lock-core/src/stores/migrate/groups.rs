@@ -1,23 +1,17 @@
 //! Recognises what readers keep in a store.
 
+use crate::kit::kinds::RecordKind;
 use crate::kit::readers::Group;
 use crate::{HolderView, Inspection, LeaseName};
 
-/// The kind of an internal name, such as `gate` for `leasehold:gate/NAME`.
-fn kind(name: &LeaseName) -> Option<&str> {
-    Some(name.as_str().strip_prefix(LeaseName::RESERVED)?.split_once('/')?.0)
-}
-
 pub(super) fn is_gate(name: &LeaseName) -> bool {
-    kind(name) == Some("gate")
+    RecordKind::of(name) == Some(RecordKind::Gate)
 }
 
 /// Whether a name has the fenced values of a group, or is the lease under which one is ended.
 pub(super) fn is_bookkeeping(name: &LeaseName) -> bool {
-    matches!(
-        kind(name),
-        Some("readers" | "readers-closed" | "migration:readers" | "migration:closed" | "closing")
-    )
+    use RecordKind::{ClosedGroup, ClosedGroupApart, Closing, Readers, ReadersApart};
+    matches!(RecordKind::of(name), Some(Readers | ClosedGroup | ReadersApart | ClosedGroupApart | Closing))
 }
 
 pub(super) fn is_reader_slot(name: &LeaseName) -> bool {

@@ -1,0 +1,53 @@
+//! `leasehold gc`, and what `doctor` says about a store that has grown.
+
+use crate::common::Bench;
+
+#[test]
+fn an_idle_limit_is_collected_and_a_set_one_stays() {
+    let bench = Bench::new();
+    assert_eq!(bench.ran(&["run", "--limit", "3", "idle", "--", "true"]).code, 0);
+    assert_eq!(bench.ran(&["limit", "set", "4"]).code, 0);
+    assert!(bench.ran(&["gc"]).stdout.contains("removed: "));
+    assert_eq!(bench.ran(&["gc"]).stdout, "Nothing to remove.\n");
+    assert!(bench.ran(&["limit", "idle"]).stdout.contains("has no stored limit"));
+    assert!(bench.ran(&["limit", "set"]).stdout.contains("has a limit of 4"));
+}
+
+#[test]
+fn a_high_water_mark_goes_only_on_request() {
+    let bench = Bench::new();
+    let fence = |token| bench.ran(&["fence", "j", "--token", token]).code;
+    assert_eq!([fence("9"), bench.ran(&["gc"]).code, fence("8")], [0, 0, 76]);
+    let forgotten = bench.ran(&["gc", "--forget", "j"]);
+    assert!(forgotten.code == 0 && forgotten.stdout.contains("no high-water mark"), "{forgotten:?}");
+    assert_eq!(fence("8"), 0);
+    assert!(bench.ran(&["gc", "--forget", "leasehold:revokes"]).stderr.contains("reserved"));
+}
+
+#[test]
+fn doctor_reuses_its_names() {
+    let bench = Bench::new();
+    for _ in 0..3 {
+        assert!(bench.ran(&["doctor"]).stdout.contains("round trips"));
+    }
+    let ran = bench.ran(&["gc"]);
+    assert!(ran.stdout.contains("removed: 5."), "{ran:?}");
+}
+
+#[test]
+fn doctor_notes_many_records() {
+    let bench = Bench::new();
+    assert!(!bench.ran(&["doctor"]).stdout.contains("LH023"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let client = leasehold::client(&bench.url()).await.expect("connected");
+        let values = client.backend().facets().fenced.expect("values");
+        for index in 0..1_000 {
+            let name = format!("order-{index}").parse().expect("a name");
+            values.advance(&name, leasehold::Token::FIRST).await.expect("answered");
+        }
+        client.shutdown(crate::common::SOON).await;
+    });
+    let ran = bench.ran(&["doctor"]);
+    assert!(ran.stdout.contains("LH023 note: the store has at least 1000 names with fenced"), "{ran:?}");
+}

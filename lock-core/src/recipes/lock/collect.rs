@@ -1,0 +1,144 @@
+//! Garbage collection: applies the [rules for removal](crate::kit::kinds) to a whole store.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::{FutureExt, TryStreamExt};
+
+use super::Error;
+use super::limit::{Collected, LimitRecord};
+use crate::kit::fence::high_water_mark;
+use crate::kit::kinds::{RecordKind, Removal};
+use crate::kit::readers::forget_if_ended;
+use crate::{BackendError, Effect, ErrorKind, LeaseClient, LeaseName};
+
+const OP: &str = "collect";
+/// The most records that are examined at once.
+const AT_ONCE_MAX: u128 = 16;
+/// The round trips of a timeout that each of them is given: on a slow store, more would time out waiting for a connection.
+const ROUND_TRIPS_EACH: u128 = 16;
+/// A client that is killed while it removes a name's values blocks the name for this long.
+const FORGET_TTL: Duration = Duration::from_secs(10);
+
+impl LeaseClient {
+    /// Does what `leasehold gc` does, and returns the number of removed records. It removes:
+    ///
+    /// * the records of free names, while tokens keep increasing;
+    /// * what [readers](super::Lock::shared) have left for free names;
+    /// * the limits of idle [semaphores](super::Lock::limit), unless they were [set](LeaseClient::set_limit);
+    /// * the [keys](super::Lock::once_for) of free names, once all have [expired](super::OncePer::forget_after).
+    ///
+    /// Records stay if the store cannot remove them, and fenced ones also if the login may not. Each request has its own
+    /// timeout, and other clients may keep running.
+    ///
+    /// # Errors
+    /// The store's error; [`ErrorKind::Unsupported`] if it has no admin operations. A retry removes the rest.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, some records may be gone. No holder is affected.
+    pub async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        Ok(self.collect_permitted().await?.0)
+    }
+
+    /// As [`LeaseClient::collect_garbage`], with the denial that kept fenced records. Public for the CLI.
+    #[doc(hidden)]
+    pub async fn collect_permitted(&self) -> Result<(u64, Option<BackendError>), BackendError> {
+        let message = "this store has no admin operations, so it cannot collect garbage";
+        let admin = self.backend().facets().admin.ok_or_else(|| self.unsupported(OP, message))?;
+        if !admin.can_delete() {
+            return Ok((0, None));
+        }
+        let mut removed = 0;
+        // Values come first, because removing a limit leaves the free name of its guard.
+        let values = self.collect_values(&mut removed).await;
+        removed += admin.collect_garbage().await?;
+        match values {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok((removed, Some(error))),
+            values => values.map(|()| (removed, None)),
+        }
+    }
+
+    async fn collect_values(&self, removed: &mut u64) -> Result<(), BackendError> {
+        let facets = self.backend().facets();
+        let (Some(movable), Some(_)) = (facets.movable, facets.fenced) else { return Ok(()) };
+        let each = self.round_trip().as_nanos().max(1) * ROUND_TRIPS_EACH;
+        let at_once = (self.0.operation_timeout.as_nanos() / each).clamp(1, AT_ONCE_MAX) as usize;
+        let keeps_limits = AtomicBool::new(false);
+        let collect = |record: LeaseName| self.collect_record(record, &keeps_limits).boxed();
+        let mut counts = movable.fenced_names().map_ok(collect).try_buffer_unordered(at_once);
+        while let Some(count) = counts.try_next().await? {
+            *removed += count;
+        }
+        Ok(())
+    }
+
+    async fn collect_record(
+        &self,
+        record: LeaseName,
+        keeps_limits: &AtomicBool,
+    ) -> Result<u64, BackendError> {
+        let Some(kind) = RecordKind::of(&record) else { return Ok(0) };
+        let Some(name) = RecordKind::lock_of(&record, kind.removal()) else { return Ok(0) };
+        let store = &**self.backend();
+        let removed = match kind.removal() {
+            Removal::WithGroup => {
+                forget_if_ended(store, store, &record).await.map(u64::from).map_err(Error::from)
+            }
+            Removal::WhenIdle if keeps_limits.load(Ordering::Relaxed) => Ok(0),
+            Removal::WhenIdle => {
+                let collected = async { LimitRecord::new(self, &name)?.collect().await }.await;
+                keeps_limits.fetch_or(matches!(collected, Ok(Collected::StoreCannot)), Ordering::Relaxed);
+                collected.map(|collected| u64::from(collected == Collected::Removed))
+            }
+            Removal::WhenSpent => self.lock(&name).collect_spent(&name, kind, record).await,
+            Removal::AsLease | Removal::Never => Ok(0),
+        };
+        match removed {
+            Ok(removed) => Ok(removed),
+            Err(Error::Backend(error)) if !spares_record(&error) => Err(error),
+            // Also a name that no lock can have.
+            Err(_) => Ok(0),
+        }
+    }
+
+    /// Removes the fenced values of `name` and their high-water mark, including its step log, revocations and progress. It
+    /// takes the lock meanwhile. Returns false if the store cannot remove a mark, in which case only the values are gone.
+    ///
+    /// **The name then accepts any token again.** Call this only when no former holder can still write.
+    ///
+    /// # Errors
+    /// [`Error::Held`] if the name is taken, and [`ErrorKind::ConfigInvalid`] if it is [reserved](LeaseName::RESERVED).
+    /// After another error of the store, the values and the mark may be gone.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the values and the mark may be gone.
+    pub async fn forget_values(&self, name: &LeaseName) -> Result<bool, Error> {
+        const OP: &str = "forget_values";
+        let (profile, values) = (self.profile(), self.values_for("removing a name's values")?);
+        if name.is_reserved() {
+            let message = "this name is leasehold's own; nothing was removed. Collect garbage instead";
+            // why: refused before anything was sent.
+            let refusal = BackendError::refusal(ErrorKind::ConfigInvalid, profile.name, OP, message);
+            return Err(refusal.with_name(name).into());
+        }
+        let ttl = FORGET_TTL.max(profile.ttl_min).min(profile.ttl_max);
+        let lease = self.lock(name).ttl(ttl).try_acquire().await?;
+        let forgetting = async {
+            let mark = self.bounded(OP, Effect::Unknown, high_water_mark(values, name)).await?;
+            if self.forget_at(name, mark).await? {
+                return Ok(true);
+            }
+            // Some stores remove only a limited number of values with the mark.
+            self.bounded(OP, Effect::Unknown, values.purge(name, mark)).await?.accepted()?;
+            Ok::<_, Error>(self.forget_at(name, mark).await?)
+        };
+        let is_forgotten = forgetting.await;
+        lease.release_unused().await;
+        is_forgotten
+    }
+}
+
+/// Whether the error only says that a record has to stay: a later release wrote it, or a migration forbids grants here.
+fn spares_record(error: &BackendError) -> bool {
+    matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::TokenRegression | ErrorKind::ConfigInvalid)
+}

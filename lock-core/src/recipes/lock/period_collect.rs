@@ -1,0 +1,57 @@
+//! Removes the records of a periodic job that has no run left to remember.
+//!
+//! It does not take the lock, which would make a job that does not wait skip its run. A writer raises a record's mark before
+//! it reads, so a removal at a mark that was read before the lock was seen free takes nothing from a later holder.
+
+use super::period_keys::Keys;
+use super::period_record::Record;
+use super::{Error, Lock, names_of};
+use crate::kit::fence::high_water_mark;
+use crate::kit::kinds::RecordKind;
+use crate::{Effect, LeaseName};
+
+impl Lock {
+    /// Removes `record` if it is spent, and with an index its pages. Returns the number of removed records.
+    pub(super) async fn collect_spent(
+        &self,
+        name: &LeaseName,
+        kind: RecordKind,
+        record: LeaseName,
+    ) -> Result<u64, Error> {
+        let (client, names) = (&self.options.client, names_of(name)?);
+        let values = client.values_for("a job that runs once per period")?;
+        let Some(pages) = self.spent_pages(kind).await? else { return Ok(0) };
+        let mut records: Vec<_> = (0..pages).map(|index| names.key_page(index)).collect();
+        records.push(record);
+        let mut marks = Vec::new();
+        for record in &records {
+            marks.push(client.bounded("collect", Effect::Unknown, high_water_mark(values, record)).await?);
+        }
+        if client.inspect(name).await?.is_taken() || self.spent_pages(kind).await? != Some(pages) {
+            return Ok(0);
+        }
+        let mut removed = 0;
+        for (record, mark) in records.iter().zip(marks) {
+            if !client.forget_at(record, mark).await? {
+                break;
+            }
+            removed += 1;
+        }
+        Ok(removed)
+    }
+
+    /// If a record of `kind` is spent, the number of pages that go with it.
+    async fn spent_pages(&self, kind: RecordKind) -> Result<Option<u32>, Error> {
+        if kind == RecordKind::Periods {
+            let record: Record = self.stored(kind)?.read(None).await?;
+            return Ok(record.into_text().is_none().then_some(0));
+        }
+        let keys = Keys::read(self, None).await?;
+        Ok(match kind {
+            // A page tells of splits that the index has missed, so it goes alone only if there is no index.
+            RecordKind::KeyPage if keys.has_pages() => None,
+            RecordKind::KeyIndex => keys.spent_pages().await?,
+            _ => keys.spent_pages().await?.map(|_| 0),
+        })
+    }
+}
