@@ -40,6 +40,17 @@ pub trait Movable: Debug + Send + Sync {
     /// Dropping the future has no side effects.
     fn fenced_names(&self) -> NameStream<'_>;
 
+    /// Whether the store has a trace of any grant, even a released one. The default knows of none.
+    ///
+    /// # Errors
+    /// As [`LeaseBackend::inspect`]; the effect is always none.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    async fn has_granted(&self) -> Result<bool, BackendError> {
+        Ok(false)
+    }
+
     /// The store behind the check that [`guard_target`](crate::migrate::guard_target) adds. Backends do not implement this.
     #[doc(hidden)]
     fn unguarded(&self) -> Option<Arc<dyn LeaseBackend>> {

@@ -167,6 +167,10 @@ impl Movable for Guarded {
         self.movable()?.epoch().await
     }
 
+    async fn has_granted(&self) -> Result<bool, BackendError> {
+        self.movable()?.has_granted().await
+    }
+
     fn fenced_names(&self) -> NameStream<'_> {
         self.movable().map_or_else(|e| Box::pin(stream::iter([Err(e)])) as _, Movable::fenced_names)
     }

@@ -274,6 +274,10 @@ impl Movable for SideStore {
         call!(self.movable => epoch())
     }
 
+    async fn has_granted(&self) -> Result<bool, BackendError> {
+        call!(self.movable => has_granted())
+    }
+
     fn fenced_names(&self) -> NameStream<'_> {
         let names = async { Ok(movable(self.connect().await?)?.fenced_names().map_err(|e| self.named(e))) };
         names.try_flatten_stream().boxed()

@@ -164,6 +164,7 @@ impl Migration {
     pub(super) async fn is_source_used(&self) -> Result<bool, MigrationError> {
         let arrival = Place { part: Part::In, ..self.place(Side::Source)? }.read().await?;
         if arrival.is_some_and(|record| record.stage == Stage::Target)
+            || self.movable(Side::Source)?.has_granted().await?
             || self.taken(Side::Source).await?.is_some()
             || values::moving(self.movable(Side::Source)?).try_next().await?.is_some()
         {
