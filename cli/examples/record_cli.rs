@@ -9,7 +9,7 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use leasehold::{Registry, RegistryError, UrlError};
+use leasehold::{Durability, Registry, RegistryError, UrlError};
 use leasehold_record::{
     Body, Options, Reading, RecordBackend, RecordStore, StoreError, Written, async_trait,
 };
@@ -64,7 +64,7 @@ fn main() -> Result<ExitCode, RegistryError> {
         let database = url.path().trim_start_matches('/');
         let server = PgConnectOptions::new().host(&host).port(port).username(&user).database(database);
         let mut options = Options::new("table");
-        options.can_list = true;
+        (options.can_list, options.durability) = (true, Durability::Disk);
         let connect = move || {
             let server = server.clone();
             async move { Ok(Table(server.connect().await?)) }

@@ -7,7 +7,7 @@ use crate::case::cases;
 use crate::cases::{
     admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, expiry,
     facet, fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name,
-    observe, order, prefix, release, renew, revoke, semaphore, shared, skew, wait,
+    observe, order, prefix, release, renew, revoke, semaphore, shared, skew, store_rules, wait,
 };
 use crate::{Case, Fault, Need};
 
@@ -412,6 +412,8 @@ pub const CASES: &[Case] = cases! {
         => facet::records_return_in_order_by_prefix;
     "examine/examination_ends_no_grant" needs [Need::EXAMINE] proven_by [ExaminationEmpties]
         => facet::examination_ends_no_grant;
+    "examine/store_follows_its_own_rules" needs [Need::EXAMINE] proven_by [BreaksVerifiedRule]
+        => store_rules::store_follows_its_own_rules;
     "observe/many_names_are_shown_in_order" needs [Need::OBSERVE] proven_by [ManyAreSorted]
         => observe::many_names_are_shown_in_order;
     "observe/release_signals_a_watcher" needs [Need::OBSERVE] proven_by [WatcherSeesFirstNameOnly]

@@ -15,7 +15,7 @@ pub use crate::contract::backend::{
     LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,
 };
 pub use crate::contract::convert::Convert;
-pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity};
+pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
 pub use crate::contract::observe::{Observe, Watcher};
 pub use crate::contract::profile::{
     Declared, Durability, Expiry, Order, Profile, TokenSource, TtlChange, WaitMode,

@@ -537,6 +537,8 @@ mutants! {
     AuditIgnoresPrefix,
     /// An examination empties the store.
     ExaminationEmpties,
+    /// The store breaks a rule that its backend verifies.
+    BreaksVerifiedRule,
 }
 
 /// Nothing planted: beyond every index.

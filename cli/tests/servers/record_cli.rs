@@ -25,4 +25,11 @@ fn the_example_runs_jobs_and_passes_cases_of_the_suite() {
         let suite = run(&["conformance", "--filter", area]);
         assert!(suite.code == 0 && !suite.stdout.contains(" 0 passed"), "{suite:?}");
     }
+    let doctor = run(&["doctor"]);
+    // A busy machine causes a warning about latency.
+    assert!(doctor.code <= 1, "{doctor:?}");
+    server.sql("ALTER TABLE records DROP CONSTRAINT records_pkey");
+    let doctor = run(&["doctor"]);
+    assert_eq!(doctor.code, 2, "{doctor:?}");
+    assert!(doctor.stdout.contains("LH018 error: A create conflicts if the key exists."), "{doctor:?}");
 }

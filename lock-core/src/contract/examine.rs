@@ -73,6 +73,26 @@ pub struct Finding {
     pub detail: String,
 }
 
+/// How much [`Examine::verify_rules`] may cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Thoroughness {
+    /// A few small requests, for `leasehold doctor`.
+    Quick,
+    /// Every rule, for the conformance suite. It can write megabytes, and take seconds.
+    Full,
+}
+
+/// The result of [`Examine::verify_rules`]. A rule that could not be tried is in neither list.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The rules that the store followed, each as one sentence.
+    pub followed: Vec<&'static str>,
+    /// The rules that it broke, each as its sentence and then what was observed.
+    pub broken: Vec<String>,
+}
+
 /// A store that can check its own configuration.
 #[async_trait]
 pub trait Examine: Debug + Send + Sync {
@@ -86,6 +106,19 @@ pub trait Examine: Debug + Send + Sync {
     /// # Cancel safety
     /// Dropping the future has no side effects.
     async fn examine(&self) -> Result<Vec<Finding>, BackendError>;
+
+    /// Tries the rules that the backend relies on, directly on the store. It writes scratch records, and affects no
+    /// lease. The default tries nothing, as does a client that only reads or may not write those records.
+    ///
+    /// # Errors
+    /// Any kind, if the store did not respond. Each request has the backend's own timeout.
+    ///
+    /// # Cancel safety
+    /// Scratch records may remain. A later call reuses them.
+    async fn verify_rules(&self, thoroughness: Thoroughness) -> Result<Verification, BackendError> {
+        let _ = thoroughness;
+        Ok(Verification::default())
+    }
 
     /// Problems that the backend detected and worked around while connecting. Sends no request, so a program
     /// can report them at every start.

@@ -7,7 +7,9 @@ use super::Defective;
 use crate::migrate::{Movable, NameStream};
 use crate::mutant::{Mutant, is_planted};
 use crate::quorum::Member;
-use crate::{AuditLog, BackendError, Examine, Finding, LeaseAdmin, LeaseName, Page, Token};
+use crate::{
+    AuditLog, BackendError, Examine, Finding, LeaseAdmin, LeaseName, Page, Thoroughness, Token, Verification,
+};
 
 #[async_trait]
 impl Movable for Defective {
@@ -79,5 +81,10 @@ impl Examine for Defective {
             self.store.contents().records.clear();
         }
         Ok(Vec::new())
+    }
+
+    async fn verify_rules(&self, _: Thoroughness) -> Result<Verification, BackendError> {
+        let broken = is_planted(Mutant::BreaksVerifiedRule).then(|| "A planted rule holds.".to_owned());
+        Ok(Verification { followed: Vec::new(), broken: broken.into_iter().collect() })
     }
 }
