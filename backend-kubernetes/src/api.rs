@@ -21,6 +21,8 @@ const REREAD_TOKEN_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct Api {
     pub(crate) access: Arc<Access>,
+    /// The client opens its socket within the first request.
+    pub(crate) has_answered: bool,
     client: Client,
     token: Option<HeaderValue>,
     token_read_at: BootTime,
@@ -29,7 +31,7 @@ pub(crate) struct Api {
 impl Api {
     pub(crate) async fn open(access: Arc<Access>) -> Result<Self, StoreError> {
         let (client, token) = (access.client().await?, access.token().await?);
-        Ok(Api { client, token, token_read_at: access.context.now(), access })
+        Ok(Api { client, token, token_read_at: access.context.now(), has_answered: false, access })
     }
 
     async fn send(
@@ -51,6 +53,7 @@ impl Api {
             let mut request = request.body(Body::from(body))?;
             request.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
             let response = Arc::clone(&self.access).send(self.client.clone(), request).await?;
+            self.has_answered = true;
             // A request with a rejected token was not applied, so even a write may be sent again.
             if response.status() != 401 || rereads || self.token.is_none() {
                 return Ok(response);

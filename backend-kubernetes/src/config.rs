@@ -107,6 +107,7 @@ impl KubernetesConfig {
         options.record_bytes_max = 254 << 10;
         options.poll_interval = Duration::from_millis(250);
         (options.connections, options.op_timeout) = (self.connections, self.op_timeout);
+        options.connect_timeout = self.connect_timeout;
         options
     }
 

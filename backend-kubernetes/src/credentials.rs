@@ -27,7 +27,6 @@ pub(crate) struct Access {
     pub(crate) config: Config,
     pub(crate) context: BackendContext,
     token_file: Option<PathBuf>,
-    pub(crate) is_namespace_checked: AtomicBool,
     /// A credential plugin runs for each new client, which takes too long for a call. So all connections then use one.
     shared: Option<Client>,
     has_detached_read: AtomicBool,
@@ -71,7 +70,6 @@ impl Access {
             config,
             context,
             token_file,
-            is_namespace_checked: AtomicBool::new(false),
             shared,
             has_detached_read: AtomicBool::new(false),
         })

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::Response;
-use http::header::DATE;
+use http::header::{DATE, RETRY_AFTER};
 use kube_client::client::Body;
 use leasehold_backend_common::one_line;
 use leasehold_core::ErrorKind;
@@ -16,6 +16,7 @@ pub(crate) struct Reply {
     pub(crate) status: u16,
     /// Since the Unix epoch, in whole seconds.
     pub(crate) date: Option<Duration>,
+    retry_after: Option<Duration>,
     /// Null if the body is not JSON.
     pub(crate) json: Value,
 }
@@ -23,13 +24,18 @@ pub(crate) struct Reply {
 impl Reply {
     pub(crate) async fn of(response: Response<Body>) -> Result<Self, StoreError> {
         let (head, body) = response.into_parts();
-        let date =
-            head.headers.get(DATE).and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-        let date = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok());
+        let header = |name| head.headers.get(name)?.to_str().ok();
+        let unix_time = |text| httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok();
+        let date = header(DATE).and_then(unix_time);
+        // The API server sends seconds, and a proxy may send a date.
+        let retry_after = header(RETRY_AFTER).and_then(|text| {
+            text.parse().ok().map(Duration::from_secs).or_else(|| unix_time(text)?.checked_sub(date?))
+        });
         let bytes = body.collect_bytes().await.map_err(of_transport)?;
         Ok(Reply {
             status: head.status.as_u16(),
             date,
+            retry_after,
             json: serde_json::from_slice(&bytes).unwrap_or_default(),
         })
     }
@@ -68,7 +74,12 @@ impl Reply {
             413 | 422 => {
                 (ErrorKind::ConfigInvalid, "check the Lease's other annotations, and admission policies")
             }
-            429 => (ErrorKind::Unavailable, "the API server is overloaded"),
+            429 => {
+                return StoreError::throttled(
+                    format!("{said}: the API server is overloaded"),
+                    self.retry_after,
+                );
+            }
             300..=407 | 409..=498 => {
                 (ErrorKind::ConfigInvalid, "check that the kubeconfig names a Kubernetes API server")
             }

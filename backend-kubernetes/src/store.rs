@@ -1,12 +1,13 @@
 //! Records as the Leases of one namespace.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use futures_util::StreamExt;
 use http::Method;
 use leasehold_core::{ErrorKind, Finding};
-use leasehold_record::{Body, Change, KeyChanges, Reading, RecordStore, StoreError, Written, async_trait};
+use leasehold_record::{
+    Body, Change, KeyChanges, Listing, Reading, RecordStore, StoreError, Written, async_trait,
+};
 use serde_json::{Value, json};
 
 use crate::api::Api;
@@ -23,12 +24,7 @@ pub(crate) struct Leases {
 impl Leases {
     pub(crate) async fn open(access: Arc<Access>) -> Result<Self, StoreError> {
         let path = format!("/apis/coordination.k8s.io/v1/namespaces/{}/leases", access.settings.namespace);
-        let mut leases = Leases { api: Api::open(access).await?, path };
-        if !leases.api.access.is_namespace_checked.load(Ordering::Relaxed) {
-            leases.prepare().await?;
-            leases.api.access.is_namespace_checked.store(true, Ordering::Relaxed);
-        }
-        Ok(leases)
+        Ok(Leases { api: Api::open(access).await?, path })
     }
 
     fn path_of(&self, key: &str) -> String {
@@ -60,26 +56,18 @@ impl RecordStore for Leases {
         Ok(Written::Done(lease::split(reply.ok()?)?.0))
     }
 
-    async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
-        // Hashed names have another order than their keys, so all pages are needed.
-        let (mut keys, mut next) = (Vec::new(), String::new());
-        loop {
-            let path =
-                format!("{}?labelSelector={KIND}%3D{}&limit=500&continue={next}", self.path, kind_of(from));
-            let page = self.api.call(Method::GET, &path, None).await?.ok()?;
-            let Some(items) = page["items"].as_array() else {
-                return Err(StoreError::unknown(ErrorKind::Unavailable, "the reply is not a list of Leases"));
-            };
-            keys.extend(items.iter().filter_map(lease::key_of).filter(|key| *key >= from).map(str::to_owned));
-            next = page["metadata"]["continue"].as_str().unwrap_or("").to_owned();
-            if next.is_empty() {
-                keys.sort_unstable();
-                // A copy of a Lease has the key of its original.
-                keys.dedup();
-                keys.truncate(limit);
-                return Ok(keys);
-            }
-        }
+    /// Hashed names have another order than their keys.
+    async fn list_page(&mut self, from: &str, _: usize, cursor: Option<&str>) -> Result<Listing, StoreError> {
+        let (kind, cursor) = (kind_of(from), cursor.unwrap_or(""));
+        let path = format!("{}?labelSelector={KIND}%3D{kind}&limit=500&continue={cursor}", self.path);
+        let page = self.api.call(Method::GET, &path, None).await?.ok()?;
+        let Some(items) = page["items"].as_array() else {
+            return Err(StoreError::unknown(ErrorKind::Unavailable, "the reply is not a list of Leases"));
+        };
+        Ok(Listing::Unordered {
+            keys: items.iter().filter_map(lease::key_of).map(str::to_owned).collect(),
+            cursor: page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()).map(str::to_owned),
+        })
     }
 
     async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
@@ -112,6 +100,14 @@ impl RecordStore for Leases {
         let path = format!("/api/v1/namespaces/{}", self.api.access.settings.namespace);
         let reply = self.api.call(Method::GET, &path, None).await?;
         if reply.lacks("namespaces") { Err(reply.error()) } else { Ok(()) }
+    }
+
+    async fn handshake(&mut self) -> Result<bool, StoreError> {
+        self.prepare().await.map(|()| true)
+    }
+
+    fn is_connected(&self) -> bool {
+        self.api.has_answered
     }
 
     async fn examine(&mut self) -> Result<Vec<Finding>, StoreError> {

@@ -7,9 +7,9 @@ use leasehold_backend_common::rustls::ClientConfig;
 use leasehold_core::ErrorKind;
 use leasehold_record::{StoreError, Written};
 use object_store::aws::AmazonS3;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, PutMode, UpdateVersion};
-use tokio::sync::OnceCell;
 
 use crate::config::S3Config;
 use crate::credentials::Signer;
@@ -26,28 +26,21 @@ pub(crate) struct Shared {
     url: String,
     tls: ClientConfig,
     signer: Signer,
-    pub(crate) probed: OnceCell<()>,
 }
 
 impl Shared {
     pub(crate) fn new(config: S3Config) -> Result<Self, ConfigError> {
         config.validate()?;
         let (url, signer) = (config.bucket_url()?, Signer::new(&config)?);
-        Ok(Shared {
-            tls: tls_for(&url, config.tls_ca.clone())?,
-            url,
-            signer,
-            config,
-            probed: OnceCell::new(),
-        })
+        Ok(Shared { tls: tls_for(&url, config.tls_ca.clone())?, url, signer, config })
     }
 }
 
 /// One connection.
 pub(crate) struct Bucket {
     shared: Arc<Shared>,
-    transport: Transport,
-    pub(crate) client: AmazonS3,
+    pub(crate) transport: Transport,
+    client: AmazonS3,
 }
 
 impl Bucket {
@@ -63,8 +56,14 @@ impl Bucket {
         &self.shared.config.prefix
     }
 
+    /// Has the provider fetch a role's keys, which it keeps.
+    pub(crate) async fn fetch_keys(&self) -> Result<(), StoreError> {
+        let signer = &self.shared.signer;
+        signer.provider.get_credential().await.map(drop).map_err(|_| signer.failure())
+    }
+
     /// The response to the request that has just ended.
-    pub(crate) fn reply(&self) -> Result<Reply, StoreError> {
+    fn reply(&self) -> Result<Reply, StoreError> {
         self.transport.take().unwrap_or_else(|| Err(self.shared.signer.failure()))
     }
 
@@ -98,6 +97,30 @@ impl Bucket {
             (_, 409, "ConditionalRequestConflict" | "OperationAborted") => Ok(None),
             (_, 409 | 412, _) | (_, 404, "NoSuchKey") => Ok(Some(Written::Conflict)),
             _ => Err(of_reply(&reply, "s3:PutObject")),
+        }
+    }
+
+    /// The records from the key `from` on, as far as the first page that has any.
+    pub(crate) async fn list(&self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
+        let kind = from.find('/').map_or("", |slash| &from[..=slash]);
+        let directory = format!("{}/{kind}", self.prefix());
+        let offset = Some(key::stem(self.prefix(), from).chars().take(key::OBJECT_BYTES_MAX).collect());
+        let mut page = PaginatedListOptions { offset, max_keys: Some(limit), ..Default::default() };
+        let is_token = |token: &String| !token.is_empty();
+        loop {
+            let listed = self.client.list_paginated(Some(&directory), page.clone()).await;
+            let reply = self.reply()?;
+            // object_store takes any XML without a token for the last page, and a migration would then skip holders.
+            let listed = listed.ok().filter(|it| reply.is_last_page || it.page_token.iter().any(is_token));
+            let listed = listed.ok_or_else(|| of_reply(&reply, "s3:ListBucket"))?;
+            let objects = listed.result.objects.iter();
+            let records = objects.filter_map(|object| key::record(self.prefix(), object.location.as_ref()));
+            let keys: Vec<_> = records.filter(|key| key.as_str() >= from).collect();
+            let Some(token) = listed.page_token.filter(|token| keys.is_empty() && is_token(token)) else {
+                return Ok(keys);
+            };
+            // Other objects have filled the page, and there may be many.
+            (page.page_token, page.max_keys) = (Some(token), None);
         }
     }
 }

@@ -135,11 +135,12 @@ impl S3Config {
         options.durability = Durability::Disk;
         (options.clock_resolution, options.clock_skew) = (CLOCK_RESOLUTION, self.skew);
         options.can_list = true;
+        options.can_delete = false;
         options.has_queue = false;
         options.ttl_min = Duration::from_secs(1);
         options.poll_interval = self.poll_interval;
         options.connections = self.connections;
-        options.op_timeout = self.op_timeout;
+        (options.connect_timeout, options.op_timeout) = (self.connect_timeout, self.op_timeout);
         options
     }
 

@@ -9,7 +9,7 @@ use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
 
 use crate::config::{Credentials, PARAMS, S3Config, http_url, origin};
-use crate::transport::{Reply, Transport, tls_for};
+use crate::transport::{Transport, tls_for};
 
 /// The keys that all connections of a backend share.
 pub(crate) struct Signer {
@@ -75,9 +75,13 @@ impl Signer {
 
     /// Why a request could not be signed. The service's response is not shown, because it can contain keys (I12).
     pub(crate) fn failure(&self) -> StoreError {
-        let is_throttled = |reply: &Reply| reply.status == 429 || reply.code == "Throttling";
         let (kind, cause) = match self.issuer.as_ref().and_then(Transport::take) {
-            Some(Ok(reply)) if reply.status.is_client_error() && !is_throttled(&reply) => {
+            Some(Ok(reply)) if reply.is_throttled() => {
+                let message =
+                    format!("the credentials service gave no keys ({reply}): it limits the rate of requests");
+                return StoreError::throttled(message, reply.retry_after());
+            }
+            Some(Ok(reply)) if reply.status.is_client_error() => {
                 (ErrorKind::PermissionDenied, reply.to_string())
             }
             Some(Ok(reply)) => (ErrorKind::Unavailable, reply.to_string()),

@@ -7,6 +7,10 @@ use crate::transport::Reply;
 
 /// The error of a request that needs the IAM `permission`.
 pub(crate) fn of_reply(reply: &Reply, permission: &str) -> StoreError {
+    if reply.is_throttled() {
+        let message = format!("the server answered {reply}; it limits the rate of requests");
+        return StoreError::throttled(message, reply.retry_after());
+    }
     let denied = format!("access is denied: allow {permission} for the prefix");
     let region = reply.header("x-amz-bucket-region").filter(|region| region.len() <= 32).unwrap_or("REGION");
     let moved = format!("the bucket is elsewhere: write region={region}, or correct endpoint");

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{Diagnosis, Finding, Severity};
-use leasehold_record::{RecordStore, StoreError};
+use leasehold_record::StoreError;
 
 use crate::bucket::Bucket;
 use crate::config::CLOCK_RESOLUTION;
@@ -44,7 +44,7 @@ const HEADERS: [(&Diagnosis, &str); 3] = [
     (&REPLICATED, "x-amz-replication-status"),
 ];
 
-pub(crate) async fn bucket(bucket: &mut Bucket) -> Result<Vec<Finding>, StoreError> {
+pub(crate) async fn bucket(bucket: &Bucket) -> Result<Vec<Finding>, StoreError> {
     // A rule can cover just one kind of record.
     let mut objects = vec![probe::object(bucket.prefix()), key::object(bucket.prefix(), "meta")];
     for kind in ["lease/", "values/"] {

@@ -52,6 +52,10 @@ pub const SCHEMES: &[&str] = &["s3"];
 pub async fn connect(config: S3Config, context: BackendContext) -> Result<RecordBackend, BackendError> {
     let options = config.options();
     let shared = Arc::new(bucket::Shared::new(config)?);
-    let probes = context.may_create();
-    RecordBackend::connect(options, context, move || store::open(Arc::clone(&shared), probes)).await
+    let probe = Arc::new(tokio::sync::Mutex::new(probe::Probe::new(context.may_create())));
+    RecordBackend::connect(options, context, move || {
+        let (shared, probe) = (Arc::clone(&shared), Arc::clone(&probe));
+        async { Ok(store::Objects { bucket: bucket::Bucket::new(shared)?, probe }) }
+    })
+    .await
 }

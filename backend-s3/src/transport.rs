@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
@@ -46,6 +47,30 @@ impl Reply {
         self.headers.get(name)?.to_str().ok()
     }
 
+    /// Whether the server has turned the request away because of its rate. Any other 503 may follow a write that was applied,
+    /// such as MinIO's `SlowDownWrite`.
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(
+            (self.status.as_u16(), self.code.as_str()),
+            (429, _)
+                | (503, "SlowDown")
+                | (
+                    400 | 503,
+                    "Throttling"
+                        | "ThrottlingException"
+                        | "RequestLimitExceeded"
+                        | "TooManyRequestsException"
+                )
+        )
+    }
+
+    /// `Retry-After`, which is a number of seconds or a date.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        let text = self.header("retry-after")?;
+        let until = || httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok();
+        text.parse().ok().map(Duration::from_secs).or_else(|| until()?.checked_sub(self.date().ok()?))
+    }
+
     /// The server's time since the Unix epoch.
     pub(crate) fn date(&self) -> Result<Duration, StoreError> {
         let date = self.header("date").and_then(|date| httpdate::parse_http_date(date).ok());
@@ -67,6 +92,8 @@ impl fmt::Display for Reply {
 pub(crate) struct Transport {
     client: Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>,
     last: Arc<Mutex<Option<Result<Reply, StoreError>>>>,
+    /// Whether the last request has left a socket for the next.
+    is_open: Arc<AtomicBool>,
 }
 
 /// The TLS settings for `url`. A plain connection must work on a system without CAs.
@@ -89,7 +116,7 @@ impl Transport {
         tcp.set_connect_timeout(Some(connect_timeout));
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         let client = Client::builder(TokioExecutor::new()).build(connector.wrap_connector(tcp));
-        Transport { client, last: Arc::default() }
+        Transport { client, last: Arc::default(), is_open: Arc::default() }
     }
 
     /// A client on this connection, without retries: a second attempt reports a write that was applied as a conflict.
@@ -99,6 +126,10 @@ impl Transport {
             .with_region(&config.region)
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(self.clone())
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Relaxed)
     }
 
     /// The outcome of the last request, unless none was made since the last call.
@@ -113,7 +144,9 @@ impl Transport {
             self.client.request(request).await.map_err(|error| broken(&error, error.is_connect()))?;
         let (head, body) = response.into_parts();
         // MinIO closes the connection after a failed condition without saying so, which would fail the next request.
-        if is_write && !head.status.is_success() {
+        let is_closing = is_write && !head.status.is_success();
+        self.is_open.store(!is_closing, Ordering::Relaxed);
+        if is_closing {
             connection.connection_metadata().iter().for_each(connect::Connected::poison);
         }
         let body = match Limited::new(body, BODY_BYTES_MAX).collect().await {

@@ -5,6 +5,7 @@ mod mock;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Grant, HolderInfo, LeaseBackend, LostCause,
     OwnerId, ReleaseRequest, RenewAnswer, Renewal, Watchdog,
@@ -211,6 +212,54 @@ async fn a_failed_write_is_sent_once() {
         let error = try_once(&mock).await.expect_err("failed");
         assert_eq!((error.kind(), error.effect(), mock.state().puts), (ErrorKind::Unavailable, effect, 1));
     }
+}
+
+#[tokio::test]
+async fn retry_after_holds_requests_back() {
+    for retry_after in ["retry-after: 60\r\n", "retry-after: Thu, 01 Jan 2026 00:11:00 GMT\r\n"] {
+        let mock = Mock::start();
+        let backend = connect(&mock).await;
+        mock.state().failure = Some(429);
+        for headers in ["", retry_after, ""] {
+            mock.state().headers = headers;
+            let request = AcquireRequest::new(
+                "job".parse().expect("a name"),
+                OwnerId::random(),
+                TTL,
+                WATCHDOG.context().now(),
+            );
+            let error = backend.acquire(&request).await.expect_err("throttled");
+            assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::None), "{error}");
+        }
+        assert_eq!(mock.state().puts, 2, "{retry_after}");
+    }
+}
+
+#[tokio::test]
+async fn each_request_of_connecting_has_its_own_timeout_and_the_first_also_that_of_the_socket() {
+    let (mock, dir) = (Mock::start(), Scratch::new());
+    std::fs::write(dir.join("config"), kubeconfig(&mock, "", "token: dummy")).expect("a scratch file");
+    let query =
+        format!("kubeconfig={}&context=mock&op_timeout=2s&connect_timeout=30s", dir.join("config").display());
+    mock.state().delays = [500, 2100].map(Duration::from_millis).into();
+    leasehold_kubernetes::connect(parse("jobs", &query).expect("a URL"), WATCHDOG.context())
+        .await
+        .expect("connected");
+}
+
+#[tokio::test]
+async fn a_scan_fetches_each_object_once() {
+    let mock = Mock::start();
+    let backend = connect(&mock).await;
+    let names: Vec<_> = (0..1600).map(|number| format!("{number:04}")).collect();
+    for name in &names {
+        let lease = json!({"metadata": {"annotations": {"leasehold/key": format!("values/{name}")}}});
+        mock.state().leases.insert(name.clone(), lease);
+    }
+    let listed =
+        backend.facets().movable.expect("offered").fenced_names().map_ok(|name| name.as_str().to_owned());
+    assert_eq!(listed.try_collect::<Vec<_>>().await.expect("listed"), names);
+    assert_eq!(mock.state().lists, 4);
 }
 
 #[tokio::test]

@@ -18,6 +18,12 @@ pub(crate) struct State {
     /// The status of every PUT, if they are to fail.
     pub(crate) failure: Option<u16>,
     pub(crate) hides_date: bool,
+    /// Lines to add to each response's head.
+    pub(crate) headers: &'static str,
+    /// How long the next responses take, from the last to the first.
+    pub(crate) delays: Vec<Duration>,
+    /// How many pages of lists were requested.
+    pub(crate) lists: usize,
 }
 
 pub(crate) struct Mock {
@@ -63,13 +69,25 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
             state.leases.insert(name, lease.clone());
             (200, lease)
         }
+        _ if path.contains("leases?labelSelector") => {
+            state.lists += 1;
+            let start = name.rsplit_once("continue=")?.1.parse().unwrap_or(0);
+            let items: Vec<_> = state.leases.values().skip(start).take(500).collect();
+            let next =
+                if start + 500 < state.leases.len() { (start + 500).to_string() } else { String::new() };
+            (200, json!({"items": items, "metadata": {"continue": next}}))
+        }
         (_, _, Some(lease)) => (200, lease),
         _ => (404, json!({"details": {"kind": "leases"}})),
     };
     let now = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(1_767_226_200));
     let date = if state.hides_date { String::new() } else { format!("date: {now}\r\n") };
-    let reply = reply.to_string();
-    let head =
-        format!("HTTP/1.1 {status} X\r\n{date}connection: close\r\ncontent-length: {}\r\n\r\n", reply.len());
+    let (reply, headers, delay) = (reply.to_string(), state.headers, state.delays.pop().unwrap_or_default());
+    drop(state);
+    std::thread::sleep(delay);
+    let head = format!(
+        "HTTP/1.1 {status} X\r\n{date}{headers}connection: close\r\ncontent-length: {}\r\n\r\n",
+        reply.len()
+    );
     stream.write_all((head + &reply).as_bytes()).ok()
 }

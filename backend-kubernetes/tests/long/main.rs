@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Grant, LeaseBackend, LeaseClient, OwnerId,
-    Page, ReleaseRequest, RenewAnswer, Renewal, Token, Watchdog,
+    Page, ReleaseRequest, RenewAnswer, Renewal, Thoroughness, Token, Verification, Watchdog,
 };
 use leasehold_kubernetes::KubernetesConfig;
 use leasehold_record::RecordBackend;
@@ -116,6 +116,8 @@ async fn the_minimal_role_suffices_and_a_missing_permission_is_explained() {
     set_rule("role", &store, &["get", "create", "update"], &names, &["LH802", "LH803", "LH805"]).await;
     renew(&store, &acquire(&store, "named", TTL).await.expect("allowed").expect("free")).await;
     denied(acquire(&store, "job", TTL).await.expect_err("not named"), "cannot get");
+    let verified = store.facets().examine.expect("offered").verify_rules(Thoroughness::Quick).await;
+    assert_eq!(verified.expect("no failure"), Verification::default());
 }
 
 #[tokio::test]

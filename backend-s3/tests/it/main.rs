@@ -7,7 +7,7 @@ mod support;
 use std::time::Duration;
 
 use leasehold_backend_common::ConfigError;
-use leasehold_core::{Effect, ErrorKind, LeaseBackend, Page};
+use leasehold_core::{Effect, ErrorKind, LeaseBackend, Page, Watchdog};
 use leasehold_record::RecordBackend;
 use leasehold_s3::{Credentials, S3Config};
 use leasehold_testkit::Scratch;
@@ -185,6 +185,7 @@ async fn a_throttled_credentials_service_is_unavailable() {
         [("instance", "PUT", 429, ""), ("web-identity", "POST", 400, "Throttling")]
     {
         let (mock, dir) = (Mock::start(Fault::Answers(method, status, code)), Scratch::new());
+        mock.state().headers = "retry-after: 30\r\n";
         let config = parse(&format!("leases?credentials={source}"), &roles(&mock, &dir)).expect("valid");
         assert_refused(connect(&config).await, ErrorKind::Unavailable, &format!("HTTP {status}"));
     }
@@ -207,6 +208,57 @@ async fn a_server_that_cannot_be_trusted_is_refused() {
             assert_refused(connect(&config(&mock)).await, ErrorKind::Unsupported, advice);
         }
         assert_eq!(mock.count("PUT", ".json"), 0);
+    }
+}
+
+#[tokio::test]
+async fn clients_connect_at_one_write_a_second_and_later_ones_change_nothing() {
+    let mock = Mock::start(Fault::OneWriteASecond);
+    connect(&config(&mock)).await.expect("the first client");
+    assert!(mock.count("PUT", "probe") > 4, "none was throttled");
+    let objects = mock.state().objects.clone();
+    connect(&config(&mock)).await.expect("the second client");
+    assert_eq!(mock.state().objects, objects);
+}
+
+#[tokio::test]
+async fn each_request_of_connecting_has_its_own_timeout() {
+    let (mock, watchdog) = (Mock::start(Fault::None), Watchdog::start().expect("a watchdog"));
+    let config = config(&mock);
+    mock.state().delay = config.op_timeout / 4;
+    leasehold_s3::connect(config, watchdog.context()).await.expect("connected");
+    assert!(mock.state().requests.len() > 4);
+}
+
+#[tokio::test]
+async fn throttling_keeps_the_connection_and_retry_after_holds_requests_back() {
+    for (status, code, retry_after) in [
+        (429, "", "retry-after: 60\r\n"),
+        (503, "SlowDown", "retry-after: 60\r\n"),
+        (400, "ThrottlingException", "retry-after: Fri, 01 Jan 2100 00:00:00 GMT\r\n"),
+    ] {
+        let (mock, backend) = connected().await;
+        let (name, connections) = (request("job").name, mock.state().connections);
+        let fenced = backend.facets().fenced.expect("offered");
+        mock.state().fault = Fault::Answers("GET", status, code);
+        for headers in ["", "", retry_after, ""] {
+            mock.state().headers = headers;
+            assert_refused(fenced.get(&name, "key").await, ErrorKind::Unavailable, "rate of requests");
+        }
+        assert_eq!(mock.count("GET", "/values/"), 3, "{code}");
+        assert_eq!(mock.state().connections, connections, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn only_throttling_proves_that_a_write_was_not_applied() {
+    for (code, effect) in
+        [("SlowDown", Effect::None), ("SlowDownWrite", Effect::Unknown), ("", Effect::Unknown)]
+    {
+        let (mock, backend) = connected().await;
+        mock.state().fault = Fault::Answers("PUT", 503, code);
+        let error = backend.acquire(&request("job")).await.expect_err(code);
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, effect), "{error}");
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 
@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     WeakensETags,
     /// Answers requests of this method with this status and code.
     Answers(&'static str, u16, &'static str),
+    /// Answers 429 to a write within a second of the last one that it has looked at, as R2 may.
+    OneWriteASecond,
     HasNoDate,
     ListsBackwards,
     /// Cuts a list short without a token, as a server with only the first version of the list API does.
@@ -46,6 +48,9 @@ pub(crate) struct State {
     /// Lines to add to each response's head.
     pub(crate) headers: &'static str,
     pub(crate) clock_ahead: Duration,
+    /// How long each response takes.
+    pub(crate) delay: Duration,
+    written_at: Option<Instant>,
 }
 
 pub(crate) struct Mock {
@@ -103,7 +108,9 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
             return stream.write_all(head.as_bytes());
         }
         let response = [head.as_bytes(), state.headers.as_bytes(), b"\r\n", &body].concat();
+        let delay = state.delay;
         drop(state);
+        std::thread::sleep(delay);
         stream.write_all(&response)?;
         if status == 412 {
             // As MinIO does, but so late that a client cannot notice it before its next request.
@@ -130,6 +137,12 @@ impl State {
             Fault::LosesRaces(left @ 1..) if method == "PUT" => {
                 self.fault = Fault::LosesRaces(left - 1);
                 return error(409, "ConditionalRequestConflict");
+            }
+            Fault::OneWriteASecond if method == "PUT" => {
+                if self.written_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1)) {
+                    return error(429, "TooManyRequests");
+                }
+                self.written_at = Some(Instant::now());
             }
             Fault::HidesBehindRace
                 if headers.get("if-match").is_some_and(|it| *it != self.objects[path].0) =>

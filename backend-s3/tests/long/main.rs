@@ -147,7 +147,7 @@ async fn an_uncontended_call_writes_once() {
         writes
     };
     let backend = connect(&support::config(endpoint, "counted")).await.expect("connected");
-    assert_eq!(writes("connect"), 3);
+    assert_eq!(writes("connect"), 2);
     let held = hold(&backend, "job").await;
     assert_eq!(writes("acquire"), 1);
     backend
