@@ -7,10 +7,12 @@
 //! In a cluster the namespace's floor has a copy in each slot. All are written before the names are visited, and a raise
 //! that broke off is repeated: none is ever lowered. The first one decides which of two operators was quicker.
 
+mod collect;
 pub(crate) mod member;
 mod movable;
+mod scan;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, TryStreamExt};
 use leasehold_backend_common::validate;
@@ -20,22 +22,19 @@ use leasehold_core::{
 };
 use redis::Value;
 
+use self::scan::{NAMES_AT_ONCE, Scan, all_of};
 use crate::SCHEME;
 use crate::backend::RedisBackend;
-use crate::cluster::All;
 use crate::core::Request;
 use crate::error::{Does, strange};
 use crate::keys::What;
 use crate::lease::calls::{bad_floor, floor_millis, keep_millis, released};
 use crate::lease::record::{self, KEPT, NO_FLOOR, Note, millis};
 use crate::lease::scripts::{self, FLOOR_TTL};
+use crate::listing::Listing;
 
 /// A note stays at least so long: a holder that renews at all has read it by then.
 const NOTE_LIFE_MIN: std::time::Duration = std::time::Duration::from_secs(60);
-/// Keys that the server is asked to walk over in one step.
-const SCAN_STEP: usize = 1_000;
-/// Names that are looked at, or raised, in one script.
-const NAMES_AT_ONCE: usize = 200;
 /// Slots of a cluster that are written at a time.
 const SLOTS_AT_ONCE: usize = 64;
 
@@ -54,48 +53,31 @@ impl LeaseAdmin for RedisBackend {
     /// for [`Duration::MAX`](std::time::Duration::MAX): it is never granted, and
     /// [`inspect`](leasehold_core::LeaseBackend::inspect) reports what is wrong with it. A key whose name is
     /// not a valid lease name is skipped.
+    ///
+    /// The pages that follow a full one use its scan, so they lack names that were acquired since.
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
-        const OP: &str = "list";
-        let limit = page.limit.min(Page::LIMIT_MAX);
+        let (limit, listings) = (page.limit.min(Page::LIMIT_MAX), &self.store.listings);
         let (mut list, mut after) = (Vec::with_capacity(limit), page.after.clone());
+        let mut listing =
+            match after.as_ref().and_then(|after| listings.resume(prefix, after, self.store.now())) {
+                Some(kept) => kept,
+                None => self.scan_leases(prefix, after.clone()).await?,
+            };
         // A page is only short when it is the last one: what ended while it was made is made up for.
         while list.len() < limit {
-            let wanted = limit - list.len();
-            let mut names = BTreeSet::new();
-            let mut scan = Scan::new(self, prefix, What::Lease);
-            while let Some(found) = scan.next(OP).await? {
-                names.extend(found.into_iter().filter(|name| {
-                    name.as_str().starts_with(prefix) && after.as_ref().is_none_or(|after| name > after)
-                }));
-                // Only the smallest make it into the page.
-                while names.len() > wanted {
-                    names.pop_last();
-                }
-            }
-            let names: Vec<&LeaseName> = names.iter().collect();
-            for names in self.batches(names.iter().copied(), NAMES_AT_ONCE) {
-                let (namespace, seen) = self.look(OP, &names).await?;
-                for (name, seen) in names.into_iter().zip(seen) {
-                    let name = name.clone();
-                    match seen {
-                        // It ran out, or was released, while the list was made.
-                        Ok(seen) if seen.record.is_none() => {}
-                        Ok(seen) => list.push(seen.inspection(name, namespace)),
-                        Err(_) => {
-                            let mut taken = Inspection::free(name);
-                            taken.free_in = Some(std::time::Duration::MAX);
-                            list.push(taken);
-                        }
-                    }
-                }
-            }
+            let names = listing.following(after.as_ref(), limit - list.len());
             match names.last() {
-                Some(last) if names.len() == wanted => after = Some((*last).clone()),
-                _ => break,
+                Some(&last) => {
+                    after = Some(last.clone());
+                    list.extend(self.still_taken(&names).await?);
+                }
+                None if listing.is_complete => return Ok(list),
+                None => listing = self.scan_leases(prefix, after.clone()).await?,
             }
         }
-        // Slots have an order of their own.
-        list.sort_by(|a, b| a.name.cmp(&b.name));
+        if let Some(last) = after {
+            listings.keep(listing, last, self.store.now());
+        }
         Ok(list)
     }
 
@@ -146,6 +128,11 @@ impl LeaseAdmin for RedisBackend {
                 return Ok(epoch);
             }
         }
+    }
+
+    /// Keeps floors that are ahead of the server's clock or of the namespace's epoch, and all of a sealed namespace.
+    async fn collect_garbage(&self) -> Result<u64, BackendError> {
+        self.collect_all().await
     }
 
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
@@ -202,6 +189,39 @@ impl RedisBackend {
         slots.values().flat_map(|names| names.chunks(at_once)).map(<[_]>::to_vec).collect()
     }
 
+    async fn scan_leases(&self, prefix: &str, after: Option<LeaseName>) -> Result<Listing, BackendError> {
+        let mut listing = self.store.listings.begin(prefix, after);
+        let mut scan = Scan::new(self, prefix, What::Lease);
+        while let Some(found) = scan.next("list").await? {
+            listing.add(found);
+        }
+        Ok(listing)
+    }
+
+    /// Those of `names` that have not run out or been released since they were found, sorted.
+    async fn still_taken(&self, names: &[&LeaseName]) -> Result<Vec<Inspection>, BackendError> {
+        let batches = self.batches(names.iter().copied(), NAMES_AT_ONCE);
+        let calls = batches.iter().map(|names| self.look("list", names)).collect();
+        let looks = all_of(calls).await?;
+        let mut taken = Vec::with_capacity(names.len());
+        for (names, (namespace, seen)) in batches.into_iter().zip(looks) {
+            for (name, seen) in names.into_iter().cloned().zip(seen) {
+                match seen {
+                    Ok(seen) if seen.record.is_none() => {}
+                    Ok(seen) => taken.push(seen.inspection(name, namespace)),
+                    Err(_) => {
+                        let mut unreadable = Inspection::free(name);
+                        unreadable.free_in = Some(std::time::Duration::MAX);
+                        taken.push(unreadable);
+                    }
+                }
+            }
+        }
+        // Slots have an order of their own.
+        taken.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(taken)
+    }
+
     /// Raises the namespace's floor, in all its copies. Whether the first one was lower.
     async fn raise_namespace(&self, op: &'static str, token: Token) -> Result<bool, BackendError> {
         let all = self.all(op).await?;
@@ -236,9 +256,9 @@ impl RedisBackend {
     async fn raise_all(&self, op: &'static str, token: &str, reach: Reach) -> Result<(), BackendError> {
         let mut scan = Scan::new(self, "", What::Floor);
         while let Some(names) = scan.next(op).await? {
-            for names in self.batches(&names, NAMES_AT_ONCE) {
-                self.raise(op, &names, token, reach).await?;
-            }
+            let batches = self.batches(&names, NAMES_AT_ONCE);
+            let calls = batches.iter().map(|names| self.raise(op, names, token, reach)).collect();
+            all_of(calls).await?;
         }
         Ok(())
     }
@@ -279,63 +299,21 @@ impl RedisBackend {
         let (mut highest, _) = self.look(op, &[]).await?;
         let mut scan = Scan::new(self, "", What::Floor);
         while let Some(names) = scan.next(op).await? {
-            for names in self.batches(&names, NAMES_AT_ONCE) {
-                self.raise(op, &names, NO_FLOOR, Reach::Any).await?;
-                let (_, seen) = self.look(op, &names).await?;
-                highest = highest.max(seen.into_iter().filter_map(|seen| seen.ok()?.floor).max());
-            }
+            let batches = self.batches(&names, NAMES_AT_ONCE);
+            let calls = batches.iter().map(|names| self.highest_of(op, names)).collect();
+            highest = all_of(calls).await?.into_iter().fold(highest, Option::max);
         }
-        Ok(highest)
-    }
-}
-
-/// A walk over the names that have a key of one kind, a piece at a time; some may come twice.
-struct Scan<'a> {
-    backend: &'a RedisBackend,
-    what: What,
-    pattern: String,
-    /// None before the first piece.
-    all: Option<All>,
-    /// How many servers are done.
-    done: usize,
-    /// Where the walk over the next one stands.
-    cursor: Vec<u8>,
-}
-
-/// Where the walk over a server begins, and what it says at the end.
-const START: &[u8] = b"0";
-
-impl<'a> Scan<'a> {
-    fn new(backend: &'a RedisBackend, prefix: &str, what: What) -> Self {
-        let pattern = backend.store.keys.pattern(prefix, what);
-        Scan { backend, what, pattern, all: None, done: 0, cursor: START.to_vec() }
+        // A floor that was collected during the scan is in the namespace's now.
+        Ok(highest.max(self.look(op, &[]).await?.0))
     }
 
-    /// The next piece, which may be empty; none when the walk is over. An error where a name may have been missed.
-    async fn next(&mut self, op: &'static str) -> Result<Option<Vec<LeaseName>>, BackendError> {
-        if self.all.is_none() {
-            self.all = Some(self.backend.all(op).await?);
-        }
-        let Some(all) = &self.all else { return Ok(None) };
-        let Some(server) = all.servers.get(self.done) else { return Ok(None) };
-        let mut command = redis::cmd("SCAN");
-        command.arg(&self.cursor[..]).arg("MATCH").arg(&self.pattern).arg("COUNT").arg(SCAN_STEP);
-        let answer = server.command(op, Does::Read, &command).await?;
-        let strange = || strange(op, Does::Read);
-        let Value::Array(parts) = answer else { return Err(strange()) };
-        let [Value::BulkString(next), Value::Array(keys)] = &parts[..] else { return Err(strange()) };
-        self.cursor.clone_from(next);
-        if next == START {
-            self.done += 1;
-            if self.done == all.servers.len() {
-                all.stayed(op).await?;
-            }
-        }
-        let known = &self.backend.store.keys;
-        let name = |key: &Value| match key {
-            Value::BulkString(key) => known.name_of(std::str::from_utf8(key).ok()?, self.what),
-            _ => None,
-        };
-        Ok(Some(keys.iter().filter_map(name).collect()))
+    async fn highest_of(
+        &self,
+        op: &'static str,
+        names: &[&LeaseName],
+    ) -> Result<Option<Token>, BackendError> {
+        self.raise(op, names, NO_FLOOR, Reach::Any).await?;
+        let (_, seen) = self.look(op, names).await?;
+        Ok(seen.into_iter().filter_map(|seen| seen.ok()?.floor).max())
     }
 }

@@ -23,7 +23,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
@@ -33,6 +33,7 @@ use leasehold_core::{
     BackendContext, BackendError, BootTime, ErrorKind, OwnerId, QueueEntries, queue_ticket,
 };
 use redis::{Cmd, Value};
+use tokio::task::AbortHandle;
 
 use crate::RedisConfig;
 use crate::conn::connector::{Connector, Purpose};
@@ -45,6 +46,7 @@ use crate::error::{Does, ERRORS, code_and_detail, few_replicas, native, strange}
 use crate::keys::Keys;
 use crate::lease::record::{is_refusal, millis};
 use crate::lease::scripts::Script;
+use crate::listing::Listings;
 
 /// How long replicas have to acknowledge what was written. The server answers nothing else on that connection
 /// meanwhile: less than the silence after which it is given up.
@@ -76,6 +78,9 @@ pub(crate) struct Store {
     pub(crate) entries: Arc<QueueEntries>,
     /// Names the backend's [inbox](Keys::inbox). A cluster uses that of its first store on all nodes.
     pub(crate) client_id: String,
+    pub(crate) listings: Listings,
+    /// The task that removes old floors, from the first grant on. A cluster has one, in its first store.
+    pub(crate) sweeper: OnceLock<AbortHandle>,
     pub(crate) renewals: Link,
     calls: PerRuntime<Arc<Link>>,
     /// For the calls of runtimes beyond [`per_runtime::RUNTIMES_MAX`].
@@ -125,6 +130,8 @@ impl Store {
             hub,
             entries: Arc::default(),
             client_id: queue_ticket(&OwnerId::random()),
+            listings: Listings::default(),
+            sweeper: OnceLock::new(),
             renewals: Link::default(),
             calls: PerRuntime::default(),
             shared: Arc::default(),
@@ -402,8 +409,19 @@ impl Store {
         does: Does,
         command: &Cmd,
     ) -> Result<Value, BackendError> {
+        self.command_for(op, does, Purpose::Calls, command).await
+    }
+
+    /// As [`Store::command`], on the connection for `purpose`.
+    pub(crate) async fn command_for(
+        self: &Arc<Self>,
+        op: &'static str,
+        does: Does,
+        purpose: Purpose,
+        command: &Cmd,
+    ) -> Result<Value, BackendError> {
         let give_up = self.give_up();
-        let wire = self.wire(op, Purpose::Calls, give_up).await?;
+        let wire = self.wire(op, purpose, give_up).await?;
         let answer = self.ask(op, does, &wire, command, give_up, "").await;
         answer.without_secret(self.config.password.as_ref())
     }
@@ -474,11 +492,24 @@ impl Store {
 
     /// Ends all connections.
     pub(crate) fn close(&self) {
+        self.stop_sweeping();
         self.conn.close();
         self.hub.close();
         self.renewals.close();
         self.shared.close();
         self.calls.take().iter().for_each(|link| link.close());
+    }
+
+    fn stop_sweeping(&self) {
+        if let Some(sweeper) = self.sweeper.get() {
+            sweeper.abort();
+        }
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.stop_sweeping();
     }
 }
 

@@ -17,6 +17,7 @@ mod from_client;
 mod golden;
 mod keys;
 mod lease;
+mod listing;
 mod rights;
 mod wait;
 

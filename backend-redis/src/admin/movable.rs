@@ -4,7 +4,7 @@ use futures_util::{TryStreamExt, stream};
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{BackendError, Token, async_trait};
 
-use super::Scan;
+use super::scan::Scan;
 use crate::backend::RedisBackend;
 use crate::keys::What;
 

@@ -94,7 +94,8 @@ impl Store {
                     if !has_time || namespace.is_some() {
                         self.conn.clock.learn(server_us, self.now());
                     }
-                    if let Some(namespace) = namespace {
+                    // Collection alone writes a floor in epoch 0, which must not undo an epoch that outlived a data loss.
+                    if let Some(namespace) = namespace.filter(|floor| floor.epoch() > 0) {
                         self.epoch.store(namespace.epoch() as u32, Ordering::Relaxed);
                     }
                     return Ok(Attempt::Granted(Grant::of(request, token)));
@@ -202,9 +203,11 @@ impl Store {
         }
         let names: Vec<&LeaseName> = gone.iter().map(|claim| &claim.name).collect();
         match self.look("renew", Purpose::Renewals, &names, Mark::No, give_up).await {
-            Ok((_, seen)) => {
-                gone.iter().zip(seen).map(|(claim, seen)| seen.and_then(|s| cause(claim, &s))).collect()
-            }
+            Ok((namespace, seen)) => gone
+                .iter()
+                .zip(seen)
+                .map(|(claim, seen)| seen.and_then(|s| cause(claim, &s, namespace)))
+                .collect(),
             Err(_) => gone.iter().map(|_| Ok(LostCause::ExpiredInStore)).collect(),
         }
     }
@@ -443,7 +446,7 @@ fn read_seen(op: &'static str, answer: Value) -> Result<Snapshot, BackendError> 
 }
 
 /// Why the grant of `claim` is gone, by what is there now.
-fn cause(claim: &Claim, seen: &Snapshot) -> Result<LostCause, BackendError> {
+fn cause(claim: &Claim, seen: &Snapshot, namespace: Option<Token>) -> Result<LostCause, BackendError> {
     if let Some((_, note)) = seen.note.as_ref().filter(|(owner, _)| *owner == claim.owner) {
         return Ok(LostCause::Revoked { by: note.by.clone(), reason: note.reason.clone() });
     }
@@ -451,9 +454,9 @@ fn cause(claim: &Claim, seen: &Snapshot) -> Result<LostCause, BackendError> {
     if let Some(by) = by {
         return Ok(LostCause::taken(&by));
     }
-    // The floor outlives the lease: a store without it, or with an older one, is not the one that granted.
+    // The floor outlives the lease, or is folded into the namespace's: a store without it, or with an older one, is not the one that granted.
     match claim.token {
-        Some(token) if seen.floor.is_none_or(|floor| floor < token) => Ok(LostCause::StoreForgot {
+        Some(token) if seen.floor.or(namespace).is_none_or(|floor| floor < token) => Ok(LostCause::StoreForgot {
             detail: "record and floor are gone (restarted without its data, flushed, failed over, or deleted by hand)"
                 .to_owned(),
         }),

@@ -45,7 +45,7 @@ const PATCHES: &[Patch] = &[
     ),
     (Mutant::RedisForceReleaseBlind, &FORCE_RELEASE, " or token ~= ARGV[1]", ""),
     (Mutant::RedisForceReleaseSilent, &FORCE_RELEASE, "string.format('%.0f', life)", "'1'"),
-    (Mutant::RedisRaisedFloorIgnored, &RAISE, "(floor or '00000000000000000000') < ARGV[1]", "false"),
+    (Mutant::RedisRaisedFloorIgnored, &RAISE, "(floor or inherited) < ARGV[1]", "false"),
     (Mutant::RedisRaisedNamespaceIgnored, &RAISE_NAMESPACE, "redis.call('SET', KEYS[1], ARGV[1])", ""),
     (Mutant::RedisFenceAcceptsLower, &FENCE, "highest and highest > ARGV[1]", "false"),
 ];

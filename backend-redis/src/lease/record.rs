@@ -177,7 +177,10 @@ impl Snapshot {
     /// The name as `inspect` tells it; `namespace` is the floor of names without one.
     pub(crate) fn inspection(&self, name: LeaseName, namespace: Option<Token>) -> Inspection {
         let mut inspection = Inspection::free(name);
-        inspection.token_floor = self.floor.max(namespace);
+        // Collection raises the namespace's floor within its epoch, and only for names that have none.
+        let is_seal = |all: &Token| all.native() == Token::NATIVE_MAX;
+        let binds = |all: &Token| is_seal(all) || self.floor.is_none_or(|own| own.epoch() < all.epoch());
+        inspection.token_floor = self.floor.max(namespace.filter(binds));
         inspection.waiting = Some(self.waiting);
         if let Some(record) = &self.record {
             inspection.free_in = Some(self.left);

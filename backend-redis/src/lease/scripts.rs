@@ -11,7 +11,7 @@ use leasehold_core::{AcquireRequest, QueueEntry};
 const COMMON: &str = include_str!("lua/common.lua");
 const QUEUE: &str = include_str!("lua/queue.lua");
 
-/// How long a floor outlives the lease that it belongs to. While it is there, tokens rise even if the server's clock
+/// How long a floor outlives its lease, unless it is collected. While it is there, tokens rise even if the server's clock
 /// steps back by as much; when it is gone, the clock has passed it.
 pub(crate) const FLOOR_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -71,6 +71,7 @@ scripts! {
     FORCE_RELEASE = "force_release.lua";
     RAISE = "raise.lua";
     RAISE_NAMESPACE = "raise_namespace.lua";
+    COLLECT = "collect.lua";
     FENCE = "fence.lua";
     FORGET = "forget.lua";
     RIGHTS = "rights.lua";

@@ -4,6 +4,7 @@
 mod support;
 
 mod closing;
+mod collection;
 mod connections;
 mod deployments;
 mod errors;

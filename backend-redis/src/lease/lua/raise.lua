@@ -11,13 +11,15 @@ local namespace = redis.call('GET', KEYS[1])
 if ARGV[3] and not (is_token(namespace) and namespace >= ARGV[1]) then
   return 0
 end
+-- A name without a floor has the namespace's, which may stand for its collected one.
+local inherited = is_token(namespace) and namespace or '00000000000000000000'
 local bad = 0
 for k = 2, #KEYS, 2 do
   local lease, key = KEYS[k], KEYS[k + 1]
   local floor = get(key)
   if floor and not is_token(floor) then
     bad = k / 2
-  elseif (floor or '00000000000000000000') < ARGV[1] then
+  elseif (floor or inherited) < ARGV[1] then
     local record = get(lease)
     if floor and type(record) == 'string' and #record >= 68 and string.sub(record, 1, 1) == '1'
       and string.sub(record, 36, 36) == '-' then
