@@ -10,14 +10,15 @@ use leasehold::{
 use serde_json::{Value, json};
 
 use crate::args::{CheckArgs, FenceArgs, ForceReleaseArgs, InitArgs, InspectArgs, ListArgs, Output, token};
-use crate::config::Store;
-use crate::connect::{Target, with_client};
+use crate::connect::Target;
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
+use crate::progress::{LISTING, with_progress};
 use crate::run::report::write_line;
 use crate::show::{
     Columns, card, describe, held, inspection_json, name_line, resolved_json, state, table, to_json_text, who,
 };
+use crate::timing::{ask_store, scan_store};
 
 /// Between two attempts to advance a fence.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -28,19 +29,6 @@ pub(crate) fn ask(
     work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
     ask_store(&target.resolve()?, target.op_timeout, async |client, _| work(client).await)
-}
-
-fn ask_store(
-    store: &Store,
-    op_timeout: Duration,
-    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
-) -> Result<Ending, Failure> {
-    with_client(store, op_timeout, async |client, context| {
-        context.timeout(op_timeout, work(client, context)).await.ok_or_else(|| {
-            let message = format!("{} did not respond within {}", store.url, show(op_timeout));
-            Failure::new(Exit::Unavailable, message)
-        })?
-    })
 }
 
 fn of_job(variable: &str, flag: &str) -> Result<String, Failure> {
@@ -81,18 +69,15 @@ pub(crate) async fn holders(client: &LeaseClient, name: &LeaseName) -> Result<Ho
 /// At most so many names that cannot be read are told one by one.
 const UNREADABLE_TOLD_MAX: usize = 8;
 
-/// Shows what can be read, and then fails if that was not all.
-pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending, Failure> {
+/// The taken names, and the error of an unreadable record that ended the list early.
+async fn taken(client: &LeaseClient, prefix: &str) -> Result<(Vec<Inspection>, Option<String>), Failure> {
     let admin = admin(client)?;
-    let mut found = Vec::new();
-    let mut trouble = Vec::new();
-    let mut page = Page::first();
+    let (mut found, mut page) = (Vec::new(), Page::first());
     loop {
-        let piece = match admin.list(&args.prefix, &page).await {
+        let piece = match admin.list(prefix, &page).await {
             // What was listed before it is of use all the same.
             Err(e) if e.kind() == ErrorKind::Corrupt && !found.is_empty() => {
-                trouble.push(e.to_string());
-                break;
+                return Ok((found, Some(e.to_string())));
             }
             piece => piece?,
         };
@@ -100,9 +85,19 @@ pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending
         found.extend(piece);
         match found.last() {
             Some(last) if full => page = Page::after(last.name.clone()),
-            _ => break,
+            _ => return Ok((found, None)),
         }
     }
+}
+
+/// Shows what can be read, and then fails if that was not all.
+pub(crate) async fn list(
+    client: &LeaseClient,
+    context: &BackendContext,
+    args: &ListArgs,
+) -> Result<Ending, Failure> {
+    let (found, trouble) = with_progress(context, LISTING, taken(client, &args.prefix)).await?;
+    let mut trouble = Vec::from_iter(trouble);
     // Taken by nobody for ever: a record that leasehold did not write. A look at it tells what is wrong.
     let (unreadable, mut found): (Vec<_>, Vec<_>) = found
         .into_iter()
@@ -118,7 +113,8 @@ pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending
         trouble.push(format!("{more} more names cannot be read"));
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    let resolved = client.holders_among(&args.prefix, found.clone()).await?;
+    let resolved =
+        with_progress(context, "reading holders", client.holders_among(&args.prefix, found.clone())).await?;
     let entry = |lease: &Inspection| {
         let under = |name: &LeaseName| {
             let seen = &resolved[resolved.binary_search_by(|seen| seen.name.cmp(name)).ok()?];
@@ -146,7 +142,9 @@ pub(crate) async fn list(client: &LeaseClient, args: &ListArgs) -> Result<Ending
 pub(crate) async fn inspect(client: &LeaseClient, args: &InspectArgs) -> Result<Ending, Failure> {
     let seen = holders(client, &args.name).await?;
     if seen.holders.iter().any(|holder| holder.is_group) {
-        write_line("leasehold: the readers are shown as one holder, because this login cannot list leases");
+        write_line(
+            "leasehold: the readers are shown as one holder, because this login cannot read or list their leases",
+        );
     }
     let own = seen.lease(&args.name).cloned().unwrap_or_else(|| Inspection::free(args.name.clone()));
     let is_permit = |lease: &&Inspection| lease.name.slot_of() == Some((args.name.clone(), HoldMode::Permit));
@@ -474,10 +472,11 @@ fn stale(quiet: bool, message: std::fmt::Arguments<'_>) -> Result<Ending, Failur
 
 pub(crate) fn raise_epoch(target: Target<'_>, above: Option<Token>) -> Result<Ending, Failure> {
     let store = target.resolve()?;
-    ask_store(&store, target.op_timeout, async |client, _| {
+    scan_store(&store, target, async |client, context| {
         // Clients of this URL have been granted tokens in that epoch, whatever the store remembers.
         let min_epoch = Token::from_parts(store.url.min_epoch().map_err(Failure::config)?, 0).ok();
-        let epoch = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch)).await?;
+        let raising = leasehold::raise_epoch(&**client.backend(), above.max(min_epoch));
+        let epoch = with_progress(context, "raising the epoch", raising).await?;
         let exceeded = match above {
             Some(token) => format!("{token} and every token that the store remembers"),
             None => "every token that the store remembers; after a restore, use --above".to_owned(),
@@ -488,26 +487,6 @@ pub(crate) fn raise_epoch(target: Target<'_>, above: Option<Token>) -> Result<En
             store.min_epoch_advice(epoch)
         ))
     })
-}
-
-pub(crate) async fn gc(client: &LeaseClient) -> Result<Ending, Failure> {
-    let of_leases = admin(client)?.collect_garbage().await?;
-    let of_readers = match client.forget_readers().await {
-        Err(e) if e.kind() == leasehold::ErrorKind::PermissionDenied => {
-            print(format!(
-                "The records of shared locks were kept: {}\n",
-                crate::text::plain(&e.to_string())
-            ))?;
-            0
-        }
-        forgotten => forgotten?,
-    };
-    match of_leases + of_readers {
-        0 => print("Nothing to remove.\n"),
-        removed => {
-            print(format!("Records of free names removed: {removed}. Later tokens are larger than theirs.\n"))
-        }
-    }
 }
 
 pub(crate) fn init(target: Target<'_>, args: &InitArgs) -> Result<Ending, Failure> {

@@ -25,9 +25,11 @@ pub(crate) struct Cli {
     pub(crate) config: Option<String>,
 
     /// Timeout of one store operation, including retries. Each attempt gets 40% of it, at least 2s, unless the URL
-    /// sets op_timeout or connect_timeout
+    /// sets op_timeout or connect_timeout. If given, it also limits a whole list, inspect, gc or epoch raise
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s", help_heading = "Global options")]
     pub(crate) op_timeout: Duration,
+    #[arg(skip)]
+    pub(crate) is_timeout_given: bool,
 
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -76,7 +78,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Epoch(EpochCommand),
     /// Delete the records of free leases; tokens keep increasing
-    Gc,
+    Gc(crate::gc::GcArgs),
     /// Move running clients to another store without double grants
     Migrate(crate::migrate::MigrateArgs),
     /// Run the conformance suite, using temporary lease names
@@ -409,6 +411,12 @@ pub(crate) struct ConformanceArgs {
     /// Number of cases to run concurrently
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub(crate) threads: u8,
+    /// Run the endurance group instead: distance, crowds and many names. It needs a server of its own
+    #[arg(long)]
+    pub(crate) endurance: bool,
+    /// Timeout of one case [default: 60s, or 10m with --endurance]
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive)]
+    pub(crate) case_timeout: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -491,7 +499,7 @@ pub(crate) fn name(text: &str) -> Result<LeaseName, String> {
 }
 
 /// A name whose mark the command raises. Raising one of leasehold's own would stop a migration, or revocations.
-fn fenced_name(text: &str) -> Result<LeaseName, String> {
+pub(crate) fn fenced_name(text: &str) -> Result<LeaseName, String> {
     if text.starts_with(LeaseName::RESERVED) {
         return Err(format!("names that begin with {:?} are reserved: choose another", LeaseName::RESERVED));
     }

@@ -41,6 +41,8 @@ pub(crate) fn watchdog() -> Result<Watchdog, Failure> {
 pub(crate) struct Target<'a> {
     pub(crate) store: Option<&'a str>,
     pub(crate) op_timeout: Duration,
+    /// Whether `op_timeout` is the user's, and not the default.
+    pub(crate) is_timeout_given: bool,
 }
 
 impl Target<'_> {
@@ -136,7 +138,7 @@ pub(crate) async fn backend(
         patience == Patience::Retry || !(e.is_refused_connection() || e.is_connection_limit())
     });
     // The last error says more than the silence since.
-    watchdog.context().timeout(limit, connecting).await.or_else(|| last.map(|e| Err(e.into())))
+    watchdog.context().request_timeout(limit, connecting).await.or_else(|| last.map(|e| Err(e.into())))
 }
 
 fn warn_absent(url: &StoreUrl) {

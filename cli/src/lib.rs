@@ -20,9 +20,11 @@
 // | `usage` | parses it, and reports usage errors |
 // | `help` | help layout, examples, completions, man pages |
 // | `config` | which store: flag, variable, files |
+// | `timing`, `progress` | how long a command may take; what a terminal shows meanwhile |
 // | `exit` | the one table of exit codes |
 // | `run` | `leasehold run`: wrapper, guardian, process tree |
-// | `admin` | list, inspect, force-release, check, fence, init, epoch, gc |
+// | `admin` | list, inspect, force-release, check, fence, init, epoch |
+// | `gc` | removes unused records |
 // | `doctor` | what is wrong with a store's set-up |
 // | `step` | one step of a shell job |
 // | `period` | shows and resets the record of a periodic job |
@@ -46,12 +48,14 @@ mod doctor;
 mod duration;
 mod exit;
 mod explain;
+mod gc;
 mod help;
 mod job_env;
 mod limit;
 mod migrate;
 mod period;
 mod pin;
+mod progress;
 mod revoke;
 #[cfg_attr(not(target_os = "linux"), path = "run/unsupported.rs")]
 mod run;
@@ -61,6 +65,7 @@ mod step;
 mod supervise;
 mod sys;
 mod text;
+mod timing;
 mod toml_file;
 mod top;
 mod trail;
@@ -127,7 +132,11 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Fai
         config::CONFIG_FLAG.get_or_init(|| file);
     }
     config::ONLY_READS.get_or_init(|| only_reads(&cli.command));
-    let target = Target { store: cli.store.as_deref(), op_timeout: cli.op_timeout };
+    let target = Target {
+        store: cli.store.as_deref(),
+        op_timeout: cli.op_timeout,
+        is_timeout_given: cli.is_timeout_given,
+    };
     match cli.command {
         Command::Run(args) => Ok(run::run(target.store, target.op_timeout, *args, behind)),
         Command::Elect(args) => {
@@ -160,12 +169,16 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Fai
                 usage::redacted(&word)
             ))),
         },
-        Command::List(args) => admin::ask(target, async |client| admin::list(client, &args).await),
-        Command::Inspect(args) => admin::ask(target, async |client| admin::inspect(client, &args).await),
+        Command::List(args) => {
+            timing::scan(target, async |client, context| admin::list(client, context, &args).await)
+        }
+        Command::Inspect(args) => timing::scan(target, async |client, _| admin::inspect(client, &args).await),
         Command::ForceRelease(args) => {
             admin::ask(target, async |client| admin::force_release(client, &args).await)
         }
-        Command::Gc => admin::ask(target, admin::gc),
+        Command::Gc(args) => {
+            timing::scan(target, async |client, context| gc::run(client, context, &args).await)
+        }
         Command::Check(args) => admin::check(target, args),
         Command::Fence(args) => admin::fence(target, &args),
         Command::Init(args) => admin::init(target, &args),

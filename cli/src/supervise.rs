@@ -14,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::{LeaseClient, Notice, Rule, Supervisor};
+use leasehold::{BackendContext, LeaseClient, Notice, Rule, Supervisor};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::connect::Target;
 use crate::exit::{Ending, Exit, Failure};
+use crate::progress::{LISTING, with_progress_if};
 use crate::run::report::write_line;
 use crate::show::{holder_json, millis, rfc3339, unix_now, who};
 use crate::watch::{Output, write};
@@ -40,11 +41,12 @@ pub(crate) struct SuperviseArgs {
 pub(crate) fn run(target: Target<'_>, args: &SuperviseArgs) -> Result<Ending, Failure> {
     let invalid = |why| Failure::config(format_args!("{}: {why}", args.rules.display()));
     let (rules, every) = read(&args.rules).map_err(invalid)?;
-    target.session(async |client, _| watch(client, rules, every, args).await)
+    target.session(async |client, context| watch(client, context, rules, every, args).await)
 }
 
 async fn watch(
     client: &LeaseClient,
+    context: &BackendContext,
     rules: Vec<Rule>,
     every: Duration,
     args: &SuperviseArgs,
@@ -57,7 +59,7 @@ async fn watch(
     // The first look must succeed; later ones are waited for.
     let (mut has_looked, mut is_away) = (false, false);
     loop {
-        match supervisor.next().await {
+        match with_progress_if(!has_looked, context, LISTING, supervisor.next()).await {
             Ok(notices) => {
                 has_looked = true;
                 if std::mem::take(&mut is_away) {

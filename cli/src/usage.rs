@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io::Write;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 use leasehold::LeaseName;
 
@@ -16,7 +17,9 @@ pub(crate) fn command() -> Command {
 }
 
 pub(crate) fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
-    Cli::from_arg_matches(&command().try_get_matches_from(words)?)
+    let matches = command().try_get_matches_from(words)?;
+    let is_timeout_given = matches.value_source("op_timeout") == Some(ValueSource::CommandLine);
+    Ok(Cli { is_timeout_given, ..Cli::from_arg_matches(&matches)? })
 }
 
 /// A subcommand declares `--json` or `--output`. This adds the other spelling, which sets the declared one.

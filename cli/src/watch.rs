@@ -14,6 +14,7 @@ use serde_json::json;
 
 use crate::duration::parse_positive;
 use crate::exit::{Ending, Exit, Failure};
+use crate::progress::{LISTING, with_progress_if};
 use crate::run::report::write_line;
 use crate::show::{holder_json, millis, rfc3339, unix_now};
 
@@ -56,7 +57,8 @@ pub(crate) async fn run(
     let mut before: Option<Taken> = None;
     let mut is_away = false;
     loop {
-        match look(client, &args.prefix).await {
+        let looking = look(client, &args.prefix);
+        match with_progress_if(before.is_none(), context, LISTING, looking).await {
             Ok(now) => {
                 if std::mem::take(&mut is_away) {
                     write_line("leasehold: the store responds again");

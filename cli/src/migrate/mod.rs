@@ -18,6 +18,7 @@ pub(crate) use args::MigrateArgs;
 use crate::args::Output;
 use crate::connect::{Target, block_on};
 use crate::exit::{Ending, Exit, Failure, of_kind};
+use crate::progress::with_progress;
 use crate::run::report::write_line;
 use report::{plan_json, plan_text, status_json, status_text, told, waiting_text};
 use stores::Stores;
@@ -25,6 +26,8 @@ use view::View;
 
 /// Pause before a step that has to wait is tried again.
 const PAUSE: Duration = Duration::from_millis(200);
+/// What a terminal shows while the stores are scanned.
+const READING: &str = "reading the stores";
 
 pub(crate) fn only_reads(args: &MigrateArgs) -> bool {
     matches!(args.job(), Ok(Job::Plan | Job::Status))
@@ -75,18 +78,20 @@ async fn act(
         migration_of(clients, stores.id.as_deref(), context.clone())?.accepting(args.accept.iter().copied());
     let (goal, until) = match job {
         Job::Plan => {
-            let plan = migration.plan().await.map_err(failed)?;
+            let plan = with_progress(&context, READING, migration.plan()).await.map_err(failed)?;
             return Ok(told(args.output, &plan_text(&plan), &plan_json(&plan)));
         }
         Job::Prepare { allow_unused_source } => {
-            let id = migration.prepare(allow_unused_source).await.map_err(failed)?;
+            let id = with_progress(&context, READING, migration.prepare(allow_unused_source))
+                .await
+                .map_err(failed)?;
             let url = stores.client_url(&id);
             write_line(
                 "leasehold: the stores are paired. Give this URL to all clients, then run `leasehold migrate start --store URL`",
             );
             return Ok(told(args.output, &url, &json!({ "id": id, "url": url })));
         }
-        Job::Status => return status(args, stores, &migration).await,
+        Job::Status => return status(args, stores, &migration, &context).await,
         Job::GiveUpSource(longest_ttl) => {
             migration.finish_without_source(longest_ttl, args.over_strangers).await.map_err(failed)?;
             write_line(match clients[0] {
@@ -98,13 +103,13 @@ async fn act(
             write_line(
                 "leasehold: fenced values and marks that were last written before the start, or by unmigrated clients, are lost with the source",
             );
-            return status(args, stores, &migration).await;
+            return status(args, stores, &migration, &context).await;
         }
         Job::Step { goal, until } => (goal, until),
     };
     if goal == Goal::Start && migration.status().await.map_err(failed)?.stage != Stage::Source {
         // Begun already. A step would shut out a coordinator that is at work.
-        return status(args, stores, &migration).await;
+        return status(args, stores, &migration, &context).await;
     }
     let before = if goal == Goal::Abort { Some(migration.status().await) } else { None };
     if let Err(mut failure) = go(args, &migration, goal, until, &context).await {
@@ -117,7 +122,7 @@ async fn act(
         }
         if failure.ending == Exit::Busy.into() && args.output == Output::Json {
             // Where the fleet waits. The failure is what counts.
-            let _ = status(args, stores, &migration).await;
+            let _ = status(args, stores, &migration, &context).await;
         }
         return Err(failure);
     }
@@ -131,13 +136,13 @@ async fn act(
         write_line(
             "leasehold: these two stores had no migration in common, and clients of the source use it alone now. That is right if a store has lost its data. If a URL is mistyped, repeat the abort with the right ones",
         );
-        return status(args, stores, &source_alone()?).await;
+        return status(args, stores, &source_alone()?, &context).await;
     }
-    let shown = match (status(args, stores, &migration).await, goal) {
+    let shown = match (status(args, stores, &migration, &context).await, goal) {
         // An abort needs the source alone.
         (Err(failure), Goal::Abort) => {
             write_line(&format!("leasehold: {}; an abort needs only the source", failure.message));
-            status(args, stores, &source_alone()?).await
+            status(args, stores, &source_alone()?, &context).await
         }
         (shown, _) => shown,
     };
@@ -161,7 +166,7 @@ async fn go(
     let give_up = (!args.auto).then(|| context.now() + args.wait);
     let mut view = View::new();
     loop {
-        let moved = migration.step(goal).await;
+        let moved = with_progress(context, "taking the next step", migration.step(goal)).await;
         let waiting = match moved {
             Ok(Moved::Done) => break,
             Ok(Moved::To(stage)) if until.contains(&stage) => break,
@@ -209,8 +214,13 @@ fn failed(error: MigrationError) -> Failure {
     Failure::new(exit, error)
 }
 
-async fn status(args: &MigrateArgs, stores: &Stores, migration: &Migration) -> Result<Ending, Failure> {
-    let status = migration.status().await.map_err(failed)?;
+async fn status(
+    args: &MigrateArgs,
+    stores: &Stores,
+    migration: &Migration,
+    context: &BackendContext,
+) -> Result<Ending, Failure> {
+    let status = with_progress(context, READING, migration.status()).await.map_err(failed)?;
     let plain = if status.is_final { &stores.to } else { &stores.from };
     Ok(told(args.output, &status_text(&status, plain), &status_json(&status, plain)))
 }

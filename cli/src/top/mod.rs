@@ -12,6 +12,7 @@ use leasehold::{BackendContext, HoldMode, Holder, Holders, Inspection, LeaseClie
 use crate::connect::Target;
 use crate::duration::{is_endless, parse_positive, show};
 use crate::exit::{Ending, Exit, Failure};
+use crate::progress::{LISTING, with_progress_if};
 use crate::show::{aligned, millis, rfc3339, unix_now};
 use crate::text::{plain, plain_lines, shortened, width};
 use crate::watch::write;
@@ -43,9 +44,10 @@ pub(crate) fn run(target: Target<'_>, args: &TopArgs) -> Result<Ending, Failure>
 async fn follow(client: &LeaseClient, context: &BackendContext, args: &TopArgs) -> Result<Ending, Failure> {
     let is_terminal = std::io::stdout().is_terminal();
     let mut seen = Sights::default();
-    let mut last = None;
+    let mut last: Option<String> = None;
     loop {
-        let taken = client.list_holders(&args.prefix).await;
+        let taken =
+            with_progress_if(last.is_none(), context, LISTING, client.list_holders(&args.prefix)).await;
         let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok();
         let size = size.map(|size| (usize::from(size.ws_row), usize::from(size.ws_col)));
         let size = size.filter(|(rows, columns)| *rows > 0 && *columns > 0).unwrap_or((24, 80));

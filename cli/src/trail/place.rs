@@ -84,7 +84,7 @@ pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
     let name = &crate::job_env::lease(job.as_ref().unwrap_or(guarded), stale.presented);
     // The store of the job's lease, not `--store`: that one names the resource.
     let in_store = || {
-        let target = Target { store: None, op_timeout: FLUSH_LIMIT };
+        let target = Target { store: None, op_timeout: FLUSH_LIMIT, is_timeout_given: false };
         let recorded = target.session(async |client, _| {
             let history = Place::Auto.open(client).await?;
             history.refused(name, stale, site);

@@ -76,7 +76,7 @@ fn kubernetes() {
     assert!(ran(&bench, worker, &["doctor"]).stdout.contains("LH803"));
     assert_eq!(ran(&bench, worker, &["list"]).code, 77, "the minimal Role cannot list");
     let reader = ran(&bench, worker, &["run", "--shared", "read", "--", PROGRAM, "inspect", "read"]);
-    assert!(reader.stderr.contains("the readers are shown as one holder"), "{reader:?}");
+    assert!(reader.stdout.contains("readers   1\n"), "readers are found without a listing: {reader:?}");
 
     let url = format!("k8s://123?kubeconfig={}&skew=0", server.admin().display());
     let findings = commands_work(&bench, &url, "k8s");

@@ -13,3 +13,4 @@ mod outages;
 mod quorum;
 mod reading;
 mod record_cli;
+mod scans;

@@ -9,11 +9,14 @@
 //! A name of these forms is a lock of its own if `NAME` has no group, or is no semaphore.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::contract::movable::{READER_KEY, migrating_reader, unmarked_holder};
-use crate::kit::readers::Group;
+use crate::kit::names::Names;
+use crate::kit::readers::{Group, Roster};
 use crate::{
-    BackendError, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName, Token,
+    BackendError, Effect, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName,
+    Token,
 };
 
 /// One holder of a name: an exclusive holder, a reader, or a holder of permits.
@@ -190,7 +193,7 @@ impl LeaseClient {
     /// Reads who holds `name`: its exclusive holder or each of its readers, and each holder of its permits. For
     /// `NAME#permit-K` or `NAME#reader-K`, only the holder of that lease.
     ///
-    /// Readers that share one grant are found by a listing. If the store has none, or denies it, they are
+    /// Readers that share one grant are found in their group's fenced values, or else by a listing. If both are denied, they are
     /// [one entry](Holder::is_group). The reads are not a snapshot, but miss nobody who holds throughout.
     ///
     /// # Errors
@@ -316,16 +319,37 @@ impl LeaseClient {
     /// The lease `name`, and the slots of its readers if a group holds it; and whether those could be listed.
     async fn with_slots(&self, name: &LeaseName) -> Result<(Vec<Inspection>, bool), BackendError> {
         let mut leases = vec![self.inspect(name).await?];
-        if self.may_have_slots(&leases[0]) {
-            match self.taken(&format!("{name}#reader-")).await {
-                Ok(slots) => leases.extend(slots.into_iter().filter(|slot| slot.name.given() == *name)),
-                Err(e) if matches!(e.kind(), ErrorKind::Unsupported | ErrorKind::PermissionDenied) => {
-                    return Ok((leases, false));
-                }
-                Err(e) => return Err(e),
-            }
+        if !self.may_have_slots(&leases[0]) {
+            return Ok((leases, true));
         }
-        Ok((leases, true))
+        let slots = match if_allowed(self.registered_slots(&leases[0]).await)?.flatten() {
+            None => if_allowed(self.taken(&format!("{name}#reader-")).await)?,
+            slots => slots,
+        };
+        let has_readers = slots.is_some();
+        let is_its = |slot: &Inspection| slot.is_taken() && slot.name.given() == *name;
+        leases.extend(slots.into_iter().flatten().filter(is_its));
+        Ok((leases, has_readers))
+    }
+
+    /// The slots in the roster of the group that holds `own`. None where one roster does not have them all: during a
+    /// migration, each store has its own.
+    async fn registered_slots(&self, own: &Inspection) -> Result<Option<Vec<Inspection>>, BackendError> {
+        let facets = self.backend().facets();
+        let has_roster = facets.fenced.is_some() && facets.serving.is_none();
+        let group = Group::of(own.holder()).filter(|_| has_roster);
+        let Some((group, names)) = group.zip(Names::new(&own.name)) else { return Ok(None) };
+        let roster = Roster::new(Arc::clone(self.backend()), self.0.watchdog.context(), names);
+        let slots = self.bounded("inspect", Effect::None, roster.slots(group)).await?;
+        self.inspect_many(&slots).await.map(Some)
+    }
+}
+
+/// None if the store or the login does not allow the call.
+fn if_allowed<T>(answer: Result<T, BackendError>) -> Result<Option<T>, BackendError> {
+    match answer {
+        Err(e) if matches!(e.kind(), ErrorKind::Unsupported | ErrorKind::PermissionDenied) => Ok(None),
+        answer => answer.map(Some),
     }
 }
 
