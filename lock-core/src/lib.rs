@@ -100,6 +100,8 @@ pub use engine::work::{Permit, RunError};
 pub use kit::absence::Absence;
 pub use kit::events;
 pub use kit::fence::FencePost;
+#[doc(hidden)]
+pub use kit::kinds::{RecordKind, Removal};
 pub use recipes::holders::{Holder, Holders};
 #[cfg(feature = "calendar")]
 pub use recipes::lock::Zone;

@@ -21,7 +21,7 @@ use crate::{
 /// * Every renewal and release compares the owner in the same atomic step (I4).
 /// * Any future may be dropped at any await. The effect on the store is then unknown, and the caller resolves
 ///   it by retrying or releasing with the same owner (I7).
-/// * Every call is bounded in time by the backend's own operation timeout.
+/// * Every request of a call is bounded in time by the backend's own operation timeout.
 /// * An error reports [`Effect::None`](crate::Effect::None) only if the store provably did not change.
 ///
 /// # Errors

@@ -10,6 +10,7 @@ use crate::engine::cell::{Due, LeaseCell};
 use crate::engine::events;
 use crate::engine::watchdog::step::{Event, Key};
 use crate::engine::watchdog::{IoTask, ReleaseTask};
+use crate::kit::request_timeout::RequestTimeout;
 use crate::types::sync::Arc;
 use crate::{
     BackendError, BootTime, Declared, Effect, EndReason, ErrorKind, LeaseClient, LeaseName, LeaseOver,
@@ -143,7 +144,7 @@ impl Lease {
     }
 
     /// Why the lease is at risk: the last error of a background renewal since the store last responded to
-    /// one. `None` if renewals succeed, or if the store has not responded yet.
+    /// one, or that the renewal waits behind many others. `None` if renewals succeed, or if the store has not responded yet.
     pub fn renewal_error(&self) -> Option<BackendError> {
         self.cell.renewal_error()
     }
@@ -281,8 +282,10 @@ impl Lease {
         let mut sent = Sent::new(&self.cell, &self.client);
         let renewal = [Renewal::new(self.cell.claim(), self.cell.store_ttl(), sent_at)];
         let limit = from.since(sent_at).min(self.client.0.operation_timeout);
+        let timeout = RequestTimeout { start: sent_at, limit, latest: from };
         let call = self.client.0.backend.renew(&renewal);
-        let answer = self.client.by(sent_at + limit, call).await.and_then(|all| all.into_iter().next());
+        let answers = self.client.within(timeout, call).await;
+        let answer = answers.and_then(|all| all.into_iter().next());
         sent.is_clear = match &answer {
             Some(Ok(_)) => true,
             Some(Err(e)) => e.effect() == Effect::None,

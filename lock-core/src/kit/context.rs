@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::kit::request_timeout::{RequestTimeout, restart_at};
 use crate::kit::timers::{Sleep, TimerHandle, timeout_at};
 use crate::{BootTime, Clock, OwnerId};
 
@@ -58,6 +59,24 @@ impl BackendContext {
     /// As [`BackendContext::timeout_at`], for a time that is `limit` after this call.
     pub fn timeout<F: Future>(&self, limit: Duration, future: F) -> impl Future<Output = Option<F::Output>> {
         self.timeout_at(self.now() + limit, future)
+    }
+
+    /// As [`BackendContext::timeout`], but the time [restarts](BackendContext::restart_timeouts) with each request that the
+    /// backend reports.
+    pub fn request_timeout<F: Future>(
+        &self,
+        limit: Duration,
+        call: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        RequestTimeout::new(self.now(), limit).run(|at| self.sleep_until(at), call)
+    }
+
+    /// Makes the client's timeout of the current call count from `at`. A backend whose calls take several requests reports
+    /// each successful response, so that the timeout covers one request. It must end a call that makes no progress itself.
+    ///
+    /// Call it from the future that the client awaits. It has no effect from a spawned task.
+    pub fn restart_timeouts(&self, at: BootTime) {
+        restart_at(at);
     }
 
     /// Completes `pause` after this call, by the boot clock.

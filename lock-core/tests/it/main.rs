@@ -12,6 +12,7 @@ mod elections;
 mod entry_points;
 mod events;
 mod forcing;
+mod garbage;
 mod handshake;
 mod holding;
 mod liveness;

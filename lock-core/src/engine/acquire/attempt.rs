@@ -15,6 +15,7 @@
 //! * The answer took longer than the grant is worth: it is given back.
 //! * The client is shut down meanwhile: the attempt is counted, and its grant given back.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -23,6 +24,7 @@ use futures_util::future::BoxFuture;
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::watchdog::{Abandoned, CLEANUPS_MAX, IoTask, ReleaseTask};
+use crate::kit::request_timeout::RequestTimeout;
 use crate::{
     AcquireError, AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, EndReason, ErrorKind,
     Grant, Lease, LeaseClient, LeaseName, OwnerId, ReleaseRequest, Settings, Token, TryAcquire, Waiter,
@@ -124,7 +126,8 @@ impl<'a> Pursuit<'a> {
         let limit = client.0.operation_timeout.min(self.settings.ttl);
         let mut attempting = Attempting {
             attempt: Some(Box::pin(async move { backend.acquire(&request).await })),
-            give_up: sent_at + limit,
+            // A grant that takes longer than its TTL is worthless.
+            timeout: RequestTimeout { start: sent_at, limit, latest: sent_at + self.settings.ttl },
             pursuit: self,
         };
         let answer = attempting.answer().await;
@@ -271,14 +274,16 @@ fn hard_end(settings: &Settings, sent_at: BootTime, now: BootTime) -> (BootTime,
 /// An attempt under way; dropped before its answer, it is handed to the I/O thread.
 struct Attempting<'a, 'b> {
     attempt: Option<BoxFuture<'static, Result<Attempt, BackendError>>>,
-    give_up: BootTime,
+    timeout: RequestTimeout,
     pursuit: &'a mut Pursuit<'b>,
 }
 
 impl Attempting<'_, '_> {
     /// The answer, or none when the time limit came first.
     async fn answer(&mut self) -> Option<Result<Attempt, BackendError>> {
-        let answer = self.pursuit.client.by(self.give_up, self.attempt.as_mut()?).await;
+        let watchdog = &self.pursuit.client.0.watchdog;
+        let sleep_until = |at| watchdog.timers().sleep_until(at);
+        let answer = self.timeout.run_in_place(sleep_until, Pin::new(self.attempt.as_mut()?)).await;
         if answer.is_some() {
             self.attempt = None;
         }
@@ -290,6 +295,7 @@ impl Drop for Attempting<'_, '_> {
     fn drop(&mut self) {
         let Some(attempt) = self.attempt.take() else { return };
         let release = self.pursuit.let_go();
-        self.pursuit.client.submit(IoTask::Abandoned(Abandoned { attempt, give_up: self.give_up, release }));
+        let give_up = self.timeout.start + self.timeout.limit;
+        self.pursuit.client.submit(IoTask::Abandoned(Abandoned { attempt, give_up, release }));
     }
 }

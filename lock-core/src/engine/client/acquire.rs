@@ -4,8 +4,9 @@ use crate::engine::acquire::{Role, Waiting};
 use crate::{AcquireError, Contention, Lease, LeaseClient, LeaseName, Settings, TryAcquire, Wait};
 
 impl LeaseClient {
-    /// Tries once to acquire the name, without waiting. Takes at most the operation timeout. If this client has just
-    /// dropped a guard of the name, that release comes first, with a timeout of its own.
+    /// Tries once to acquire the name, without waiting. Each request to the store takes at most the operation timeout,
+    /// and the attempt at most the TTL. If this client has just dropped a guard of the name, that release comes first, with
+    /// a timeout of its own.
     ///
     /// A held name also returns `Ok`, so match on the result. [`Lock::try_acquire`](crate::Lock::try_acquire)
     /// returns an error instead.

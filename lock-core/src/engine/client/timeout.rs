@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::kit::request_timeout::RequestTimeout;
 use crate::kit::timers::timeout_at;
 use crate::kit::watch::CONCURRENT_MAX;
 use crate::{BackendError, BootTime, Effect, ErrorKind, LeaseClient};
@@ -17,6 +18,15 @@ impl LeaseClient {
             return Some(future.await);
         }
         timeout_at(|| self.0.watchdog.timers(), until, future).await
+    }
+
+    /// The output of a call to the store, or none after `timeout`.
+    pub(crate) fn within<F: Future>(
+        &self,
+        timeout: RequestTimeout,
+        call: F,
+    ) -> impl Future<Output = Option<F::Output>> {
+        timeout.run(|at| self.0.watchdog.timers().sleep_until(at), call)
     }
 
     pub(crate) async fn bounded<T>(
@@ -37,8 +47,8 @@ impl LeaseClient {
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, BackendError> {
         let timeout = self.0.operation_timeout;
-        let result =
-            self.by(now + timeout, call).await.unwrap_or_else(|| Err(self.timeout(op, effect, timeout)));
+        let result = self.within(RequestTimeout::new(now, timeout), call).await;
+        let result = result.unwrap_or_else(|| Err(self.timeout(op, effect, timeout)));
         result.map_err(|error| self.timed(error, now, timeout))
     }
 
@@ -52,7 +62,7 @@ impl LeaseClient {
             if self.0.backend.facets().observe.is_some() { 1 } else { names.div_ceil(CONCURRENT_MAX).max(1) };
         let timeout = self.0.operation_timeout.saturating_mul(rounds as u32);
         let now = self.now();
-        self.by(now + timeout, call)
+        self.within(RequestTimeout::new(now, timeout), call)
             .await
             .unwrap_or_else(|| Err(self.timeout("inspect", Effect::None, timeout)))
             .map_err(|error| self.timed(error, now, timeout))

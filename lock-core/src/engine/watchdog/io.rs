@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Either, select};
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::WatchdogShared;
@@ -16,6 +16,7 @@ use super::step::{Batch, Event, Key};
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::measured::Measured;
+use crate::kit::request_timeout::RequestTimeout;
 use crate::metrics::Meters;
 use crate::types::sync::guarded;
 use crate::{
@@ -255,7 +256,15 @@ pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::Unbound
             IoTask::Renew(batch) => drop(tokio::spawn(async move {
                 let lanes = Arc::clone(&batch.lanes);
                 // Never closed.
-                let _permit = lanes.renewals.acquire().await;
+                let mut turn = pin!(lanes.renewals.acquire());
+                let timing = Timing(Weak::clone(&shared));
+                let _permit = match timing.within(patience(&batch, timing.now()), &mut turn).await {
+                    Some(permit) => permit,
+                    None => {
+                        note_overload(&batch);
+                        turn.await
+                    }
+                };
                 renew(&shared, batch).await;
             })),
             IoTask::Release(task) => drop(tokio::spawn(async move {
@@ -287,6 +296,23 @@ pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::Unbound
     let _ = grace.within(STOP_GRACE, cleaning.idle()).await;
 }
 
+/// How long a batch may wait for its turn before its leases are at risk.
+fn patience(batch: &Batch, now: BootTime) -> Duration {
+    let earliest = batch.items.iter().filter_map(|(_, cell)| cell.deadline()).min();
+    earliest.map_or(Duration::ZERO, |deadline| deadline.since(now) / 4)
+}
+
+/// Records why these leases are lost if they expire before their renewal is answered. An earlier error says more.
+fn note_overload(batch: &Batch) {
+    let message = "earlier renewals of this client were still waiting for the store: it holds more leases than the store \
+                   can renew in time. Hold fewer, or use a longer ttl";
+    // why: the renewal has not been sent.
+    let error = BackendError::refusal(ErrorKind::Unavailable, batch.backend.profile().name, "renew", message);
+    for (_, cell) in batch.items.iter().filter(|(_, cell)| cell.renewal_error().is_none()) {
+        cell.set_renewal_error(Some(&error));
+    }
+}
+
 /// Makes the holder's call on a thread of its own: it may take as long as it likes.
 fn overrun(cell: &LeaseCell, state: &LeaseState) {
     if let Some((call, over)) = cell.overrun(state) {
@@ -313,12 +339,9 @@ impl Timing {
         }
     }
 
-    /// The future's output, or none when `d` passed first.
+    /// The output of a call to the store, or none when one of its requests took `d`.
     async fn within<F: Future>(&self, d: Duration, future: F) -> Option<F::Output> {
-        match select(pin!(future), pin!(self.sleep(d))).await {
-            Either::Left((output, _)) => Some(output),
-            Either::Right(_) => None,
-        }
+        RequestTimeout::new(self.now(), d).run(|at| self.sleep(at.since(self.now())), future).await
     }
 }
 
@@ -375,7 +398,10 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
         told.extend(events::RenewalOutcome::of(&answer).map(|renewal| (renewal, cell)));
         let is_unclear = answer.as_ref().is_err_and(|e| e.effect() == Effect::Unknown);
         cell.renewal_over(is_unclear.then_some(unclear_until));
-        cell.set_renewal_error(answer.as_ref().err());
+        // An answer after the deadline leaves the cause of the loss in place.
+        if answer.is_err() || answered_at < from {
+            cell.set_renewal_error(answer.as_ref().err());
+        }
         if let Some(meters) = batch.lanes.meters {
             let outcome = match &answer {
                 Ok(RenewAnswer::Renewed { .. }) => "renewed",

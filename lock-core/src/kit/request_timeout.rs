@@ -1,0 +1,110 @@
+//! Timeouts that cover one request of a call, however many it makes.
+//!
+//! A backend that sends several requests reports each one from within the call's future. The timeouts around that future
+//! see the report through a thread-local, so wrappers between them need not pass it on.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
+use std::time::Duration;
+
+use crate::BootTime;
+
+thread_local! {
+    /// The latest report during the current poll.
+    static REPORTED: Cell<BootTime> = const { Cell::new(BootTime::ZERO) };
+}
+
+/// Makes the enclosing timeouts count from `at`, unless they started later.
+pub(crate) fn restart_at(at: BootTime) {
+    REPORTED.set(REPORTED.get().max(at));
+}
+
+/// When a call is given up.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestTimeout {
+    /// The start of the call.
+    pub(crate) start: BootTime,
+    /// The time for each request.
+    pub(crate) limit: Duration,
+    /// The end, whatever is reported.
+    pub(crate) latest: BootTime,
+}
+
+impl RequestTimeout {
+    pub(crate) fn new(start: BootTime, limit: Duration) -> Self {
+        RequestTimeout { start, limit, latest: BootTime::MAX }
+    }
+
+    /// The output of `call`, or `None` after a timeout. An output that is ready wins, and needs no timer.
+    #[allow(clippy::future_not_send)] // Send whenever its arguments are
+    pub(crate) async fn run<F: Future, S: Future<Output = ()>>(
+        mut self,
+        sleep_until: impl Fn(BootTime) -> S,
+        call: F,
+    ) -> Option<F::Output> {
+        self.run_in_place(sleep_until, pin!(call)).await
+    }
+
+    /// As [`RequestTimeout::run`]. Afterwards `start` is the last report, also if the future was dropped.
+    #[allow(clippy::future_not_send)] // Send whenever its arguments are
+    pub(crate) async fn run_in_place<F: Future, S: Future<Output = ()>>(
+        &mut self,
+        sleep_until: impl Fn(BootTime) -> S,
+        mut call: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        let (mut sleep, mut end) = (pin!(None), BootTime::ZERO);
+        poll_fn(|cx| {
+            let outer = REPORTED.replace(BootTime::ZERO);
+            let polled = call.as_mut().poll(cx);
+            self.start = self.start.max(REPORTED.get());
+            restart_at(outer);
+            if polled.is_ready() {
+                return polled.map(Some);
+            }
+            // The timer moves only when it has fired, which is rare.
+            while sleep.as_mut().as_pin_mut().is_none_or(|sleep: Pin<&mut S>| sleep.poll(cx).is_ready()) {
+                let next = self.latest.min(self.start + self.limit);
+                if sleep.is_some() && next <= end {
+                    return Poll::Ready(None);
+                }
+                end = next;
+                sleep.set(Some(sleep_until(end)));
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(5);
+
+    /// Whether a call of requests that take these seconds completes, inside a second timeout.
+    async fn completes(seconds: &[u64], reports: bool, latest: BootTime) -> bool {
+        let origin = tokio::time::Instant::now();
+        let sleep_until = |at: BootTime| tokio::time::sleep_until(origin + at.since(BootTime::ZERO));
+        let call = async {
+            for &seconds in seconds {
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                if reports {
+                    restart_at(BootTime::ZERO + origin.elapsed());
+                }
+            }
+        };
+        let timeout = RequestTimeout { start: BootTime::ZERO, limit: LIMIT, latest };
+        timeout.run(sleep_until, timeout.run(sleep_until, call)).await.flatten().is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_reported_request_has_the_whole_limit() {
+        assert!(completes(&[4, 4, 4], true, BootTime::MAX).await);
+        assert!(!completes(&[4, 6], true, BootTime::MAX).await);
+        assert!(!completes(&[4, 4], false, BootTime::MAX).await);
+        assert!(!completes(&[4, 4, 4], true, BootTime::ZERO + LIMIT * 2).await);
+    }
+}
