@@ -11,6 +11,8 @@
 //!    server.
 //! 5. A connection that was idle for [`CHECK_AFTER`] is checked before its next use, and replaced if a proxy or the server
 //!    has closed it. Repeating the call instead would leave open whether its first copy was applied.
+//! 6. If the server is full, a caller waits for a connection that is in use. A reader's two renewals would otherwise never
+//!    succeed together.
 //!
 //! Renewals have no time for a connection that may be dead, nor for a long pause: a lease of 2 s that is renewed after
 //! a third has 1.3 s left, and a command that runs under it is stopped before its end. So a renewal that had no answer
@@ -18,7 +20,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
@@ -33,7 +35,7 @@ use crate::SCHEME;
 use crate::conn::connector::Connector;
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
-use crate::error::{Does, ERRORS, unconnected};
+use crate::error::{Does, ERRORS, is_full, unconnected};
 
 /// Idle connections that [`Pool::trim`] leaves: the next leases need not open theirs.
 const IDLE_KEPT: usize = 8;
@@ -52,6 +54,9 @@ pub(crate) struct Pool {
     idle: Mutex<Idle>,
     /// Told of each connection whose caller had gone before it was there.
     arrived: Notify,
+    in_use: AtomicUsize,
+    /// Signals that a connection is no longer in use.
+    returned: Notify,
     pub(crate) reconnect: Reconnect,
     /// Connections broke or went silent: the next login is reported as a reconnect.
     was_lost: AtomicBool,
@@ -75,10 +80,21 @@ struct Idle {
 pub(crate) struct Taken {
     /// How long the check of the idle connection took.
     pub(crate) checked_for: Duration,
-    pool: Arc<Pool>,
+    in_use: InUse,
     session: Session,
     generation: u64,
     _room: OwnedSemaphorePermit,
+}
+
+/// Counts a connection as in use.
+#[derive(Debug)]
+struct InUse(Arc<Pool>);
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        self.0.in_use.fetch_sub(1, Ordering::Relaxed);
+        self.0.returned.notify_waiters();
+    }
 }
 
 impl Pool {
@@ -89,6 +105,8 @@ impl Pool {
             idle_max: most,
             idle: Mutex::default(),
             arrived: Notify::new(),
+            in_use: AtomicUsize::new(0),
+            returned: Notify::new(),
             reconnect: Reconnect::default(),
             was_lost: AtomicBool::new(false),
         })
@@ -248,12 +266,41 @@ impl Pool {
         conn: &Arc<Connector>,
         room: OwnedSemaphorePermit,
     ) -> Result<Taken, BackendError> {
+        let (session, generation) = match self.log_in(op, conn).await {
+            // The session of a lock is not put back while its lease lasts.
+            Err(error) if is_full(&error) && self.purpose != Purpose::Lock => {
+                self.next_returned().await.ok_or(error)?
+            }
+            opened => opened?,
+        };
+        Ok(self.taken(session, generation, room))
+    }
+
+    /// The next connection that is put back. None once no connection is in use.
+    async fn next_returned(&self) -> Option<(Session, u64)> {
+        loop {
+            let (returned, in_use) = (self.returned.notified(), self.in_use.load(Ordering::Relaxed));
+            if let (Some(session), generation) = self.take_idle() {
+                return Some((session, generation));
+            }
+            if in_use == 0 {
+                return None;
+            }
+            returned.await;
+        }
+    }
+
+    async fn log_in(
+        self: &Arc<Self>,
+        op: &'static str,
+        conn: &Arc<Connector>,
+    ) -> Result<(Session, u64), BackendError> {
         let mut turn = self.reconnect.turn().await;
         conn.refuse_closed(op)?;
         // Another caller may have put one back meanwhile.
         let (session, generation) = self.take_idle();
         if let Some(session) = session {
-            return Ok(self.taken(session, generation, room));
+            return Ok((session, generation));
         }
         turn.begin(&conn.context, || ERRORS.closed(op)).await?;
         let opened = if self.purpose == Purpose::Lock && !turn.is_failing() {
@@ -265,13 +312,20 @@ impl Pool {
             self.open(op, conn, generation).await
         };
         turn.finish(&opened, conn.now());
-        let (session, generation) = opened?;
+        let opened = opened?;
         conn.refuse_closed(op)?;
-        Ok(self.taken(session, generation, room))
+        Ok(opened)
     }
 
     fn taken(self: &Arc<Self>, session: Session, generation: u64, room: OwnedSemaphorePermit) -> Taken {
-        Taken { pool: Arc::clone(self), session, generation, checked_for: Duration::ZERO, _room: room }
+        self.in_use.fetch_add(1, Ordering::Relaxed);
+        Taken {
+            in_use: InUse(Arc::clone(self)),
+            session,
+            generation,
+            checked_for: Duration::ZERO,
+            _room: room,
+        }
     }
 
     /// Opens a connection on the runtime where it is driven: the caller's for calls, the I/O thread's for renewals and
@@ -358,7 +412,7 @@ impl Taken {
 
     /// Puts a whole connection back.
     pub(crate) fn put_back(self) {
-        self.pool.put(self.session, self.generation);
+        self.in_use.0.put(self.session, self.generation);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{LeaseBackend, LeaseClient, Settings, Wait, Watchdog};
+use leasehold_core::{Grant, LeaseBackend, LeaseClient, RenewAnswer, Renewal, Settings, Wait, Watchdog};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend};
 use leasehold_testkit::postgres::PostgresServer;
 
@@ -78,6 +78,35 @@ async fn a_waiter_keeps_no_connection_near_the_limit() {
     until_connections(&server, "waiter", "").await;
     release(&holder, &held).await;
     assert!(waiting.await.expect("no panic").expect("granted").token() > held.token);
+}
+
+/// A reader renews its slot and its group at the same time.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_renewals_share_a_connection_when_the_server_is_full() {
+    let (server, watchdog) =
+        (PostgresServer::plain().expect("a server"), Watchdog::start().expect("threads"));
+    connect(&server, &watchdog, Mode::Rows, "postgres").await;
+    server.sql("CREATE ROLE reader LOGIN");
+    server.sql(&leasehold_postgres::rights_sql(&Namespace::default(), "reader"));
+    let backend = connect(&server, &watchdog, Mode::Rows, "reader").await;
+    let (slot, group) = (grant(&backend, "slot", TTL).await, grant(&backend, "group", TTL).await);
+    let renew = async |grant: &Grant| {
+        backend.renew(&[Renewal::new(grant.claim(), TTL, watchdog.context().now())]).await.remove(0)
+    };
+    renew(&slot).await.expect("the connection for renewals is open");
+    // Each renewal now outlasts a refused login.
+    server.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(0.5); RETURN NEW; END $$;
+         CREATE TRIGGER slow BEFORE UPDATE ON leasehold.leases FOR EACH ROW EXECUTE FUNCTION slow();
+         ALTER ROLE reader CONNECTION LIMIT 1",
+    );
+    let connects = backend.counters().connects;
+    let answers = tokio::join!(renew(&slot), renew(&group));
+    assert!(
+        matches!(answers, (Ok(RenewAnswer::Renewed { .. }), Ok(RenewAnswer::Renewed { .. }))),
+        "{answers:?}"
+    );
+    assert_eq!(backend.counters().connects, connects + 1);
 }
 
 #[tokio::test]
