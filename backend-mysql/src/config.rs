@@ -110,9 +110,12 @@ impl MysqlConfig {
         options.durability = Durability::Disk;
         options.can_list = true;
         options.keys_per_read = 256;
+        options.keys_per_write = 128;
         options.poll_interval = Duration::from_millis(50);
         options.connections = self.connections;
         options.op_timeout = self.op_timeout;
+        // The login and the session's settings have their own timeouts, whose errors say more.
+        options.connect_timeout = self.connect_timeout + self.op_timeout;
         options
     }
 

@@ -38,7 +38,10 @@ pub(crate) fn of_statement(error: sqlx::Error) -> StoreError {
         }
         1820 => refused(ErrorKind::PermissionDenied, "the account's password has expired; set a new one"),
         1290 | 1792 | 1836 => read_only(),
-        1205 => refused(ErrorKind::Unavailable, "another session has locked the table or one of its rows"),
+        1205 => StoreError::throttled(
+            format!("{said}: another session has locked the table or one of its rows"),
+            None,
+        ),
         _ => StoreError::unknown(ErrorKind::Unavailable, format!("{said} (error {number})")),
     }
 }
@@ -68,7 +71,9 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
         }
         (Some(3159), _) => (ErrorKind::ConfigInvalid, "the server requires TLS: remove sslmode=disable"),
         (Some(1040 | 1203 | 1226), _) => {
-            (ErrorKind::Unavailable, "the server or the account has reached its limit of connections")
+            return StoreError::connection_limit(
+                "the server or the account has reached its limit of connections",
+            );
         }
         (Some(number), _) => {
             return StoreError::refused(

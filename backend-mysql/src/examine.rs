@@ -36,7 +36,7 @@ pub const FEW_CONNECTIONS: Diagnosis = Diagnosis::new(
     "LH704",
     Severity::Warning,
     "The server has few connections left. Current holders keep theirs; once none are left, new clients cannot acquire leases.",
-    "Raise max_connections, or lower the parameter connections. Each client needs at least two.",
+    "Raise max_connections, or lower the parameter connections. Each holder needs at least one.",
 );
 
 /// Commits do not wait for a replica. Only MariaDB shows its replicas to an unprivileged account.

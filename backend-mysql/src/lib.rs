@@ -50,12 +50,12 @@ pub async fn connect(config: MysqlConfig, context: BackendContext) -> Result<Rec
     let Some(first) = set_up(&config, &context).await.transpose() else {
         return Err(Absence { profile: config.options().profile(), has_audit_log: false }.into());
     };
-    // The backend takes these connections first. It also reports their error, in its own terms.
-    let first = Mutex::new(first);
+    // The backend takes this connection first. It also reports its error, in its own terms.
+    let first = Mutex::new(first.map(Some));
     RecordBackend::connect(config.options(), context, move || {
         let (config, timer) = (Arc::clone(&config), timer.clone());
         let mut first = first.lock().unwrap_or_else(PoisonError::into_inner);
-        let open = first.as_mut().map(Vec::pop).map_err(|error| error.clone());
+        let open = first.as_mut().map(Option::take).map_err(|error| error.clone());
         async move {
             match open? {
                 Some(table) => Ok(table),
@@ -66,45 +66,36 @@ pub async fn connect(config: MysqlConfig, context: BackendContext) -> Result<Rec
     .await
 }
 
-/// Opens the connections for calls and renewals, and creates or checks the table. Later connections create nothing: an
-/// empty table in place of a dropped one would grant names that are held. None if the table is left to a client that writes.
-async fn set_up(
-    config: &Arc<MysqlConfig>,
-    context: &BackendContext,
-) -> Result<Option<Vec<Table>>, StoreError> {
-    let [checked, other] = [true, false].map(|checks| {
-        let (config, timer) = (Arc::clone(config), context.clone());
-        context.io().spawn(async move {
-            let mut table = login::log_in(&config, &timer).await?;
-            if checks {
-                let limit = config.connect_timeout + config.op_timeout;
-                let late = || {
-                    StoreError::refused(
-                        ErrorKind::Timeout,
-                        "the server did not show or create the table in time",
-                    )
-                };
-                if config.creates_table
-                    && !timer.may_create()
-                    && timer.timeout(limit, table.is_absent()).await.ok_or_else(late)??
-                {
-                    Box::new(table).close().await;
-                    return Ok(None);
-                }
-                timer
-                    .timeout(limit, table.check(config.creates_table && timer.may_create()))
-                    .await
-                    .ok_or_else(late)??;
-            }
-            Ok::<_, StoreError>(Some(table))
-        })
-    });
+/// Opens the first connection, and creates or checks the table. Later connections create nothing: an empty table in place of
+/// a dropped one would grant names that are held. None if the table is left to a client that writes.
+async fn set_up(config: &Arc<MysqlConfig>, context: &BackendContext) -> Result<Option<Table>, StoreError> {
     let stopped = |_| StoreError::refused(ErrorKind::Closed, "the backend's watchdog has stopped");
-    match [checked.await.map_err(stopped)??, other.await.map_err(stopped)??] {
-        [None, Some(other)] => {
-            Box::new(other).close().await;
-            Ok(None)
-        }
-        both => Ok(both.into_iter().collect()),
+    let (own, timer) = (Arc::clone(config), context.clone());
+    let table =
+        context.io().spawn(async move { login::log_in(&own, &timer).await }).await.map_err(stopped)??;
+    context.restart_timeouts(context.now());
+    let (config, timer) = (Arc::clone(config), context.clone());
+    context.io().spawn(async move { checked(table, &config, &timer).await }).await.map_err(stopped)?
+}
+
+async fn checked(
+    mut table: Table,
+    config: &MysqlConfig,
+    timer: &BackendContext,
+) -> Result<Option<Table>, StoreError> {
+    let limit = config.connect_timeout + config.op_timeout;
+    let late =
+        || StoreError::refused(ErrorKind::Timeout, "the server did not show or create the table in time");
+    if config.creates_table
+        && !timer.may_create()
+        && timer.timeout(limit, table.is_absent()).await.ok_or_else(late)??
+    {
+        Box::new(table).close().await;
+        return Ok(None);
     }
+    timer
+        .timeout(limit, table.check(config.creates_table && timer.may_create()))
+        .await
+        .ok_or_else(late)??;
+    Ok(Some(table))
 }

@@ -21,22 +21,22 @@ fn session(config: &MysqlConfig) -> String {
          innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}; \
          SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
          SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', \
-         'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode')"
+         'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode', 'max_connections'); \
+         SHOW GLOBAL STATUS LIKE 'Threads_connected'"
     )
 }
 
 pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Result<Table, StoreError> {
-    let opening = async {
-        let mut connection = options(config).connect().await.map_err(of_login)?;
-        let variables = variables(&mut connection, &session(config)).await?;
-        Ok::<_, StoreError>((connection, variables))
-    };
+    let options = options(config);
     let late = || {
         let message =
             "the server did not accept a connection in time: check the address, or raise connect_timeout";
         StoreError::refused(ErrorKind::Timeout, message)
     };
-    let (connection, variables) = timer.timeout(config.connect_timeout, opening).await.ok_or_else(late)??;
+    let opening = timer.timeout(config.connect_timeout, options.connect());
+    let mut connection = opening.await.ok_or_else(late)?.map_err(of_login)?;
+    let (limit, session) = (config.connect_timeout.max(config.op_timeout), session(config));
+    let variables = timer.timeout(limit, variables(&mut connection, &session)).await.ok_or_else(late)??;
     if has_several_writers(&variables) {
         let message = "the server belongs to a cluster with several primaries (Galera, or multi-primary Group Replication), \
                        whose reads can be stale: use a server with a single primary, or another store";
@@ -49,8 +49,12 @@ pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Resu
     {
         return Err(read_only());
     }
-    let packet_bytes_max = variables.get("max_allowed_packet").and_then(|bytes| bytes.parse().ok());
-    Ok(Table::new(connection, config.namespace.clone(), packet_bytes_max.unwrap_or(usize::MAX)))
+    let number = |name: &str| variables.get(name).and_then(|value| value.parse::<usize>().ok());
+    // Waiters leave half of the connections to holders and to the application.
+    let is_crowded =
+        number("Threads_connected").zip(number("max_connections")).is_some_and(|(used, all)| used > all / 2);
+    let packet_bytes_max = number("max_allowed_packet").unwrap_or(usize::MAX);
+    Ok(Table::new(connection, config.namespace.clone(), packet_bytes_max, is_crowded))
 }
 
 fn has_several_writers(variables: &HashMap<String, String>) -> bool {

@@ -1,12 +1,15 @@
 //! Records as rows. Each request is one statement that commits by itself, so a frozen client holds no lock.
+//!
+//! Values are hexadecimal literals, because preparing a statement would take a round trip of its own.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{ErrorKind, Finding};
-use leasehold_record::{Body, Reading, RecordStore, StoreError, Written, async_trait};
-use sqlx::{AssertSqlSafe, Connection, MySqlConnection};
+use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
+use sqlx::mysql::MySqlRow;
+use sqlx::{AssertSqlSafe, Connection, FromRow, MySqlConnection};
 
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
 use crate::schema::{Namespace, fits, schema_sql};
@@ -20,14 +23,29 @@ pub(crate) struct Table {
     namespace: Namespace,
     name: String,
     packet_bytes_max: usize,
+    is_crowded: bool,
 }
 
 /// More than a statement's packet needs besides its values.
 const PACKET_OVERHEAD: usize = 64;
+/// More than the text of a statement needs for one record, besides its key and its body.
+const TEXT_PER_RECORD: usize = 320;
+
+fn literal(bytes: impl AsRef<[u8]>) -> String {
+    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+    let digits: String =
+        bytes.as_ref().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
+    format!("X'{digits}'")
+}
 
 impl Table {
-    pub(crate) fn new(connection: MySqlConnection, namespace: Namespace, packet_bytes_max: usize) -> Self {
-        Table { connection, name: namespace.table(), namespace, packet_bytes_max }
+    pub(crate) fn new(
+        connection: MySqlConnection,
+        namespace: Namespace,
+        packet_bytes_max: usize,
+        is_crowded: bool,
+    ) -> Self {
+        Table { connection, name: namespace.table(), namespace, packet_bytes_max, is_crowded }
     }
 
     /// Refuses a table with other columns or keys. A missing one is created if `creates`.
@@ -70,26 +88,27 @@ impl Table {
             .map_err(of_statement)
     }
 
-    async fn select(&mut self, keys: &[String]) -> Result<Vec<Row>, sqlx::Error> {
-        // Keys are repeated up to a power of two, so that a connection prepares few statements.
-        let count = keys.len().next_power_of_two();
+    async fn rows<T: for<'r> FromRow<'r, MySqlRow>>(&mut self, sql: String) -> Result<Vec<T>, StoreError> {
+        let rows = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_all(&mut self.connection).await;
+        rows.and_then(|rows| rows.iter().map(T::from_row).collect()).map_err(of_statement)
+    }
+
+    async fn select(&mut self, keys: &[String]) -> Result<Vec<Row>, StoreError> {
         // Every read checks `read_only`, because a failover or a proxy can turn the primary into a replica.
         let sql = format!(
             "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), \
              CAST(CONCAT(@@global.read_only, @@global.innodb_read_only) NOT IN ('00', 'OFF0', 'OFFOFF') AS SIGNED), \
-             r.name, r.version, r.body FROM (SELECT 1) one LEFT JOIN `{}` r ON r.name IN (?{})",
+             r.name, r.version, r.body FROM (SELECT 1) one LEFT JOIN `{}` r ON r.name IN ({})",
             self.name,
-            ", ?".repeat(count - 1)
+            keys.iter().map(literal).collect::<Vec<_>>().join(", ")
         );
-        let query = sqlx::query_as(AssertSqlSafe(sql));
-        let query = keys.iter().cycle().take(count).fold(query, |query, key| query.bind(key.as_bytes()));
-        query.fetch_all(&mut self.connection).await
+        self.rows(sql).await
     }
 
-    /// Runs a statement, and returns whether it changed a row.
-    async fn change(&mut self, sql: String, values: &[&[u8]]) -> Result<bool, StoreError> {
+    /// Runs a statement with its parameter, if it has one, and returns how many rows it changed.
+    async fn change(&mut self, sql: String, parameter: Option<&[u8]>) -> Result<usize, StoreError> {
         // The server would close the connection, often before its error can be read.
-        let bytes = PACKET_OVERHEAD + values.iter().map(|value| value.len()).sum::<usize>();
+        let bytes = PACKET_OVERHEAD + parameter.map_or(sql.len(), <[u8]>::len);
         if bytes > self.packet_bytes_max {
             let message = format!(
                 "the record needs a packet of {bytes} bytes, and the server's max_allowed_packet is {}: raise it and \
@@ -98,12 +117,28 @@ impl Table {
             );
             return Err(StoreError::refused(ErrorKind::ConfigInvalid, message));
         }
-        let query = values.iter().fold(sqlx::query(AssertSqlSafe(sql)), |query, value| query.bind(*value));
-        match query.execute(&mut self.connection).await {
-            Ok(done) => Ok(done.rows_affected() > 0),
-            Err(error) if number(&error).is_some_and(|number| CONFLICTS.contains(&number)) => Ok(false),
+        let done = match parameter {
+            Some(value) => {
+                sqlx::query(AssertSqlSafe(sql))
+                    .persistent(false)
+                    .bind(value)
+                    .execute(&mut self.connection)
+                    .await
+            }
+            None => sqlx::raw_sql(AssertSqlSafe(sql)).execute(&mut self.connection).await,
+        };
+        match done {
+            Ok(done) => Ok(usize::try_from(done.rows_affected())?),
+            Err(error) if number(&error).is_some_and(|number| CONFLICTS.contains(&number)) => Ok(0),
             Err(error) => Err(of_statement(error)),
         }
+    }
+
+    /// Whether the literals of these records fit into one statement.
+    fn fit<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Body)>) -> bool {
+        // A batch names each key four times.
+        let bytes = records.map(|(key, body)| TEXT_PER_RECORD + 8 * key.len() + 2 * body.bytes.len());
+        PACKET_OVERHEAD + bytes.sum::<usize>() <= self.packet_bytes_max
     }
 }
 
@@ -114,7 +149,7 @@ impl RecordStore for Table {
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
-        let rows = self.select(keys).await.map_err(of_statement)?;
+        let rows = self.select(keys).await?;
         let now_us = match rows.first() {
             Some(&(now_us, 0, ..)) => u64::try_from(now_us)?,
             Some(_) => return Err(read_only()),
@@ -130,30 +165,63 @@ impl RecordStore for Table {
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
-        let mut values = vec![body.id.as_bytes(), &body.bytes, key.as_bytes()];
-        values.extend(expected.map(str::as_bytes));
-        let sql = match expected {
-            Some(_) => {
-                format!("UPDATE `{}` SET version = ?, body = ? WHERE name = ? AND version = ?", self.name)
-            }
-            None => format!("INSERT INTO `{}` (version, body, name) VALUES (?, ?, ?)", self.name),
+        // A literal has twice the size of its value.
+        let parameter = (!self.fit([(key, body)].into_iter())).then_some(&body.bytes[..]);
+        let bytes = if parameter.is_some() { "?".to_owned() } else { literal(&body.bytes) };
+        let (table, version, key) = (&self.name, literal(&body.id), literal(key));
+        let sql = match expected.map(literal) {
+            Some(expected) => format!(
+                "UPDATE `{table}` SET version = {version}, body = {bytes} WHERE name = {key} AND version = {expected}"
+            ),
+            None => format!("INSERT INTO `{table}` (version, body, name) VALUES ({version}, {bytes}, {key})"),
         };
-        Ok(if self.change(sql, &values).await? { Written::Done(body.id.clone()) } else { Written::Conflict })
+        Ok(if self.change(sql, parameter).await? > 0 {
+            Written::Done(body.id.clone())
+        } else {
+            Written::Conflict
+        })
+    }
+
+    async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
+        if let [Replacement { key, expected, body, .. }] = records {
+            return Ok(usize::from(self.write(key, Some(expected), body).await? != Written::Conflict));
+        }
+        if !self.fit(records.iter().map(|record| (record.key.as_str(), &record.body))) {
+            let (first, second) = records.split_at(records.len() / 2);
+            return Ok(self.replace_many(first).await? + self.replace_many(second).await?);
+        }
+        let keys: Vec<String> = records.iter().map(|record| literal(&record.key)).collect();
+        let by_name = |value: fn(&Replacement) -> String| {
+            let arms =
+                keys.iter().zip(records).map(|(key, record)| format!("WHEN {key} THEN {} ", value(record)));
+            format!("CASE name {}END", arms.collect::<String>())
+        };
+        // On a small table the server would rather scan, and lock every row.
+        let sql = format!(
+            "UPDATE `{}` FORCE INDEX (PRIMARY) SET body = {}, version = {} WHERE name IN ({}) AND version = {}",
+            self.name,
+            by_name(|record| literal(&record.body.bytes)),
+            by_name(|record| literal(&record.body.id)),
+            keys.join(", "),
+            by_name(|record| literal(&record.expected)),
+        );
+        self.change(sql, None).await
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
-        let sql = format!("SELECT name FROM `{}` WHERE name >= ? ORDER BY name LIMIT {limit}", self.name);
-        let query = sqlx::query_scalar::<_, Vec<u8>>(AssertSqlSafe(sql)).bind(from.as_bytes());
-        let names = query.fetch_all(&mut self.connection).await.map_err(of_statement)?;
+        let (table, from) = (&self.name, literal(from));
+        let sql = format!("SELECT name FROM `{table}` WHERE name >= {from} ORDER BY name LIMIT {limit}");
+        let names: Vec<(Vec<u8>,)> = self.rows(sql).await?;
         let foreign = |_| {
             StoreError::refused(ErrorKind::Corrupt, "the table has a name that is not UTF-8: delete that row")
         };
-        names.into_iter().map(|name| String::from_utf8(name).map_err(foreign)).collect()
+        names.into_iter().map(|(name,)| String::from_utf8(name).map_err(foreign)).collect()
     }
 
     async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
-        let sql = format!("DELETE FROM `{}` WHERE name = ? AND version = ?", self.name);
-        self.change(sql, &[key.as_bytes(), expected.as_bytes()]).await
+        let (table, key, expected) = (&self.name, literal(key), literal(expected));
+        let sql = format!("DELETE FROM `{table}` WHERE name = {key} AND version = {expected}");
+        Ok(self.change(sql, None).await? > 0)
     }
 
     async fn prepare(&mut self) -> Result<(), StoreError> {
@@ -167,6 +235,10 @@ impl RecordStore for Table {
         let mut findings = crate::examine::settings(&mut self.connection, &self.name).await?;
         findings.extend(offset);
         Ok(findings)
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.is_crowded
     }
 
     async fn close(self: Box<Self>) {

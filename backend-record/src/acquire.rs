@@ -82,6 +82,7 @@ impl Call<'_> {
             if is_overtaken {
                 // A joint token changes only if no reader has joined, which the next round sees.
                 request.token_floor = request.token_floor.max(after.floor().filter(|_| was_blind));
+                self.note_conflict()?;
                 continue;
             }
             // The cached epoch is too high if the store has lost its data.

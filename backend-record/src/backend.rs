@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all, try_join};
 use leasehold_core::{
     Absence, AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind,
     Facets, Grant, Inspection, LeaseBackend, LeaseName, Observe, Profile, ReleaseRequest, Released,
@@ -12,7 +11,6 @@ use leasehold_core::{
 
 use crate::call::Client;
 use crate::error::StoreError;
-use crate::format::{Data, Lease};
 use crate::observe::RecordWatcher;
 use crate::options::Options;
 use crate::pool::{Connect, Connection, Does};
@@ -43,7 +41,6 @@ impl RecordBackend {
         F: Future<Output = Result<S, StoreError>> + Send + 'static,
     {
         let backend = Self::lazy(options, context, connect)?;
-        // The connection for renewals must be open before the first grant: the server may be full afterwards.
         let mut calls = backend.0.call("connect", None);
         if backend.0.options.prepares_on_connect
             && calls.read_meta().await.is_err_and(|error| error.kind() == ErrorKind::ConfigInvalid)
@@ -55,10 +52,9 @@ impl RecordBackend {
                 return Err(Absence { profile: backend.profile().clone(), has_audit_log: false }.into());
             }
             calls.clone().send(Does::Write, |store| store.prepare()).await?;
-            calls.extend();
         }
-        let mut renewals = calls.clone().on_renewal_connection();
-        try_join(calls.read_meta(), renewals.read_meta()).await?;
+        crate::handshake::run(&backend.0).await?;
+        calls.read_meta().await?;
         Ok(backend)
     }
 
@@ -73,8 +69,11 @@ impl RecordBackend {
         S: RecordStore,
         F: Future<Output = Result<S, StoreError>> + Send + 'static,
     {
-        if options.keys_per_read == 0 || !(1..=1024).contains(&options.connections) {
-            let message = "keys_per_read must be at least 1, and connections between 1 and 1024";
+        if options.keys_per_read.min(options.keys_per_write) == 0
+            || !(1..=1024).contains(&options.connections)
+        {
+            let message =
+                "keys_per_read and keys_per_write must be at least 1, and connections between 1 and 1024";
             // why: nothing was sent.
             return Err(BackendError::new(
                 ErrorKind::ConfigInvalid,
@@ -100,42 +99,15 @@ impl LeaseBackend for RecordBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.0.profile.refuse(request)?;
-        self.0.call("acquire", Some(&request.name)).acquire(request).await
+        let attempt = self.0.call("acquire", Some(&request.name)).acquire(request).await?;
+        if let Attempt::Granted(grant) = &attempt {
+            crate::upkeep::after_grant(&self.0, grant.token);
+        }
+        Ok(attempt)
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        let mut batch = self.0.call("renew", None).on_renewal_connection();
-        let (keys_per_read, at_once) = (self.0.options.keys_per_read, self.0.options.renewal_connections());
-        let (mut answers, mut has_progressed) = (Vec::with_capacity(renewals.len()), false);
-        for renewals in renewals.chunks(keys_per_read.max(at_once)) {
-            // Without batch reads each renewal reads for itself, so that it also fails alone.
-            let batched = renewals.iter().filter(|_| keys_per_read > 1);
-            let keys = batched.map(|renewal| Lease::key(&renewal.claim.name)).collect();
-            let mut raw = match batch.read_many(keys).await {
-                Ok(raw) => raw.into_iter(),
-                Err(error) => {
-                    answers.extend(renewals.iter().map(|it| Err(error.clone().with_name(&it.claim.name))));
-                    continue;
-                }
-            };
-            has_progressed |= raw.len() > 0;
-            for round in renewals.chunks(at_once) {
-                let mut parts = Vec::new();
-                for renewal in round {
-                    let (mut call, raw) = (batch.part(&renewal.claim.name), raw.next());
-                    parts.push(async move { call.renew(renewal, raw).await });
-                }
-                let results = join_all(parts).await;
-                // Neither a slow link nor one blocked record fails the rest, but a store that is silent does.
-                let had_progressed =
-                    std::mem::replace(&mut has_progressed, results.iter().any(Result::is_ok));
-                if had_progressed || has_progressed {
-                    batch.extend();
-                }
-                answers.extend(results);
-            }
-        }
-        answers
+        self.0.renew(renewals).await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
@@ -175,9 +147,9 @@ impl LeaseBackend for RecordBackend {
 
     async fn close(&self) {
         let _closing = Closing(&self.0);
-        let Client { context, entries, calls, renewals, .. } = &*self.0;
+        let Client { context, entries, pool, .. } = &*self.0;
         entries.flush(context).await;
-        let (goodbyes, timer) = (join(calls.close(), renewals.close()), context.clone());
+        let (goodbyes, timer) = (pool.close(), context.clone());
         // An error means that the watchdog has stopped.
         let _ = context.io().spawn(async move { timer.timeout(CLOSE_WITHIN, goodbyes).await }).await;
     }
@@ -189,7 +161,7 @@ struct Closing<'a>(&'a Client);
 impl Drop for Closing<'_> {
     fn drop(&mut self) {
         self.0.watch.stop();
-        drop((self.0.calls.close(), self.0.renewals.close()));
+        drop(self.0.pool.close());
     }
 }
 

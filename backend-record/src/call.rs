@@ -1,4 +1,4 @@
-//! One backend call: its requests, its deadline, and whether it may have changed the store (I5).
+//! One backend call: its requests, its conflicts, and whether it may have changed the store (I5).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,16 @@ use crate::error::StoreError;
 use crate::expiry::{Sightings, Timing};
 use crate::format::{self, Data, META, Meta};
 use crate::options::Options;
-use crate::pool::{self, Connect, Connection, Does, Pool, Reply};
+use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
 use crate::store::{Foreign, Written};
+use crate::upkeep::Upkeep;
 use crate::watch::Watch;
 
-/// Each conflict means that another client has made progress, so a call retries, up to this many times.
+/// Each conflict means that another client has made progress, so a call retries: for the timeout of a request, and within
+/// these counts.
+const CONFLICTS_MIN: u32 = 8;
 const CONFLICTS_MAX: u32 = 256;
 const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
-const KEYS_PER_LIST: usize = 512;
 
 /// The state that a backend shares with its waiters.
 pub(crate) struct Client {
@@ -28,27 +30,25 @@ pub(crate) struct Client {
     pub(crate) options: Options,
     pub(crate) profile: Profile,
     pub(crate) context: BackendContext,
-    pub(crate) calls: Arc<Pool>,
-    pub(crate) renewals: Arc<Pool>,
+    pub(crate) pool: Arc<Pool>,
     pub(crate) sightings: Mutex<Sightings>,
     /// As it was last read. A grant that relies on it is checked afterwards.
     pub(crate) meta: Mutex<Meta>,
     pub(crate) entries: Arc<QueueEntries>,
     pub(crate) watch: Watch,
+    pub(crate) upkeep: Mutex<Upkeep>,
 }
 
 impl Client {
     pub(crate) fn new(options: Options, context: BackendContext, connect: Connect) -> Self {
-        let calls = Pool::new(Arc::clone(&connect), context.clone(), options.connections, None);
-        let (size, lender) = (options.renewal_connections(), Some(Arc::clone(&calls)));
         Client {
-            renewals: Pool::new(Arc::clone(&connect), context.clone(), size, lender),
+            pool: Pool::new(Arc::clone(&connect), context.clone(), &options),
             id: fastrand::u32(..),
             meta: Mutex::default(),
-            calls,
             profile: options.profile(),
             sightings: Mutex::new(Sightings::new(options.tolerance())),
             entries: Arc::default(),
+            upkeep: Mutex::default(),
             watch: Watch::new(connect, context.clone(), &options),
             options,
             context,
@@ -56,9 +56,17 @@ impl Client {
     }
 
     pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
-        let deadline = self.context.now() + self.options.op_timeout;
-        let (pool, reads) = (&self.calls, Does::Read);
-        Call { client: self, pool, reads, op, name, deadline, effect: Effect::None, conflicts: 0 }
+        let (lane, reads, effect) = (Lane::Calls, Does::Read, Effect::None);
+        Call { client: self, lane, reads, op, name, effect, conflicts: 0, first_conflict_at: None }
+    }
+
+    /// Closes the idle connections if the server is near its limit and no lease needs them. Returns whether it did.
+    pub(crate) fn leave_room(&self) -> bool {
+        let leaves = self.pool.is_crowded() && !self.sightings.lock().may_hold(self.context.now());
+        if leaves {
+            self.pool.close_idle();
+        }
+        leaves
     }
 }
 
@@ -69,6 +77,7 @@ impl std::fmt::Debug for Client {
 }
 
 /// A record as it was read, before it is decoded.
+#[derive(Clone)]
 pub(crate) struct Raw {
     key: String,
     found: Option<(String, Vec<u8>)>,
@@ -89,39 +98,29 @@ pub(crate) struct Slot<T> {
 #[derive(Clone)]
 pub(crate) struct Call<'a> {
     pub(crate) client: &'a Client,
-    pool: &'a Arc<Pool>,
+    lane: Lane,
     reads: Does,
     op: &'static str,
     name: Option<&'a LeaseName>,
-    deadline: BootTime,
     effect: Effect,
     conflicts: u32,
+    first_conflict_at: Option<BootTime>,
 }
 
-impl<'a> Call<'a> {
-    pub(crate) fn on_renewal_connection(self) -> Self {
-        Call { pool: &self.client.renewals, ..self }
+impl Call<'_> {
+    pub(crate) fn renewing(self) -> Self {
+        Call { lane: Lane::Renewals, ..self }
     }
 
     pub(crate) fn polling(self) -> Self {
         Call { reads: Does::Poll, ..self }
     }
 
-    /// A call for one name of a batch, with the batch's deadline.
-    pub(crate) fn part(&self, name: &'a LeaseName) -> Self {
-        Call { name: Some(name), ..self.clone() }
-    }
-
-    /// Restarts the timeout, for the next step of a scan.
-    pub(crate) fn extend(&mut self) {
-        (self.deadline, self.conflicts) = (self.client.context.now() + self.client.options.op_timeout, 0);
-    }
-
     pub(crate) fn error(&self, kind: ErrorKind, message: impl Into<String>) -> BackendError {
         self.failed(StoreError::refused(kind, message))
     }
 
-    fn failed(&self, error: StoreError) -> BackendError {
+    pub(crate) fn failed(&self, error: StoreError) -> BackendError {
         let error = error.of_call(self.client.options.name, self.op, self.effect);
         match self.name {
             Some(name) => error.with_name(name),
@@ -138,7 +137,7 @@ impl<'a> Call<'a> {
     }
 
     pub(crate) fn check_open(&self) -> Result<(), BackendError> {
-        if self.pool.is_closed() { Err(self.failed(pool::closed())) } else { Ok(()) }
+        if self.client.pool.is_closed() { Err(self.failed(pool::closed())) } else { Ok(()) }
     }
 
     pub(crate) async fn send<T: Send + 'static>(
@@ -146,19 +145,55 @@ impl<'a> Call<'a> {
         does: Does,
         request: impl for<'c> Fn(&'c mut Connection) -> Reply<'c, T> + Send + Sync + 'static,
     ) -> Result<T, BackendError> {
-        self.check_open()?;
-        if self.client.context.now() >= self.deadline {
-            return Err(self.error(ErrorKind::Timeout, "the store did not answer in time"));
+        self.request(does, request).await.map_err(|error| self.failed(error))
+    }
+
+    /// As [`Call::send`], with the store's own error.
+    pub(crate) async fn request<T: Send + 'static>(
+        &mut self,
+        does: Does,
+        request: impl for<'c> Fn(&'c mut Connection) -> Reply<'c, T> + Send + Sync + 'static,
+    ) -> Result<T, StoreError> {
+        let (pool, lane, request) = (&self.client.pool, self.lane, Arc::new(request));
+        if pool.is_closed() {
+            return Err(pool::closed());
         }
-        let result = self.pool.send(does, self.deadline, request).await;
+        let send = || {
+            let request = Arc::clone(&request);
+            pool.send(lane, does, move |store| request(store))
+        };
+        let result = match send().await {
+            // Every client may read `meta`. If that is denied too, the fault is not in this request.
+            Err(denial) if denial.is_denial() && lane == Lane::Calls && self.op != "connect" => {
+                match pool.send(lane, Does::Read, |store| store.read(META)).await {
+                    // The rejection may have just ended.
+                    Ok(_) => send().await,
+                    Err(_) => Err(denial.rejected()),
+                }
+            }
+            result => result,
+        };
         if does == Does::Write && !result.as_ref().is_err_and(StoreError::is_refusal) {
             self.effect = Effect::Unknown;
         }
-        result.map_err(|error| self.failed(error))
+        result
     }
 
-    /// Reads any number of records, in concurrent requests if one is not enough. The timeout restarts after each round. If the
-    /// last key is `meta`, it is read no earlier than the others.
+    /// Counts a step that another client has overtaken, and fails if that keeps happening.
+    pub(crate) fn note_conflict(&mut self) -> Result<(), BackendError> {
+        let now = self.client.context.now();
+        let is_late = now.since(*self.first_conflict_at.get_or_insert(now)) >= self.client.options.op_timeout;
+        self.conflicts += 1;
+        let kind = match self.conflicts {
+            CONFLICTS_MAX.. => ErrorKind::Unavailable,
+            CONFLICTS_MIN.. if is_late => ErrorKind::Timeout,
+            _ => return Ok(()),
+        };
+        Err(self.error(kind, "other clients keep changing the record"))
+    }
+
+    /// Reads any number of records, in concurrent requests if one is not enough. If the last key is `meta`, it is read no
+    /// earlier than the others.
     pub(crate) async fn read_many(&mut self, keys: Vec<String>) -> Result<Vec<Raw>, BackendError> {
         let Options { keys_per_read, connections, .. } = self.client.options;
         if keys.len() <= keys_per_read {
@@ -168,10 +203,6 @@ impl<'a> Call<'a> {
             keys.split_at(keys.len() - usize::from(keys.last().is_some_and(|key| key == META)));
         let mut raw = Vec::with_capacity(keys.len() + 1);
         for round in keys.chunks(keys_per_read.saturating_mul(connections)) {
-            // A call that is retrying keeps its deadline, or it would never end.
-            if !raw.is_empty() && self.conflicts == 0 {
-                self.extend();
-            }
             let mut reads = Vec::new();
             for keys in round.chunks(keys_per_read) {
                 let mut call = self.clone();
@@ -251,16 +282,12 @@ impl<'a> Call<'a> {
             (slot.version, slot.write_id) = (Some(version), write_id);
             return Ok(true);
         }
-        (self.effect, self.conflicts) = (effect, self.conflicts + 1);
-        if self.conflicts >= CONFLICTS_MAX {
-            return Err(self.error(ErrorKind::Unavailable, "other clients keep changing the record"));
-        }
+        self.effect = effect;
+        self.note_conflict()?;
         // A record takes one write per round trip, so rivals spread out over as many.
         let pause = (context.now().since(sent) * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX);
         if !pause.is_zero() {
-            context
-                .sleep_until(self.deadline.min(context.now() + pause.mul_f64(0.5 + fastrand::f64())))
-                .await;
+            context.sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
         }
         Ok(false)
     }
@@ -271,6 +298,7 @@ impl<'a> Call<'a> {
         key: String,
         mut change: impl FnMut(&mut Slot<T>) -> (R, bool) + Send,
     ) -> Result<R, BackendError> {
+        (self.conflicts, self.first_conflict_at) = (0, None);
         loop {
             let mut slot = self.read(key.clone()).await?;
             let (result, is_changed) = change(&mut slot);
@@ -309,44 +337,4 @@ impl<'a> Call<'a> {
         })
         .await
     }
-
-    /// The next names of a scan, in byte order; none at its end.
-    pub(crate) async fn next_names(&mut self, scan: &mut Scan) -> Result<Vec<LeaseName>, BackendError> {
-        let mut names = Vec::new();
-        while names.is_empty() {
-            let Some(from) = scan.from.take() else { break };
-            self.extend();
-            let listed = self.send(Does::Read, move |store| {
-                let from = from.clone();
-                Box::pin(async move { store.list(&from, KEYS_PER_LIST).await })
-            });
-            let mut keys = listed.await?;
-            keys.retain(|key| key.starts_with(&scan.prefix));
-            scan.from = keys.last().filter(|_| keys.len() >= KEYS_PER_LIST).map(|last| after(last));
-            // A key that is no name was not written by leasehold.
-            names.extend(keys.iter().filter_map(|key| LeaseName::new(&key[scan.kind_bytes..]).ok()));
-        }
-        Ok(names)
-    }
-}
-
-/// A position in the records of one kind.
-pub(crate) struct Scan {
-    kind_bytes: usize,
-    prefix: String,
-    from: Option<String>,
-}
-
-impl Scan {
-    /// A scan of the names that start with `prefix` and follow `last`.
-    pub(crate) fn of<T: Data>(prefix: &str, last: Option<&LeaseName>) -> Self {
-        let prefix = format!("{}{prefix}", T::PREFIX);
-        let from = last.map(|last| after(&T::key(last))).max(Some(prefix.clone()));
-        Scan { kind_bytes: T::PREFIX.len(), prefix, from }
-    }
-}
-
-/// The smallest key that follows `key`. Names have no control characters, and some stores refuse a zero byte.
-fn after(key: &str) -> String {
-    format!("{key} ")
 }

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use leasehold_core::{BackendError, Effect, ErrorKind};
 
@@ -15,18 +16,78 @@ pub struct StoreError {
     effect: Effect,
     message: String,
     source: Option<Arc<dyn Error + Send + Sync>>,
+    cause: Option<Cause>,
+}
+
+/// A refusal that the layer treats specially.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    Throttled {
+        retry_after: Option<Duration>,
+    },
+    ConnectionLimit,
+    /// The client was rejected whatever it asked for, as during a restart or a rotation of credentials.
+    Rejected,
 }
 
 impl StoreError {
     /// The request may have been applied, or may still be. Its connection is discarded.
     pub fn unknown(kind: ErrorKind, message: impl Into<String>) -> Self {
-        StoreError { kind, effect: Effect::Unknown, message: message.into(), source: None }
+        StoreError { kind, effect: Effect::Unknown, message: message.into(), source: None, cause: None }
     }
 
     /// The request was not applied and never will be, for example because a permission is missing. Its connection is kept,
     /// unless `kind` is `Unavailable`.
     pub fn refused(kind: ErrorKind, message: impl Into<String>) -> Self {
         StoreError { effect: Effect::None, ..Self::unknown(kind, message) }
+    }
+
+    /// The store is healthy, but has refused the request for now: a rate limit, or a lock of another session. The request was
+    /// not applied, and its connection is kept. The client sends nothing for `retry_after`, up to 10 s.
+    pub fn throttled(message: impl Into<String>, retry_after: Option<Duration>) -> Self {
+        let cause = Some(Cause::Throttled { retry_after });
+        StoreError { cause, ..Self::refused(ErrorKind::Unavailable, message) }
+    }
+
+    /// A login failed because the server has no connection left. Requests then share the connections that are open, and
+    /// waiters keep none.
+    pub fn connection_limit(message: impl Into<String>) -> Self {
+        StoreError { cause: Some(Cause::ConnectionLimit), ..Self::refused(ErrorKind::Unavailable, message) }
+    }
+
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(self.cause, Some(Cause::Throttled { .. }))
+    }
+
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        let Some(Cause::Throttled { retry_after }) = self.cause else { return None };
+        retry_after
+    }
+
+    pub(crate) fn is_connection_limit(&self) -> bool {
+        self.cause == Some(Cause::ConnectionLimit)
+    }
+
+    pub(crate) fn ends_connection(&self) -> bool {
+        !self.is_refusal() || (self.kind == ErrorKind::Unavailable && !self.is_throttled())
+    }
+
+    /// Whether a permission is missing, or the client is rejected and has yet to find that out.
+    pub(crate) fn is_denial(&self) -> bool {
+        self.kind == ErrorKind::PermissionDenied && self.is_refusal() && self.cause.is_none()
+    }
+
+    /// This error as a rejection of the client, which a waiter waits out.
+    pub(crate) fn rejected(self) -> Self {
+        StoreError { cause: Some(Cause::Rejected), ..self }
+    }
+
+    /// This error as the failure of a login.
+    pub(crate) fn of_login(self) -> Self {
+        match self.kind {
+            ErrorKind::PermissionDenied | ErrorKind::ConfigInvalid => self.unsent().rejected(),
+            _ => self.unsent(),
+        }
     }
 
     pub(crate) fn kind(&self) -> ErrorKind {
@@ -45,6 +106,11 @@ impl StoreError {
     /// `effect` is that of the whole call, which may have written before this request.
     pub(crate) fn of_call(self, store: &'static str, op: &'static str, effect: Effect) -> BackendError {
         let error = BackendError::new(self.kind, effect, store, op, self.message);
+        let error = match self.cause {
+            Some(Cause::ConnectionLimit) => error.with_connection_limit(),
+            Some(Cause::Rejected) => error.with_refused_connection(),
+            Some(Cause::Throttled { .. }) | None => error,
+        };
         match self.source {
             Some(source) => error.with_source(source),
             None => error,

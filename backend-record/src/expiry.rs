@@ -73,18 +73,31 @@ impl Sightings {
         if let Some(seen) = self.names.get(name).filter(|seen| seen.write_id == write_id) {
             return seen.free_at;
         }
-        let ends = countdowns.iter().map(|&(stamp_us, ttl)| {
-            let age = Duration::from_micros(read.store_us.saturating_sub(stamp_us));
-            let age = age.saturating_sub(self.tolerance);
-            let by_clock = read.replied + ttl - age;
-            // Drift during an idle period looks like a small jump, which must not revive a grant that is long over.
-            let latest = read.replied + ttl - age.saturating_sub(self.jumped_by);
-            // A stamp from before a jump looks too old, but its write was sent before the jump was noticed.
-            self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(latest.min(jumped_at + ttl)))
-        });
+        let ends = countdowns.iter().map(|&countdown| self.end(countdown, read));
         let free_at = ends.max().unwrap_or(BootTime::ZERO);
         self.insert(name, write_id, free_at, read.replied);
         free_at
+    }
+
+    /// When a countdown ends, by this read alone.
+    fn end(&self, (stamp_us, ttl): (u64, Duration), read: Timing) -> BootTime {
+        let age = Duration::from_micros(read.store_us.saturating_sub(stamp_us));
+        let age = age.saturating_sub(self.tolerance);
+        let by_clock = read.replied + ttl - age;
+        // Drift during an idle period looks like a small jump, which must not revive a grant that is long over.
+        let latest = read.replied + ttl - age.saturating_sub(self.jumped_by);
+        // A stamp from before a jump looks too old, but its write was sent before the jump was noticed.
+        self.jumped_at.map_or(by_clock, |jumped_at| by_clock.max(latest.min(jumped_at + ttl)))
+    }
+
+    /// Whether the store's time in this read shows that a countdown has ended.
+    pub(crate) fn is_over(&self, countdown: (u64, Duration), read: Timing) -> bool {
+        self.end(countdown, read) <= read.replied
+    }
+
+    /// Whether a grant that this client has returned may still be held.
+    pub(crate) fn may_hold(&self, now: BootTime) -> bool {
+        self.names.values().any(|seen| seen.confirmed.is_some() && now < seen.free_at)
     }
 
     pub(crate) fn insert(&mut self, name: &LeaseName, write_id: &str, free_at: BootTime, now: BootTime) {

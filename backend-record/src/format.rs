@@ -112,6 +112,13 @@ pub(crate) struct Revoked {
     pub(crate) reason: String,
 }
 
+impl Lease {
+    /// The stamp and the TTL.
+    pub(crate) fn countdown(&self) -> (u64, Duration) {
+        (self.stamp_us, Duration::from_nanos(self.ttl_ns))
+    }
+}
+
 impl Data for Lease {
     const PREFIX: &'static str = "lease/";
 

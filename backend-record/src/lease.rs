@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Claim, ErrorKind, ForceRelease, Grant, HolderInfo, LeaseName,
-    LostCause, OwnerId, Record, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Write,
+    AcquireRequest, BackendError, BootTime, Claim, ForceRelease, Grant, HolderInfo, LeaseName, OwnerId,
+    Record, ReleaseRequest, Released, Token, Write,
 };
 
 use crate::call::{Call, Client, Raw, Slot};
@@ -25,6 +25,25 @@ impl Seen {
     /// The grant, or the period for which the name is kept, unless it is over.
     pub(crate) fn live(&self) -> Option<&Record> {
         self.record.as_ref().filter(|record| record.is_live(self.now))
+    }
+
+    /// Makes `record` the data to write.
+    pub(crate) fn put(&mut self, record: &Record) {
+        let owner = record.owner.map(StoredOwner);
+        let (old, read) = (&self.slot.data, self.slot.timing);
+        // The time may be from the start of the read, before the renewal of another reader that the read returned.
+        let at_reply_us = read.store_us.saturating_add(read.replied.as_micros() - read.sent.as_micros());
+        self.slot.data = Lease {
+            token: old.token.max(Some(StoredToken(record.token))),
+            owner,
+            ttl_ns: record.expires.as_nanos() - self.now.as_nanos(),
+            stamp_us: old.stamp_us.clamp(read.store_us, at_reply_us),
+            is_pending: old.is_pending && owner.is_some(),
+            guessed_by: old.guessed_by.filter(|_| owner.is_some()),
+            acquired_unix_ms: record.acquired_unix_ms,
+            info: record.info.to_json(),
+            revoked: self.slot.data.revoked.take().filter(|revoked| Some(revoked.owner) != owner),
+        };
     }
 
     /// The time that a new token is made of: the client's, as far as the store's agrees with it.
@@ -51,7 +70,7 @@ impl Call<'_> {
         let foreign = raw.as_ref().and_then(|raw| raw.foreign.clone());
         let mut slot: Slot<Lease> = self.decode(raw)?;
         let read = slot.timing;
-        let mut countdowns = vec![(slot.data.stamp_us, Duration::from_nanos(slot.data.ttl_ns))];
+        let mut countdowns = vec![slot.data.countdown()];
         if let Some(foreign) = &foreign {
             // Our holder may not know yet that it was displaced, so its countdown continues.
             (slot.data.owner, slot.write_id) = (None, slot.version.clone().unwrap_or_default());
@@ -94,21 +113,7 @@ impl Call<'_> {
             Write::Remove(_) => return self.vacate(seen).await,
             Write::Put(record) => record,
         };
-        let owner = record.owner.map(StoredOwner);
-        let (old, read) = (&seen.slot.data, seen.slot.timing);
-        // The time may be from the start of the read, before the renewal of another reader that the read returned.
-        let at_reply_us = read.store_us.saturating_add(read.replied.as_micros() - read.sent.as_micros());
-        seen.slot.data = Lease {
-            token: old.token.max(Some(StoredToken(record.token))),
-            owner,
-            ttl_ns: record.expires.as_nanos() - seen.now.as_nanos(),
-            stamp_us: old.stamp_us.clamp(read.store_us, at_reply_us),
-            is_pending: old.is_pending && owner.is_some(),
-            guessed_by: old.guessed_by.filter(|_| owner.is_some()),
-            acquired_unix_ms: record.acquired_unix_ms,
-            info: record.info.to_json(),
-            revoked: seen.slot.data.revoked.take().filter(|revoked| Some(revoked.owner) != owner),
-        };
+        seen.put(&record);
         let is_written = self.swap(&mut seen.slot).await?;
         if is_written {
             self.client.sightings.lock().insert(&seen.name, &seen.slot.write_id, record.expires, seen.now);
@@ -134,42 +139,6 @@ impl Call<'_> {
             self.update_meta(|meta| meta.epoch = meta.epoch.max(token.epoch())).await?;
         }
         Ok(())
-    }
-
-    /// `raw` is the record, if the batch has read it.
-    pub(crate) async fn renew(
-        &mut self,
-        renewal: &Renewal,
-        raw: Option<Raw>,
-    ) -> Result<RenewAnswer, BackendError> {
-        let Claim { name, owner, .. } = &renewal.claim;
-        let mut seen = if raw.is_some() { self.judge(name, raw)? } else { self.look(name).await? };
-        loop {
-            let (answer, write) =
-                Record::renew(seen.record.clone(), renewal, seen.now, seen.clock_us(self.client))
-                    .map_err(|error| self.error(ErrorKind::TokenRegression, error.to_string()))?;
-            let (Write::Put(new), Some(old)) = (&write, &seen.record) else {
-                let revoked = seen.slot.data.revoked.filter(|revoked| revoked.owner.0 == *owner);
-                let lost = |Revoked { by, reason, .. }| RenewAnswer::Lost(LostCause::Revoked { by, reason });
-                self.client.watch.let_go(&seen.slot.key, *owner);
-                return Ok(revoked.map_or(answer, lost));
-            };
-            // A reader must not join a grant that its founder has yet to check, and would withdraw.
-            let is_unchecked = std::mem::take(&mut seen.slot.data.is_pending)
-                && !self.client.sightings.lock().is_confirmed(name, *owner, old.token);
-            if is_unchecked && self.read_meta().await?.may_have_missed(old.token, false) {
-                return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
-            }
-            seen.slot.data.guessed_by = None;
-            self.announce_epoch(new.token, old.token.epoch()).await?;
-            if self.apply(&mut seen, write).await? {
-                if !renewal.is_joint {
-                    self.client.watch.hold(&seen.slot.key, *owner, renewal.store_ttl);
-                }
-                return Ok(answer);
-            }
-            seen = self.look(name).await?;
-        }
     }
 
     pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Released, BackendError> {

@@ -19,12 +19,17 @@ mod error;
 mod expiry;
 mod fenced;
 mod format;
+mod handshake;
 mod lease;
 mod observe;
 mod options;
 mod pool;
 mod queue;
+mod renew;
+mod scan;
 mod store;
+mod upkeep;
+mod verify;
 mod wait;
 mod watch;
 
@@ -33,5 +38,6 @@ pub use error::StoreError;
 pub use leasehold_core::async_trait;
 pub use options::Options;
 pub use store::{
-    Body, Change, Changes, Foreign, Holder, KEY_BYTES_MAX, KeyChanges, Reading, RecordStore, Written,
+    Body, Change, Changes, Foreign, Holder, KEY_BYTES_MAX, KeyChanges, Listing, Reading, RecordStore,
+    Replacement, Written,
 };

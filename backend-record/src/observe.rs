@@ -28,7 +28,6 @@ impl Call<'_> {
             return Ok(Vec::new());
         }
         let keys = names.iter().flat_map(|name| client.state_keys(name)).chain([META.to_owned()]).collect();
-        self.extend();
         let mut raw = self.read_many(keys).await?.into_iter();
         let floor = self.decode::<Meta>(raw.next_back())?.data.floor();
         let inspections = names.iter().map(|name| {

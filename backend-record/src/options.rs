@@ -19,6 +19,9 @@ pub struct Options {
     pub clock_skew: Duration,
     /// Whether [`RecordStore::list`](crate::RecordStore::list) is implemented. Default: no.
     pub can_list: bool,
+    /// Clear it if [`RecordStore::delete`](crate::RecordStore::delete) is not implemented, so that `gc` says so and clients do
+    /// not look for free names. Default: yes.
+    pub can_delete: bool,
     /// Whether [`RecordStore::watch`](crate::RecordStore::watch) is implemented. Default: no.
     pub can_watch: bool,
     /// The most subscriptions by [`RecordStore::watch_key`](crate::RecordStore::watch_key), each on a connection of its own.
@@ -34,16 +37,20 @@ pub struct Options {
     /// The most keys in one [`RecordStore::read_many`](crate::RecordStore::read_many). Default: 1, which reads several keys
     /// over several connections.
     pub keys_per_read: usize,
+    /// The most records in one [`RecordStore::replace_many`](crate::RecordStore::replace_many). Default: 1, which renews each
+    /// lease by itself.
+    pub keys_per_write: usize,
     /// The largest record. All fenced values of a name share one, and take a third more than their size. Default: 1.5 MiB.
     pub record_bytes_max: usize,
     /// The shortest TTL. Default: 100 ms.
     pub ttl_min: Duration,
-    /// The timeout of a call, with all of its requests. Default: 2 s.
+    /// The timeout of one request, from when it is sent. Default: 2 s.
     pub op_timeout: Duration,
+    /// The timeout of opening a connection, if it is longer than `op_timeout`. Default: 2 s.
+    pub connect_timeout: Duration,
     /// The longest pause between two reads of the first waiter. Later ones pause up to five times as long. Default: 100 ms.
     pub poll_interval: Duration,
-    /// The most connections for calls, besides those of watches. Renewals have one more, or as many again if `keys_per_read`
-    /// is 1. Default: 4.
+    /// The most requests at a time for calls, and again for renewals, each on a connection. Watches have their own. Default: 4.
     pub connections: usize,
 }
 
@@ -56,15 +63,18 @@ impl Options {
             clock_resolution: Duration::from_millis(1),
             clock_skew: Duration::ZERO,
             can_list: false,
+            can_delete: true,
             can_watch: false,
             key_watches: 0,
             prepares_on_connect: false,
             has_queue: true,
             queue_max: 64,
             keys_per_read: 1,
+            keys_per_write: 1,
             record_bytes_max: 3 << 19,
             ttl_min: Duration::from_millis(100),
             op_timeout: Duration::from_secs(2),
+            connect_timeout: Duration::from_secs(2),
             poll_interval: Duration::from_millis(100),
             connections: 4,
         }
@@ -75,21 +85,14 @@ impl Options {
         self.clock_resolution.max(Duration::from_micros(1)).saturating_add(self.clock_skew)
     }
 
-    /// How many renewals are sent at once.
-    pub(crate) fn renewal_connections(&self) -> usize {
-        if self.keys_per_read == 1 { self.connections } else { 1 }
-    }
-
     /// The profile of a backend with these options.
     pub fn profile(&self) -> Profile {
-        /// Each renewal is a write of its own.
-        const BATCH_MAX: usize = 16;
         /// More than a record takes besides its name and values.
         const ENVELOPE_BYTES: usize = 160;
         let is_notified = self.can_watch || self.key_watches > 0;
         let mut profile = Profile::new(self.name)
             .with_durability(self.durability)
-            .with_batch_max(BATCH_MAX)
+            .with_batch_max(self.keys_per_write)
             .with_joint_renewal(Declared::Yes)
             .with_wait(if is_notified { WaitMode::Notify } else { WaitMode::Poll });
         profile.ttl_min = self.ttl_min;

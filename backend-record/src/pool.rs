@@ -1,37 +1,90 @@
 //! Connections. Each request runs as a task on the I/O thread, so a caller that stops polling holds up nobody.
+//!
+//! A request's timeout starts when it is sent. Until then it waits for as long as the requests before it are answered.
+//! Calls and renewals take turns separately and share the idle connections, so a quiet client has only one.
 
-use std::pin::pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, join_all, select};
 use leasehold_core::{BackendContext, BootTime, ErrorKind};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 use crate::error::StoreError;
+use crate::options::Options;
 use crate::store::RecordStore;
 
 pub(crate) type Connection = Box<dyn RecordStore>;
 pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 pub(crate) type Connect = Arc<dyn Fn() -> Reply<'static, Connection> + Send + Sync>;
 
+/// How long a client spares the server's connections after a login has found few or none left.
+const CROWDED_FOR: Duration = Duration::from_secs(10);
+/// A longer `Retry-After` would cost a lease with the default TTL, whatever the store does meanwhile.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+
 /// Whether a request may be sent twice.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Does {
     Read,
-    /// A read that can wait. Polls get half of the connections, so that they never starve a release.
+    /// A read that can wait. Polls get half of the turns, so that they never starve a release.
     Poll,
     Write,
+}
+
+/// The queue in which a request waits for its turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lane {
+    Calls,
+    Renewals,
 }
 
 pub(crate) struct Pool {
     connect: Connect,
     context: BackendContext,
-    slots: Semaphore,
+    options: Options,
+    /// By [`Lane`].
+    turns: [Semaphore; 2],
     polls: Semaphore,
-    idle: Mutex<Vec<Connection>>,
-    /// Set in the pool for renewals, which takes a connection from this one if it cannot open its own.
-    lender: Option<Arc<Pool>>,
+    /// For renewals that are still running after their caller has left.
+    stragglers: Semaphore,
+    state: Mutex<State>,
+    /// Signals that a connection is no longer in use.
+    returned: Notify,
+}
+
+struct State {
+    idle: Vec<Connection>,
+    in_use: usize,
+    /// The last success in each [`Lane`].
+    answered_at: [BootTime; 2],
+    crowded_until: BootTime,
+    /// Until when the store wants no requests, and what it said.
+    throttled: Option<(BootTime, StoreError)>,
+}
+
+/// Counts a connection as in use.
+struct InUse<'a>(&'a Pool);
+
+impl Drop for InUse<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().in_use -= 1;
+        self.0.returned.notify_waiters();
+    }
+}
+
+/// One request, as its caller and its task see it.
+struct Request<F> {
+    lane: Lane,
+    does: Does,
+    send: F,
+    /// When its login or its exchange began. `None` while it waits for its turn.
+    started_at: Mutex<Option<BootTime>>,
+    is_sent: AtomicBool,
 }
 
 pub(crate) fn closed() -> StoreError {
@@ -39,125 +92,225 @@ pub(crate) fn closed() -> StoreError {
 }
 
 impl Pool {
-    pub(crate) fn new(
-        connect: Connect,
-        context: BackendContext,
-        size: usize,
-        lender: Option<Arc<Pool>>,
-    ) -> Arc<Self> {
-        let (slots, polls) = (Semaphore::new(size), Semaphore::new(size.div_ceil(2)));
-        Arc::new(Pool { connect, context, slots, polls, idle: Mutex::default(), lender })
+    pub(crate) fn new(connect: Connect, context: BackendContext, options: &Options) -> Arc<Self> {
+        let size = options.connections;
+        let state = State {
+            idle: Vec::new(),
+            in_use: 0,
+            answered_at: [BootTime::ZERO; 2],
+            crowded_until: BootTime::ZERO,
+            throttled: None,
+        };
+        Arc::new(Pool {
+            connect,
+            context,
+            options: options.clone(),
+            turns: [Semaphore::new(size), Semaphore::new(size)],
+            polls: Semaphore::new(size.div_ceil(2)),
+            stragglers: Semaphore::new(size),
+            state: Mutex::new(state),
+            returned: Notify::new(),
+        })
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.slots.is_closed()
+        self.turns[0].is_closed()
     }
 
-    /// Sends one request, and fails at `deadline`.
+    /// Whether a recent login found the server near its connection limit.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.context.now() < self.state.lock().crowded_until
+    }
+
+    /// Sends one request. The client's timeouts around the caller start when it does.
     pub(crate) async fn send<T: Send + 'static>(
         self: &Arc<Self>,
+        lane: Lane,
         does: Does,
-        mut deadline: BootTime,
-        request: impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static,
+        send: impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static,
     ) -> Result<T, StoreError> {
-        let (mut sender, receiver) = oneshot::channel();
-        let pool = Arc::clone(self);
-        self.context.io().spawn(async move {
-            let mut _turn = None;
-            if does == Does::Poll {
-                let timeout = deadline.since(pool.context.now());
-                _turn = pool.polls.acquire().await.ok();
-                deadline = pool.context.now() + timeout;
-            }
-            let mut is_sent = false;
-            let running = pool.run(does, &request, &mut sender, &mut is_sent);
-            let result = pool.context.timeout_at(deadline, running).await.unwrap_or_else(|| {
-                let error = match pool.context.now() < deadline {
-                    true => stopped(),
-                    false => StoreError::unknown(ErrorKind::Timeout, "the store did not answer in time"),
-                };
-                if !is_sent {
-                    return Err(error.unsent());
-                }
-                // What dropped this connection silently has probably dropped the others too.
-                pool.idle.lock().clear();
-                Err(error)
-            });
-            let _ = sender.send(result);
+        let request = Arc::new(Request {
+            lane,
+            does,
+            send,
+            started_at: Mutex::new(None),
+            is_sent: AtomicBool::new(false),
         });
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
+        let (sender, mut receiver) = oneshot::channel();
+        let (pool, running) = (Arc::clone(self), Arc::clone(&request));
+        self.context.io().spawn(async move { pool.run(&running, sender).await });
+        let result = poll_fn(|cx| {
+            let started_at = *request.started_at.lock();
+            self.context.restart_timeouts(started_at.unwrap_or_else(|| self.answered_at(lane)));
+            Pin::new(&mut receiver).poll(cx)
+        });
+        let result = result.await.unwrap_or_else(|_| Err(stopped()));
+        result.inspect(|_| self.context.restart_timeouts(self.context.now()))
+    }
+
+    fn answered_at(&self, lane: Lane) -> BootTime {
+        self.state.lock().answered_at[lane as usize]
     }
 
     async fn run<T: Send>(
         &self,
-        does: Does,
-        request: &(impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Sync),
-        caller: &mut oneshot::Sender<Result<T, StoreError>>,
-        is_sent: &mut bool,
-    ) -> Result<T, StoreError> {
-        let _slot = self.slots.acquire().await.map_err(|_| closed())?;
-        if caller.is_closed() {
-            return Err(closed());
-        }
-        let exchange = pin!(self.exchange(does, request, is_sent));
-        if self.lender.is_none() {
+        request: &Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Sync>,
+        mut caller: oneshot::Sender<Result<T, StoreError>>,
+    ) {
+        let turn = match self.turn(request.lane, request.does).await {
+            Ok(_) if caller.is_closed() => return,
+            Ok(turn) => turn,
+            Err(error) => return drop(caller.send(Err(error))),
+        };
+        let exchange = pin!(self.exchange(request));
+        let unfinished = match select(exchange, pin!(caller.closed())).await {
+            Either::Left((result, _)) => Ok(result),
+            Either::Right(((), exchange)) => Err(exchange),
+        };
+        match unfinished {
+            Ok(result) => drop(caller.send(result)),
             // An abandoned request runs to its end, which saves its connection.
-            return exchange.await;
-        }
-        // The watchdog has given up on this connection, and its next renewal must not wait behind it.
-        match select(exchange, pin!(caller.closed())).await {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => {
-                self.idle.lock().clear();
-                Err(closed())
+            Err(exchange) if request.lane == Lane::Calls => drop(exchange.await),
+            Err(exchange) => {
+                // The watchdog has given up, and its next renewal must not wait behind this one or on a dead connection.
+                if request.is_sent.load(Ordering::Relaxed) {
+                    self.state.lock().idle.clear();
+                }
+                drop(turn);
+                if let Ok(_straggler) = self.stragglers.try_acquire() {
+                    drop(exchange.await);
+                }
             }
+        }
+    }
+
+    async fn turn(&self, lane: Lane, does: Does) -> Result<[Option<SemaphorePermit<'_>>; 2], StoreError> {
+        let mut taking = pin!(async {
+            let poll = if does == Does::Poll { self.polls.acquire().await.ok() } else { None };
+            Ok([poll, Some(self.turns[lane as usize].acquire().await.map_err(|_| closed())?)])
+        });
+        let mut since = self.context.now();
+        loop {
+            if let Some(turn) = self.context.timeout_at(since + self.options.op_timeout, &mut taking).await {
+                return turn;
+            }
+            if self.answered_at(lane) <= since {
+                return Err(self.timed_out(since + self.options.op_timeout).unsent());
+            }
+            since = self.answered_at(lane);
         }
     }
 
     async fn exchange<T: Send>(
         &self,
-        does: Does,
-        request: &(impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Sync),
-        is_sent: &mut bool,
+        request: &Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Sync>,
     ) -> Result<T, StoreError> {
-        let mut idle = self.idle.lock().pop();
+        let start = || *request.started_at.lock().insert(self.context.now());
+        let mut may_repeat = request.does != Does::Write;
         loop {
-            let was_idle = idle.is_some();
-            let mut connection = match idle.take() {
-                Some(connection) => connection,
-                None => self.open().await?,
+            if let Some((_, error)) =
+                self.state.lock().throttled.as_ref().filter(|it| self.context.now() < it.0)
+            {
+                return Err(error.clone());
+            }
+            start();
+            let (mut connection, _in_use, was_idle) = self.connection(request.lane).await?;
+            request.is_sent.store(true, Ordering::Relaxed);
+            let opening =
+                if connection.is_connected() { Duration::ZERO } else { self.options.connect_timeout };
+            let deadline = start() + opening + self.options.op_timeout;
+            let result = self.context.timeout_at(deadline, (request.send)(&mut connection)).await;
+            may_repeat &= was_idle && result.is_some();
+            let result = result.unwrap_or_else(|| Err(self.timed_out(deadline)));
+            if result.as_ref().is_err_and(StoreError::ends_connection) {
+                // The other connections have probably ended too.
+                self.state.lock().idle.clear();
+                if std::mem::take(&mut may_repeat) {
+                    continue;
+                }
+                return result;
+            }
+            let (now, mut state) = (self.context.now(), self.state.lock());
+            match &result {
+                Ok(_) => state.answered_at[request.lane as usize] = now,
+                Err(error) => {
+                    let until = error.retry_after().map(|pause| now + pause.min(RETRY_AFTER_MAX));
+                    state.throttled = until.map(|until| (until, error.clone())).or(state.throttled.take());
+                }
+            }
+            let idle_max = if now < state.crowded_until { 1 } else { self.options.connections * 2 };
+            if state.idle.len() < idle_max && !self.is_closed() {
+                state.idle.push(connection);
+            } else {
+                self.say_goodbye(vec![connection]);
+            }
+            return result;
+        }
+    }
+
+    /// A connection, and whether it has been idle. Near the server's limit, a request waits for one that is in use.
+    async fn connection(&self, lane: Lane) -> Result<(Connection, InUse<'_>, bool), StoreError> {
+        // A renewal does not wait behind a call that may hang, unless the server refuses its login.
+        let mut shares = lane == Lane::Calls && self.is_crowded();
+        let (give_up, mut refusal) = (self.context.now() + self.options.op_timeout, None);
+        loop {
+            let returned = self.returned.notified();
+            let may_return = {
+                let mut state = self.state.lock();
+                if let Some(connection) = state.idle.pop() {
+                    state.in_use += 1;
+                    return Ok((connection, InUse(self), true));
+                }
+                shares && state.in_use > 0
             };
-            *is_sent = true;
-            match request(&mut connection).await {
-                Err(error) if !error.is_refusal() || error.kind() == ErrorKind::Unavailable => {
-                    // The other connections have probably ended too.
-                    self.idle.lock().clear();
-                    if does == Does::Write || !was_idle {
-                        return Err(error);
-                    }
+            if may_return && self.context.timeout_at(give_up, returned).await.is_some() {
+                continue;
+            }
+            if let Some(refusal) = refusal {
+                return Err(refusal);
+            }
+            let deadline = self.context.now() + self.options.connect_timeout.max(self.options.op_timeout);
+            let opened = self.context.timeout_at(deadline, (self.connect)()).await;
+            let opened = opened.unwrap_or_else(|| Err(self.timed_out(deadline)));
+            let mut state = self.state.lock();
+            if opened.as_ref().map_or_else(StoreError::is_connection_limit, |new| new.is_crowded()) {
+                state.crowded_until = self.context.now() + CROWDED_FOR;
+            }
+            match opened {
+                Ok(connection) => {
+                    state.answered_at[lane as usize] = self.context.now();
+                    state.in_use += 1;
+                    return Ok((connection, InUse(self), false));
                 }
-                result => {
-                    let mut idle = self.idle.lock();
-                    if !self.is_closed() {
-                        idle.push(connection);
-                    }
-                    return result;
-                }
+                Err(error) => (shares, refusal) = (true, Some(error.of_login())),
             }
         }
     }
 
-    async fn open(&self) -> Result<Connection, StoreError> {
-        let opened = (self.connect)().await;
-        opened.or_else(|error| {
-            self.lender.as_ref().and_then(|pool| pool.idle.lock().pop()).ok_or(error.unsent())
-        })
+    /// Sleeps also end early, once the watchdog has stopped.
+    fn timed_out(&self, deadline: BootTime) -> StoreError {
+        match self.context.now() < deadline {
+            true => stopped(),
+            false => StoreError::unknown(ErrorKind::Timeout, "the store did not answer in time"),
+        }
+    }
+
+    /// Closes the idle connections. The next request opens another.
+    pub(crate) fn close_idle(&self) {
+        let idle = std::mem::take(&mut self.state.lock().idle);
+        self.say_goodbye(idle);
+    }
+
+    fn say_goodbye(&self, connections: Vec<Connection>) {
+        let (timer, limit) = (self.context.clone(), self.options.op_timeout);
+        let goodbyes = join_all(connections.into_iter().map(RecordStore::close));
+        self.context.io().spawn(async move { timer.timeout(limit, goodbyes).await });
     }
 
     /// Refuses further requests. The future closes the idle connections, and must run on the I/O thread.
     pub(crate) fn close(&self) -> impl Future<Output = Vec<()>> + Send + use<> {
-        self.slots.close();
-        join_all(std::mem::take(&mut *self.idle.lock()).into_iter().map(RecordStore::close))
+        self.turns.iter().for_each(Semaphore::close);
+        join_all(std::mem::take(&mut self.state.lock().idle).into_iter().map(RecordStore::close))
     }
 }
 

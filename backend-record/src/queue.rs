@@ -90,9 +90,8 @@ impl Call<'_> {
     }
 }
 
-#[async_trait]
-impl WaitQueue for Client {
-    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+impl Client {
+    async fn enqueue(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
         let mut call = self.call("waiter", Some(&claim.name));
         let (ticket, lasts) = (queue_ticket(&claim.owner), ttl.saturating_add(self.options.tolerance()));
         loop {
@@ -113,6 +112,17 @@ impl WaitQueue for Client {
                 return Ok(blocked_for);
             }
         }
+    }
+}
+
+#[async_trait]
+impl WaitQueue for Client {
+    async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let blocked_for = self.enqueue(claim, ttl).await?;
+        if !blocked_for.is_zero() {
+            self.leave_room();
+        }
+        Ok(blocked_for)
     }
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {

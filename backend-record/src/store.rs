@@ -61,15 +61,44 @@ pub trait RecordStore: Send + 'static {
         Ok(readings)
     }
 
-    /// Returns the first `limit` keys that are `from` or greater, in byte order and as recent as a read. Administration and
-    /// migration need it: declare it in [`Options::can_list`](crate::Options::can_list). Keys that differ from `from` before
-    /// the first slash may be left out.
+    /// Replaces up to [`Options::keys_per_write`](crate::Options::keys_per_write) existing records, each if its version is the
+    /// expected one, and returns how many it replaced. Only each single replacement must be atomic. Implement it, and raise
+    /// that option, if one request can do that: renewals then take two requests per batch.
+    ///
+    /// # Errors
+    /// Any failure. Some of the records may have been replaced.
+    async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
+        let mut replaced = 0;
+        for Replacement { key, expected, body } in records {
+            replaced += usize::from(self.write(key, Some(expected), body).await? != Written::Conflict);
+        }
+        Ok(replaced)
+    }
+
+    /// Returns the first `limit` keys that are `from` or greater, in byte order and as recent as a read. A page may have
+    /// another length, but only the end is empty. Administration and migration need it: declare it in
+    /// [`Options::can_list`](crate::Options::can_list). Keys that differ from `from` before the first slash may be left out.
     ///
     /// # Errors
     /// Any failure.
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
         let _ = (from, limit);
         Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot list its records"))
+    }
+
+    /// One request of a list. A store that cannot list in order implements this instead of [`list`](Self::list), and returns
+    /// [`Listing::Unordered`]. `cursor` is that of the previous page, which may have come over another connection.
+    ///
+    /// # Errors
+    /// Any failure.
+    async fn list_page(
+        &mut self,
+        from: &str,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<Listing, StoreError> {
+        let _ = cursor;
+        self.list(from, limit).await.map(Listing::Ordered)
     }
 
     /// Deletes the record if its version is `expected`, in one atomic step, and returns whether it did. The default deletes
@@ -101,6 +130,15 @@ pub trait RecordStore: Send + 'static {
         Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot watch a record"))
     }
 
+    /// Sends one request of the checks that a client makes once, when it connects, and returns whether it was the last. Each
+    /// call has its own timeout, and may be made on another connection. It must change no record, and bear being repeated.
+    ///
+    /// # Errors
+    /// Any failure. The client then does not connect, unless it was throttled briefly.
+    async fn handshake(&mut self) -> Result<bool, StoreError> {
+        Ok(true)
+    }
+
     /// Creates the table or bucket if it is missing, for `leasehold init`.
     ///
     /// # Errors
@@ -117,8 +155,35 @@ pub trait RecordStore: Send + 'static {
         Ok(Vec::new())
     }
 
+    /// Whether the server was near its connection limit when this connection was opened. A client that holds no lease then
+    /// keeps no connection while it waits.
+    fn is_crowded(&self) -> bool {
+        false
+    }
+
+    /// False if the next request must first open a socket, as in an HTTP client. It then also gets
+    /// [`Options::connect_timeout`](crate::Options::connect_timeout).
+    fn is_connected(&self) -> bool {
+        true
+    }
+
     /// Says goodbye to the server.
     async fn close(self: Box<Self>) {}
+}
+
+/// One page of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Listing {
+    /// As [`RecordStore::list`] returns them.
+    Ordered(Vec<String>),
+    /// Any keys, even smaller or repeated ones. A scan fetches all pages once, and sorts them in memory.
+    Unordered {
+        /// The keys of this page, which may be none.
+        keys: Vec<String>,
+        /// Where the next page starts, unless this is the last.
+        cursor: Option<String>,
+    },
 }
 
 /// The result of a read.
@@ -186,6 +251,18 @@ pub struct Body {
     pub bytes: Vec<u8>,
     /// Set if the record is a lease that is taken.
     pub holder: Option<Holder>,
+}
+
+/// One write of [`RecordStore::replace_many`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Replacement {
+    /// The record's key.
+    pub key: String,
+    /// The version that the record must have.
+    pub expected: String,
+    /// The new record.
+    pub body: Body,
 }
 
 /// The result of a write.

@@ -14,6 +14,8 @@ use crate::watch::Subscription;
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// How often a client reads although it has a watch, which can fail silently.
 const PAUSE_WITH_WATCH: Duration = Duration::from_secs(1);
+/// The first waiter's pause if each read takes a login.
+const PAUSE_WHEN_CROWDED: Duration = Duration::from_millis(250);
 /// A waiter's pause grows with its position, up to this factor.
 const POSITIONS_MAX: usize = 5;
 
@@ -40,12 +42,13 @@ impl Poller {
             return;
         }
         let Client { context, options, .. } = &*self.client;
+        let least = if self.client.leave_room() { PAUSE_WHEN_CROWDED } else { PAUSE_MIN };
         let pause = match trusts_watch && self.subscription.is_live() {
             true => options.poll_interval.max(PAUSE_WITH_WATCH),
             false => {
                 // Without a queue, a waiter has to poll within the tenth of its hold for which a holder yields.
                 let part = context.now().since(self.changed_at) / if options.has_queue { 4 } else { 10 };
-                let pause = part.min(options.poll_interval).max(PAUSE_MIN);
+                let pause = part.min(options.poll_interval).max(least);
                 pause.mul_f64(factor as f64 * (1.0 - fastrand::f64() / 4.0))
             }
         };

@@ -126,6 +126,11 @@ impl Watch {
         true
     }
 
+    /// Opens connections outside the pool.
+    pub(crate) fn connector(&self) -> Connect {
+        Arc::clone(&self.0.connect)
+    }
+
     pub(crate) fn wake(&self, key: &str) {
         self.0.wakeups.wake_ticket(key, "");
     }
@@ -187,7 +192,11 @@ impl Feeds {
                 };
                 Ok::<_, StoreError>((connection, changes))
             };
-            match self.context.timeout(self.options.op_timeout, subscribe).await {
+            match self
+                .context
+                .timeout(self.options.connect_timeout + self.options.op_timeout, subscribe)
+                .await
+            {
                 Some(Ok((_connection, mut changes))) => {
                     self.set_live(key, true);
                     while let Some((key, change)) = changes.next().await {
@@ -203,7 +212,10 @@ impl Feeds {
                 Some(Err(error)) if error.kind() == ErrorKind::PermissionDenied => {
                     pause = ASK_FOR_PERMISSION_AFTER;
                 }
-                _ => {}
+                Some(Err(error)) => {
+                    pause = error.retry_after().unwrap_or_default().clamp(pause, ASK_FOR_PERMISSION_AFTER)
+                }
+                None => {}
             }
         }
     }

@@ -80,7 +80,7 @@ pub struct S3Config {
     pub connections: usize,
     /// The timeout of one TCP connection attempt.
     pub connect_timeout: Duration,
-    /// The timeout of one call, with all of its requests.
+    /// The timeout of one request.
     pub op_timeout: Duration,
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use leasehold_backend_common::Secret;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, ReleaseRequest, Token,
-    Watchdog,
+    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, ReleaseRequest,
+    RenewAnswer, Renewal, Token, Watchdog,
 };
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, rights_sql, schema_sql};
 use leasehold_record::RecordBackend;
@@ -131,6 +131,35 @@ async fn a_statement_stops_waiting_for_a_lock_before_the_client_gives_up() {
 }
 
 #[tokio::test]
+async fn a_batch_takes_two_statements_and_a_locked_row_fails_only_its_own_renewal() {
+    let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
+    let mut config = config(&SERVER, "batch");
+    (config.port, config.ssl_mode) = (link.port(), Some(SslMode::Disable));
+    config.op_timeout = Duration::from_millis(2900);
+    let (backend, mut renewals) = (connect(&config).await.expect("connected"), Vec::new());
+    for name in 0..4 {
+        let mut request = request();
+        request.name = name.to_string().parse().expect("a name");
+        let Ok(Attempt::Granted(grant)) = backend.acquire(&request).await else { panic!("{name} is free") };
+        renewals.push(Renewal::new(grant.claim(), request.store_ttl, request.sent_at));
+    }
+    let renewed = async || {
+        let answers = backend.renew(&renewals).await;
+        answers.iter().map(|answer| matches!(answer, Ok(RenewAnswer::Renewed { .. }))).collect::<Vec<_>>()
+    };
+    let statements = link.always(When::request().containing("batch_records"), Action::Delay(Duration::ZERO));
+    assert_eq!((renewed().await, statements.hits()), (vec![true; 4], 2));
+
+    let logins = link.always(When::request().containing("SET autocommit"), Action::Delay(Duration::ZERO));
+    let mut other =
+        MySqlConnection::connect(&format!("mysql://root@{}/app", SERVER.addr())).await.expect("a session");
+    let lock = "BEGIN; SELECT * FROM batch_records WHERE name = 'lease/2' FOR UPDATE";
+    sqlx::raw_sql(lock).execute(&mut other).await.expect(lock);
+    assert_eq!(renewed().await, [true, true, false, true]);
+    assert!(logins.hits() <= 1, "the halves need two connections, and each survives its lock timeout");
+}
+
+#[tokio::test]
 async fn the_first_login_may_take_longer_than_a_call() {
     let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
     let delay =
@@ -139,7 +168,7 @@ async fn the_first_login_may_take_longer_than_a_call() {
     (config.port, config.ssl_mode, config.op_timeout) =
         (link.port(), Some(SslMode::Disable), MysqlConfig::OP_TIMEOUT);
     connect(&config).await.expect("connected");
-    assert_eq!(delay.hits(), 2);
+    assert_eq!(delay.hits(), 1);
     config.connect_timeout = Duration::from_millis(200);
     assert_refused(connect(&config).await, ErrorKind::Timeout, "connect_timeout");
 }
@@ -223,7 +252,10 @@ async fn a_read_only_server_is_refused_and_weak_settings_are_reported() {
     );
     assert_eq!(ids().await, ["LH701", "LH703", "LH702"]);
     server.sql("SET GLOBAL max_connections = 12");
-    let crowd = [connect(&config).await, connect(&config).await, connect(&config).await];
+    let mut crowd = Vec::new();
+    for _ in 0..8 {
+        crowd.push(connect(&config).await.expect("connected"));
+    }
     let small = connect(&config).await.expect("connected");
     assert_eq!(ids().await, ["LH701", "LH703", "LH704", "LH702"]);
     server.sql("SET GLOBAL max_connections = 100");

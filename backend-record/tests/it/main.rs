@@ -1,10 +1,14 @@
 //! What the conformance suite cannot arrange: exact interleavings and stored bytes.
 
+mod distance;
+mod endurance;
 mod golden;
 mod joint;
 mod link;
 #[path = "../support/mod.rs"]
 mod support;
+mod upkeep;
+mod verify;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -69,6 +69,7 @@ impl Memory {
         let mut options = Options::new("record-exact");
         (options.can_list, options.can_watch) = (true, true);
         (options.clock_resolution, options.keys_per_read) = (Duration::from_micros(1), 16);
+        options.keys_per_write = 16;
         // The suite's gate then stalls a client in the middle of a call, and the client continues.
         options.op_timeout = Duration::from_secs(3600);
         Memory { options, contents: Arc::default() }
@@ -82,12 +83,16 @@ impl Memory {
         Memory { options, contents: Arc::default() }
     }
 
+    pub(crate) fn connection(&self, context: BackendContext, gate: Option<Gate>) -> Connection {
+        Connection { store: self.clone(), context, gate, generation: 0 }
+    }
+
     pub(crate) async fn connect(
         &self,
         context: BackendContext,
         gate: Option<Gate>,
     ) -> Result<RecordBackend, BackendError> {
-        let connection = Connection { store: self.clone(), context: context.clone(), gate, generation: 0 };
+        let connection = self.connection(context.clone(), gate);
         RecordBackend::connect(self.options.clone(), context, move || {
             let generation = connection.store.contents.lock().generation;
             std::future::ready(Ok(Connection { generation, ..connection.clone() }))
@@ -97,7 +102,7 @@ impl Memory {
 }
 
 #[derive(Clone)]
-struct Connection {
+pub(crate) struct Connection {
     store: Memory,
     context: BackendContext,
     gate: Option<Gate>,

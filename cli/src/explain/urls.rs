@@ -30,7 +30,7 @@ const FILE: &str = "a PEM file";
 const SKEW: &str =
     "how far apart the servers' clocks may be; if they differ by more, a lease can expire early";
 const POOL_AND_RENEWALS: &str = "size of the connection pool; renewals have as many again";
-const WHOLE_CALL: &str = "timeout of one call, with all of its requests";
+const ONE_REQUEST: &str = "timeout of one request";
 
 const PARAMS: &[Param] = &[
     param("", "connect_timeout", TIME, "`2s`", "timeout of one connection attempt"),
@@ -166,15 +166,9 @@ const PARAMS: &[Param] = &[
         "connections",
         "1 to 1000",
         "`10`",
-        "size of the connection pool; renewals have one more connection",
+        "size of the connection pool for calls; renewals can use as many again",
     ),
-    param(
-        "MySQL",
-        "connect_timeout",
-        TIME,
-        "`2s`",
-        "timeout of one connection attempt; a reconnect also counts towards `op_timeout`",
-    ),
+    param("MySQL", "connect_timeout", TIME, "`2s`", "timeout of one connection attempt"),
     param(
         "MySQL",
         "sslmode",
@@ -183,7 +177,7 @@ const PARAMS: &[Param] = &[
         "whether the connection is encrypted, and whether the server is verified",
     ),
     param("MySQL", "tls_ca", FILE, "", "CA certificates that verify the server, besides the system's"),
-    param("MySQL", "op_timeout", TIME, "`2s`", WHOLE_CALL),
+    param("MySQL", "op_timeout", TIME, "`2s`", ONE_REQUEST),
     param(
         "ZooKeeper",
         "max_client_cnxns",
@@ -203,7 +197,7 @@ const PARAMS: &[Param] = &[
     param("Kubernetes", "queue", FLAG, "`0`", "serves waiters in order; each then writes every two seconds"),
     param("Kubernetes", "skew", TIME, "`1s`", SKEW),
     param("Kubernetes", "connections", "1 to 1000", "`4`", POOL_AND_RENEWALS),
-    param("Kubernetes", "op_timeout", TIME, "`2s`", WHOLE_CALL),
+    param("Kubernetes", "op_timeout", TIME, "`2s`", ONE_REQUEST),
     param(
         "S3",
         "endpoint",
@@ -222,7 +216,7 @@ const PARAMS: &[Param] = &[
     param("S3", "skew", TIME, "`1s`", SKEW),
     param("S3", "poll_interval", TIME, "`500ms`", "the longest pause between two reads of a waiter"),
     param("S3", "connections", "1 to 1000", "`8`", POOL_AND_RENEWALS),
-    param("S3", "op_timeout", TIME, "`2s`", WHOLE_CALL),
+    param("S3", "op_timeout", TIME, "`2s`", ONE_REQUEST),
     param(
         "S3",
         "password_file",

@@ -8,6 +8,7 @@ mod codes;
 mod conformance;
 mod deadline;
 mod first_signal;
+mod gc;
 mod history;
 mod holders;
 mod input;

@@ -77,6 +77,7 @@ impl Records {
         let (mut options, rng) = (Options::new("sim-records"), &mut cluster.rng);
         (options.op_timeout, options.has_queue) = (timeout, rng.bool());
         options.keys_per_read = if rng.bool() { 64 } else { 1 };
+        options.keys_per_write = options.keys_per_read;
         options.poll_interval = Duration::from_millis(250);
         if rng.bool() {
             Counts::add("coarse clock");

@@ -1,0 +1,308 @@
+//! Whole clients on a store that is far away, slow, full or unwilling, in virtual time.
+
+use std::collections::HashMap;
+
+use futures_util::future::{join_all, try_join_all};
+use leasehold_core::testing::TestStore;
+use leasehold_core::{BackendContext, Lease, LeaseClient, RenewAnswer, Renewal, Settings, TryAcquire};
+use leasehold_record::{Body, Options, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::*;
+
+const NEAR: Duration = Duration::from_millis(5);
+
+#[derive(Default)]
+struct Server {
+    records: HashMap<String, (String, Vec<u8>)>,
+    round_trip: Duration,
+    /// The answer to every request.
+    refusal: Option<StoreError>,
+    /// Writes that include this key wait for a lock, and give up.
+    locked: Option<&'static str>,
+    forbidden: Option<&'static str>,
+    connections_max: Option<usize>,
+    connections: usize,
+    logins: usize,
+    requests: usize,
+}
+
+struct Link {
+    server: Arc<Mutex<Server>>,
+    context: BackendContext,
+    is_crowded: bool,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.server.lock().connections -= 1;
+    }
+}
+
+impl Link {
+    async fn ask<T>(
+        &self,
+        apply: impl FnOnce(&mut Server) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let round_trip = self.server.lock().round_trip;
+        let result = {
+            let mut server = self.server.lock();
+            server.requests += 1;
+            server.refusal.clone().map_or_else(|| apply(&mut server), Err)
+        };
+        sleep(round_trip).await;
+        result
+    }
+
+    async fn swap(&self, writes: &[(&str, Option<&str>, &Body)]) -> Result<usize, StoreError> {
+        let locked = self.server.lock().locked;
+        if writes.iter().any(|write| Some(write.0) == locked) {
+            sleep(Duration::from_secs(1)).await;
+            return Err(StoreError::throttled("locked", None));
+        }
+        let apply = |server: &mut Server| {
+            let mut count = 0;
+            for &(key, expected, body) in writes {
+                if server.records.get(key).map(|(version, _)| version.as_str()) == expected {
+                    server.records.insert(key.to_owned(), (body.id.clone(), body.bytes.clone()));
+                    count += 1;
+                }
+            }
+            Ok(count)
+        };
+        self.ask(apply).await
+    }
+}
+
+#[async_trait]
+impl RecordStore for Link {
+    async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
+        Ok(self.read_many(&[key.to_owned()]).await?.remove(0))
+    }
+
+    async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        let now_us = self.context.clock().unix_micros();
+        let read = |server: &mut Server| match keys.iter().any(|key| Some(key.as_str()) == server.forbidden) {
+            true => Err(StoreError::refused(ErrorKind::PermissionDenied, "not this name")),
+            false => {
+                Ok(keys.iter().map(|key| Reading::new(server.records.get(key).cloned(), now_us)).collect())
+            }
+        };
+        self.ask(read).await
+    }
+
+    async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
+        let count = self.swap(&[(key, expected, body)]).await?;
+        Ok(if count == 1 { Written::Done(body.id.clone()) } else { Written::Conflict })
+    }
+
+    async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
+        let writes: Vec<_> = records.iter().map(|it| (&*it.key, Some(&*it.expected), &it.body)).collect();
+        self.swap(&writes).await
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.is_crowded
+    }
+}
+
+struct Far {
+    server: Arc<Mutex<Server>>,
+    options: Options,
+    time: TestStore,
+}
+
+impl Far {
+    /// `batch` is the number of records per request.
+    fn new(round_trip: Duration, batch: usize) -> Self {
+        let mut options = Options::new("far");
+        (options.keys_per_read, options.keys_per_write, options.has_queue) = (batch, batch, batch > 1);
+        let server = Arc::new(Mutex::new(Server { round_trip, ..Server::default() }));
+        Far { server, options, time: TestStore::on_tokio_clock() }
+    }
+
+    async fn backend(&self) -> RecordBackend {
+        let (server, context) = (Arc::clone(&self.server), self.time.watchdog().context());
+        let log_in = move || {
+            let mut state = server.lock();
+            let most = state.connections_max.unwrap_or(usize::MAX);
+            if state.connections >= most {
+                return std::future::ready(Err(StoreError::connection_limit("full")));
+            }
+            (state.connections, state.logins) = (state.connections + 1, state.logins + 1);
+            let is_crowded = state.connections > most / 2;
+            std::future::ready(Ok(Link { server: Arc::clone(&server), context: context.clone(), is_crowded }))
+        };
+        RecordBackend::connect(self.options.clone(), self.time.watchdog().context(), log_in)
+            .await
+            .expect("connected")
+    }
+
+    async fn client(&self) -> LeaseClient {
+        LeaseClient::new(self.backend().await, self.time.watchdog())
+    }
+
+    async fn hold(&self, count: usize, ttl: Duration) -> Vec<Lease> {
+        let (client, settings) = (self.client().await, Settings::new().ttl(ttl));
+        let take = async |at: usize| {
+            let name = at.to_string().parse().expect("a name");
+            match client.try_acquire(&name, &settings).await.expect("an answer") {
+                TryAcquire::Granted(lease) => lease,
+                TryAcquire::Held(_) => panic!("{name} is free"),
+            }
+        };
+        join_all((0..count).map(take)).await
+    }
+
+    /// A new client that waits for the first name of [`Far::hold`].
+    async fn standby(&self) -> tokio::task::JoinHandle<Result<(), leasehold_core::Error>> {
+        let lock = self.client().await.lock("0");
+        tokio::spawn(async move { lock.run(async |_| ()).await })
+    }
+}
+
+fn lost(leases: &[Lease]) -> Vec<&Lease> {
+    leases.iter().filter(|lease| lease.check().is_err()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_leases_survive_and_a_batch_takes_two_requests() {
+    for (batch, requests_max) in [(1, 2_000 * 6), (128, 150)] {
+        let far = Far::new(NEAR, batch);
+        let leases = far.hold(1_000, TTL).await;
+        far.server.lock().requests = 0;
+        sleep(TTL + TTL / 3).await;
+        assert_eq!(lost(&leases).len(), 0, "in batches of {batch}");
+        let requests = far.server.lock().requests;
+        assert!(requests <= requests_max, "{requests} requests in batches of {batch}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_leases_that_the_store_cannot_renew_are_lost_and_they_say_why() {
+    let far = Far::new(NEAR, 1);
+    let leases = far.hold(600, TTL).await;
+    // Four connections now renew 300 leases per TTL.
+    far.server.lock().round_trip = Duration::from_millis(200);
+    sleep(TTL * 4).await;
+    let lost = lost(&leases);
+    assert!((300..450).contains(&lost.len()), "{} were lost", lost.len());
+    for lease in lost {
+        let why = lease.renewal_error().map(|error| error.to_string()).unwrap_or_default();
+        assert!(why.contains("more leases than the store can renew"), "{why:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_stays_when_every_request_takes_most_of_its_timeout() {
+    let far = Far::new(Duration::from_millis(1_900), 1);
+    let leases = far.hold(1, TTL).await;
+    sleep(TTL * 3).await;
+    assert_eq!(lost(&leases).len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_that_renew_one_record_together_take_a_few_requests_each() {
+    const READERS: usize = 40;
+    let far = Far::new(Duration::from_millis(70), 16);
+    let now = || far.time.watchdog().context().now();
+    let mut request = AcquireRequest::new(name(), OwnerId::random(), TTL, now());
+    request.is_joint = true;
+    let group = granted(far.backend().await.acquire(&request).await).expect("free");
+    let readers = join_all((0..READERS).map(|_| far.backend())).await;
+    for _ in 0..2 {
+        let mut renewal = Renewal::new(group.claim(), TTL, now());
+        (renewal.is_joint, far.server.lock().requests) = (true, 0);
+        let renew =
+            async |reader: &RecordBackend| reader.renew(std::slice::from_ref(&renewal)).await.remove(0);
+        let answers = try_join_all(readers.iter().map(renew)).await.expect("answers");
+        assert!(answers.iter().all(|answer| matches!(answer, RenewAnswer::Renewed { .. })));
+    }
+    let (requests, anchor) = (far.server.lock().requests, now());
+    assert!(requests <= READERS * 5, "{requests} requests");
+    sleep(TTL - Duration::from_secs(1)).await;
+    let rival = AcquireRequest::new(name(), OwnerId::random(), TTL, anchor);
+    assert!(granted(readers[0].acquire(&rival).await).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_is_refused_once_the_stores_clock_shows_the_grant_as_expired() {
+    let far = Far::new(Duration::from_millis(500), 16);
+    let (holder, context) = (far.backend().await, far.time.watchdog().context());
+    let request = AcquireRequest::new(name(), OwnerId::random(), TTL, context.now());
+    let grant = granted(holder.acquire(&request).await).expect("free");
+    // The holder's own countdown began half a second after the stamp.
+    context.sleep_until(request.sent_at + TTL + Duration::from_millis(100)).await;
+    let answer = holder.renew(&[Renewal::new(grant.claim(), TTL, context.now())]).await.remove(0);
+    assert!(matches!(answer, Ok(RenewAnswer::Lost(_))), "{answer:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_locked_record_costs_only_its_own_lease_and_no_connection() {
+    let far = Far::new(NEAR, 128);
+    let leases = far.hold(100, TTL).await;
+    far.server.lock().locked = Some("lease/7");
+    let logins = far.server.lock().logins;
+    sleep(TTL * 2).await;
+    assert_eq!(lost(&leases).iter().map(|lease| lease.name().as_str()).collect::<Vec<_>>(), ["7"]);
+    assert_eq!(far.server.lock().logins, logins);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_and_standby_outlast_denials_and_throttling() {
+    let denied = StoreError::refused(ErrorKind::PermissionDenied, "starting");
+    for (refusal, requests_max) in
+        [(denied, 1_000), (StoreError::throttled("busy", Some(Duration::from_secs(4))), 9)]
+    {
+        let far = Far::new(NEAR, 1);
+        let (leases, standby) = (far.hold(1, TTL).await, far.standby().await);
+        sleep(TTL / 4).await;
+        let (requests, logins) = {
+            let mut server = far.server.lock();
+            server.refusal = Some(refusal);
+            (server.requests, server.logins)
+        };
+        sleep(Duration::from_secs(10)).await;
+        let requests = far.server.lock().requests - requests;
+        assert!((2..=requests_max).contains(&requests), "{requests} requests");
+        far.server.lock().refusal = None;
+        sleep(TTL).await;
+        assert_eq!(
+            (lost(&leases).len(), standby.is_finished(), far.server.lock().logins),
+            (0, false, logins)
+        );
+        drop(leases);
+        standby.await.expect("no panic").expect("it takes over");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denial_of_the_name_alone_ends_a_wait() {
+    let far = Far::new(NEAR, 1);
+    far.server.lock().forbidden = Some("lease/0");
+    let ended = tokio::time::timeout(TTL, far.standby().await).await.expect("it ends").expect("no panic");
+    assert!(ended.is_err_and(|error| error.to_string().contains("not this name")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_leave_connections_to_others_and_all_get_their_turn() {
+    const LIMIT: usize = 20;
+    let far = Far::new(NEAR, 16);
+    far.server.lock().connections_max = Some(LIMIT);
+    let (leases, mut standbys) = (far.hold(1, TTL).await, Vec::new());
+    for _ in 0..LIMIT * 2 {
+        standbys.push(far.standby().await);
+        sleep(Duration::from_millis(100)).await;
+    }
+    for _ in 0..40 {
+        sleep(Duration::from_secs(1)).await;
+        let connections = far.server.lock().connections;
+        assert!(connections < LIMIT, "{connections} connections");
+    }
+    assert_eq!(lost(&leases).len(), 0);
+    drop(leases);
+    for standby in standbys {
+        standby.await.expect("no panic").expect("its turn");
+    }
+}
