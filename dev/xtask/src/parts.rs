@@ -73,6 +73,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("portable", Tier::Release, 50, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
     part("rustdoc", Tier::Release, 15, rustdoc, "the API documentation builds without warnings"),
     part("packages", Tier::Release, 45, packages, "each crate builds from its own package"),
+    part("endurance", Tier::AllSetups, 60, endurance, "each store far away, crowded, out of order and after many names; takes a filter; needs micromamba"),
     part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
@@ -270,6 +271,24 @@ fn released(turn: &Turn<'_>) -> Result<Done, String> {
     jobs.iter_mut()
         .for_each(|job| _ = job.command.env(releases::PROGRAMS, &programs).arg("--test-threads=4"));
     turn.run(jobs, 1).map(Done::Tests)
+}
+
+/// The endurance group on each store and mode, with a server of its own.
+fn endurance(turn: &Turn<'_>) -> Result<Done, String> {
+    const DEPLOYMENTS: [&str; 10] =
+        ["sqlite", "redis", "postgres", "postgres-advisory", "etcd", "zk", "mysql", "k8s", "k8s-queue", "s3"];
+    let mut jobs = Vec::new();
+    for suite in turn.targets.up_to(Tier::Full).only(is_suite).build(turn.mark, turn.until)? {
+        for (name, _) in jobs::deployments(&suite)?.iter().filter(|(name, _)| DEPLOYMENTS.contains(&&**name))
+        {
+            let mut job = jobs::deployment(&suite, name);
+            job.name += " endurance";
+            job.command.arg("--endurance").args(turn.filter);
+            jobs.push(job);
+        }
+    }
+    // Most cases hold leases for longer than the default TTL, and sleep meanwhile.
+    turn.run(jobs, 4).map(Done::Tests)
 }
 
 /// Two at a time, since a cluster is three servers or more. Then one table of what each deployment guarantees.
