@@ -8,6 +8,7 @@ use leasehold_core::{
     Facets, Grant, Inspection, LeaseBackend, LeaseName, Observe, Profile, ReleaseRequest, Released,
     RenewAnswer, Renewal, Waiter, Watcher, async_trait,
 };
+use parking_lot::Mutex;
 
 use crate::call::Client;
 use crate::error::StoreError;
@@ -15,13 +16,14 @@ use crate::observe::RecordWatcher;
 use crate::options::Options;
 use crate::pool::{Connect, Connection, Does};
 use crate::store::RecordStore;
+use crate::upkeep::Upkeep;
 use crate::wait::RecordWaiter;
 
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
 
 /// Leases in a [`RecordStore`].
 #[derive(Clone, Debug)]
-pub struct RecordBackend(Arc<Client>);
+pub struct RecordBackend(Arc<Client>, Arc<Mutex<Upkeep>>);
 
 impl RecordBackend {
     /// Connects to a store. `connect` opens one connection, and is called whenever another is needed.
@@ -87,7 +89,7 @@ impl RecordBackend {
             let connecting = connect();
             Box::pin(async { Ok(Box::new(connecting.await?) as Connection) })
         });
-        Ok(RecordBackend(Arc::new(Client::new(options, context, connect))))
+        Ok(RecordBackend(Arc::new(Client::new(options, context, connect)), Arc::default()))
     }
 }
 
@@ -101,7 +103,7 @@ impl LeaseBackend for RecordBackend {
         self.0.profile.refuse(request)?;
         let attempt = self.0.call("acquire", Some(&request.name)).acquire(request).await?;
         if let Attempt::Granted(grant) = &attempt {
-            crate::upkeep::after_grant(&self.0, grant.token);
+            crate::upkeep::after_grant(&self.0, &self.1, grant.token);
         }
         Ok(attempt)
     }

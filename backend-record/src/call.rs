@@ -15,7 +15,6 @@ use crate::format::{self, Data, META, Meta};
 use crate::options::Options;
 use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
 use crate::store::{Foreign, Written};
-use crate::upkeep::Upkeep;
 use crate::watch::Watch;
 
 /// Each conflict means that another client has made progress, so a call retries: for the timeout of a request, and within
@@ -36,7 +35,6 @@ pub(crate) struct Client {
     pub(crate) meta: Mutex<Meta>,
     pub(crate) entries: Arc<QueueEntries>,
     pub(crate) watch: Watch,
-    pub(crate) upkeep: Mutex<Upkeep>,
 }
 
 impl Client {
@@ -48,7 +46,6 @@ impl Client {
             profile: options.profile(),
             sightings: Mutex::new(Sightings::new(options.tolerance())),
             entries: Arc::default(),
-            upkeep: Mutex::default(),
             watch: Watch::new(connect, context.clone(), &options),
             options,
             context,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{BackendError, BootTime, LeaseName, Token};
+use parking_lot::Mutex;
 
 use crate::admin::Sweep;
 use crate::call::Client;
@@ -18,7 +19,7 @@ const GRANTS_MIN: usize = 256;
 /// More than one, so that the walk overtakes the new names.
 const NAMES_PER_GRANT: usize = 4;
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Upkeep {
     /// The time and token of the first grant since the last pass.
     first: Option<(BootTime, Token)>,
@@ -29,12 +30,12 @@ pub(crate) struct Upkeep {
 }
 
 /// Counts a grant, and starts a pass if one is due.
-pub(crate) fn after_grant(client: &Arc<Client>, token: Token) {
+pub(crate) fn after_grant(client: &Arc<Client>, state: &Arc<Mutex<Upkeep>>, token: Token) {
     if !(client.options.can_list && client.options.can_delete) {
         return;
     }
     let now = client.context.now();
-    let mut upkeep = client.upkeep.lock();
+    let mut upkeep = state.lock();
     let (since, old) = *upkeep.first.get_or_insert((now, token));
     upkeep.grants += 1;
     if upkeep.is_running || upkeep.grants < GRANTS_MIN || now.since(since) < EVERY {
@@ -43,10 +44,10 @@ pub(crate) fn after_grant(client: &Arc<Client>, token: Token) {
     let (names, mut last) = (upkeep.grants.saturating_mul(NAMES_PER_GRANT), upkeep.last.take());
     *upkeep = Upkeep { is_running: true, ..Upkeep::default() };
     drop(upkeep);
-    let own = Arc::clone(client);
+    let (own, state) = (Arc::clone(client), Arc::clone(state));
     client.context.io().spawn(async move {
         let _ = pass(&own, &mut last, names, old).await;
-        let mut upkeep = own.upkeep.lock();
+        let mut upkeep = state.lock();
         (upkeep.is_running, upkeep.last) = (false, last);
     });
 }
