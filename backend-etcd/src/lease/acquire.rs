@@ -140,6 +140,10 @@ impl Store {
                     if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
                         return Ok(answer);
                     }
+                    // The owner's earlier grant has just expired, so it gets a new one.
+                    if matches!(sight.between(owner, place, &self.keys.lease(name)), Between::Own(_)) {
+                        continue;
+                    }
                     if sight.meta.as_deref() == Some(known.meta.to_text(SCHEME).as_bytes()) {
                         let message =
                             "this owner was released before its attempt arrived; nothing was granted";
@@ -166,7 +170,7 @@ impl Store {
         let (owner, name) = (&request.owner, &request.name);
         match sight.between(owner, place, &self.keys.lease(name)) {
             Between::Nobody => Ok(None),
-            Between::Own(token) => self.again(request, token, give_up).await.map(Some),
+            Between::Own(token) => self.again(request, token, give_up).await,
             Between::Others(contention, before) => {
                 self.contended.met(name, self.link.now());
                 self.places.set_position(owner, Position::After(before));
@@ -257,13 +261,13 @@ impl Store {
         Sight::of(OP, &answer, revision).map(Tried::Refused)
     }
 
-    /// The same owner asks again: the same token, and a fresh end.
+    /// The same owner asks again: the same token, and a fresh end. None if its grant has ended meanwhile.
     async fn again(
         self: &Arc<Self>,
         request: &AcquireRequest,
         token: Token,
         give_up: BootTime,
-    ) -> Result<Attempt, BackendError> {
+    ) -> Result<Option<Attempt>, BackendError> {
         validate::reacquire(SCHEME, request, token)?;
         let claim = request.claim();
         let adopted = match request.is_joint {
@@ -274,10 +278,9 @@ impl Store {
             Adopted::Kept { token, anchor, ttl } => {
                 let mut grant = Grant::of(request, token);
                 (grant.anchor, grant.ttl) = (anchor, ttl);
-                Ok(Attempt::Granted(grant))
+                Ok(Some(Attempt::Granted(grant)))
             }
-            // It ended in between; whoever asks again is granted anew.
-            Adopted::Lost(_) => Err(busy(OP)),
+            Adopted::Lost(_) => Ok(None),
         }
     }
 }
