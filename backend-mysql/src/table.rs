@@ -30,6 +30,8 @@ pub(crate) struct Table {
 const PACKET_OVERHEAD: usize = 64;
 /// More than the text of a statement needs for one record, besides its key and its body.
 const TEXT_PER_RECORD: usize = 320;
+/// Beyond this, encoding and parsing literals takes longer than the round trip that they save.
+const TEXT_MAX: usize = 256 << 10;
 
 fn literal(bytes: impl AsRef<[u8]>) -> String {
     let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
@@ -138,7 +140,7 @@ impl Table {
     fn fit<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Body)>) -> bool {
         // A batch names each key four times.
         let bytes = records.map(|(key, body)| TEXT_PER_RECORD + 8 * key.len() + 2 * body.bytes.len());
-        PACKET_OVERHEAD + bytes.sum::<usize>() <= self.packet_bytes_max
+        PACKET_OVERHEAD + bytes.sum::<usize>() <= self.packet_bytes_max.min(TEXT_MAX)
     }
 }
 
