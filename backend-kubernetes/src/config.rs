@@ -103,6 +103,8 @@ impl KubernetesConfig {
         (options.clock_resolution, options.clock_skew) = (Duration::from_secs(1), self.skew);
         (options.can_list, options.key_watches) = (true, 64);
         (options.has_queue, options.queue_max) = (self.has_queue, 32);
+        // A chart or another program may have created a Lease that leasehold wrote last.
+        options.collects_in_background = false;
         // An object's annotations may total 256 KiB, and the record is one of three.
         options.record_bytes_max = 254 << 10;
         options.poll_interval = Duration::from_millis(250);

@@ -22,6 +22,9 @@ pub struct Options {
     /// Clear it if [`RecordStore::delete`](crate::RecordStore::delete) is not implemented, so that `gc` says so and clients do
     /// not look for free names. Default: yes.
     pub can_delete: bool,
+    /// Whether clients delete the records of old free names in the background, if they can list and delete. Turn it off if
+    /// other programs may own those records. Default: yes.
+    pub collects_in_background: bool,
     /// Whether [`RecordStore::watch`](crate::RecordStore::watch) is implemented. Default: no.
     pub can_watch: bool,
     /// The most subscriptions by [`RecordStore::watch_key`](crate::RecordStore::watch_key), each on a connection of its own.
@@ -64,6 +67,7 @@ impl Options {
             clock_skew: Duration::ZERO,
             can_list: false,
             can_delete: true,
+            collects_in_background: true,
             can_watch: false,
             key_watches: 0,
             prepares_on_connect: false,

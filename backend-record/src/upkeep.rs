@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::admin::Sweep;
 use crate::call::Client;
 use crate::format::Lease;
+use crate::options::Options;
 use crate::scan::Scan;
 
 const EVERY: Duration = Duration::from_secs(300);
@@ -31,7 +32,8 @@ pub(crate) struct Upkeep {
 
 /// Counts a grant, and starts a pass if one is due.
 pub(crate) fn after_grant(client: &Arc<Client>, state: &Arc<Mutex<Upkeep>>, token: Token) {
-    if !(client.options.can_list && client.options.can_delete) {
+    let Options { can_list, can_delete, collects_in_background, .. } = client.options;
+    if !(can_list && can_delete && collects_in_background) {
         return;
     }
     let now = client.context.now();

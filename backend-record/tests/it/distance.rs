@@ -19,8 +19,8 @@ struct Server {
     round_trip: Duration,
     /// The answer to every request.
     refusal: Option<StoreError>,
-    /// Writes that include this key wait for a lock, and give up.
-    locked: Option<&'static str>,
+    /// Writes that include these keys wait for a lock, and give up.
+    locked: &'static [&'static str],
     forbidden: Option<&'static str>,
     connections_max: Option<usize>,
     connections: usize,
@@ -57,7 +57,7 @@ impl Link {
 
     async fn swap(&self, writes: &[(&str, Option<&str>, &Body)]) -> Result<usize, StoreError> {
         let locked = self.server.lock().locked;
-        if writes.iter().any(|write| Some(write.0) == locked) {
+        if writes.iter().any(|write| locked.contains(&write.0)) {
             sleep(Duration::from_secs(1)).await;
             return Err(StoreError::throttled("locked", None));
         }
@@ -239,10 +239,20 @@ async fn a_renewal_is_refused_once_the_stores_clock_shows_the_grant_as_expired()
 }
 
 #[tokio::test(start_paused = true)]
+async fn locked_records_do_not_hold_up_the_confirmed_renewals_of_a_short_ttl() {
+    let (far, ttl) = (Far::new(NEAR, 128), Duration::from_secs(12));
+    let leases = far.hold(100, ttl).await;
+    far.server.lock().locked = &["lease/7", "lease/8"];
+    sleep(ttl * 2).await;
+    let lost = lost(&leases).len();
+    assert!((2..10).contains(&lost), "{lost} were lost");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_locked_record_costs_only_its_own_lease_and_no_connection() {
     let far = Far::new(NEAR, 128);
     let leases = far.hold(100, TTL).await;
-    far.server.lock().locked = Some("lease/7");
+    far.server.lock().locked = &["lease/7"];
     let logins = far.server.lock().logins;
     sleep(TTL * 2).await;
     assert_eq!(lost(&leases).iter().map(|lease| lease.name().as_str()).collect::<Vec<_>>(), ["7"]);
