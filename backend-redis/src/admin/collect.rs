@@ -36,6 +36,15 @@ const MANY: u64 = 100;
 const CURSOR_TTL: Duration = Duration::from_secs(8 * 24 * 3600);
 /// The longest that a step delays closing.
 const CLOSING_LIMIT: Duration = Duration::from_millis(150);
+/// How long one client's step keeps other clients from taking a timed one.
+const TURN: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Timed,
+    /// It leaves a server that has just started alone.
+    Closing,
+}
 
 impl RedisBackend {
     pub(super) async fn collect_all(&self) -> Result<u64, BackendError> {
@@ -65,15 +74,16 @@ impl RedisBackend {
         });
     }
 
-    /// The step of a client that may not live until its first timed one. A server that has just started is left alone.
+    /// The step of a client that may not live until its first timed one.
     pub(crate) async fn sweep_before_closing(&self) {
         if self.store.sweeper.get().is_some() {
-            self.store.context.timeout(CLOSING_LIMIT, self.sweep(KEPT_FOR)).await;
+            self.store.context.timeout(CLOSING_LIMIT, self.sweep(Step::Closing)).await;
         }
     }
 
-    /// One step on each connected server that had run for `uptime` when it was connected. Returns the pause until the next.
-    async fn sweep(&self, uptime: Duration) -> Duration {
+    /// One step on each connected server. Returns the pause until the next.
+    async fn sweep(&self, step: Step) -> Duration {
+        let uptime = if step == Step::Closing { KEPT_FOR } else { Duration::ZERO };
         let mut servers = match &self.cluster {
             Some(cluster) => cluster.used_primaries(),
             None => vec![(0, Arc::clone(&self.store))],
@@ -81,13 +91,19 @@ impl RedisBackend {
         servers.retain(|(_, server)| {
             server.renewals.open_wire().is_some_and(|wire| wire.server.uptime.is_none_or(|up| up >= uptime))
         });
-        let steps: Vec<_> = servers.iter().map(|(slot, server)| self.sweep_server(server, *slot)).collect();
+        let steps: Vec<_> =
+            servers.iter().map(|(slot, server)| self.sweep_server(server, *slot, step)).collect();
         // Nobody waits for the sweep, and the login may lack `SCAN`.
         join_all(steps).await.into_iter().flatten().min().unwrap_or(REST)
     }
 
     /// Uses the connection of renewals, which is open anyway. `slot` is the server's first.
-    async fn sweep_server(&self, server: &Arc<Store>, slot: u16) -> Result<Duration, BackendError> {
+    async fn sweep_server(
+        &self,
+        server: &Arc<Store>,
+        slot: u16,
+        step: Step,
+    ) -> Result<Duration, BackendError> {
         let (key, purpose) = (server.keys.sweep_cursor(slot), Purpose::Renewals);
         let get = redis::cmd("GET").arg(&key).take();
         let cursor = match cursor_of(&server.command_for(OP, Does::Read, purpose, &get).await?) {
@@ -95,6 +111,9 @@ impl RedisBackend {
             Some(START) => return Ok(REST),
             cursor => cursor.unwrap_or(START),
         };
+        if step == Step::Timed && !server.takes_turn(&key).await? {
+            return Ok(REST);
+        }
         let (next, names) = server.scan(OP, purpose, "", What::Floor, cursor, SWEEP_STEP).await?;
         let life = millis(if next == START { REST } else { CURSOR_TTL });
         let set = redis::cmd("SET").arg(&key).arg(next).arg("PX").arg(life).take();
@@ -131,12 +150,24 @@ async fn keep_sweeping(
         context.sleep_until(due).await;
         // Sleeps end at once when the watchdog has stopped.
         let Some(backend) = upgrade().filter(|_| context.now() >= due) else { return };
-        let pause = backend.sweep(Duration::ZERO).await;
+        let pause = backend.sweep(Step::Timed).await;
         due = context.now() + pause;
     }
 }
 
 impl Store {
+    /// Whether this client may step. All clients wake together after a pass, and would each repeat every step.
+    async fn takes_turn(self: &Arc<Self>, cursor: &str) -> Result<bool, BackendError> {
+        let (key, purpose) = (format!("{cursor}:turn"), Purpose::Renewals);
+        let claim =
+            redis::cmd("SET").arg(&key).arg(&self.client_id).arg("NX").arg("PX").arg(millis(TURN)).take();
+        if self.command_for(OP, Does::Write, purpose, &claim).await? != Value::Nil {
+            return Ok(true);
+        }
+        let holder = self.command_for(OP, Does::Read, purpose, &redis::cmd("GET").arg(&key).take()).await?;
+        Ok(!matches!(holder, Value::BulkString(id) if id != self.client_id.as_bytes()))
+    }
+
     /// Removes the floors of those names of one slot that are free and were last granted `age` ago or earlier.
     async fn collect(
         self: &Arc<Self>,
