@@ -11,9 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures_util::future::try_join_all;
+
 use crate::contract::movable::{READER_KEY, migrating_reader, unmarked_holder};
 use crate::kit::names::Names;
 use crate::kit::readers::{Group, Roster};
+use crate::kit::watch::CONCURRENT_MAX;
 use crate::{
     BackendError, Effect, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName,
     Token,
@@ -341,7 +344,14 @@ impl LeaseClient {
         let Some((group, names)) = group.zip(Names::new(&own.name)) else { return Ok(None) };
         let roster = Roster::new(Arc::clone(self.backend()), self.0.watchdog.context(), names);
         let slots = self.bounded("inspect", Effect::None, roster.slots(group)).await?;
-        self.inspect_many(&slots).await.map(Some)
+        let mut taken = self.inspect_many(&slots).await?;
+        taken.retain(Inspection::is_taken);
+        // A read of several names may show a grant's whole TTL as its remaining time.
+        let mut exact = Vec::with_capacity(taken.len());
+        for slots in taken.chunks(CONCURRENT_MAX) {
+            exact.extend(try_join_all(slots.iter().map(|slot| self.inspect(&slot.name))).await?);
+        }
+        Ok(Some(exact))
     }
 }
 

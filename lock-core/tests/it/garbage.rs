@@ -101,7 +101,9 @@ async fn records_in_use_and_those_of_users_stay() -> Result<(), Error> {
     store.clock().set_unix_micros((NOON_MS + 2 * 86_400_000) * 1_000);
     client.collect_garbage().await?;
     assert_eq!(fenced(&client).await?, before);
-    assert!(client.forget_values(&name("running")).await.is_err_and(|error| error.is_held()));
+    for used in ["running", "held"] {
+        assert!(client.forget_values(&name(used)).await.is_err_and(|error| error.is_held()), "{used}");
+    }
     let own = client.forget_values(&name("leasehold:limit/set")).await;
     assert!(matches!(&own, Err(Error::Backend(e)) if e.kind() == ErrorKind::ConfigInvalid), "{own:?}");
     assert_eq!(client.limit_of(&name("set")).await?, Some((4, true)));

@@ -10,7 +10,7 @@ use super::limit::{Collected, LimitRecord};
 use crate::kit::fence::high_water_mark;
 use crate::kit::kinds::{RecordKind, Removal};
 use crate::kit::readers::forget_if_ended;
-use crate::{BackendError, Effect, ErrorKind, LeaseClient, LeaseName};
+use crate::{BackendError, Contention, Effect, ErrorKind, Inspection, LeaseClient, LeaseName};
 
 const OP: &str = "collect";
 /// The most records that are examined at once.
@@ -107,7 +107,7 @@ impl LeaseClient {
     /// **The name then accepts any token again.** Call this only when no former holder can still write.
     ///
     /// # Errors
-    /// [`Error::Held`] if the name is taken, and [`ErrorKind::ConfigInvalid`] if it is [reserved](LeaseName::RESERVED).
+    /// [`Error::Held`] if the name or one of its permits is taken, and [`ErrorKind::ConfigInvalid`] if it is [reserved](LeaseName::RESERVED).
     /// After another error of the store, the values and the mark may be gone.
     ///
     /// # Cancel safety
@@ -120,6 +120,11 @@ impl LeaseClient {
             // why: refused before anything was sent.
             let refusal = BackendError::refusal(ErrorKind::ConfigInvalid, profile.name, OP, message);
             return Err(refusal.with_name(name).into());
+        }
+        // Permits do not exclude the lock, and their jobs can be fenced by this mark.
+        if let Some(permit) = self.inspect_permits(name).await?.into_iter().find(Inspection::is_taken) {
+            let seen = Box::new(Contention::new(permit.holder().cloned(), permit.free_in));
+            return Err(Error::Held { name: name.clone(), waited: Duration::ZERO, seen });
         }
         let ttl = FORGET_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let lease = self.lock(name).ttl(ttl).try_acquire().await?;

@@ -267,9 +267,14 @@ impl<'a> LimitRecord<'a> {
     /// Removes the record if the semaphore is unused, and its limit was not set.
     pub(super) async fn collect(&self) -> Result<Collected, Error> {
         // The first check spares the holders a removal that cannot succeed.
+        let began = self.client.now();
         if let Some(found) = self.read().await?
             && (found.is_set || !self.is_unused(found, true).await?)
         {
+            return Ok(Collected::InUse);
+        }
+        // A caller that arrives during the removal waits for one operation timeout, and the removal repeats this check.
+        if self.client.now().since(began) * 4 > LeaseClient::OPERATION_TIMEOUT {
             return Ok(Collected::InUse);
         }
         let remove = async |guard: &Lease, old: Option<Limit>| self.remove(guard, old).await;

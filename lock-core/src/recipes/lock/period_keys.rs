@@ -75,8 +75,10 @@ impl<'a> Keys<'a> {
 
     /// The number of pages, if no key counts any more.
     pub(super) async fn spent_pages(mut self) -> Result<Option<u32>, Error> {
+        let indexed = self.pages.count;
         let is_spent = self.latest.is_empty() && self.pages.are_spent().await?;
-        Ok(is_spent.then_some(self.pages.count))
+        // After an interrupted removal, a split that the index has missed would hide later keys.
+        Ok((is_spent && self.pages.count == indexed).then_some(indexed))
     }
 
     pub(super) async fn add(mut self, lease: &Lease, entry: Entry) -> Result<(), Error> {
