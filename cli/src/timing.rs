@@ -51,7 +51,6 @@ pub(crate) fn scan_store(
                 failure
             })?;
         }
-        let op_timeout = op_timeout.max(crate::connect::given_timeout(store, &["op_timeout"]));
         tokio::select! {
             biased;
             ended = work => ended,
