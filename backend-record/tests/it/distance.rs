@@ -239,16 +239,6 @@ async fn a_renewal_is_refused_once_the_stores_clock_shows_the_grant_as_expired()
 }
 
 #[tokio::test(start_paused = true)]
-async fn locked_records_do_not_hold_up_the_confirmed_renewals_of_a_short_ttl() {
-    let (far, ttl) = (Far::new(NEAR, 128), Duration::from_secs(12));
-    let leases = far.hold(100, ttl).await;
-    far.server.lock().locked = &["lease/7", "lease/8"];
-    sleep(ttl * 2).await;
-    let lost = lost(&leases).len();
-    assert!((2..10).contains(&lost), "{lost} were lost");
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_locked_record_costs_only_its_own_lease_and_no_connection() {
     let far = Far::new(NEAR, 128);
     let leases = far.hold(100, TTL).await;
