@@ -62,6 +62,9 @@ impl MysqlServer {
                 (vec![SETTINGS[0], SETTINGS[1], SETTINGS[2], "--mysqlx=OFF"], &["--initialize-insecure"])
             }
         };
+        // A starting server deletes all temporary tables in this directory, also those of other servers.
+        let tmpdir = format!("--tmpdir={}", dir.path().display());
+        own.push(&tmpdir);
         if !rustix::process::geteuid().is_root() {
             own.retain(|option| !option.starts_with("--user"));
         }
