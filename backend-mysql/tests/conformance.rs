@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
-use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
-use leasehold_mysql::{MysqlConfig, Namespace, SslMode};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
+use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
 use leasehold_testkit::mysql::{MYSQL, MysqlServer};
 use leasehold_testkit::{Deployments, Tier};
 
@@ -18,11 +18,27 @@ static SERVER: LazyLock<MysqlServer> = LazyLock::new(|| {
         .unwrap_or_else(|error| panic!("cannot start the server: {error}"))
 });
 
+/// While a table is created, statements on other tables can wait for most of a second, which ends the suite's short leases.
+/// So the cases share a table, and this many for isolated cases are created before the first one runs.
+const TABLES: usize = 96;
+
+/// The namespace that stands for the one that the suite asks for.
+fn table_for(namespace: &str) -> String {
+    static ASKED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    let mut asked = ASKED.lock().expect("no panic");
+    let at = asked.iter().position(|known| known == namespace).unwrap_or_else(|| {
+        asked.push(namespace.to_owned());
+        asked.len() - 1
+    });
+    format!("suite{at}")
+}
+
 fn main() -> ExitCode {
     Deployments::default()
         .with("mysql", Tier::Default, || {
-            LazyLock::force(&SERVER);
-            suite(|| Box::new(Mysql { namespace: OwnerId::random().fingerprint() }))
+            let create = |at| schema_sql(&Namespace::new(&format!("suite{at}")).expect("legal"));
+            SERVER.sql(&(0..TABLES).map(create).collect::<String>());
+            suite(|| Box::new(Mysql { namespace: table_for("") }))
         })
         .run()
 }
@@ -59,7 +75,7 @@ impl Harness for Mysql {
     }
 
     fn isolated(&self, namespace: &str) -> Result<Box<dyn Harness>, &'static str> {
-        Ok(Box::new(Mysql { namespace: namespace.to_owned() }))
+        Ok(Box::new(Mysql { namespace: table_for(namespace) }))
     }
 }
 
