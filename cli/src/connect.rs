@@ -147,7 +147,7 @@ fn warn_absent(url: &StoreUrl) {
 
 /// The longest of these timeouts that the URL sets: the program's own limit must not cut it short. The store refuses a
 /// bad value.
-fn given_timeout(store: &Store, names: &[&str]) -> Duration {
+pub(crate) fn given_timeout(store: &Store, names: &[&str]) -> Duration {
     let is_postgres = store.url.scheme().starts_with("postgres");
     let given = store.url.params().iter().filter(|(name, _)| names.contains(&name.as_str()));
     let times = given.filter_map(|(name, value)| match value.parse() {

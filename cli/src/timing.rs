@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold::{BackendContext, LeaseClient, LeaseName};
 
 use crate::config::Store;
-use crate::connect::{Target, with_client};
+use crate::connect::{Target, given_timeout, with_client};
 use crate::duration::show;
 use crate::exit::{Ending, Exit, Failure};
 
@@ -51,6 +51,7 @@ pub(crate) fn scan_store(
                 failure
             })?;
         }
+        let op_timeout = op_timeout.max(given_timeout(store, &["op_timeout"]));
         tokio::select! {
             biased;
             ended = work => ended,
@@ -72,4 +73,64 @@ async fn silence(client: &LeaseClient, context: &BackendContext, op_timeout: Dur
 
 fn silent(store: &Store, op_timeout: Duration) -> Failure {
     Failure::new(Exit::Unavailable, format!("{} did not respond within {}", store.url, show(op_timeout)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use leasehold_core::testing::TestStore;
+    use leasehold_core::{
+        AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, Profile, ReleaseRequest,
+        Released, RenewAnswer, Renewal, Waiter, async_trait,
+    };
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Mute(Profile);
+
+    #[async_trait]
+    impl LeaseBackend for Mute {
+        fn profile(&self) -> &Profile {
+            &self.0
+        }
+
+        async fn acquire(&self, _: &AcquireRequest) -> Result<Attempt, BackendError> {
+            pending().await
+        }
+
+        async fn renew(&self, _: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+            pending().await
+        }
+
+        async fn release(&self, _: &ReleaseRequest) -> Result<Released, BackendError> {
+            pending().await
+        }
+
+        async fn inspect(&self, _: &LeaseName) -> Result<Inspection, BackendError> {
+            pending().await
+        }
+
+        async fn waiter(&self, _: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+            pending().await
+        }
+
+        fn facets(&self) -> Facets<'_> {
+            Facets::default()
+        }
+
+        async fn close(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_backend_that_does_not_respond_is_found_silent() {
+        let store = TestStore::on_tokio_clock();
+        let (context, timeout) = (store.watchdog().context(), Duration::from_secs(5));
+        let mute = LeaseClient::new(Mute(Profile::new("mute")), store.watchdog());
+        for (client, is_silent) in [(mute, true), (store.client(), false)] {
+            let found = tokio::time::timeout(timeout * 2, silence(&client, &context, timeout)).await;
+            assert_eq!(found.is_ok(), is_silent);
+        }
+    }
 }
