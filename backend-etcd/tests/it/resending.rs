@@ -67,6 +67,24 @@ async fn a_resent_release_that_does_not_find_its_kept_record_has_an_unknown_effe
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_acquire_whose_grant_ends_meanwhile_gets_a_new_one() {
+    let fixture = Fixture::with(EtcdOptions::new(), |config| config.op_timeout = TTL).await;
+    let request = request("n", TTL);
+    let first = granted(&fixture.backend, &request).await;
+    // The refusal that still shows the first grant.
+    let value = fixture.server.must(["get", "--print-value-only", &key("n")]);
+    let late = fixture.proxy.always(When::reply().containing(value.trim()), Action::Hold);
+    let ending = async {
+        until("it is refused", TTL, async || (late.hits() > 0).then_some(())).await;
+        fixture.server.must(["del", &key("n")]);
+        late.cancel();
+        late.release();
+    };
+    let (second, ()) = tokio::join!(granted(&fixture.backend, &request), ending);
+    assert!(second.token > first.token, "{first:?}, then {second:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_raise_adds_one_epoch() {
     let fixture = Fixture::new().await;
     let late = withhold_reply(&fixture, "leasehold/meta");
