@@ -13,7 +13,7 @@ use crate::queue::State;
 impl Call<'_> {
     pub(crate) async fn acquire(&mut self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let (client, name, owner) = (self.client, &request.name, request.owner);
-        let mut request = request.clone();
+        let (mut request, mut was_written) = (request.clone(), false);
         loop {
             // The floor comes last: it then covers every record that was deleted before the lease was read.
             let mut keys = client.state_keys(name);
@@ -22,7 +22,7 @@ impl Call<'_> {
             let state = self.state(name, &mut raw)?;
             let fresh = raw.next().map(|raw| self.decode::<Meta>(Some(raw))).transpose()?;
             if let (None, Some(left)) = (state.lease.live(), state.queued_for(&owner)) {
-                return Ok(Attempt::Held(Contention::new(None, Some(left))));
+                return self.refusal(Attempt::Held(Contention::new(None, Some(left))), was_written);
             }
 
             let State { lease: mut seen, queue } = state;
@@ -53,7 +53,7 @@ impl Call<'_> {
             let (attempt, write) =
                 Record::acquire(seen.record.clone(), &request, seen.now, seen.clock_us(client), meta.floor())
                     .map_err(|error| self.no_token(error))?;
-            let Attempt::Granted(grant) = &attempt else { return Ok(attempt) };
+            let Attempt::Granted(grant) = &attempt else { return self.refusal(attempt, was_written) };
             // Readers adopt a joint token as soon as they see it, so it must never come from a delayed create.
             if request.is_joint && seen.slot.version.is_none() {
                 self.vacate(&mut seen).await?;
@@ -67,6 +67,7 @@ impl Call<'_> {
                 continue;
             }
 
+            was_written = true;
             let after = self.read_meta().await?;
             let is_overtaken = match is_repeated || request.is_joint {
                 true => after.floor != meta.floor && after.may_have_missed(grant.token, was_blind),
@@ -97,6 +98,12 @@ impl Call<'_> {
             }
             return Ok(attempt);
         }
+    }
+
+    /// A refusal promises that nothing was granted, and others may have seen a grant that this call wrote before.
+    fn refusal(&self, held: Attempt, was_written: bool) -> Result<Attempt, BackendError> {
+        let message = "the grant ended before it could be confirmed, and the name is now taken. Retry";
+        if was_written { Err(self.error(ErrorKind::Unavailable, message)) } else { Ok(held) }
     }
 
     fn no_token(&self, error: TokenError) -> BackendError {
