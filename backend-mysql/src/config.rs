@@ -50,7 +50,7 @@ pub struct MysqlConfig {
     pub ssl_mode: Option<SslMode>,
     /// Only `ca`, `cert` and `key` are supported. The system's CAs are trusted besides `ca`.
     pub tls: TlsConfig,
-    /// The most connections for calls. Renewals have one more.
+    /// The most connections for calls. Renewals have as many again.
     pub connections: usize,
     /// The timeout of one connection attempt.
     pub connect_timeout: Duration,

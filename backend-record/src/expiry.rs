@@ -24,6 +24,8 @@ struct Sighting {
     free_at: BootTime,
     /// The grant that this client has checked against the floor and returned.
     confirmed: Option<(OwnerId, Token)>,
+    /// Whether the store has refused to replace this write.
+    was_locked: bool,
 }
 
 pub(crate) struct Sightings {
@@ -108,7 +110,8 @@ impl Sightings {
             }
         }
         let confirmed = self.names.get(name).and_then(|seen| seen.confirmed);
-        self.names.insert(name.clone(), Sighting { write_id: write_id.to_owned(), free_at, confirmed });
+        let seen = Sighting { write_id: write_id.to_owned(), free_at, confirmed, was_locked: false };
+        self.names.insert(name.clone(), seen);
     }
 
     pub(crate) fn forget(&mut self, name: &LeaseName) {
@@ -119,6 +122,16 @@ impl Sightings {
         if let Some(seen) = self.names.get_mut(name) {
             seen.confirmed = Some((owner, token));
         }
+    }
+
+    pub(crate) fn note_locked(&mut self, name: &LeaseName) {
+        if let Some(seen) = self.names.get_mut(name) {
+            seen.was_locked = true;
+        }
+    }
+
+    pub(crate) fn was_locked(&self, name: &LeaseName) -> bool {
+        self.names.get(name).is_some_and(|seen| seen.was_locked)
     }
 
     pub(crate) fn is_confirmed(&self, name: &LeaseName, owner: OwnerId, token: Token) -> bool {

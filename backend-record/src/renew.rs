@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use leasehold_core::{
-    BackendError, BootTime, Claim, ErrorKind, LostCause, Record, RenewAnswer, Renewal, Write,
+    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Record, RenewAnswer, Renewal, Write,
 };
 
 use crate::call::{Call, Client, Raw};
@@ -16,6 +18,11 @@ use crate::pool::Does;
 use crate::store::Replacement;
 
 type Answer = Result<RenewAnswer, BackendError>;
+/// Positions among the writes of a batch, and how many of those were applied.
+type Replaced = (Range<usize>, Result<usize, StoreError>);
+
+/// Each write that waits for a lock occupies a connection.
+const SINGLES_AT_ONCE: usize = 4;
 
 /// A renewal whose write is part of a batch.
 struct Staged {
@@ -76,36 +83,18 @@ impl Call<'_> {
             writes.push(Replacement { key: keys[at].clone(), expected, body });
         }
 
-        let (writes, mut unsure) = (Arc::<[Replacement]>::from(writes), Vec::new());
-        let mut parts = Vec::from_iter(Some(0..writes.len()).filter(|all| !all.is_empty()));
-        // Confirmed renewals count only once the batch ends, so the search for a locked record must end early.
         let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
-        let split_until = self.client.context.now() + shortest / 6;
-        while !parts.is_empty() {
-            let mut requests = Vec::new();
-            for part in &parts {
-                let (mut call, all, part) = (self.clone(), Arc::clone(&writes), part.clone());
-                requests.push(async move { call.replace(all, part).await });
-            }
-            let results = join_all(requests).await;
-            let may_split = self.client.context.now() < split_until;
-            for (part, result) in std::mem::take(&mut parts).into_iter().zip(results) {
-                match result {
-                    Ok(count) if count == part.len() => {
-                        staged[part]
-                            .iter()
-                            .for_each(|one| answers[one.at] = Some(self.renewed(one, renewals)));
-                    }
-                    Ok(_) => unsure.extend(&staged[part]),
-                    // One locked record must not fail the others.
-                    Err(error) if may_split && error.is_throttled() && part.len() > 1 => {
-                        let middle = part.start + part.len() / 2;
-                        parts.extend([part.start..middle, middle..part.end]);
-                    }
-                    Err(error) => {
-                        let error = self.failed(error).with_unknown_effect();
-                        staged[part].iter().for_each(|one| answers[one.at] = Some(Err(error.clone())));
-                    }
+        let names: Vec<&LeaseName> = staged.iter().map(|one| &renewals[one.at].claim.name).collect();
+        let mut unsure = Vec::new();
+        for (part, result) in self.replace_all(writes.into(), &names, shortest / 6).await {
+            match result {
+                Ok(count) if count == part.len() => {
+                    staged[part].iter().for_each(|one| answers[one.at] = Some(self.renewed(one, renewals)));
+                }
+                Ok(_) => unsure.extend(&staged[part]),
+                Err(error) => {
+                    let error = self.failed(error).with_unknown_effect();
+                    staged[part].iter().for_each(|one| answers[one.at] = Some(Err(error.clone())));
                 }
             }
         }
@@ -121,12 +110,47 @@ impl Call<'_> {
         Ok(records)
     }
 
-    async fn replace(&mut self, writes: Arc<[Replacement]>, part: Range<usize>) -> Result<usize, StoreError> {
-        let replacing = self.request(Does::Write, move |store| {
-            let (writes, part) = (Arc::clone(&writes), part.clone());
-            Box::pin(async move { store.replace_many(&writes[part]).await })
+    /// Writes all records at once, or one by one if the store refuses that: a locked record must not fail the others.
+    ///
+    /// Confirmed renewals count only once the batch ends, so no write starts later than `patience` after the refusal.
+    async fn replace_all(
+        &self,
+        writes: Arc<[Replacement]>,
+        names: &[&LeaseName],
+        patience: Duration,
+    ) -> Vec<Replaced> {
+        let (client, writes) = (self.client, &writes);
+        if writes.is_empty() {
+            return Vec::new();
+        }
+        let refusal = match self.replace(writes, 0..writes.len()).await {
+            (_, Err(error)) if error.is_throttled() && writes.len() > 1 => error,
+            replaced => return vec![replaced],
+        };
+        let (refusal, give_up) = (&refusal, client.context.now() + patience);
+        // Those that were locked last time go last, so that each attempt gets further.
+        let mut order = Vec::from_iter(0..writes.len());
+        order.sort_by_cached_key(|&at| client.sightings.lock().was_locked(names[at]));
+        let singles = stream::iter(order).map(|at| async move {
+            if client.context.now() >= give_up {
+                return (at..at + 1, Err(refusal.clone()));
+            }
+            let replaced = self.replace(writes, at..at + 1).await;
+            if replaced.1.is_err() {
+                client.sightings.lock().note_locked(names[at]);
+            }
+            replaced
         });
-        replacing.await
+        singles.buffer_unordered(SINGLES_AT_ONCE).collect().await
+    }
+
+    async fn replace(&self, writes: &Arc<[Replacement]>, part: Range<usize>) -> Replaced {
+        let (mut call, writes, range) = (self.clone(), Arc::clone(writes), part.clone());
+        let replacing = call.request(Does::Write, move |store| {
+            let (writes, range) = (Arc::clone(&writes), range.clone());
+            Box::pin(async move { store.replace_many(&writes[range]).await })
+        });
+        (part, replacing.await)
     }
 
     fn renewed(&self, written: &Staged, renewals: &[Renewal]) -> Answer {

@@ -155,8 +155,10 @@ async fn a_batch_takes_two_statements_and_a_locked_row_fails_only_its_own_renewa
         MySqlConnection::connect(&format!("mysql://root@{}/app", SERVER.addr())).await.expect("a session");
     let lock = "BEGIN; SELECT * FROM batch_records WHERE name = 'lease/2' FOR UPDATE";
     sqlx::raw_sql(lock).execute(&mut other).await.expect(lock);
-    assert_eq!(renewed().await, [true, true, false, true]);
-    assert!(logins.hits() <= 1, "the halves need two connections, and each survives its lock timeout");
+    for _ in 0..2 {
+        assert_eq!(renewed().await, [true, true, false, true]);
+    }
+    assert!(logins.hits() <= 3, "four writes need four connections, and each survives its lock timeout");
 }
 
 #[tokio::test]

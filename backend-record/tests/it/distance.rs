@@ -239,6 +239,41 @@ async fn a_renewal_is_refused_once_the_stores_clock_shows_the_grant_as_expired()
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_acquire_whose_written_grant_was_overtaken_is_not_simply_refused() {
+    let far = Far::new(Duration::from_millis(1_500), 16);
+    let (slow, rival) = (far.backend().await, far.backend().await);
+    let request =
+        |ttl| AcquireRequest::new(name(), OwnerId::random(), ttl, far.time.watchdog().context().now());
+    let overtake = async {
+        // The grant has been written and has expired, and the reply is still on its way.
+        sleep(Duration::from_secs(2)).await;
+        far.server.lock().round_trip = Duration::ZERO;
+        rival.facets().admin.expect("a facet").raise_epoch().await.expect("raised");
+        granted(rival.acquire(&request(TTL)).await).expect("expired");
+    };
+    let short = request(Duration::from_millis(200));
+    let error = tokio::join!(slow.acquire(&short), overtake).0.expect_err("others may have seen its grant");
+    assert!(error.is_retryable() && error.effect() == leasehold_core::Effect::Unknown, "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn locked_records_do_not_hold_up_the_confirmed_renewals_of_a_short_ttl() {
+    // The first four occupy all connections, and all twelve use up a whole attempt.
+    const LOCKED: [&str; 12] = [
+        "lease/1", "lease/2", "lease/3", "lease/4", "lease/5", "lease/6", "lease/7", "lease/8", "lease/9",
+        "lease/10", "lease/11", "lease/12",
+    ];
+    for (locked, ttl) in [(&LOCKED[..4], Duration::from_secs(12)), (&LOCKED[..], Duration::from_secs(18))] {
+        let far = Far::new(NEAR, 128);
+        let leases = far.hold(100, ttl).await;
+        far.server.lock().locked = locked;
+        sleep(ttl * 2).await;
+        let lost: Vec<_> = lost(&leases).iter().map(|lease| format!("lease/{}", lease.name())).collect();
+        assert_eq!(lost, locked);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_locked_record_costs_only_its_own_lease_and_no_connection() {
     let far = Far::new(NEAR, 128);
     let leases = far.hold(100, TTL).await;
