@@ -240,7 +240,8 @@ async fn a_renewal_is_refused_once_the_stores_clock_shows_the_grant_as_expired()
 
 #[tokio::test(start_paused = true)]
 async fn an_acquire_whose_written_grant_was_overtaken_is_not_simply_refused() {
-    let far = Far::new(Duration::from_millis(1_500), 16);
+    let mut far = Far::new(Duration::from_millis(1_500), 16);
+    far.options.can_list = true;
     let (slow, rival) = (far.backend().await, far.backend().await);
     let request =
         |ttl| AcquireRequest::new(name(), OwnerId::random(), ttl, far.time.watchdog().context().now());
