@@ -4,10 +4,14 @@
 //! transaction across keys. The last read also catches a record that was created after `gc` had deleted a later one (I2).
 //! So the floor that the grant is made from may be a cached one, if reading it would take a request of its own.
 
-use leasehold_core::{AcquireRequest, Attempt, BackendError, Contention, ErrorKind, Record, TokenError};
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseName, Record, Token, TokenError,
+};
 
 use crate::call::Call;
-use crate::format::{META, Meta};
+use crate::format::{META, Meta, StoredToken};
 use crate::queue::State;
 
 impl Call<'_> {
@@ -21,6 +25,11 @@ impl Call<'_> {
             let mut raw = self.read_many(keys).await?.into_iter();
             let state = self.state(name, &mut raw)?;
             let fresh = raw.next().map(|raw| self.decode::<Meta>(Some(raw))).transpose()?;
+            if let Some(token) = state.lease.vanished
+                && let Some(ttl) = self.wait_out(name, token, fresh.as_ref().map(|fresh| fresh.data)).await?
+            {
+                return self.refusal(Attempt::Held(Contention::new(None, Some(ttl))), was_written);
+            }
             if let (None, Some(left)) = (state.lease.live(), state.queued_for(&owner)) {
                 return self.refusal(Attempt::Held(Contention::new(None, Some(left))), was_written);
             }
@@ -98,6 +107,25 @@ impl Call<'_> {
             }
             return Ok(attempt);
         }
+    }
+
+    /// How long the name stays taken, unless `gc` may have deleted the vanished grant: its holder may still be working.
+    async fn wait_out(
+        &mut self,
+        name: &LeaseName,
+        token: Token,
+        fresh: Option<Meta>,
+    ) -> Result<Option<Duration>, BackendError> {
+        let meta = match fresh {
+            Some(meta) => meta,
+            None => self.read_meta().await?,
+        };
+        let was_collected = Some(StoredToken(token)) <= meta.collected;
+        Ok(if was_collected {
+            None
+        } else {
+            self.client.sightings.lock().wait_out(name, self.client.context.now())
+        })
     }
 
     /// A refusal promises that nothing was granted, and others may have seen a grant that this call wrote before.

@@ -1,6 +1,7 @@
 //! When a grant expires, by this client's boot clock. `docs/record-stores.md` has the safety argument.
 //!
-//! The first sighting of a version fixes its expiry. Forgetting a sighting is safe, because the next one is judged afresh.
+//! The first sighting of a version fixes its expiry. Forgetting a sighting is safe while the store's clocks agree and
+//! nobody deletes its records, because the next one is judged afresh.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,12 +21,25 @@ pub(crate) struct Timing {
 }
 
 struct Sighting {
+    /// Empty if the record is absent.
     write_id: String,
     free_at: BootTime,
+    /// The next write was applied after this.
+    seen_at: BootTime,
+    /// The token and TTL, if another client wrote the grant.
+    other: Option<(Token, Duration)>,
     /// The grant that this client has checked against the floor and returned.
     confirmed: Option<(OwnerId, Token)>,
     /// Whether the store has refused to replace this write.
     was_locked: bool,
+}
+
+/// A grant whose record was deleted or emptied before it had expired.
+#[derive(Clone, Copy)]
+pub(crate) struct Vanished {
+    pub(crate) token: Token,
+    /// `None` until an acquire has found that `gc` did not delete it.
+    pub(crate) kept_until: Option<BootTime>,
 }
 
 pub(crate) struct Sightings {
@@ -64,21 +78,54 @@ impl Sightings {
     }
 
     /// The grant is over if a read that was sent at or after the returned time still finds this write. It lasts as long as
-    /// any of `countdowns`, each a stamp and a TTL.
+    /// any of `countdowns`, each a stamp and a TTL. `token` is `None` if another program wrote last.
     pub(crate) fn free_at(
         &mut self,
         name: &LeaseName,
         write_id: &str,
         countdowns: &[(u64, Duration)],
+        token: Option<Token>,
         read: Timing,
     ) -> BootTime {
-        if let Some(seen) = self.names.get(name).filter(|seen| seen.write_id == write_id) {
-            return seen.free_at;
-        }
+        let before = match self.names.get_mut(name) {
+            Some(seen) if seen.write_id == write_id => {
+                seen.seen_at = seen.seen_at.max(read.sent);
+                return seen.free_at;
+            }
+            before => before.map(|seen| seen.seen_at.min(read.sent)),
+        };
+        let other = token.zip(countdowns.first().map(|(_, ttl)| *ttl));
+        // Whatever its stamp says, the write is younger than the last read that found another.
+        let earliest = before.zip(other).map(|(before, (_, ttl))| before + ttl);
         let ends = countdowns.iter().map(|&countdown| self.end(countdown, read));
-        let free_at = ends.max().unwrap_or(BootTime::ZERO);
-        self.insert(name, write_id, free_at, read.replied);
+        let free_at = ends.chain(earliest).max().unwrap_or(BootTime::ZERO);
+        self.insert(name, write_id, free_at, read.sent).other = other;
         free_at
+    }
+
+    /// Notes a read that found no grant. If the record of another client's unexpired grant is gone, returns what is known.
+    pub(crate) fn note_free(&mut self, name: &LeaseName, write_id: &str, read: Timing) -> Option<Vanished> {
+        match self.names.get(name) {
+            // Replies can overtake each other.
+            Some(seen) if read.sent < seen.seen_at => return None,
+            Some(Sighting { other: Some((token, _)), free_at, write_id: last, .. })
+                if write_id.is_empty() && read.sent < *free_at =>
+            {
+                return Some(Vanished { token: *token, kept_until: last.is_empty().then_some(*free_at) });
+            }
+            _ => {}
+        }
+        self.insert(name, write_id, BootTime::ZERO, read.sent);
+        None
+    }
+
+    /// Keeps the name of a vanished grant for a whole TTL, since its holder may have renewed it after the last sighting.
+    /// Returns that TTL.
+    pub(crate) fn wait_out(&mut self, name: &LeaseName, now: BootTime) -> Option<Duration> {
+        let seen = self.names.get_mut(name)?;
+        let (_, ttl) = seen.other?;
+        (seen.write_id, seen.free_at) = (String::new(), now + ttl);
+        Some(ttl)
     }
 
     /// When a countdown ends, by this read alone.
@@ -102,16 +149,33 @@ impl Sightings {
         self.names.values().any(|seen| seen.confirmed.is_some() && now < seen.free_at)
     }
 
-    pub(crate) fn insert(&mut self, name: &LeaseName, write_id: &str, free_at: BootTime, now: BootTime) {
+    /// Notes a write that was sent at or after `at`.
+    pub(crate) fn note_written(&mut self, name: &LeaseName, write_id: &str, free_at: BootTime, at: BootTime) {
+        self.insert(name, write_id, free_at, at);
+    }
+
+    fn insert(
+        &mut self,
+        name: &LeaseName,
+        write_id: &str,
+        free_at: BootTime,
+        now: BootTime,
+    ) -> &mut Sighting {
         if self.names.len() >= SIGHTINGS_MAX {
             self.names.retain(|_, seen| now < seen.free_at);
             if self.names.len() > SIGHTINGS_MAX / 2 {
                 self.names.clear();
             }
         }
-        let confirmed = self.names.get(name).and_then(|seen| seen.confirmed);
-        let seen = Sighting { write_id: write_id.to_owned(), free_at, confirmed, was_locked: false };
-        self.names.insert(name.clone(), seen);
+        let seen = Sighting {
+            write_id: write_id.to_owned(),
+            free_at,
+            seen_at: now,
+            other: None,
+            confirmed: self.names.get(name).and_then(|seen| seen.confirmed),
+            was_locked: false,
+        };
+        self.names.entry(name.clone()).insert_entry(seen).into_mut()
     }
 
     pub(crate) fn forget(&mut self, name: &LeaseName) {

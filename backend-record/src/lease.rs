@@ -9,6 +9,7 @@ use leasehold_core::{
 };
 
 use crate::call::{Call, Client, Raw, Slot};
+use crate::expiry::Vanished;
 use crate::format::{Data, Lease, Revoked, StoredOwner, StoredToken};
 use crate::store::Foreign;
 
@@ -19,6 +20,8 @@ pub(crate) struct Seen {
     /// `None` if the name has never had a token.
     pub(crate) record: Option<Record>,
     pub(crate) now: BootTime,
+    /// The token of a grant that has just vanished, perhaps through a release and `gc`.
+    pub(crate) vanished: Option<Token>,
 }
 
 impl Seen {
@@ -71,23 +74,32 @@ impl Call<'_> {
         let mut slot: Slot<Lease> = self.decode(raw)?;
         let read = slot.timing;
         let mut countdowns = vec![slot.data.countdown()];
+        let write_id = slot.write_id.clone();
         if let Some(foreign) = &foreign {
             // Our holder may not know yet that it was displaced, so its countdown continues.
             (slot.data.owner, slot.write_id) = (None, slot.version.clone().unwrap_or_default());
             countdowns.push((foreign.since_us.unwrap_or(u64::MAX), foreign.ttl));
         }
         countdowns.retain(|(_, ttl)| !ttl.is_zero());
-        let mut expires = BootTime::ZERO;
+        let (mut expires, mut vanished) = (BootTime::ZERO, None);
         if let Some(longest) = countdowns.iter().map(|(_, ttl)| *ttl).max() {
-            let free_at = self.client.sightings.lock().free_at(name, &slot.write_id, &countdowns, read);
+            let token = slot.data.token.filter(|_| foreign.is_none()).map(|token| token.0);
+            let free_at =
+                self.client.sightings.lock().free_at(name, &slot.write_id, &countdowns, token, read);
             // A read that was sent earlier may have missed a renewal.
             if read.sent < free_at {
                 expires = free_at.clamp(read.replied + Duration::from_nanos(1), read.replied + longest);
             }
+        } else {
+            vanished = self.client.sightings.lock().note_free(name, &write_id, read);
         }
         let lease = &slot.data;
-        let record = match foreign {
-            Some(foreign) if !foreign.ttl.is_zero() && expires > BootTime::ZERO => {
+        let record = match (foreign, vanished) {
+            (_, Some(Vanished { token, kept_until: Some(until) })) => {
+                let expires = until.max(read.replied + Duration::from_nanos(1));
+                Some(Record { owner: None, token, expires, acquired_unix_ms: 0, info: HolderInfo::default() })
+            }
+            (Some(foreign), _) if !foreign.ttl.is_zero() && expires > BootTime::ZERO => {
                 Some(record_of(&foreign, expires))
             }
             _ => lease.token.map(|token| Record {
@@ -98,7 +110,8 @@ impl Call<'_> {
                 info: HolderInfo::from_json(&lease.info),
             }),
         };
-        Ok(Seen { name: name.clone(), slot, record, now: read.replied })
+        let vanished = vanished.filter(|it| it.kept_until.is_none()).map(|it| it.token);
+        Ok(Seen { name: name.clone(), slot, record, now: read.replied, vanished })
     }
 
     pub(crate) async fn look(&mut self, name: &LeaseName) -> Result<Seen, BackendError> {
@@ -116,7 +129,12 @@ impl Call<'_> {
         seen.put(&record);
         let is_written = self.swap(&mut seen.slot).await?;
         if is_written {
-            self.client.sightings.lock().insert(&seen.name, &seen.slot.write_id, record.expires, seen.now);
+            self.client.sightings.lock().note_written(
+                &seen.name,
+                &seen.slot.write_id,
+                record.expires,
+                seen.now,
+            );
         }
         Ok(is_written)
     }

@@ -155,7 +155,12 @@ impl Call<'_> {
 
     fn renewed(&self, written: &Staged, renewals: &[Renewal]) -> Answer {
         let (renewal, now) = (&renewals[written.at], self.client.context.now());
-        self.client.sightings.lock().insert(&renewal.claim.name, &written.write_id, written.expires, now);
+        self.client.sightings.lock().note_written(
+            &renewal.claim.name,
+            &written.write_id,
+            written.expires,
+            now,
+        );
         self.client.note_renewed(&Lease::key(&renewal.claim.name), renewal);
         Ok(RenewAnswer::renewed(renewal))
     }
