@@ -97,7 +97,13 @@ impl Call<'_> {
             }
             // The cached epoch is too high if the store has lost its data.
             self.announce_epoch(grant.token, after.epoch).await?;
-            client.sightings.lock().confirm(name, owner, grant.token);
+            let is_plain = !request.is_joint && seen.slot.data.revoked.is_none();
+            client.sightings.lock().confirm(
+                name,
+                owner,
+                grant.token,
+                seen.slot.version.take().filter(|_| is_plain),
+            );
             if !request.is_joint {
                 client.watch.hold(&seen.slot.key, owner, request.store_ttl);
             }

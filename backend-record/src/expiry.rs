@@ -12,6 +12,10 @@ const SIGHTINGS_MAX: usize = 16_384;
 /// The store's clock may gain one part in this many on the boot clock before that counts as a jump.
 const DRIFT_PARTS: u32 = 1_000;
 
+/// For this long after its acquire, a release needs no read. The acquire's reads then vouch for the server: a later write
+/// could reach one that has become a replica.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+
 /// When a read happened.
 #[derive(Clone, Copy)]
 pub(crate) struct Timing {
@@ -30,6 +34,8 @@ struct Sighting {
     other: Option<(Token, Duration)>,
     /// The grant that this client has checked against the floor and returned.
     confirmed: Option<(OwnerId, Token)>,
+    /// The version of that grant, until it is renewed, if a release would keep nothing else of the record.
+    version: Option<String>,
     /// Whether the store has refused to replace this write.
     was_locked: bool,
 }
@@ -173,6 +179,7 @@ impl Sightings {
             seen_at: now,
             other: None,
             confirmed: self.names.get(name).and_then(|seen| seen.confirmed),
+            version: None,
             was_locked: false,
         };
         self.names.entry(name.clone()).insert_entry(seen).into_mut()
@@ -182,10 +189,28 @@ impl Sightings {
         self.names.remove(name);
     }
 
-    pub(crate) fn confirm(&mut self, name: &LeaseName, owner: OwnerId, token: Token) {
+    pub(crate) fn confirm(
+        &mut self,
+        name: &LeaseName,
+        owner: OwnerId,
+        token: Token,
+        version: Option<String>,
+    ) {
         if let Some(seen) = self.names.get_mut(name) {
-            seen.confirmed = Some((owner, token));
+            (seen.confirmed, seen.version) = (Some((owner, token)), version);
         }
+    }
+
+    /// The token and version of the grant that this client has just made for `owner`. Only one call gets them.
+    pub(crate) fn take_fresh(
+        &mut self,
+        name: &LeaseName,
+        owner: OwnerId,
+        now: BootTime,
+    ) -> Option<(Token, String)> {
+        let seen = self.names.get_mut(name).filter(|seen| now.since(seen.seen_at) < FRESH_FOR)?;
+        let (_, token) = seen.confirmed.filter(|(confirmed, _)| *confirmed == owner)?;
+        Some((token, seen.version.take()?))
     }
 
     pub(crate) fn note_locked(&mut self, name: &LeaseName) {

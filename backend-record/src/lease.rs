@@ -9,7 +9,7 @@ use leasehold_core::{
 };
 
 use crate::call::{Call, Client, Raw, Slot};
-use crate::expiry::Vanished;
+use crate::expiry::{Timing, Vanished};
 use crate::format::{Data, Lease, Revoked, StoredOwner, StoredToken};
 use crate::store::Foreign;
 
@@ -159,8 +159,27 @@ impl Call<'_> {
         Ok(())
     }
 
+    /// What a release needs of a grant that this client has just written, which saves it the read.
+    fn recall(&self, claim: &Claim) -> Option<Seen> {
+        let now = self.client.context.now();
+        let (token, version) = self.client.sightings.lock().take_fresh(&claim.name, claim.owner, now)?;
+        let slot = Slot {
+            key: Lease::key(&claim.name),
+            version: Some(version),
+            write_id: String::new(),
+            data: Lease { token: Some(StoredToken(token)), ..Lease::default() },
+            timing: Timing { sent: now, replied: now, store_us: 0 },
+        };
+        Some(Seen { name: claim.name.clone(), slot, record: None, now, vanished: None })
+    }
+
     pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         self.client.watch.let_go(&Lease::key(&request.claim.name), request.claim.owner);
+        if let Some(mut seen) = self.recall(&request.claim).filter(|_| request.keep_for.is_zero())
+            && self.vacate(&mut seen).await?
+        {
+            return Ok(Released::Released);
+        }
         loop {
             let mut seen = self.look(&request.claim.name).await?;
             let (released, write) = Record::release(seen.record.clone(), request, seen.now);

@@ -54,6 +54,21 @@ async fn an_acquire_takes_three_requests_and_a_renewal_and_a_release_two() {
 }
 
 #[tokio::test]
+async fn the_release_of_a_brief_hold_takes_one_request_and_keeps_the_token() {
+    for (held, requests) in [(Duration::from_millis(999), 1), (Duration::from_secs(1), 2)] {
+        let world = World::unqueued();
+        let client = world.client().await;
+        let grant = granted(client.acquire(&world.request()).await).expect("free");
+        world.clock.advance(held);
+        world.store.contents.lock().requests = 0;
+        client.release(&ReleaseRequest::new(grant.claim(), world.clock.now())).await.expect("released");
+        assert_eq!(world.store.contents.lock().requests, requests);
+        let seen = world.client().await.inspect(&name()).await.expect("readable");
+        assert_eq!((seen.free_in, seen.token_floor), (None, Some(grant.token)));
+    }
+}
+
+#[tokio::test]
 async fn batches_and_scans_outlast_the_timeout_while_the_store_answers() {
     let world = World::unqueued();
     let (client, mut renewals) = (world.client().await, Vec::new());
