@@ -148,6 +148,9 @@ impl Need {
             Need::READERS => declared(has_readers(backend), "the store has no shared locks"),
             Need::JITTER if harness.control().offers(jittery::JITTER).is_ok() => Ok(()),
             Need::JITTER => Need::Link.met(harness, backend),
+            Need::SIZE if backend.facets().admin.is_some_and(|admin| !admin.can_delete()) => {
+                Err("the store never deletes a record".to_owned())
+            }
             Need::SIZE => {
                 declared(harness.control().has_size(), "the harness cannot measure the store's size")
             }

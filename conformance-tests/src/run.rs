@@ -342,6 +342,10 @@ impl Run {
             (_, None) => self.run(case),
         };
         let outcome = row.outcome.clone();
+        // The report comes only when all cases have ended, which takes minutes in this group.
+        if let (true, Outcome::Failed(why)) = (endurance::includes(case), &outcome) {
+            say(std::io::stderr(), &format!("{}/{}: {why}\n", self.presence.harness.name(), case.name));
+        }
         self.rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
         completion(outcome)
     }

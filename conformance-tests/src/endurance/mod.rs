@@ -11,6 +11,7 @@ pub(crate) mod jittery;
 pub(crate) mod site;
 mod sizes;
 mod table;
+pub(crate) mod turn;
 
 pub(crate) use control::NoControl;
 pub use control::{Condition, Misconduct, ServerControl};
@@ -20,7 +21,7 @@ pub use table::CASES;
 /// What a run says before it begins.
 pub const NOTICE: &str = "the endurance group needs a server of its own: it takes several minutes, and uses up the \
                           server's connections";
-/// The default timeout of one case. One of them runs the whole ordinary suite.
+/// The default timeout of one case. One of them runs most of the ordinary suite.
 pub const CASE_LIMIT: Duration = Duration::from_secs(600);
 /// How long an outage lasts.
 pub const OUTAGE: Duration = Duration::from_secs(10);

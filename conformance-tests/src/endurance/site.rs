@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendContext, BackendError, Lease, LeaseBackend, LeaseClient, LeaseName, ManualClock, Watchdog,
+    BackendContext, BackendError, BootTime, Lease, LeaseBackend, LeaseClient, LeaseName, ManualClock,
+    Watchdog,
 };
 use leasehold_fault_proxy::{Direction, Framing, Proxy};
 
@@ -112,9 +113,8 @@ impl Site {
         done.unwrap_or_else(|| Err(Failed::timing(format!("{what}: not within {limit:?}"))))
     }
 
-    /// Waits until the lease has been renewed once more, and fails if it is lost instead.
-    pub(crate) async fn renewed(&self, lease: &Lease) -> Result<(), Failed> {
-        let before = lease.valid_until();
+    /// Waits until a renewal has moved the lease's deadline from `before`, and fails if it is lost instead.
+    pub(crate) async fn renewed(&self, lease: &Lease, before: Option<BootTime>) -> Result<(), Failed> {
         while lease.valid_until() == before && lease.check().is_ok() {
             self.sleep(LOOK_EVERY).await;
         }

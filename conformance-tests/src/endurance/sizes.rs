@@ -18,8 +18,10 @@ pub struct Sizes {
     pub readers: usize,
     /// Permits in one call.
     pub permits: u32,
-    /// Clients that wait for one name.
+    /// Clients that wait at the same time.
     pub waiting_clients: usize,
+    /// The most of those that wait for the same name.
+    pub waiters_per_name: usize,
     /// Clients that read one name, 70 ms away.
     pub reading_clients: usize,
     /// Single-use names for each primitive.
@@ -37,6 +39,7 @@ impl Sizes {
             readers: 100,
             permits: 800,
             waiting_clients: 200,
+            waiters_per_name: 200,
             reading_clients: 40,
             names: 200,
             is_small: false,
@@ -54,6 +57,7 @@ impl Sizes {
             readers: 30,
             permits: 160,
             waiting_clients: 12,
+            waiters_per_name: 8,
             reading_clients: 8,
             names: 10,
             is_small: true,
@@ -64,8 +68,11 @@ impl Sizes {
     pub fn of(profile: &Profile) -> Self {
         let full = Sizes::full();
         match profile.name {
-            // Every renewal is an HTTP request.
-            "k8s" | "s3" => Sizes { leases: 1_000, names: 50, ..full },
+            // Every read and write of a record is an HTTP request. A set of permits is renewed as a whole, with two for each
+            // permit. Each reader that leaves reads the slots of all others, and each waiter reads after every hand-over.
+            "k8s" | "s3" => {
+                Sizes { leases: 1_000, readers: 50, permits: 200, waiters_per_name: 40, names: 50, ..full }
+            }
             // Every lease has a connection. A client opens 64, and the permits share the server with other cases.
             "postgres-advisory" => Sizes { leases: 60, too_many_leases: 100, permits: 16, ..full },
             // The server takes 60 connections from one address, and all clients of a run have the same.

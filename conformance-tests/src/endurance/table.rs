@@ -5,30 +5,27 @@ use crate::cases::endurance::{capacity, crowd, distance, growth, outage};
 use crate::{Case, Need};
 
 /// So many cases at the top of the table mostly sleep, and run together. Each of the others has the server to itself.
+/// Those that sleep lie between those that need a [turn](super::turn), so that other runs get theirs meanwhile.
 pub(crate) const TOGETHER: usize = 4;
 
 /// The cases of the endurance group. None of them is in [`crate::CASES`].
 #[rustfmt::skip]
 pub const CASES: &[Case] = cases! {
-    "endurance/jitter_causes_no_safety_failure" needs [Need::JITTER] proven_by []
-        => distance::jitter_causes_no_safety_failure;
     "endurance/slow_store_keeps_its_holder" needs [] proven_by []
         => distance::slow_store_keeps_its_holder;
     "endurance/many_readers_are_kept" needs [Need::READERS] proven_by []
         => capacity::many_readers_are_kept;
     "endurance/many_permits_are_kept" needs [Need::Fenced] proven_by []
         => capacity::many_permits_are_kept;
+    "endurance/tokens_rise_after_a_clean_up" needs [Need::Admin] proven_by []
+        => growth::tokens_rise_after_a_clean_up;
 
     "endurance/many_leases_are_kept" needs [] proven_by []
         => capacity::many_leases_are_kept;
     "endurance/overload_costs_only_the_excess" needs [] proven_by []
         => capacity::overload_costs_only_the_excess;
-    "endurance/waiting_clients_leave_room" needs [] proven_by []
-        => crowd::waiting_clients_leave_room;
     "endurance/reading_clients_leave_room" needs [Need::READERS] proven_by []
         => crowd::reading_clients_leave_room;
-    "endurance/tokens_rise_after_a_clean_up" needs [Need::Admin] proven_by []
-        => growth::tokens_rise_after_a_clean_up;
     "endurance/single_use_names_leave_nothing" needs [Need::Admin, Need::SIZE] proven_by []
         => growth::single_use_names_leave_nothing;
     "endurance/denials_end_nobody" needs [Need::DENIAL] proven_by []
@@ -39,4 +36,8 @@ pub const CASES: &[Case] = cases! {
         => outage::blocked_writes_end_nobody;
     "endurance/restart_ends_nobody" needs [Need::RESTART] proven_by []
         => outage::restart_ends_nobody;
+    "endurance/waiting_clients_leave_room" needs [] proven_by []
+        => crowd::waiting_clients_leave_room;
+    "endurance/jitter_causes_no_safety_failure" needs [Need::JITTER] proven_by []
+        => distance::jitter_causes_no_safety_failure;
 };

@@ -7,13 +7,16 @@ use leasehold_core::{
     AcquireRequest, Attempt, Claim, Lease, LeaseClient, OwnerId, RenewAnswer, Renewal, Settings,
 };
 
-use super::HOLD;
+use super::{FINISH_WITHIN, HOLD};
 use crate::case::{check, in_time, take};
 use crate::endurance::site::{Site, all_held, retire};
+use crate::endurance::turn;
 use crate::{Bench, Failed};
 
 /// How many tasks acquire at once.
 const TASKS: usize = 16;
+/// With more batches of renewals than this, holding the leases is a load of its own.
+const LIGHT_BATCHES_MAX: usize = 500;
 /// The distance at which a store that renews leases one by one cannot keep up.
 const FAR: Duration = Duration::from_millis(250);
 /// The largest batch whose renewal is timed.
@@ -24,11 +27,15 @@ const OVERLOAD_WORDS: [&str; 4] = ["leases", "renewals", "connections", "session
 /// One client at a distance keeps thousands of leases beyond their TTL.
 pub(crate) async fn many_leases_are_kept(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
+        let turn = turn::take().await?;
         let link = site.link(site.sizes.round_trip).await?;
         let client = link.client().await?;
         let acquires =
             stream::iter(0..site.sizes.leases).map(async |_| client.lock(site.name()).acquire().await);
-        let leases = acquires.buffer_unordered(TASKS).try_collect().await?;
+        let acquires = async { Ok(acquires.buffer_unordered(TASKS).try_collect::<Vec<_>>().await?) };
+        let leases = site.within("all leases are granted", FINISH_WITHIN, acquires).await?;
+        let batches = leases.len() / client.profile().batch_max.max(1);
+        let _turn = turn.filter(|_| batches > LIGHT_BATCHES_MAX);
         keep(site, &client, "leases", leases).await
     })
     .await
@@ -37,11 +44,14 @@ pub(crate) async fn many_leases_are_kept(bench: Bench) -> Result<(), Failed> {
 /// One client at a distance keeps many read locks of one name beyond their TTL.
 pub(crate) async fn many_readers_are_kept(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
+        let turn = turn::take().await?;
         let link = site.link(site.sizes.round_trip).await?;
         let client = link.client().await?;
         let lock = client.lock(site.name()).shared();
         let acquires = stream::iter(0..site.sizes.readers).map(|_| lock.acquire());
-        let readers = acquires.buffer_unordered(TASKS).try_collect().await?;
+        let acquires = async { Ok(acquires.buffer_unordered(TASKS).try_collect::<Vec<_>>().await?) };
+        let readers = site.within("all readers are granted", FINISH_WITHIN, acquires).await?;
+        drop(turn);
         keep(site, &client, "readers", readers).await
     })
     .await
@@ -50,9 +60,11 @@ pub(crate) async fn many_readers_are_kept(bench: Bench) -> Result<(), Failed> {
 /// One call at a distance gets hundreds of permits, and keeps them beyond their TTL.
 pub(crate) async fn many_permits_are_kept(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
+        let turn = turn::take().await?;
         let link = site.link(site.sizes.round_trip).await?;
         let (client, permits) = (link.client().await?, site.sizes.permits);
         let all = client.lock(site.name()).limit(permits).permits(permits).wait(HOLD).acquire().await?;
+        drop(turn);
         keep(site, &client, "sets of permits", vec![all]).await
     })
     .await
@@ -79,6 +91,7 @@ pub(crate) async fn overload_costs_only_the_excess(bench: Bench) -> Result<(), F
 
         // From nearby, because a distant store would limit the acquires instead.
         link.set_round_trip(Duration::ZERO).await?;
+        let turn = turn::take().await?;
         let all = site.sizes.too_many_leases;
         let acquires = stream::iter(0..all).map(async |_| client.lock(site.name()).try_acquire().await);
         let (mut leases, mut causes) = (Vec::new(), Vec::new());
@@ -89,6 +102,7 @@ pub(crate) async fn overload_costs_only_the_excess(bench: Bench) -> Result<(), F
             }
         }
         link.set_round_trip(FAR).await?;
+        drop(turn);
         // The first round of renewals has a whole TTL, so a collapse shows only in the second.
         site.sleep(HOLD + Settings::TTL / 2).await;
         let lost = leases.iter().filter(|lease| lease.check().is_err());

@@ -9,10 +9,11 @@ use tokio::sync::{Barrier, watch};
 
 use super::{FINISH_WITHIN, HOLD, give_way, take_a_turn};
 use crate::endurance::site::{Link, Site, all_held, retire};
+use crate::endurance::turn;
 use crate::{Bench, Failed};
 
-/// Between the starts of two clients.
-const STAGGER: Duration = Duration::from_millis(50);
+/// Between the starts of two clients. Two hundred arrive before a holder's first renewal.
+const STAGGER: Duration = Duration::from_millis(40);
 /// At this distance the calls of readers overlap, so that each client fills its pool.
 const READERS_ROUND_TRIP: Duration = Duration::from_millis(70);
 /// How often the application logs in, a second apart.
@@ -21,14 +22,21 @@ const LOGINS: u32 = 5;
 /// Hundreds of waiting clients cost no holder its lease, leave connections for others, and are all served.
 pub(crate) async fn waiting_clients_leave_room(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
+        let _turn = turn::take().await?;
         let link = site.link(Duration::ZERO).await?;
-        let (holder, name, is_taken) = (link.client().await?, site.name(), AtomicBool::new(true));
-        let lease = holder.lock(&name).try_acquire().await?;
+        let holder = link.client().await?;
+        let count = site.sizes.waiting_clients.div_ceil(site.sizes.waiters_per_name.max(1));
+        let names: Vec<_> = (0..count).map(|_| (site.name(), AtomicBool::new(true))).collect();
+        let mut leases = Vec::new();
+        for (name, _) in &names {
+            leases.push(holder.lock(name).try_acquire().await?);
+        }
         let bystander = holder.lock(site.name()).try_acquire().await?;
         let arrived = Barrier::new(site.sizes.waiting_clients + 1);
-        let waiter = async |nth| {
+        let waiter = async |nth: usize| {
+            let (name, is_taken) = &names[nth % count];
             let client = arrive(site, &link, nth).await?;
-            let ((), ()) = tokio::try_join!(take_a_turn(&client, &name, &is_taken), async {
+            let ((), ()) = tokio::try_join!(take_a_turn(&client, name, is_taken), async {
                 arrived.wait().await;
                 Ok(())
             })?;
@@ -37,8 +45,11 @@ pub(crate) async fn waiting_clients_leave_room(bench: Bench) -> Result<(), Faile
         };
         let holding = async {
             site.within("all waiters connect", HOLD * 2, async { Ok(arrived.wait().await) }).await?;
-            has_room(site, &link, &lease).await?;
-            give_way(lease, &is_taken).await
+            has_room(site, &link, &leases).await?;
+            for (lease, (_, is_taken)) in leases.into_iter().zip(&names) {
+                give_way(lease, is_taken).await?;
+            }
+            Ok::<_, Failed>(())
         };
         let all =
             async { tokio::try_join!(try_join_all((0..site.sizes.waiting_clients).map(waiter)), holding) };
@@ -64,7 +75,8 @@ pub(crate) async fn reading_clients_leave_room(bench: Bench) -> Result<(), Faile
         };
         let holding = async {
             arrived.wait().await;
-            let (room, ()) = tokio::join!(has_room(site, &link, &bystander), site.sleep(HOLD));
+            let room = has_room(site, &link, std::slice::from_ref(&bystander));
+            let (room, ()) = tokio::join!(room, site.sleep(HOLD));
             may_leave.send_replace(true);
             room
         };
@@ -88,9 +100,9 @@ async fn leave(client: &LeaseClient, lease: Lease) -> Result<(), Failed> {
     Ok(())
 }
 
-/// While the crowd is there, a holder renews, the application logs in, and a new client gets another name.
-async fn has_room(site: &Site, link: &Link<'_>, lease: &Lease) -> Result<(), Failed> {
-    site.renewed(lease).await?;
+/// While the crowd is there, the application logs in, a new client gets another name, and the holders renew.
+async fn has_room(site: &Site, link: &Link<'_>, leases: &[Lease]) -> Result<(), Failed> {
+    let deadlines: Vec<_> = leases.iter().map(Lease::valid_until).collect();
     for _ in 0..LOGINS {
         site.sleep(Duration::from_secs(1)).await;
         site.hook(async |control| {
@@ -99,6 +111,9 @@ async fn has_room(site: &Site, link: &Link<'_>, lease: &Lease) -> Result<(), Fai
         .await?;
         let newcomer = link.client().await?;
         leave(&newcomer, newcomer.lock(site.name()).try_acquire().await?).await?;
+    }
+    for (lease, before) in leases.iter().zip(deadlines) {
+        site.renewed(lease, before).await?;
     }
     Ok(())
 }

@@ -12,8 +12,9 @@ use crate::{Bench, Failed, FailureKind, Outcome, Suite};
 const SLOW: Duration = Duration::from_millis(1_500);
 /// Behind jitter, an ordinary case takes longer than usual.
 const JITTERED_CASE_LIMIT: Duration = Duration::from_secs(180);
-/// Leaves connections for the endurance cases that run beside this one.
-const AT_ONCE_MAX: usize = 6;
+/// Cases that take much of the processors' time, and to which a late reply adds nothing. Those of names and settings depend
+/// on no timing. The model discards each sequence that falls behind real time, and the last case repeats for every poll.
+const NOT_JITTERED: [&str; 4] = ["name/", "config/", "model/", "cancel/dropped_at_every_poll"];
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
 /// The case of a small run: it depends on two clients' views of one expiry.
 const SMALL_FILTER: &str = "renew/expired_grant_is_not_revived";
@@ -41,14 +42,13 @@ pub(crate) async fn jitter_causes_no_safety_failure(bench: Bench) -> Result<(), 
     let (harness, factory) = (bench.store(), bench.factory()?);
     let (proxy, rule) = harness.over_tcp().ok().map(|tcp| jittery::proxy(tcp.server())).transpose()?.unzip();
     let is_small = harness.control().sizes().is_some_and(|sizes| sizes.is_small);
-    let cases = Suite::chosen(if is_small { SMALL_FILTER } else { "" });
+    let mut cases = Suite::chosen(if is_small { SMALL_FILTER } else { "" });
+    cases.retain(|case| !NOT_JITTERED.iter().any(|prefix| case.name.starts_with(prefix)));
     let suite = Suite::new(move || Box::new(Jittery { inner: factory(), proxy: proxy.clone() }));
     let suite = suite.map_err(Failed::new)?.limited_to(JITTERED_CASE_LIMIT);
     let (mut rows, never) = (Vec::new(), AtomicBool::new(false));
     // This blocks the case's thread, on which nothing else runs.
-    suite.run(&cases, harness.cases_at_once().min(AT_ONCE_MAX), bench.stop().unwrap_or(&never), |row| {
-        rows.push(row)
-    });
+    suite.run(&cases, harness.cases_at_once(), bench.stop().unwrap_or(&never), |row| rows.push(row));
     suite.clean_up(CLEAN_UP_LIMIT);
     bench.go_on()?;
 

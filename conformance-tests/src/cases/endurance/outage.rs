@@ -76,12 +76,13 @@ async fn disturb(
     let lock = witness.lock(site.name());
     let context = site.context();
     let (tried, ()) = tokio::join!(context.timeout(OUTAGE / 2, lock.try_acquire()), site.sleep(OUTAGE));
+    let deadline = lease.valid_until();
     let seen = site.hook(async move |control| control.end(condition).await).await?;
     check!(
         !matches!(tried, Some(Ok(_))),
         "expected the harness's {condition:?} to prevent an acquire, but it was granted"
     );
-    site.renewed(lease).await?;
+    site.renewed(lease, deadline).await?;
     let dropped = own.ended_connections().saturating_sub(ended_before) + seen.dropped_connections;
     check!(
         dropped == 0 || condition == Condition::Restart,
