@@ -25,6 +25,13 @@ pub(crate) struct Part {
     pub(crate) run: fn(&Turn<'_>) -> Result<Done, String>,
 }
 
+impl Part {
+    /// The tier whose system packages it needs.
+    pub(crate) fn needs(&self) -> Tier {
+        if self.name == "endurance" { Tier::Default } else { self.tier }
+    }
+}
+
 /// What a part gets.
 pub(crate) struct Turn<'a> {
     pub(crate) tier: Tier,
@@ -274,21 +281,47 @@ fn released(turn: &Turn<'_>) -> Result<Done, String> {
 }
 
 /// The endurance group on each store and mode, with a server of its own.
+///
+/// Its cases mostly sleep, and take turns with their bursts, so all stores run at once. The jitter case is a steady load
+/// that would starve them. It runs afterwards, and excuses the timing failures that it causes itself.
 fn endurance(turn: &Turn<'_>) -> Result<Done, String> {
+    const JITTER: &str = "endurance/jitter_causes_no_safety_failure";
+    // The slowest come first.
     const DEPLOYMENTS: [&str; 10] =
-        ["sqlite", "redis", "postgres", "postgres-advisory", "etcd", "zk", "mysql", "k8s", "k8s-queue", "s3"];
-    let mut jobs = Vec::new();
-    for suite in turn.targets.up_to(Tier::Full).only(is_suite).build(turn.mark, turn.until)? {
-        for (name, _) in jobs::deployments(&suite)?.iter().filter(|(name, _)| DEPLOYMENTS.contains(&&**name))
-        {
-            let mut job = jobs::deployment(&suite, name);
-            job.name += " endurance";
-            job.command.arg("--endurance").args(turn.filter);
-            jobs.push(job);
+        ["k8s-queue", "k8s", "s3", "postgres-advisory", "zk", "etcd", "mysql", "postgres", "redis", "sqlite"];
+    let mut found = Vec::new();
+    let suites = turn.targets.up_to(Tier::Full).only(is_suite).build(turn.mark, turn.until)?;
+    for suite in &suites {
+        let names = jobs::deployments(suite)?;
+        let places = names.iter().filter_map(|(name, _)| DEPLOYMENTS.iter().position(|known| known == name));
+        found.extend(places.map(|place| (place, suite)));
+    }
+    found.sort_by_key(|(place, _)| *place);
+    let (mut sleeping, mut jittered) = (Vec::new(), Vec::new());
+    for (place, suite) in found {
+        let name = DEPLOYMENTS[place];
+        let job = |kind: &str| {
+            let mut job = jobs::deployment(suite, name);
+            job.name += kind;
+            job.command.arg("--endurance");
+            job
+        };
+        let mut rest = job(" endurance");
+        rest.command.args(["--skip", JITTER]).args(turn.filter);
+        // A case may wait for the turns of all other stores.
+        rest.command.env("LEASEHOLD_TEST_CASE_TIMEOUT", "1800");
+        rest.command.env("LEASEHOLD_TEST_LOAD_LOCK", target_dir().join("endurance.lock"));
+        // The filter may match only cases that this store skips.
+        rest.must_pass_a_test = turn.filter.is_none();
+        sleeping.push(rest);
+        // No proxy can stand in front of a file.
+        if name != "sqlite" && turn.filter.is_none_or(|filter| format!("{name}/{JITTER}").contains(filter)) {
+            let mut jitter = job(" jitter");
+            jitter.command.arg(JITTER);
+            jittered.push(jitter);
         }
     }
-    // Most cases hold leases for longer than the default TTL, and sleep meanwhile.
-    turn.run(jobs, 4).map(Done::Tests)
+    both(turn.run(sleeping, DEPLOYMENTS.len()), turn.run(jittered, 4))
 }
 
 /// Two at a time, since a cluster is three servers or more. Then one table of what each deployment guarantees.

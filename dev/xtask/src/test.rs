@@ -113,7 +113,7 @@ pub(crate) fn run(options: Options) -> Outcome {
     {
         needs::conda_servers()?;
     }
-    println!("{}", needs::install(parts.iter().map(|part| part.tier).fold(options.tier, Tier::max))?);
+    println!("{}", needs::install(parts.iter().map(|part| part.needs()).fold(options.tier, Tier::max))?);
     let mut rows = vec![["part", "took", "result"].map(str::to_owned).to_vec()];
     let (mut total, mut failures) = (Counts::default(), Vec::new());
     for part in parts {
