@@ -5,12 +5,13 @@ mod support;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
-use leasehold_conformance::endurance::ServerControl;
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_kubernetes::object_name;
-use leasehold_testkit::kubernetes::ADMIN_TOKEN;
+use leasehold_testkit::kubernetes::{ADMIN_TOKEN, USER};
 use leasehold_testkit::{Deployments, Tier};
 use serde_json::{Value, json};
 use support::{SERVER, config, create_namespace, lease_path, request};
@@ -84,7 +85,15 @@ impl OverTcp for Kubernetes {
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         self.created.get_or_init(|| create_namespace(&self.namespace)).await;
-        let mut config = config(&self.namespace, addr, &format!("token: {ADMIN_TOKEN}"));
+        // The administrator cannot be denied anything.
+        let token = if endurance::is_requested() {
+            static PERMITTED: OnceCell<()> = OnceCell::const_new();
+            PERMITTED.get_or_init(|| permit(true)).await;
+            USER
+        } else {
+            ADMIN_TOKEN
+        };
+        let mut config = config(&self.namespace, addr, &format!("token: {token}"));
         config.has_queue = self.has_queue;
         Ok(Arc::new(leasehold_kubernetes::connect(config, context).await?))
     }
@@ -114,8 +123,48 @@ impl FaultInjector for Kubernetes {
     }
 }
 
+/// Gives [`USER`] all rights or takes them away, and waits until the server acts on that.
+async fn permit(is_permitted: bool) {
+    const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    let binding = json!({
+        "metadata": {"name": USER},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": USER}],
+    });
+    let (status, said) = match is_permitted {
+        true => request("POST", BINDINGS, binding).await,
+        false => request("DELETE", &format!("{BINDINGS}/{USER}"), Value::Null).await,
+    };
+    assert!(matches!(status, 200 | 201), "{said}");
+    let leases = json!({"verb": "get", "group": "coordination.k8s.io", "resource": "leases"});
+    let (review, began) = (json!({"spec": {"user": USER, "resourceAttributes": leases}}), Instant::now());
+    loop {
+        let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let (_, said) = request("POST", path, review.clone()).await;
+        if said["status"]["allowed"] == is_permitted {
+            return;
+        }
+        assert!(began.elapsed() < Duration::from_secs(20), "the binding has no effect: {said}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 #[async_trait]
 impl ServerControl for Kubernetes {
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        if condition == Condition::Denial { Ok(()) } else { Err("the harness can only deny requests") }
+    }
+
+    async fn begin(&self, _: Condition) -> Result<(), String> {
+        permit(false).await;
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        permit(true).await;
+        Ok(Misconduct::default())
+    }
+
     fn has_size(&self) -> bool {
         true
     }

@@ -22,11 +22,21 @@ static SERVER: LazyLock<MysqlServer> = LazyLock::new(|| {
 /// So the cases share a table, and this many for isolated cases are created before the first one runs.
 const TABLES: usize = 96;
 
+/// The account of the endurance group. It has rights by table, because only those can be revoked from an open session.
+const USER: &str = "worker";
+
+fn grant(namespace: &str) {
+    SERVER.sql(&format!("GRANT ALL ON `{namespace}_records` TO {USER}@localhost"));
+}
+
 /// The namespace that stands for the one that the suite asks for.
 fn table_for(namespace: &str) -> String {
     static ASKED: Mutex<Vec<String>> = Mutex::new(Vec::new());
     let mut asked = ASKED.lock().expect("no panic");
     let at = asked.iter().position(|known| known == namespace).unwrap_or_else(|| {
+        if endurance::is_requested() {
+            grant(&format!("suite{}", asked.len()));
+        }
         asked.push(namespace.to_owned());
         asked.len() - 1
     });
@@ -38,6 +48,7 @@ fn main() -> ExitCode {
         .with("mysql", Tier::Default, || {
             let create = |at| schema_sql(&Namespace::new(&format!("suite{at}")).expect("legal"));
             SERVER.sql(&(0..TABLES).map(create).collect::<String>());
+            SERVER.sql(&format!("CREATE USER {USER}@localhost"));
             suite(|| Box::new(Mysql { namespace: table_for("") }))
         })
         .run()
@@ -90,7 +101,8 @@ impl OverTcp for Mysql {
         context: BackendContext,
         addr: SocketAddr,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        let mut config = MysqlConfig::new(addr.ip().to_string(), "app", "root");
+        let user = if endurance::is_requested() { USER } else { "root" };
+        let mut config = MysqlConfig::new(addr.ip().to_string(), "app", user);
         (config.port, config.ssl_mode) = (addr.port(), Some(SslMode::Disable));
         config.namespace = Namespace::new(&self.namespace)?;
         Ok(Arc::new(leasehold_mysql::connect(config, context).await?))
@@ -135,10 +147,17 @@ async fn until_backup(is_running: bool) {
 #[async_trait]
 impl ServerControl for Mysql {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
-        if condition == Condition::BlockedWrites { Ok(()) } else { Err("the harness can only block writes") }
+        match condition {
+            Condition::Denial | Condition::BlockedWrites => Ok(()),
+            _ => Err("the harness can only deny requests or block writes"),
+        }
     }
 
-    async fn begin(&self, _: Condition) -> Result<(), String> {
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        if condition == Condition::Denial {
+            SERVER.sql(&format!("REVOKE ALL ON `{}_records` FROM {USER}@localhost", self.namespace));
+            return Ok(());
+        }
         // The lock lasts as long as its session.
         let backup = format!("FLUSH TABLES WITH READ LOCK; DO SLEEP({})", endurance::OUTAGE.as_secs());
         std::thread::spawn(move || SERVER.sql(&backup));
@@ -146,8 +165,11 @@ impl ServerControl for Mysql {
         Ok(())
     }
 
-    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
-        until_backup(false).await;
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        match condition {
+            Condition::Denial => grant(&self.namespace),
+            _ => until_backup(false).await,
+        }
         Ok(Misconduct::default())
     }
 

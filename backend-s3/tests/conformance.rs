@@ -1,11 +1,14 @@
 //! The conformance suite on MinIO.
 
+mod front;
+
 use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use leasehold_conformance::endurance::ServerControl;
+use front::Front;
+use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_s3::{Credentials, S3Config, Secret};
@@ -14,6 +17,8 @@ use leasehold_testkit::{Deployments, Tier};
 
 static SERVER: LazyLock<MinioServer> =
     LazyLock::new(|| MinioServer::start().unwrap_or_else(|error| panic!("cannot start the server: {error}")));
+/// Only the endurance group goes through it.
+static FRONT: LazyLock<Front> = LazyLock::new(|| Front::start(SERVER.addr()).expect("a port"));
 
 fn main() -> ExitCode {
     Deployments::default()
@@ -35,7 +40,7 @@ impl Harness for S3 {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        self.connect_at(context, SERVER.addr()).await
+        self.connect_at(context, self.server()).await
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
@@ -58,7 +63,7 @@ impl Harness for S3 {
 #[async_trait]
 impl OverTcp for S3 {
     fn server(&self) -> SocketAddr {
-        SERVER.addr()
+        if endurance::is_requested() { FRONT.addr } else { SERVER.addr() }
     }
 
     async fn connect_at(
@@ -101,14 +106,19 @@ impl FaultInjector for S3 {
 
 #[async_trait]
 impl ServerControl for S3 {
-    fn has_size(&self) -> bool {
-        true
+    fn offers(&self, condition: Condition) -> Result<(), &'static str> {
+        match condition {
+            Condition::Denial | Condition::Throttling => Ok(()),
+            _ => Err("the harness can only deny or throttle requests"),
+        }
     }
 
-    async fn size(&self) -> Result<u64, String> {
-        // One page of 1,000 keys is far above the size of a clean store.
-        let listing =
-            SERVER.request("GET", &format!("/{BUCKET}?list-type=2&prefix={}", self.prefix), &[], "");
-        Ok(listing.matches("<Key>").count() as u64)
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        FRONT.begin(condition);
+        Ok(())
+    }
+
+    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+        Ok(FRONT.end())
     }
 }

@@ -139,6 +139,10 @@ impl Postgres {
         std::ptr::eq(self.place, &POOLED)
     }
 
+    fn schema(&self) -> &str {
+        self.scratch.as_ref().map_or("leasehold", |(namespace, _)| namespace.as_str())
+    }
+
     fn table(&self) -> &'static str {
         match self.mode {
             Mode::Advisory => "leasehold.locks",
@@ -242,23 +246,49 @@ impl FaultInjector for Postgres {
     }
 }
 
+/// Waits until the session that blocks writes is, or is no longer, asleep with its lock.
+async fn until_blocking(server: &PostgresServer, is_blocking: bool) {
+    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let began = std::time::Instant::now();
+    while (server.sql(sessions) != "0") != is_blocking {
+        assert!(began.elapsed() < Duration::from_secs(30), "the lock was not taken or released");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 #[async_trait]
 impl ServerControl for Postgres {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
-            Condition::Restart if self.mode == Mode::Advisory => Err("a lease ends with its connection"),
-            Condition::Restart => Ok(()),
-            _ => Err("the harness can only restart the server"),
+            _ if self.mode == Mode::Advisory => Err("a lease ends with its connection"),
+            Condition::BlockedWrites | Condition::Restart => Ok(()),
+            _ => Err("the harness can only block writes or restart the server"),
         }
     }
 
-    async fn begin(&self, _: Condition) -> Result<(), String> {
-        self.place()?.server.stop();
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        let server = &self.place()?.server;
+        if condition == Condition::Restart {
+            server.stop();
+            return Ok(());
+        }
+        // As `CREATE INDEX` does.
+        let blocking = format!(
+            "SET statement_timeout = 0; BEGIN; LOCK TABLE {}.leases IN SHARE MODE; SELECT pg_sleep({}); COMMIT",
+            self.schema(),
+            endurance::OUTAGE.as_secs()
+        );
+        std::thread::spawn(move || server.sql(&blocking));
+        until_blocking(server, true).await;
         Ok(())
     }
 
-    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
-        self.place()?.server.restart().map_err(|e| e.to_string())?;
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        let server = &self.place()?.server;
+        match condition {
+            Condition::Restart => server.restart().map_err(|e| e.to_string())?,
+            _ => until_blocking(server, false).await,
+        }
         Ok(Misconduct::default())
     }
 
@@ -267,7 +297,7 @@ impl ServerControl for Postgres {
     }
 
     async fn size(&self) -> Result<u64, String> {
-        let namespace = self.scratch.as_ref().map_or("leasehold", |(namespace, _)| namespace.as_str());
+        let namespace = self.schema();
         let counts = ["leases", "locks", "fence", "fence_values"]
             .map(|it| format!("(SELECT count(*) FROM {namespace}.{it})"));
         let said = self.place()?.server.sql(&format!("SELECT {}", counts.join(" + ")));

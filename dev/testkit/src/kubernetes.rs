@@ -17,6 +17,8 @@ use crate::{Port, Proc, Scratch};
 pub const KUBERNETES: &str = "LEASEHOLD_TEST_KUBERNETES";
 /// The administrator's token.
 pub const ADMIN_TOKEN: &str = "dummy";
+/// A user who has no rights until a test binds a role to it. Its token is its name.
+pub const USER: &str = "unbound";
 /// The namespace whose requests [`KubeServer::audited`] returns.
 pub const AUDITED: &str = "audited";
 
@@ -51,7 +53,7 @@ impl KubeServer {
         let (etcd, pki) = (EtcdServer::plain()?, Pki::new().map_err(failed)?);
         let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
         let files = [
-            ("tokens.csv", format!("{ADMIN_TOKEN},admin,1,system:masters\n")),
+            ("tokens.csv", format!("{ADMIN_TOKEN},admin,1,system:masters\n{USER},{USER},2\n")),
             ("audit.yaml", AUDIT_POLICY.to_owned()),
             ("admin", kubeconfig(&pki, port.addr(), &format!("token: {ADMIN_TOKEN}"))),
         ];
