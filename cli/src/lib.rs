@@ -14,70 +14,112 @@
 //!
 //! The Cargo features select the built-in stores, which `migrate` needs on the other side of a migration.
 
-// | module | what is in it |
-// |---|---|
-// | `args` | the command line |
-// | `usage` | parses it, and reports usage errors |
-// | `help` | help layout, examples, completions, man pages |
-// | `config` | which store: flag, variable, files |
-// | `timing`, `progress` | how long a command may take; what a terminal shows meanwhile |
-// | `exit` | the one table of exit codes |
-// | `run` | `leasehold run`: wrapper, guardian, process tree |
-// | `admin` | list, inspect, force-release, check, fence, init, epoch |
-// | `gc` | removes unused records |
-// | `doctor` | what is wrong with a store's set-up |
-// | `step` | one step of a shell job |
-// | `period` | shows and resets the record of a periodic job |
-// | `explain` | codes, ids and the tables of the book |
-// | `migrate` | moves a fleet to another store |
-// | `conformance` | the suite against somebody's own server |
-// | `watch` | a line for every change |
-// | `revoke`, `supervise`, `top` | asks for a lease back; watches over holders; shows them |
-// | `trail` | who held what, and how it ended |
-// | `show` | leases for people and for machines |
-
-// Much of the shared code has no caller without `run`. The Linux build finds what is really unused.
+// Much of the shared code has no caller without `job`. The Linux build finds what is really unused.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
 
-mod admin;
-mod args;
-mod config;
-mod conformance;
-mod connect;
-mod doctor;
-mod duration;
-mod exit;
-mod explain;
-mod gc;
-mod help;
-mod job_env;
-mod limit;
-mod migrate;
-mod period;
-mod pin;
-mod progress;
-mod revoke;
-#[cfg_attr(not(target_os = "linux"), path = "run/unsupported.rs")]
-mod run;
-mod schema;
-mod show;
-mod step;
-mod supervise;
+mod commands;
+mod context;
+#[cfg_attr(not(target_os = "linux"), path = "job/unsupported.rs")]
+mod job;
+mod output;
 mod sys;
-mod text;
-mod timing;
-mod toml_file;
-mod top;
-mod trail;
-mod usage;
-mod watch;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use args::{Cli, Command, EpochCommand};
-use connect::Target;
-use exit::{Ending, Exit, Failure};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use leasehold::Registry;
+
+use context::connect::Target;
+use context::{config, registry};
+use job::args::RunArgs;
+use job::behind::Behind;
+use output::duration::parse_positive;
+use output::exit::{Ending, Exit, Failure};
+use output::{help, usage};
+
+/// Run commands under distributed leases, and manage those leases.
+#[derive(Debug, Parser)]
+#[command(name = "leasehold", version, arg_required_else_help = true, subcommand_required = true)]
+struct Cli {
+    /// Store URL, connection string, or name from a configuration file [env: LEASEHOLD_STORE]
+    #[arg(long, global = true, value_name = "URL-OR-NAME", help_heading = "Global options")]
+    store: Option<String>,
+
+    /// Configuration file to read instead of ./leasehold.toml [env: LEASEHOLD_CONFIG]
+    #[arg(long, global = true, value_name = "FILE", help_heading = "Global options")]
+    config: Option<String>,
+
+    /// Timeout of one store operation, including retries. Each attempt gets 40% of it, at least 2s, unless the URL
+    /// sets op_timeout or connect_timeout. If given, it also limits a whole list, inspect, gc or epoch raise
+    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s", help_heading = "Global options")]
+    op_timeout: Duration,
+    #[arg(skip)]
+    is_timeout_given: bool,
+
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a command under a lease, and stop it if the lease is lost
+    Run(Box<RunArgs>),
+    /// Run a command while elected leader, and campaign again after a loss
+    #[command(mut_args(|arg| if arg.get_help_heading() == Some("Sharing") { arg.hide(true) } else { arg }))]
+    Elect(Box<RunArgs>),
+    /// List held leases
+    List(commands::list::ListArgs),
+    /// Show each holder of a name, with its mode, token and remaining time
+    Inspect(commands::inspect::InspectArgs),
+    /// Stream lease changes, one per line
+    Watch(commands::watch::WatchArgs),
+    /// Show past holders, as recorded by `run --history`
+    History(commands::history::HistoryArgs),
+    /// Draw the recorded history as an SVG
+    Timeline(commands::timeline::TimelineArgs),
+    /// Show the periods and keys that a periodic job has finished
+    Periods(commands::periods::PeriodsArgs),
+    /// Forget finished periods and keys, so that the job runs again
+    ResetPeriods(commands::reset_periods::ResetArgs),
+    /// Show a semaphore's limit, or change it while it is in use
+    Limit(commands::limit::LimitArgs),
+    /// Release another holder's lease, by token or fingerprint
+    ForceRelease(commands::force_release::ForceReleaseArgs),
+    /// Ask all current holders of a name to release it, and wait for them
+    Revoke(commands::revoke::RevokeArgs),
+    /// Report, revoke or force-release unhealthy holders by rules
+    Supervise(commands::supervise::SuperviseArgs),
+    /// Show a live view of leases, unhealthy ones first
+    Top(commands::top::TopArgs),
+    /// Check that the lease is still held with this token
+    Check(commands::check::CheckArgs),
+    /// Record a fencing token, and reject a stale one
+    Fence(commands::fence::FenceArgs),
+    /// Run one step of a `run --steps` job unless it is done
+    Step(commands::step::StepArgs),
+    /// Create the store's schema, or print its SQL
+    Init(commands::init::InitArgs),
+    /// Manage the fencing token epoch
+    #[command(subcommand)]
+    Epoch(commands::epoch::EpochCommand),
+    /// Delete the records of free leases; tokens keep increasing
+    Gc(commands::gc::GcArgs),
+    /// Move running clients to another store without double grants
+    Migrate(commands::migrate::MigrateArgs),
+    /// Run the conformance suite, using temporary lease names
+    Conformance(commands::conformance::ConformanceArgs),
+    /// Check connectivity, permissions, settings, latency and clock
+    Doctor(commands::doctor::DoctorArgs),
+    /// Explain an exit code or a `doctor` finding
+    Explain(commands::explain::ExplainArgs),
+    /// Print a shell completion script
+    Completions(commands::completions::CompletionsArgs),
+    /// Print the man page
+    Man(commands::man::ManArgs),
+}
 
 /// Runs the program on this process's arguments, with the stores of `registry`, and returns its exit code.
 ///
@@ -88,17 +130,17 @@ use leasehold::Registry;
 pub fn main(registry: Registry) -> ExitCode {
     // Before anything else: a guardian is small and quick to start.
     #[cfg(target_os = "linux")]
-    if std::env::args_os().nth(1).is_some_and(|word| word == run::guardian::WORD) {
-        return run::guardian::main();
+    if std::env::args_os().nth(1).is_some_and(|word| word == job::guardian::WORD) {
+        return job::guardian::main();
     }
-    connect::REGISTRY.get_or_init(|| registry);
-    let (behind, words) = match run::behind::Behind::take(std::env::args_os().collect()) {
+    registry::REGISTRY.get_or_init(|| registry);
+    let (behind, words) = match Behind::take(std::env::args_os().collect()) {
         Ok(taken) => taken,
         // The front is gone before anything began.
         Err(_) => return ExitCode::from(Exit::Internal.code()),
     };
     // A panic is a fault of ours and has its code; the guardian ends the command when we are gone.
-    let ending = std::panic::catch_unwind(|| match usage::parse(words) {
+    let ending = std::panic::catch_unwind(|| match parse(words) {
         Ok(cli) => dispatch(cli, behind).unwrap_or_else(Failure::report),
         Err(e) => usage::report(&e),
     })
@@ -107,6 +149,17 @@ pub fn main(registry: Registry) -> ExitCode {
         sys::die_of(signal);
     }
     ExitCode::from(ending.code())
+}
+
+/// The complete definition of the command line.
+fn command() -> clap::Command {
+    help::laid_out(Cli::command().mut_subcommands(usage::with_both_json_flags))
+}
+
+fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
+    let matches = command().try_get_matches_from(words)?;
+    let is_timeout_given = matches.value_source("op_timeout") == Some(ValueSource::CommandLine);
+    Ok(Cli { is_timeout_given, ..Cli::from_arg_matches(&matches)? })
 }
 
 /// `doctor` is not among these commands: it acquires a lease.
@@ -120,14 +173,14 @@ fn only_reads(command: &Command) -> bool {
         | Command::History(_)
         | Command::Timeline(_)
         | Command::Periods(_) => true,
-        Command::Init(args) => args.print,
+        Command::Init(args) => args.only_reads(),
         Command::Limit(args) => args.only_reads(),
-        Command::Migrate(args) => migrate::only_reads(args),
+        Command::Migrate(args) => commands::migrate::only_reads(args),
         _ => false,
     }
 }
 
-fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Failure> {
+fn dispatch(cli: Cli, behind: Option<Behind>) -> Result<Ending, Failure> {
     if let Some(file) = cli.config {
         config::CONFIG_FLAG.get_or_init(|| file);
     }
@@ -138,50 +191,31 @@ fn dispatch(cli: Cli, behind: Option<run::behind::Behind>) -> Result<Ending, Fai
         is_timeout_given: cli.is_timeout_given,
     };
     match cli.command {
-        Command::Run(args) => Ok(run::run(target.store, target.op_timeout, *args, behind)),
-        Command::Elect(args) => {
-            let args = args::RunArgs { is_election: true, metrics_election: true, ..*args };
-            Ok(run::run(target.store, target.op_timeout, args, behind))
-        }
-        Command::Conformance(args) => conformance::run(target, &args),
-        Command::Migrate(args) => migrate::run(target, &args),
-        Command::Step(args) => step::run(target, &args),
-        Command::Doctor(args) => doctor::run(target, &args),
-        Command::Watch(args) => {
-            target.session(async |client, context| watch::run(client, context, &args).await)
-        }
-        Command::Revoke(args) => {
-            target.session(async |client, context| revoke::run(client, context, &args).await)
-        }
-        Command::Supervise(args) => supervise::run(target, &args),
-        Command::Top(args) => top::run(target, &args),
-        Command::History(args) => trail::list(target, &args),
-        Command::Timeline(args) => trail::timeline(target, &args),
-        Command::Limit(args) => target.session(async |client, _| limit::run(client, &args).await),
-        Command::Periods(args) => period::show(target, &args),
-        Command::ResetPeriods(args) => period::reset(target, &args),
-        Command::Completions { shell } => Ok(help::completions(shell)),
-        Command::Man { dir } => help::man(dir.as_deref()),
-        Command::Explain { word } => match explain::explain(&word) {
-            Some(text) => Ok(admin::print_line(text.trim_end())),
-            None => Err(Failure::usage(format_args!(
-                "{:?} is no exit code, no name of one and no id of `leasehold doctor`",
-                usage::redacted(&word)
-            ))),
-        },
-        Command::List(args) => {
-            timing::scan(target, async |client, context| admin::list(client, context, &args).await)
-        }
-        Command::Inspect(args) => timing::scan(target, async |client, _| admin::inspect(client, &args).await),
-        Command::ForceRelease(args) => {
-            admin::ask(target, async |client| admin::force_release(client, &args).await)
-        }
-        Command::Gc(args) => {
-            timing::scan(target, async |client, context| gc::run(client, context, &args).await)
-        }
-        Command::Check(args) => admin::check(target, args),
-        Command::Fence(args) => admin::fence(target, &args),
-        Command::Init(args) => admin::init(target, &args),
-        Command::Epoch(EpochCommand::Raise { above }) => admin::raise_epoch(target, above),
+        Command::Run(args) => Ok(commands::run::run(target, *args, behind)),
+        Command::Elect(args) => Ok(commands::elect::run(target, *args, behind)),
+        Command::List(args) => commands::list::run(target, &args),
+        Command::Inspect(args) => commands::inspect::run(target, &args),
+        Command::Watch(args) => commands::watch::run(target, &args),
+        Command::History(args) => commands::history::run(target, &args),
+        Command::Timeline(args) => commands::timeline::run(target, &args),
+        Command::Periods(args) => commands::periods::run(target, &args),
+        Command::ResetPeriods(args) => commands::reset_periods::run(target, &args),
+        Command::Limit(args) => commands::limit::run(target, &args),
+        Command::ForceRelease(args) => commands::force_release::run(target, &args),
+        Command::Revoke(args) => commands::revoke::run(target, &args),
+        Command::Supervise(args) => commands::supervise::run(target, &args),
+        Command::Top(args) => commands::top::run(target, &args),
+        Command::Check(args) => commands::check::run(target, args),
+        Command::Fence(args) => commands::fence::run(target, &args),
+        Command::Step(args) => commands::step::run(target, &args),
+        Command::Init(args) => commands::init::run(target, &args),
+        Command::Epoch(args) => commands::epoch::run(target, args),
+        Command::Gc(args) => commands::gc::run(target, &args),
+        Command::Migrate(args) => commands::migrate::run(target, &args),
+        Command::Conformance(args) => commands::conformance::run(target, &args),
+        Command::Doctor(args) => commands::doctor::run(target, &args),
+        Command::Explain(args) => commands::explain::run(&args),
+        Command::Completions(args) => Ok(commands::completions::run(command(), &args)),
+        Command::Man(args) => commands::man::run(command(), &args),
     }
 }

@@ -1,4 +1,4 @@
-//! What differs between Linux and macOS outside [`crate::run`], which exists only on Linux.
+//! What differs between Linux and macOS outside [`crate::job`], which exists only on Linux.
 
 #[cfg(not(unix))]
 compile_error!("the leasehold CLI needs Linux or macOS; on Windows, use the library or WSL");

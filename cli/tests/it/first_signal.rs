@@ -212,7 +212,7 @@ fn stop_and_continue_that_come_together_stop_nobody() {
     let bench = Bench::new();
     let proc = bench.start(&["j", "--", "sh", "-c", "echo $$ >pid; exec sleep 60"]);
     let pid: i32 = bench.written("pid").parse().expect("a pid");
-    // The CONT that thaws discards a pending TSTP. For two that were both caught, see the test in `run/process/signals.rs`.
+    // The CONT that thaws discards a pending TSTP. For two that were both caught, see the test in `job/process/signals.rs`.
     assert!(proc.freeze());
     assert!(proc.signal(Signal::TSTP));
     assert!(proc.thaw());

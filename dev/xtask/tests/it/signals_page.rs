@@ -2,12 +2,12 @@
 
 use crate::support::{exists, first_cells, quoted, read, root, table_rows};
 
-/// The page's short names: `file::function` in `cli/tests`, `run/file::function` in `cli/src`.
+/// The page's short names: `file::function` in `cli/tests`, `job/file::function` in `cli/src`.
 fn path_of(name: &str) -> Option<String> {
     let (file, function) = name.split_once("::")?;
     let is_there = |folder: &&str| root().join(format!("cli/{folder}/{file}.rs")).exists();
     let tests = ["tests/servers", "tests/long"].into_iter().find(is_there).unwrap_or("tests/it");
-    let folder = if file.starts_with("run/") { "src" } else { tests };
+    let folder = if file.starts_with("job/") { "src" } else { tests };
     Some(format!("cli/{folder}/{file}.rs::{function}"))
 }
 
@@ -37,7 +37,7 @@ fn every_line_about_signals_names_a_test_that_exists() {
 
 #[test]
 fn a_line_without_a_test_is_found() {
-    let page = "| what | test |\n|---|---|\n| a | `x::y` |\n| b | (as above) |\n| c | `run/x::z` |\n";
+    let page = "| what | test |\n|---|---|\n| a | `x::y` |\n| b | (as above) |\n| c | `job/x::z` |\n";
     let found = faults(page, |name| name == "cli/tests/it/x.rs::y");
-    assert_eq!(found, ["no test is named: b | (as above)", "no such test: cli/src/run/x.rs::z"]);
+    assert_eq!(found, ["no test is named: b | (as above)", "no such test: cli/src/job/x.rs::z"]);
 }

@@ -1,0 +1,114 @@
+//! `leasehold fence`: records a fencing token in the store or beside a file, and rejects a stale one.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use leasehold::{Fenced, FencedFile, FencedFileError, LeaseName, Token};
+
+use crate::context::connect::Target;
+use crate::context::job_env::token_of_job;
+use crate::context::timing::ask_store;
+use crate::context::values::{fenced_name, token};
+use crate::output::exit::{Ending, Exit, Failure, stale};
+
+/// Between two attempts to advance a fence.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+pub(crate) struct FenceArgs {
+    /// Name of the protected resource, usually the lease name
+    #[arg(value_name = "NAME", value_parser = fenced_name)]
+    name: LeaseName,
+    /// Fencing token [env: LEASEHOLD_TOKEN]
+    #[arg(long, value_name = "T", value_parser = token)]
+    token: Option<Token>,
+    /// Atomically replace FILE with stdin unless the token is stale. The high-water mark is kept in FILE.fence, not
+    /// in the store
+    #[arg(long, value_name = "FILE")]
+    replace: Option<PathBuf>,
+    /// Print nothing; only set the exit code
+    #[arg(short = 'q', long)]
+    quiet: bool,
+}
+
+pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failure> {
+    let token = args.token.map_or_else(token_of_job, Ok)?;
+    let (lease, quiet) = (&crate::context::job_env::lease(&args.name, token), args.quiet);
+    if crate::context::job_env::is_one_of_several(lease, token) {
+        return Err(Failure::usage(
+            "a job with several permits cannot be fenced: its token orders only the holders of its first permit. Use --permits 1, or an exclusive lease",
+        ));
+    }
+    // Under a permit, earlier releases used the name's own mark for `fence NAME`, and the permit's for `fence $LEASEHOLD_NAME`.
+    if let Some(path) = &args.replace {
+        // A file keeps its mark, whichever meaning of the job's name it was created under.
+        let given = lease.given();
+        let is_permit = given != *lease && crate::context::job_env::lease(&given, token) == *lease;
+        let other =
+            if *lease == args.name && crate::context::job_env::has_permit_names() { &given } else { lease };
+        return replace(
+            path,
+            if is_permit && is_marked_by(path, other) { other } else { &args.name },
+            token,
+            quiet,
+        );
+    }
+    ask_store(&target.resolve()?, target.op_timeout, async |client, context| {
+        let give_up = context.now() + target.op_timeout;
+        let fenced = client.backend().facets().fenced.ok_or_else(|| {
+            Failure::config(format_args!("{} stores do not support fences", client.profile().name))
+        })?;
+        // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
+        let advance = async |name: &LeaseName, token: Token| loop {
+            match fenced.advance(name, token).await {
+                Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
+                    context.sleep(RETRY_AFTER).await;
+                }
+                answer => break answer,
+            }
+        };
+        let mut names = vec![lease];
+        // A mark that the name already has stays in force. Any mark rejects the smallest token.
+        if *lease != args.name
+            && (crate::context::job_env::has_permit_names()
+                || advance(&args.name, Token::FIRST).await? != Fenced::Accepted)
+        {
+            names.push(&args.name);
+        }
+        for name in names {
+            if let Fenced::Stale(e) = advance(name, token).await? {
+                crate::context::history::refused(name, &e, name.as_str());
+                return stale(quiet, format_args!("{name:?}: {e}"));
+            }
+        }
+        Ok(Exit::Ok.into())
+    })
+}
+
+/// Whether the file's mark belongs to `lease`. [`FencedFile`] checks that again under its lock.
+fn is_marked_by(path: &Path, lease: &LeaseName) -> bool {
+    let mut mark = path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string();
+    mark.push(".fence");
+    std::fs::read_to_string(mark).is_ok_and(|text| text.lines().nth(2) == Some(lease.as_str()))
+}
+
+/// Replaces a file by stdin, if its mark lets the token pass.
+fn replace(path: &Path, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
+    match FencedFile::new(path).replace(name, token, std::io::stdin().lock()) {
+        Ok(()) => Ok(Exit::Ok.into()),
+        Err(FencedFileError::Stale(e)) => {
+            let place = path.display().to_string();
+            crate::context::history::refused(name, &e, &place);
+            stale(quiet, format_args!("{place}: {e}"))
+        }
+        Err(e) => {
+            let exit = match &e {
+                FencedFileError::OtherName { .. } | FencedFileError::NewerFormat(_) => Exit::Config,
+                FencedFileError::Busy(_) => Exit::Unavailable,
+                _ => Exit::Internal,
+            };
+            Err(Failure::new(exit, e))
+        }
+    }
+}

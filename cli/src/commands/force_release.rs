@@ -1,0 +1,209 @@
+//! `leasehold force-release`: ends another holder's lease, by token or fingerprint.
+
+use std::time::Duration;
+
+use clap::Args;
+use leasehold::{
+    ForceRelease, HoldMode, Holder, Holders, Inspection, LeaseClient, LeaseName, Released, Token,
+};
+
+use crate::context::admin::{admin, is_held_with, is_taken};
+use crate::context::connect::Target;
+use crate::context::timing::ask;
+use crate::context::values::{line, name, token};
+use crate::output::duration::{parse, show};
+use crate::output::exit::{Ending, Exit, Failure};
+use crate::output::show::{describe, held, state, who};
+use crate::output::stdout::print;
+
+const FINDS_OUT: &str = "The old holder finds out at its next renewal, and may keep working until then: only a resource that \
+                         checks tokens rejects its writes.";
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("compared").required(true).args(["token", "holder"]))]
+pub(crate) struct ForceReleaseArgs {
+    /// Lease name
+    #[arg(value_name = "NAME", value_parser = name)]
+    name: LeaseName,
+    /// Release only if the lease has this fencing token
+    #[arg(long, value_name = "N", value_parser = token)]
+    token: Option<Token>,
+    /// Release only if the holder has this fingerprint (see `inspect`)
+    #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint)]
+    holder: Option<String>,
+    /// Reason, reported to the holder
+    #[arg(long, value_name = "TEXT", value_parser = line)]
+    reason: String,
+    /// Requester, reported to the holder [default: user@host]
+    #[arg(long, value_name = "TEXT", value_parser = line)]
+    by: Option<String>,
+    /// Keep the lease unavailable for this time afterwards
+    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
+    keep_for: Duration,
+}
+
+fn fingerprint(text: &str) -> Result<String, String> {
+    let digits = text.strip_prefix('#').unwrap_or(text).to_ascii_lowercase();
+    if digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+        Ok(digits)
+    } else {
+        Err("a fingerprint has eight hexadecimal digits: `leasehold inspect NAME` shows it".to_owned())
+    }
+}
+
+pub(crate) fn run(target: Target<'_>, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
+    ask(target, async |client| force_release(client, args).await)
+}
+
+async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
+    let (name, by) = (&args.name, args.by.clone().unwrap_or_else(who));
+    let is_meant = |holder: &Holder| match args.token {
+        Some(token) => holder.has_token(token),
+        None => args.holder.as_ref() == Some(&holder.view.fingerprint),
+    };
+    let own = client.inspect(name).await?;
+    let is_plain = |holder: &Holder| holder.mode == HoldMode::Exclusive && is_meant(holder);
+    if Holders::from(own.clone()).holders.iter().any(is_plain) {
+        return force_grant(client, args, by, &own).await;
+    }
+    let seen = match client.holders(name).await {
+        // The name's own lease needs no further permission. If it is free, an unread permit may be meant.
+        Err(e) if !e.is_retryable() && is_taken(&own) => Holders::from(own.clone()),
+        seen => seen?,
+    };
+    let (meant, others): (Vec<_>, Vec<_>) = seen.holders.iter().cloned().partition(is_meant);
+    if meant.is_empty()
+        && let Some(ending) = force_kept_permit(client, args, &by, &seen).await?
+    {
+        return Ok(ending);
+    }
+    let is_own = |view: &leasehold::HolderView| args.holder.as_ref() == Some(&view.fingerprint);
+    if meant.is_empty() && !others.is_empty() && !own.holders.iter().any(is_own) {
+        // The name itself may be kept beside the holders of its permits.
+        if own.holder().is_some() || own.free_in.is_none() {
+            let who =
+                args.token.map_or_else(|| "that fingerprint".to_owned(), |token| format!("token {token}"));
+            let message = format!("{name:?} is not held with {who}: {}. Nothing changed", state(&seen, name));
+            return Err(Failure::new(Exit::Lost, message));
+        }
+    }
+    let is_group = seen.name == *name && args.token.is_some_and(|token| is_held_with(&own, token));
+    if meant.is_empty() || is_group {
+        // One step ends all readers with this token, also one that has just joined. Their slots go afterwards.
+        let ending = force_grant(client, args, by.clone(), &own).await?;
+        let readers: Vec<_> = meant.into_iter().filter(|holder| holder.lease != *name).collect();
+        client.force_out(&readers, &by, &args.reason, Duration::ZERO).await?;
+        return Ok(ending);
+    }
+    let (Released::Released, kept) = client.force_out(&meant, &by, &args.reason, args.keep_for).await? else {
+        return print(format!("That holder of {name:?} has left: nothing to do.\n"));
+    };
+    let kept =
+        if kept.is_zero() { String::new() } else { format!("; its lease stays taken for {}", show(kept)) };
+    let (forced, others) = (meant.len(), others.len());
+    print(format!("Forced {forced} holder(s) of {name:?} out, and left {others}{kept}.\n{FINDS_OUT}\n"))
+}
+
+/// Clears the reservation of the permit that is kept with `--token`. None if the name's own lease may be meant.
+async fn force_kept_permit(
+    client: &LeaseClient,
+    args: &ForceReleaseArgs,
+    by: &str,
+    seen: &Holders,
+) -> Result<Option<Ending>, Failure> {
+    let (name, Some(token)) = (&args.name, args.token) else { return Ok(None) };
+    let is_permit = |lease: &&LeaseName| lease.slot_of() == Some((name.clone(), HoldMode::Permit));
+    let kept: Vec<_> = seen.kept().map(|lease| &lease.name).filter(is_permit).collect();
+    let listed = |but: Option<&LeaseName>| {
+        let rest = kept.iter().filter(|permit| Some(**permit) != but);
+        rest.map(|permit| format!("{permit:?}")).collect::<Vec<_>>().join(", ")
+    };
+    // A kept lease does not show its token, but the store compares it.
+    for &permit in &kept {
+        let mut request = ForceRelease::new(
+            permit.clone(),
+            token,
+            by,
+            args.reason.clone(),
+            leasehold::Clock::now(&leasehold::SystemClock),
+        );
+        request.keep_for = args.keep_for;
+        if matches!(admin(client)?.force_release(&request).await?, Released::Released) {
+            let mut text = format!(
+                "{permit:?} had no holder, and its reservation was cleared; {}.\n",
+                afterwards(args.keep_for)
+            );
+            if kept.len() > 1 {
+                text.push_str(&format!("Still kept, with other tokens: {}.\n", listed(Some(permit))));
+            }
+            return print(text).map(Some);
+        }
+    }
+    if kept.is_empty() || seen.lease(name).is_some_and(is_taken) {
+        return Ok(None);
+    }
+    let message = format!(
+        "{name:?} is not held with token {token}; kept with other tokens: {}. Nothing changed",
+        listed(None)
+    );
+    Err(Failure::new(Exit::Lost, message))
+}
+
+fn afterwards(keep_for: Duration) -> String {
+    match keep_for {
+        Duration::ZERO => "it is free now".to_owned(),
+        keep_for => format!("it stays taken for {}", show(keep_for)),
+    }
+}
+
+/// Ends the grant of the stored lease, or its reservation.
+async fn force_grant(
+    client: &LeaseClient,
+    args: &ForceReleaseArgs,
+    by: String,
+    inspection: &Inspection,
+) -> Result<Ending, Failure> {
+    let (admin, name) = (admin(client)?, &args.name);
+    let token = match (&args.token, &args.holder) {
+        (Some(token), _) => *token,
+        (None, holder) => {
+            let fingerprint = holder.as_deref().unwrap_or_default();
+            match inspection.holders.iter().find(|holder| holder.fingerprint == fingerprint) {
+                Some(holder) => holder.token,
+                None => {
+                    return Err(Failure::new(
+                        Exit::Lost,
+                        format_args!(
+                            "#{fingerprint} does not hold {name:?}: {}. Nothing changed",
+                            held(inspection)
+                        ),
+                    ));
+                }
+            }
+        }
+    };
+    let now = leasehold::Clock::now(&leasehold::SystemClock);
+    let mut request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), now);
+    request.keep_for = args.keep_for;
+    match admin.force_release(&request).await? {
+        Released::Released => {
+            let kept = afterwards(args.keep_for);
+            if inspection.holders.is_empty() {
+                return print(format!("{name:?} had no holder, and its reservation was cleared; {kept}.\n"));
+            }
+            print(format!("Ended the grant of {name:?} with token {token}; {kept}.\n{FINDS_OUT}\n"))
+        }
+        Released::AlreadyReleased => print(format!("Nobody holds {name:?}: nothing to do.\n")),
+        Released::NotHeld { by } => {
+            let now = match by {
+                Some(holder) => describe(&holder),
+                None if inspection.holders.is_empty() => held(inspection),
+                None => "it has another holder".to_owned(),
+            };
+            Err(Failure::new(
+                Exit::Lost,
+                format_args!("{name:?} is no longer held with token {token}: {now}. Nothing changed"),
+            ))
+        }
+    }
+}

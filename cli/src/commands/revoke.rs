@@ -1,0 +1,138 @@
+//! `leasehold revoke`: asks the current holders of a name to release it, and waits for them. `--force` ends their leases
+//! after the grace period.
+
+use std::time::Duration;
+
+use clap::Args;
+use leasehold::{
+    BackendContext, LeaseClient, LeaseName, PendingRevoke, Released, RevokeError, RevokeStanding, Token,
+};
+
+use crate::context::connect::Target;
+use crate::context::values::{line, name, token};
+use crate::output::duration::{parse, show};
+use crate::output::exit::{Ending, Exit, Failure};
+use crate::output::report::write_line;
+use crate::output::show::{held_by, state, who};
+use crate::output::stdout::print;
+
+#[derive(Debug, Args)]
+pub(crate) struct RevokeArgs {
+    /// Lease name
+    #[arg(value_name = "NAME", value_parser = name)]
+    name: LeaseName,
+    /// Grace period for the holder to release the lease
+    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "30s", allow_hyphen_values = true)]
+    within: Duration,
+    /// Reason, reported to the holder
+    #[arg(long, value_name = "TEXT", value_parser = line)]
+    reason: String,
+    /// Requester, reported to the holder [default: user@host]
+    #[arg(long, value_name = "TEXT", value_parser = line)]
+    by: Option<String>,
+    /// Ask only the holders with this fencing token [default: all current holders]
+    #[arg(long, value_name = "N", value_parser = token)]
+    token: Option<Token>,
+    /// Force the release after the grace period
+    #[arg(long)]
+    force: bool,
+    /// Keep the lease unavailable for this time after a forced release [default: until the holder's deadline]
+    #[arg(long, value_name = "DURATION", value_parser = parse, requires = "force", allow_hyphen_values = true)]
+    keep_for: Option<Duration>,
+}
+
+pub(crate) fn run(target: Target<'_>, args: &RevokeArgs) -> Result<Ending, Failure> {
+    target.session(async |client, context| revoke(client, context, args).await)
+}
+
+async fn revoke(
+    client: &LeaseClient,
+    context: &BackendContext,
+    args: &RevokeArgs,
+) -> Result<Ending, Failure> {
+    let name = &args.name;
+    let seen = client.holders(name).await?;
+    let mut holders = seen.holders.clone();
+    holders.retain(|holder| args.token.is_none_or(|token| holder.has_token(token)));
+    let whom = match (holders.len(), args.token) {
+        (0, None) => return print(format!("Nobody holds {name:?}: nothing to do.\n")),
+        (0, Some(token)) => {
+            let now = state(&seen, name);
+            let message = format!("{name:?} is not held with token {token}: {now}. Nothing was revoked");
+            return Err(Failure::new(Exit::Lost, message));
+        }
+        (1, _) => format!("the holder of {name:?}"),
+        (count, _) => format!("each of the {count} holders of {name:?}"),
+    };
+    let (by, within) = (args.by.clone().unwrap_or_else(who), show(args.within));
+    let mut pending = client.revocation(holders, args.within, &by, &args.reason);
+    match pending.notify().await {
+        Ok(()) => write_line(&format!("leasehold: {whom} must release it within {within}")),
+        Err(e) if args.force && e.is_untold() => {
+            write_line(&format!(
+                "leasehold: a holder of {name:?} cannot be notified: waiting {within} anyway"
+            ));
+        }
+        Err(RevokeError::Backend(e)) => return Err(e.into()),
+        Err(e @ RevokeError::BadText) => return Err(Failure::usage(e)),
+        Err(e) => return Err(Failure::new(Exit::Lost, e)),
+    }
+    let mut standing = pending.wait().await?;
+    if let RevokeStanding::Refused { why } = &standing {
+        write_line(&format!("leasehold: the holder refuses: {why}"));
+        if args.force {
+            // It may change its mind: the time is its own.
+            context.sleep_until(pending.until()).await;
+            standing = pending.look().await?;
+        }
+    }
+    match standing {
+        RevokeStanding::Ended => released(&whom),
+        _ if args.force => force(&pending, args, &whom).await,
+        standing => {
+            let remaining = pending.remaining().await?;
+            if remaining.is_empty() {
+                return released(&whom);
+            }
+            let silent = match standing {
+                RevokeStanding::Refused { .. } => "",
+                _ => " (a command receives the request only under `run --on-revoke`)",
+            };
+            Err(Failure::new(
+                Exit::Busy,
+                format_args!(
+                    "{name:?} is still {}{silent}: `leasehold force-release` ends a grant, and --force does so after the grace period",
+                    held_by(&remaining)
+                ),
+            ))
+        }
+    }
+}
+
+fn released(whom: &str) -> Result<Ending, Failure> {
+    // It starts with an ASCII letter.
+    print(format!("{}{} has released it.\n", whom[..1].to_uppercase(), &whom[1..]))
+}
+
+async fn force(pending: &PendingRevoke, args: &RevokeArgs, whom: &str) -> Result<Ending, Failure> {
+    let forced = match args.keep_for {
+        Some(keep_for) => pending.force_out(keep_for).await,
+        None => pending.force_until_deadline().await,
+    }?;
+    // A migration can renumber a lease, which the forced release then misses.
+    if let remaining @ [_, ..] = &pending.remaining().await?[..] {
+        return Err(Failure::new(
+            Exit::Busy,
+            format_args!("{:?} is still {}: retry", args.name, held_by(remaining)),
+        ));
+    }
+    let kept = match forced {
+        (Released::Released, Duration::ZERO) => {
+            "The lease is free now, so the next holder can overlap with it unless the resource checks tokens"
+                .to_owned()
+        }
+        (Released::Released, keep_for) => format!("The lease stays taken for {}", show(keep_for)),
+        _ => return released(whom),
+    };
+    print(format!("Forced {whom} out; it learns that at its next renewal. {kept}.\n"))
+}

@@ -1,0 +1,181 @@
+//! `leasehold step`: one step of a shell job, done once, whoever runs the job by then.
+//!
+//! 1. The lease of the job is looked at in the store: it has to be held with this job's token.
+//! 2. A step that is in the log is not run; what it printed then is printed again, if that was kept.
+//! 3. Any other is run, and recorded when it succeeds. The log is that of [`StepLog`], and `leasehold run` deletes it when
+//!    the whole job has succeeded.
+//!
+//! A record is a hash of the command, a line break and the saved output. A command may change from one attempt to the next, but
+//! not within one: so a skipped step is recorded again under the current token, and a second command with that key is refused.
+
+use std::ffi::OsString;
+use std::io::{ErrorKind, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{Command, Stdio};
+
+use clap::Args;
+use leasehold::{LeaseName, StepError, StepLog, Token};
+use sha2::{Digest, Sha256};
+
+use crate::context::connect::{Patience, Target};
+use crate::context::job_env::token_of_job;
+use crate::context::step_log::{JOB_VAR, failed};
+use crate::context::values::{fenced_name, token};
+use crate::output::exit::{Ending, Exit, Failure};
+use crate::output::report::write_line;
+use crate::output::show::held;
+use crate::output::stdout::print;
+
+#[derive(Debug, Args)]
+pub(crate) struct StepArgs {
+    /// Save the command's output (up to 64 KiB) and replay it when the step is skipped
+    #[arg(short = 'o', long)]
+    keep_output: bool,
+    /// Do not report a skipped step
+    #[arg(short = 'q', long)]
+    quiet: bool,
+    /// Fencing token of the job's lease [env: LEASEHOLD_TOKEN]
+    #[arg(long, value_name = "T", value_parser = token)]
+    token: Option<Token>,
+    /// Name of the job's lease
+    #[arg(value_name = "NAME", value_parser = fenced_name)]
+    name: LeaseName,
+    /// Step name, unique within the job
+    #[arg(value_name = "KEY")]
+    key: String,
+    /// The command and its arguments
+    #[arg(value_name = "COMMAND", trailing_var_arg = true, required = true)]
+    argv: Vec<OsString>,
+}
+
+/// Runs the command.
+pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure> {
+    let token = args.token.map_or_else(token_of_job, Ok)?;
+    let name = &crate::context::job_env::lease(&args.name, token);
+    let job = std::env::var(JOB_VAR).map_err(|_| {
+        Failure::usage(format_args!(
+            "{JOB_VAR} is not set: a step belongs to a job of `leasehold run --steps JOB`. Nothing was run"
+        ))
+    })?;
+    let store = target.resolve()?;
+    let runtime = crate::context::connect::runtime()?;
+    let watchdog = crate::context::connect::watchdog()?;
+    let client = runtime.block_on(crate::context::connect::client(
+        &store,
+        &watchdog,
+        target.op_timeout,
+        Patience::Retry,
+    ))?;
+    let opened = runtime.block_on(async {
+        let inspection = client.inspect(name).await?;
+        if !crate::context::admin::is_held_with(&inspection, token) {
+            let now = held(&inspection);
+            let message = format!(
+                "{:?} is not held with token {token} in {}: {now}. Nothing was run",
+                args.name, store.url
+            );
+            return Err(Failure::new(Exit::Lost, message));
+        }
+        let log = StepLog::open(&client, name, token, &job).await.map_err(failed)?;
+        let recorded = log.result(&args.key).await.map_err(failed)?;
+        Ok((log, recorded))
+    });
+    let command = hash(token, &args.argv);
+    let record = |log: &StepLog, output: &[u8]| {
+        let recorded = runtime.block_on(log.record(&args.key, &[command.as_bytes(), b"\n", output].concat()));
+        if let Err(StepError::Stale(stale)) = &recorded {
+            crate::context::history::refused(name, stale, "the log of its steps");
+        }
+        recorded
+    };
+    let skip = |log: &StepLog, found: &[u8], by: Token| {
+        let (recorded, output) = split(found);
+        if by != token {
+            match record(log, output) {
+                // An old record can have a shorter first line.
+                Ok(()) | Err(StepError::TooLarge { .. }) => {}
+                Err(e) => return Err(failed(e)),
+            }
+        } else if recorded != command.as_bytes() && recorded != in_clear(&args.argv).as_bytes() {
+            return Err(failed(StepError::KeyTaken(args.key.clone())));
+        }
+        if !args.quiet {
+            write_line(&format!("leasehold: the step {:?} is done already", args.key));
+        }
+        print(output)
+    };
+    let ending = match opened {
+        Ok((log, Some((found, by)))) => skip(&log, &found, by),
+        Ok((log, None)) => carry_out(args).and_then(|(ending, output)| {
+            if ending == Ending::Command(0) {
+                record(&log, &output).map_err(failed)?;
+            }
+            Ok(ending)
+        }),
+        Err(failure) => Err(failure),
+    };
+    runtime.block_on(crate::context::connect::finish(
+        &client,
+        &watchdog,
+        crate::context::connect::CLEAN_UP_LIMIT,
+    ));
+    runtime.shutdown_background();
+    ending
+}
+
+/// Runs the command of the step. What it printed is handed on, and kept only where that was asked for.
+fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
+    let [program, words @ ..] = &*args.argv else { return Err(Failure::usage("a step needs a command")) };
+    let mut command = Command::new(program);
+    command.args(words);
+    if args.keep_output {
+        command.stdout(Stdio::piped());
+    }
+    let cannot = |e: std::io::Error| {
+        let exit = if e.kind() == ErrorKind::NotFound { Exit::NotFound } else { Exit::CannotExecute };
+        Failure::new(exit, format_args!("cannot execute {program:?}: {e}"))
+    };
+    let mut child = command.spawn().map_err(cannot)?;
+    let mut output = Vec::new();
+    if let Some(stdout) = child.stdout.take() {
+        // One byte more than fits is enough to know. Dropped then: who prints on is ended by a broken pipe.
+        let limit = StepLog::RESULT_BYTES_MAX as u64 + 1;
+        let read = stdout.take(limit).read_to_end(&mut output);
+        read.map_err(|e| {
+            Failure::new(Exit::Internal, format_args!("cannot read what the step prints: {e}"))
+        })?;
+        print(&output)?;
+    }
+    let status = child
+        .wait()
+        .map_err(|e| Failure::new(Exit::Internal, format_args!("cannot wait for the step: {e}")))?;
+    if output.len() > StepLog::RESULT_BYTES_MAX {
+        return Err(failed(StepError::TooLarge { key: args.key.clone(), bytes: output.len() }));
+    }
+    let ending = match status.signal() {
+        Some(signal) => Ending::CommandKilled(signal),
+        None => Ending::Command(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
+    };
+    Ok((ending, output))
+}
+
+/// Identifies a command within one attempt. Arguments can be secret, and larger than a record. The token is the salt.
+fn hash(token: Token, argv: &[OsString]) -> String {
+    let salted = Sha256::new_with_prefix(token.get().to_be_bytes());
+    let hash = argv.iter().fold(salted, |hash, word| hash.chain_update(word.as_bytes()).chain_update([0]));
+    format!("{:x}", hash.finalize())
+}
+
+/// The command as earlier versions recorded it.
+fn in_clear(argv: &[OsString]) -> String {
+    let words: Vec<_> = argv.iter().map(|word| word.to_string_lossy()).collect();
+    serde_json::json!(words).to_string()
+}
+
+fn split(record: &[u8]) -> (&[u8], &[u8]) {
+    match record.iter().position(|byte| *byte == b'\n') {
+        Some(end) => (&record[..end], &record[end + 1..]),
+        None => (record, &[]),
+    }
+}

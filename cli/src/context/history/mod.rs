@@ -1,0 +1,108 @@
+//! The audit trail: who held what from when to when, and how it ended.
+//!
+//! `leasehold run --history auto|FILE` writes it, `leasehold history` lists and `leasehold timeline` draws it. The variable
+//! `LEASEHOLD_HISTORY` names the place for all of them, and for the commands of a job: their refusals belong to it.
+
+mod open;
+mod place;
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use leasehold::history::{AuditRecord, read_matching, read_store};
+use leasehold::{LeaseClient, LeaseName};
+
+use crate::context::connect::Target;
+use crate::output::exit::Failure;
+use crate::output::report::write_line;
+
+pub(crate) use open::{checked_holds, known_until};
+pub(crate) use place::{FLUSH_LIMIT, HISTORY_VAR, Place, refused};
+
+#[derive(Debug, Args)]
+pub(crate) struct Files {
+    /// History file from `run --history`; repeatable [default: auto, the store's history] [env: LEASEHOLD_HISTORY]
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+}
+
+impl Files {
+    /// The records of the names that start with `prefix` and are `wanted`, oldest first.
+    pub(crate) fn records(
+        &self,
+        target: Target<'_>,
+        prefix: &str,
+        wanted: impl Fn(&LeaseName) -> bool,
+    ) -> Result<Vec<AuditRecord>, Failure> {
+        let wanted = |name: &LeaseName| name.as_str().starts_with(prefix) && wanted(name);
+        let mut places: Vec<Place> = self.files.iter().filter_map(|file| Place::chosen(Some(file))).collect();
+        if places.is_empty() {
+            places.push(Place::chosen(None).unwrap_or(Place::Auto));
+        }
+        let mut records = Vec::new();
+        for place in places {
+            records.extend(match place {
+                Place::File(file) => of_file(&file, wanted)?,
+                Place::Auto => target.session(async |client, _| of_store(client, prefix, wanted).await)?,
+            });
+        }
+        records.retain(|record| wanted(&record.lease));
+        Ok(once(records))
+    }
+}
+
+fn of_file(file: &Path, wanted: impl Fn(&LeaseName) -> bool) -> Result<Vec<AuditRecord>, Failure> {
+    let place = file.display();
+    let found = read_matching(file, wanted)
+        .map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
+    Ok(readable(place, found))
+}
+
+async fn of_store(
+    client: &LeaseClient,
+    prefix: &str,
+    wanted: impl Fn(&LeaseName) -> bool,
+) -> Result<Vec<AuditRecord>, Failure> {
+    let found = read_store(client, prefix).await?;
+    let records = match found {
+        Some(found) => {
+            let mut records = readable("the store's history", found);
+            // Earlier versions kept the history of a quorum or a migration there.
+            if let Some(file) = place::local_file(client).ok().filter(|file| file.exists()) {
+                records.extend(of_file(&file, wanted)?);
+            }
+            records
+        }
+        None => of_file(&place::local_file(client)?, wanted)?,
+    };
+    if records.is_empty() {
+        write_line(&format!(
+            "leasehold: nothing is recorded. Runs record with --history auto, or {HISTORY_VAR}=auto"
+        ));
+    }
+    Ok(records)
+}
+
+fn readable(
+    place: impl std::fmt::Display,
+    (records, unreadable): (Vec<AuditRecord>, usize),
+) -> Vec<AuditRecord> {
+    if unreadable > 0 {
+        write_line(&format!("leasehold: {place}: {unreadable} line(s) cannot be read, and are left out"));
+    }
+    records
+}
+
+/// The records, oldest first, and each once: a file may be named twice, or beside the one that was put aside from it,
+/// which is read with it.
+fn once(mut records: Vec<AuditRecord>) -> Vec<AuditRecord> {
+    records.sort_by_key(|record| record.unix_ms);
+    let mut told: Vec<AuditRecord> = Vec::with_capacity(records.len());
+    for record in records {
+        let mut at_once = told.iter().rev().take_while(|other| other.unix_ms == record.unix_ms);
+        if !at_once.any(|other| *other == record) {
+            told.push(record);
+        }
+    }
+    told
+}

@@ -1,0 +1,12 @@
+//! What commands work with: option values, configuration, the connection to a store, and the job around this process.
+
+pub(crate) mod admin;
+pub(crate) mod config;
+pub(crate) mod connect;
+pub(crate) mod history;
+pub(crate) mod job_env;
+pub(crate) mod registry;
+pub(crate) mod step_log;
+pub(crate) mod timing;
+pub(crate) mod toml_file;
+pub(crate) mod values;

@@ -1,0 +1,144 @@
+//! How long a command may take.
+
+use std::time::Duration;
+
+use leasehold::{BackendContext, LeaseClient, LeaseName};
+
+use crate::context::config::Store;
+use crate::context::connect::{Target, given_timeout, with_client};
+use crate::output::duration::show;
+use crate::output::exit::{Ending, Exit, Failure};
+
+/// Between two reads that check whether the store still responds.
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// The name that they read.
+const PROBED: &str = "leasehold:probe";
+
+/// Runs a command on the selected store, and fails if it takes longer than the operation timeout.
+pub(crate) fn ask(
+    target: Target<'_>,
+    work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
+) -> Result<Ending, Failure> {
+    ask_store(&target.resolve()?, target.op_timeout, async |client, _| work(client).await)
+}
+
+/// Runs a command of a few requests, and fails if it takes longer than the operation timeout.
+pub(crate) fn ask_store(
+    store: &Store,
+    op_timeout: Duration,
+    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
+) -> Result<Ending, Failure> {
+    with_client(store, op_timeout, async |client, context| {
+        context.timeout(op_timeout, work(client, context)).await.ok_or_else(|| silent(store, op_timeout))?
+    })
+}
+
+/// [`scan_store`] on the selected store.
+pub(crate) fn scan(
+    target: Target<'_>,
+    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
+) -> Result<Ending, Failure> {
+    scan_store(&target.resolve()?, target, work)
+}
+
+/// Runs a command whose number of requests grows with the store, for as long as the store responds. An explicit
+/// `--op-timeout` limits the whole command.
+pub(crate) fn scan_store(
+    store: &Store,
+    Target { op_timeout, is_timeout_given, .. }: Target<'_>,
+    work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
+) -> Result<Ending, Failure> {
+    with_client(store, op_timeout, async |client, context| {
+        let work = work(client, context);
+        if is_timeout_given {
+            return context.timeout(op_timeout, work).await.ok_or_else(|| {
+                let mut failure = silent(store, op_timeout);
+                failure
+                    .message
+                    .push_str(", or the command needs longer: an explicit --op-timeout limits all of it");
+                failure
+            })?;
+        }
+        let op_timeout = op_timeout.max(given_timeout(store, &["op_timeout"]));
+        tokio::select! {
+            biased;
+            ended = work => ended,
+            () = silence(client, context, op_timeout) => Err(silent(store, op_timeout)),
+        }
+    })
+}
+
+/// Returns when a read has had no response for `op_timeout`. A third party's backend may have no timeouts of its own.
+async fn silence(client: &LeaseClient, context: &BackendContext, op_timeout: Duration) {
+    let Ok(name) = LeaseName::new(PROBED) else { unreachable!("a legal name") };
+    loop {
+        context.sleep(PROBE_EVERY).await;
+        if context.timeout(op_timeout, client.backend().inspect(&name)).await.is_none() {
+            return;
+        }
+    }
+}
+
+fn silent(store: &Store, op_timeout: Duration) -> Failure {
+    Failure::new(Exit::Unavailable, format!("{} did not respond within {}", store.url, show(op_timeout)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use leasehold_core::testing::TestStore;
+    use leasehold_core::{
+        AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, Profile, ReleaseRequest,
+        Released, RenewAnswer, Renewal, Waiter, async_trait,
+    };
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Mute(Profile);
+
+    #[async_trait]
+    impl LeaseBackend for Mute {
+        fn profile(&self) -> &Profile {
+            &self.0
+        }
+
+        async fn acquire(&self, _: &AcquireRequest) -> Result<Attempt, BackendError> {
+            pending().await
+        }
+
+        async fn renew(&self, _: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+            pending().await
+        }
+
+        async fn release(&self, _: &ReleaseRequest) -> Result<Released, BackendError> {
+            pending().await
+        }
+
+        async fn inspect(&self, _: &LeaseName) -> Result<Inspection, BackendError> {
+            pending().await
+        }
+
+        async fn waiter(&self, _: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+            pending().await
+        }
+
+        fn facets(&self) -> Facets<'_> {
+            Facets::default()
+        }
+
+        async fn close(&self) {}
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_backend_that_does_not_respond_is_found_silent() {
+        let store = TestStore::on_tokio_clock();
+        let (context, timeout) = (store.watchdog().context(), Duration::from_secs(5));
+        let mute = LeaseClient::new(Mute(Profile::new("mute")), store.watchdog());
+        for (client, is_silent) in [(mute, true), (store.client(), false)] {
+            let found = tokio::time::timeout(timeout * 2, silence(&client, &context, timeout)).await;
+            assert_eq!(found.is_ok(), is_silent);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Replaces the `job` module on macOS, where `run` and `elect` are refused.
+//!
+//! Their guarantee is that no process of the command outlives the lease. It depends on a subreaper, pidfds and `/proc`: a
+//! process that leaves its process group cannot be found on macOS.
+
+pub(crate) mod args;
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::output::exit::{Ending, Exit};
+use crate::output::report::{Reporter, Weight};
+use args::RunArgs;
+
+/// Refuses before the store is contacted.
+pub(crate) fn run(
+    _store: Option<&str>,
+    _op_timeout: Duration,
+    args: RunArgs,
+    _: Option<behind::Behind>,
+) -> Ending {
+    let command = if args.is_election { "elect" } else { "run" };
+    let message = format!(
+        "`leasehold {command}` needs Linux: this system cannot guarantee that the command's processes stop before the lease ends. Nothing was started. Run it in a Linux container, or use the library"
+    );
+    let ending = Ending::from(Exit::Config);
+    let fields = json!({ "code": ending.code(), "name": ending.name(), "message": message });
+    Reporter::new(args.quiet, false, args.json).say(Weight::Error, "error", fields, &message);
+    ending
+}
+
+pub(crate) mod behind {
+    use std::ffi::OsString;
+
+    /// No wrapper is ever started behind a terminal's job.
+    pub(crate) enum Behind {}
+
+    impl Behind {
+        pub(crate) fn take(words: Vec<OsString>) -> std::io::Result<(Option<Self>, Vec<OsString>)> {
+            Ok((None, words))
+        }
+    }
+}
+
+pub(crate) mod deadline {
+    /// No run publishes a deadline, so the store alone decides.
+    pub(crate) fn has_passed(_: leasehold::Token) -> bool {
+        false
+    }
+}

@@ -1,0 +1,150 @@
+//! The kind of lock that a run takes: exclusive, shared, a permit, or once per period.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use leasehold::{Error, Lease, LeaseClient, Lock, Period, PeriodWarning, Schedule, Settings, Zone};
+use serde_json::json;
+
+use super::Wrapper;
+use crate::job::args::RunArgs;
+use crate::output::exit::{Exit, Failure};
+use crate::output::period::option;
+use crate::output::report::Weight;
+use crate::output::text::quoted;
+
+/// The pause before a period's record is read again during an outage.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Shorter periods come from loops and not from schedulers, so that skips near their end are routine.
+const SCHEDULED_MIN: Duration = Duration::from_secs(60);
+
+/// Rejects the combinations that clap cannot express.
+pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
+    if args.is_election && args.mode.once_for.is_some() {
+        return Err(Failure::usage("elect does not take --once-for: use `leasehold run`"));
+    }
+    if let Some(offset) = args.period_offset {
+        let schedule =
+            args.mode.once_per.as_ref().ok_or_else(|| Failure::usage("--period-offset needs --once-per"))?;
+        offset.check(schedule).map_err(|e| Failure::usage(format_args!("--period-offset: {e}")))?;
+    }
+    if args.forget_after.is_some_and(|age| args.mode.once_for.is_none() || age.as_millis() == 0) {
+        return Err(Failure::usage("--forget-after needs --once-for, and at least 1ms"));
+    }
+    if args.tz.is_some() && !matches!(args.mode.once_per, Some(Schedule::Calendar(_))) {
+        return Err(Failure::usage(
+            "--tz needs --once-per hour, day, week or month; a duration such as 1d is counted in UTC",
+        ));
+    }
+    if args.permits > args.mode.limit {
+        return Err(Failure::usage("--permits needs a --limit that is at least as large"));
+    }
+    if args.mode.limit.is_some() {
+        crate::context::job_env::check_permit_names()?;
+    }
+    if args.steps.is_some() && (args.mode.shared || args.mode.limit > Some(1)) {
+        return Err(Failure::usage(
+            "--steps needs an exclusive lease, or runs would skip and repeat each other's steps: remove --shared or --limit, and give each job its own name",
+        ));
+    }
+    Ok(())
+}
+
+impl Wrapper<'_> {
+    pub(super) fn lock(&self, client: &LeaseClient, settings: &Settings) -> Lock {
+        let lock = client.lock(&self.args.name).settings(settings.clone());
+        match self.args.mode.limit {
+            Some(1) if self.args.steps.is_some() => lock.first_permit(),
+            Some(limit) => lock.limit(limit).permits(self.args.permits.unwrap_or(1)),
+            None if self.args.mode.shared => lock.shared(),
+            None => lock,
+        }
+    }
+
+    /// Takes the period from the start of the run, so that a slow connection does not move it into the next one.
+    pub(super) fn fix_period(&self, client: &LeaseClient, started: SystemTime) -> Result<(), Failure> {
+        let (lock, mode) = (client.lock(&self.args.name), &self.args.mode);
+        let job = match mode.once_per.as_ref().or(mode.once_for.as_ref()) {
+            None => return Ok(()),
+            Some(Schedule::Every(length)) => lock.once_per(*length),
+            Some(Schedule::Calendar(unit)) => {
+                let zone = self.args.tz.clone().map_or_else(Zone::local, Ok);
+                lock.once_per_calendar(
+                    *unit,
+                    zone.map_err(|e| Failure::config(format_args!("{e} with --tz")))?,
+                )
+            }
+            Some(Schedule::Key(key)) => lock.once_for(key),
+            Some(other) => return Err(Failure::usage(format_args!("{other:?} is not supported"))),
+        };
+        let mut job = job.at(started);
+        if let Some(offset) = self.args.period_offset {
+            job = job.offset(offset);
+        }
+        if let Some(age) = self.args.forget_after {
+            job = job.forget_after(age);
+        }
+        let period = job.period().map_err(Failure::config)?;
+        self.period.get_or_init(|| (job, period));
+        Ok(())
+    }
+
+    pub(super) fn period(&self) -> Option<&Period> {
+        self.period.get().map(|(_, period)| period)
+    }
+
+    /// Ends the run with exit code 0 if its period is done.
+    pub(super) async fn skip_if_done(&self) -> Result<(), Failure> {
+        self.check_period(false).await
+    }
+
+    /// As [`Self::skip_if_done`]. Only the check that decides the run warns.
+    pub(super) async fn check_period(&self, is_under_lease: bool) -> Result<(), Failure> {
+        let Some((job, period)) = self.period.get() else { return Ok(()) };
+        let (name, option) = (&self.args.name, option(&period.schedule));
+        let give_up = Instant::now() + self.op_timeout.min(self.wait());
+        let reading = async {
+            loop {
+                match job.status().await {
+                    Err(Error::Backend(e)) if e.is_outage() && Instant::now() + RETRY_AFTER < give_up => {}
+                    read => return read,
+                }
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        };
+        let status = self.unless_interrupted(reading).await?;
+        if let Ok(status) = &status
+            && let Some(warning) = &status.warning
+            && (status.is_done || is_under_lease)
+        {
+            self.warn_of(period, warning);
+        }
+        match status.map(|status| status.is_done) {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(Failure::new(
+                Exit::Ok,
+                format_args!("{name:?} has already succeeded in this period ({}); skipped", period.label),
+            )),
+            Err(e @ (Error::ZoneMismatch { .. } | Error::ClockSkew { .. })) => Err(Failure::config(
+                format_args!("{e}: `leasehold reset-periods {option} {}`", quoted(name.as_str())),
+            )),
+            Err(e) => Err(self.not_acquired(e)),
+        }
+    }
+
+    /// A crontab has -q to hide routine skips, so -q does not hide that a scheduled run may be lost.
+    fn warn_of(&self, period: &Period, warning: &PeriodWarning) {
+        let is_routine = matches!(period.schedule, Schedule::Every(length) if length < SCHEDULED_MIN);
+        let weight = if is_routine { Weight::Warning } else { Weight::Error };
+        let (name, message) = (&self.args.name, format!("{warning} with --period-offset"));
+        let fields = json!({ "lease": name.as_str(), "message": message });
+        self.reporter.say(weight, "warning", fields, format_args!("warning: {name:?}: {message}"));
+    }
+
+    pub(super) async fn mark_done(&self, lease: &Lease) -> Result<(), Failure> {
+        let Some((job, _)) = self.period.get() else { return Ok(()) };
+        job.mark_done(lease).await.map_err(|e: Error| {
+            let message = "the command succeeded, but its period could not be recorded, so it may run again";
+            Failure::new(Exit::Internal, format_args!("{message}: {e}"))
+        })
+    }
+}

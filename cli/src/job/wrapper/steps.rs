@@ -1,0 +1,28 @@
+//! `run --steps`: the job's log before and after the command.
+
+use leasehold::{Lease, LeaseClient, Schedule};
+
+use super::Wrapper;
+use crate::output::exit::Failure;
+
+impl Wrapper<'_> {
+    /// The job that owns the log. It includes a calendar period or a key, so that no period skips another's steps. A
+    /// duration shares its log with earlier releases.
+    pub(super) fn steps_job(&self) -> Option<String> {
+        let job = self.args.steps.as_ref()?;
+        Some(match self.period().filter(|period| !matches!(period.schedule, Schedule::Every(_))) {
+            Some(period) => format!("{job}@{}", period.label),
+            None => job.clone(),
+        })
+    }
+
+    pub(super) async fn verify_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
+        let Some(job) = self.steps_job() else { return Ok(()) };
+        self.unless_interrupted(crate::context::step_log::verify(client, lease, &job)).await?
+    }
+
+    pub(super) async fn finish_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
+        let Some(job) = self.steps_job() else { return Ok(()) };
+        crate::context::step_log::finish(client, lease, &job).await
+    }
+}
