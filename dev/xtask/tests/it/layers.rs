@@ -1,4 +1,4 @@
-//! The direction of imports: backends have no cycles between files, and the core is layered.
+//! The direction of imports: backends and the CLI have no cycles between files, and the core and the CLI are layered.
 
 use crate::support::imports::{Graph, cycles, graph};
 use crate::support::root;
@@ -25,6 +25,9 @@ const MUTANT: &str = "mutant";
 /// Files that belong to no layer, and import anything.
 const ROOT_FILES: [&str; 4] = ["backend", "lib", "open", "testing"];
 
+/// The layers of `cli/src`, below `lib.rs`. Each imports only from itself and earlier ones.
+const CLI_LAYERS: [&str; 5] = ["sys", "output", "context", "job", "commands"];
+
 fn graph_of(folder: &str) -> Graph {
     let graph = graph(&|file| std::fs::read_to_string(root().join(folder).join("src").join(file)).ok());
     assert!(graph.values().any(|imports| !imports.is_empty()), "no import was found in {folder}");
@@ -35,10 +38,11 @@ fn fixture(files: &[(&str, &str)]) -> Graph {
     graph(&|file| files.iter().find(|(name, _)| *name == file).map(|(_, source)| (*source).to_owned()))
 }
 
+fn top(file: &str) -> &str {
+    file.split(['/', '.']).next().unwrap_or(file)
+}
+
 fn layer_violations(graph: &Graph) -> Vec<String> {
-    fn top(file: &str) -> &str {
-        file.split(['/', '.']).next().unwrap_or(file)
-    }
     let rank = |file: &str| LAYERS.iter().position(|layer| *layer == top(file));
     let mut violations = Vec::new();
     for (file, imports) in
@@ -50,6 +54,27 @@ fn layer_violations(graph: &Graph) -> Vec<String> {
         };
         for import in imports.iter().filter(|import| top(import) != MUTANT) {
             if rank(import).is_none_or(|other| other > own) || APART.contains(&(top(file), top(import))) {
+                violations.push(format!("{file} imports {import}"));
+            }
+        }
+    }
+    violations
+}
+
+fn cli_violations(graph: &Graph) -> Vec<String> {
+    fn command(file: &str) -> Option<&str> {
+        file.strip_prefix("commands/").map(top)
+    }
+    let rank = |file: &str| CLI_LAYERS.iter().position(|layer| *layer == top(file));
+    let mut violations = Vec::new();
+    for (file, imports) in graph.iter().filter(|(file, _)| top(file) != "lib") {
+        let Some(own) = rank(file) else {
+            violations.push(format!("{file} is in no layer"));
+            continue;
+        };
+        for import in imports {
+            let is_other_command = command(import).is_some() && command(import) != command(file);
+            if is_other_command || rank(import).is_none_or(|other| other > own) {
                 violations.push(format!("{file} imports {import}"));
             }
         }
@@ -69,6 +94,37 @@ fn no_backend_has_an_import_cycle() {
 fn the_core_imports_only_from_earlier_layers() {
     let found = layer_violations(&graph_of("lock-core"));
     assert!(found.is_empty(), "the layers of lock-core/src are {LAYERS:?}:\n{}", found.join("\n"));
+}
+
+#[test]
+fn the_cli_imports_only_downwards_and_has_no_cycle() {
+    let graph = graph_of("cli");
+    let found = [cli_violations(&graph), Vec::from_iter(cycles(&graph))].concat();
+    assert!(
+        found.is_empty(),
+        "the layers of cli/src are {CLI_LAYERS:?}, and no command imports another:\n{}",
+        found.join("\n")
+    );
+}
+
+#[test]
+fn a_command_that_imports_another_is_reported() {
+    let graph = fixture(&[
+        ("lib.rs", "mod commands; mod output; mod stray; pub struct Cli;"),
+        ("commands/mod.rs", "pub mod a; pub mod b;"),
+        ("commands/a/mod.rs", "mod own; use own::Own; use crate::output::O; pub struct A;"),
+        ("commands/a/own.rs", "use crate::Cli; pub struct Own;"),
+        ("commands/b.rs", "use super::a::A; pub struct B;"),
+        ("output.rs", "use crate::commands::b::B; pub struct O;"),
+        ("stray.rs", ""),
+    ]);
+    let expected = [
+        "commands/a/own.rs imports lib.rs",
+        "commands/b.rs imports commands/a/mod.rs",
+        "output.rs imports commands/b.rs",
+        "stray.rs is in no layer",
+    ];
+    assert_eq!(cli_violations(&graph), expected);
 }
 
 #[test]
