@@ -63,6 +63,18 @@ fn usage_errors_do_not_repeat_a_connection_string() {
 }
 
 #[test]
+fn doctor_leads_with_its_verdict() {
+    let bench = Bench::new();
+    let ran = bench.ran(&["doctor"]);
+    // A busy machine causes a warning about latency.
+    let verdict = if ran.code == 0 { "No problems found" } else { "The store is usable, with warnings." };
+    assert!(ran.stdout.starts_with(verdict) && ran.stdout.contains("round trips: "), "{ran:?}");
+    let ran = bench.ran(&["doctor", "--store", "sqlite:leases.db?bsuy_timeout=1s"]);
+    let start = "The store is not usable as configured.\n\nLH001 error: ";
+    assert!(ran.code == 2 && ran.stdout.starts_with(start), "{ran:?}");
+}
+
+#[test]
 fn json_has_two_spellings() {
     let bench = Bench::new();
     assert_eq!(bench.ran(&["run", "--history", "auto", "j", "--", "true"]).code, 0);

@@ -5,7 +5,7 @@
 //! 2. The store looks at its own settings ([`leasehold::Examine`]).
 //! 3. A name of the doctor's own is acquired, renewed and released a few times, and the round trips are compared with
 //!    what a ttl leaves time for ([`trips`]). Then its records are counted ([`growth`]).
-//! 4. Everything is shown at once: what the store promises, what was measured, how leases would be renewed, what was found.
+//! 4. Everything is shown at once: the verdict, the findings, and then what the store promises and what was measured.
 //!
 //! The exit code is that of the worst finding: 0 for none and for notes, 1 for a warning, 2 for an error.
 //!
@@ -165,8 +165,12 @@ impl Examination {
         }
     }
 
+    fn worst(&self) -> Option<Severity> {
+        self.findings.iter().map(|finding| finding.diagnosis.severity).max()
+    }
+
     fn ending(&self) -> Ending {
-        match self.findings.iter().map(|finding| finding.diagnosis.severity).max() {
+        match self.worst() {
             None | Some(Severity::Note) => Exit::Ok.into(),
             Some(Severity::Warning) => Exit::Failed.into(),
             Some(Severity::Error) => Exit::Unfit.into(),
@@ -202,20 +206,17 @@ impl Examination {
         })
     }
 
+    fn verdict(&self) -> &'static str {
+        match self.worst() {
+            None => "No problems found.",
+            Some(Severity::Note) => "No problems found, only notes.",
+            Some(Severity::Warning) => "The store is usable, with warnings.",
+            Some(Severity::Error) => "The store is not usable as configured.",
+        }
+    }
+
     fn text(&self) -> String {
-        let mut text = String::new();
-        if let Some(store) = &self.store {
-            text.push_str(&format!("{store}\n"));
-        }
-        for promise in &self.promises {
-            text.push_str(&format!("  {promise}\n"));
-        }
-        if let Some(trips) = &self.trips {
-            text.push_str(&format!("  round trips: {trips}\n"));
-            if let Some(plan) = trips.plan_in_words() {
-                text.push_str(&format!("  plan: {plan}\n"));
-            }
-        }
+        let mut text = format!("{}\n", self.verdict());
         for finding in &self.findings {
             let diagnosis = finding.diagnosis;
             text.push_str(&format!(
@@ -227,8 +228,17 @@ impl Examination {
                 diagnosis.advice
             ));
         }
-        if self.findings.is_empty() {
-            text.push_str("\nNo problems found.\n");
+        if let Some(store) = &self.store {
+            text.push_str(&format!("\n{store}\n"));
+        }
+        for promise in &self.promises {
+            text.push_str(&format!("  {promise}\n"));
+        }
+        if let Some(trips) = &self.trips {
+            text.push_str(&format!("  round trips: {trips}\n"));
+            if let Some(plan) = trips.plan_in_words() {
+                text.push_str(&format!("  plan: {plan}\n"));
+            }
         }
         text
     }
