@@ -71,7 +71,7 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (Some(code::CONSTRAINT_NOTNULL), _) => (
             ErrorKind::TokenRegression,
             Effect::None, // why: the statement failed as a whole before its commit.
-            "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. After a migration, use the new store, and do not raise the epoch here. Otherwise this epoch is used up: run `leasehold epoch raise`",
+            "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. Use the migration's target store. If there was no migration, see `leasehold explain LH017`",
         ),
         (_, Some(code::BUSY | code::LOCKED | code::PROTOCOL)) => (
             ErrorKind::Unavailable,

@@ -70,7 +70,7 @@ pub(crate) const NO_TOKEN: Diagnosis = Diagnosis::new(
     Severity::Error,
     "The store cannot issue a token: a migration has sealed it, its epoch is exhausted, or most nodes of a \
      quorum have lost their data.",
-    "After a migration use the new store. Otherwise do what the message says.",
+    "Use the migration's target store. If there was no migration, `leasehold epoch raise` starts a new epoch; a quorum that has lost data needs the steps in the manual.",
 );
 pub(crate) const BROKEN_RULE: Diagnosis = Diagnosis::new(
     "LH018",

@@ -91,6 +91,7 @@ fn steps_out_of_order_move_nothing() {
     }
     let late = bench.ran(&["--store", &old, "run", "j", "-c", "true"]);
     assert!(late.stderr.contains("sealed by a migration"), "after an aborted way back: {late:?}");
+    assert!(late.stderr.contains("target store") && !late.stderr.contains("raise"), "{late:?}");
     assert_eq!(late.code, 78, "{late:?}");
     let examined = bench.ran(&["--store", &old, "doctor"]);
     assert!(examined.stdout.contains("LH017"), "{examined:?}");

@@ -84,6 +84,7 @@ fn the_walk_through_moves_a_fleet_that_works() {
     let refused = bench.ran(&["--store", &format!("redis://{old}"), "run", "-n", "other", "true"]);
     assert_eq!(refused.code, 78, "{refused:?}");
     assert!(refused.stderr.contains("sealed by a migration"), "{refused:?}");
+    assert!(refused.stderr.contains("target store") && !refused.stderr.contains("raise"), "{refused:?}");
     std::fs::write(bench.path("stop"), "").expect("the directory is there");
     for job in jobs {
         let ended = finish_started(job);

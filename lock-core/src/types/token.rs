@@ -36,7 +36,7 @@ pub enum TokenError {
     },
     /// The native part reached 2^52. It is rejected rather than truncated.
     #[error(
-        "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. After a migration, use the new store, and do not raise the epoch here. Otherwise this epoch is used up: raise it"
+        "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. Use the migration's target store. If there was no migration, see `leasehold explain LH017`"
     )]
     NativeExhausted,
 }
