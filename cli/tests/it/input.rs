@@ -75,6 +75,17 @@ fn doctor_leads_with_its_verdict() {
 }
 
 #[test]
+fn migrate_names_its_flag_as_the_manual_does_and_keeps_the_other_name() {
+    let bench = Bench::new();
+    let help = bench.ran(&["migrate", "-h"]).stdout;
+    assert!(help.lines().any(|line| line.trim_start().starts_with("--over-unmigrated")), "{help}");
+    for flag in ["--over-unmigrated", "--over-strangers"] {
+        // An unknown flag is refused before -h is read.
+        assert_eq!(bench.ran(&["migrate", "finish", flag, "-h"]).code, 0, "{flag}");
+    }
+}
+
+#[test]
 fn json_has_two_spellings() {
     let bench = Bench::new();
     assert_eq!(bench.ran(&["run", "--history", "auto", "j", "--", "true"]).code, 0);

@@ -51,7 +51,7 @@ pub(crate) struct MigrateArgs {
     pub(super) auto: bool,
     /// Seal the source although unmigrated clients hold leases there. No lease is granted until theirs have ended
     /// and all names have been compared
-    #[arg(long, visible_alias = "over-unmigrated")]
+    #[arg(long = "over-unmigrated", visible_alias = "over-strangers")]
     pub(super) over_strangers: bool,
     /// With `finish`: declare the source permanently lost. Refused if the source still has the migration record
     /// or is in use; an empty store at its address is sealed
