@@ -33,6 +33,7 @@ use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::write_line;
 use crate::output::show::millis;
 use crate::output::stdout::print;
+use crate::output::usage::excerpt;
 
 /// The clean-up ends a few dozen names at most; a store that takes longer is not there any more.
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
@@ -71,7 +72,7 @@ pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, 
     if cases.is_empty() {
         return Err(Failure::usage(format_args!(
             "no case's name contains {:?}: names look like {example}",
-            args.filter
+            excerpt(&args.filter)
         )));
     }
     let store = target.resolve()?;

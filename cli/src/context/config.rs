@@ -23,7 +23,7 @@ use leasehold::{MigrationUrl, StoreFacts, StoreUrl, UrlError, did_you_mean};
 use crate::context::toml_file;
 use crate::output::exit::Failure;
 use crate::output::report::write_line;
-use crate::output::usage::redacted;
+use crate::output::usage::{excerpt, redacted};
 
 /// The variable that names the store.
 pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
@@ -353,7 +353,12 @@ fn store_url(name: &str, store: toml::Value) -> Result<String, String> {
 }
 
 fn unknown_key(key: &str, known: &[&str]) -> String {
-    format!("unknown key {:?}{}: known are {}", redacted(key), suggestion(key, known), known.join(", "))
+    format!(
+        "unknown key {:?}{}: known are {}",
+        excerpt(redacted(key)),
+        suggestion(key, known),
+        known.join(", ")
+    )
 }
 
 fn suggestion(word: &str, known: &[&str]) -> String {

@@ -4,6 +4,7 @@ use leasehold::{HoldMode, Lease, LeaseName, Token};
 
 use crate::context::values::token;
 use crate::output::exit::Failure;
+use crate::output::usage::excerpt;
 
 /// The job's lease in the store: `NAME#permit-K` under a permit.
 pub(crate) const LEASE_VAR: &str = "LEASEHOLD_LEASE";
@@ -43,7 +44,9 @@ pub(crate) fn has_permit_names() -> bool {
 pub(crate) fn check_permit_names() -> Result<(), Failure> {
     match &*var(PERMIT_NAMES_VAR) {
         "" | "0" | "1" => Ok(()),
-        other => Err(Failure::usage(format_args!("{PERMIT_NAMES_VAR} must be 1 or 0, not {other:?}"))),
+        other => {
+            Err(Failure::usage(format_args!("{PERMIT_NAMES_VAR} must be 1 or 0, not {:?}", excerpt(other))))
+        }
     }
 }
 

@@ -24,10 +24,10 @@ pub(crate) fn line(text: &str) -> Result<String, String> {
         return Err("it must not be empty".to_owned());
     }
     if text.len() > 512 {
-        return Err("it has at most 512 bytes".to_owned());
+        return Err("it must not be longer than 512 bytes".to_owned());
     }
     if text.chars().any(char::is_control) {
-        return Err("it must not hold control characters".to_owned());
+        return Err("it must not contain control characters".to_owned());
     }
     Ok(text.to_owned())
 }

@@ -1,5 +1,6 @@
 //! Reports mistakes on the command line without repeating a secret, and gives JSON output both of its flags.
 
+use std::borrow::Cow;
 use std::io::Write;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -7,6 +8,9 @@ use clap::{Arg, ArgAction, Command};
 use leasehold::LeaseName;
 
 use crate::output::exit::{Ending, Exit};
+
+/// An error quotes this many characters of a value, so that its cause stays on the screen.
+const QUOTED_CHARS_MAX: usize = 64;
 
 /// A subcommand declares `--json` or `--output`. This adds the other spelling, which sets the declared one.
 pub(crate) fn with_both_json_flags(command: Command) -> Command {
@@ -40,6 +44,14 @@ pub(crate) fn redacted(word: &str) -> &str {
     if word.contains([':', '=', '@']) { "***" } else { word }
 }
 
+/// `word`, or its start if it is too long to quote in an error.
+pub(crate) fn excerpt(word: &str) -> Cow<'_, str> {
+    match word.char_indices().nth(QUOTED_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &word[..end]).into(),
+        None => word.into(),
+    }
+}
+
 /// Prints help, the version or a usage error.
 pub(crate) fn report(error: &clap::Error) -> Ending {
     // A closed stream does not change the exit code.
@@ -56,13 +68,18 @@ pub(crate) fn report(error: &clap::Error) -> Ending {
     let argument = context(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
     let mut text = error.render().to_string();
     for word in [subcommand, argument, context(ContextKind::InvalidValue)].into_iter().flatten() {
-        if redacted(word) != word {
+        let shown = excerpt(redacted(word));
+        if shown != word {
             // clap ends every quotation with `'`; value parsers quote with `Debug`.
-            text = text.replace(&format!("{word}'"), "***'").replace(&format!("{word:?}"), "***");
+            text =
+                text.replace(&format!("{word}'"), &format!("{shown}'")).replace(&format!("{word:?}"), &shown);
         }
     }
     if matches!(subcommand, Some("release" | "unlock")) {
         text.push_str("\n`leasehold run` releases its lease when the command exits. To end another holder's lease, use `revoke` or `force-release`.\n");
+    }
+    if matches!(subcommand, Some("lock" | "acquire")) {
+        text.push_str("\nTo hold a lease while a command runs, use `leasehold run NAME -- COMMAND`.\n");
     }
     let _ = std::io::stderr().write_all(text.as_bytes());
     Exit::Usage.into()

@@ -86,6 +86,27 @@ fn migrate_names_its_flag_as_the_manual_does_and_keeps_the_other_name() {
 }
 
 #[test]
+fn usage_errors_quote_only_the_start_of_a_long_value() {
+    let bench = Bench::new();
+    let text = "é".repeat(5_000);
+    let long = text.as_str();
+    for args in [
+        &[long][..],
+        &["run", long, "true"],
+        &["run", "--ttl", long, "j", "true"],
+        &["run", "--once-for", long, "j", "true"],
+        &["revoke", "j", "--reason", long],
+        &["inspect", "j", long],
+        &["list", "-o", long],
+        &["explain", long],
+        &["conformance", "--filter", long],
+    ] {
+        let ran = bench.ran(args);
+        assert!(ran.code == 64 && ran.stderr.contains("é…") && ran.stderr.len() < 2_000, "{ran:?}");
+    }
+}
+
+#[test]
 fn json_has_two_spellings() {
     let bench = Bench::new();
     assert_eq!(bench.ran(&["run", "--history", "auto", "j", "--", "true"]).code, 0);
@@ -109,6 +130,8 @@ fn common_mistakes_get_a_hint() {
     let bench = Bench::new();
     for (args, code, hint) in [
         (&["release", "j"][..], 64, "force-release"),
+        (&["lock", "j"], 64, "leasehold run NAME"),
+        (&["explain", "nothing"], 64, "unknown topic \"nothing\". Give an exit code"),
         (&["run", "j", "echo hi"], 127, "use -c"),
         (&["run", "–n", "true"], 0, "typographic dash"),
         (&["run", "-x", "j ", "true"], 0, "does not exclude \"j\""),

@@ -12,7 +12,7 @@ use clap::Args;
 use crate::output::exit::{self, Ending, Failure};
 use crate::output::known;
 use crate::output::stdout::print_line;
-use crate::output::usage::redacted;
+use crate::output::usage::{excerpt, redacted};
 
 /// The word that a table is asked for by, and what makes it.
 type Table = (&'static str, fn() -> String);
@@ -37,8 +37,9 @@ pub(crate) fn run(args: &ExplainArgs) -> Result<Ending, Failure> {
     match explain(&args.word) {
         Some(text) => Ok(print_line(text.trim_end())),
         None => Err(Failure::usage(format_args!(
-            "{:?} is no exit code, no name of one and no id of `leasehold doctor`",
-            redacted(&args.word)
+            "unknown topic {:?}. Give an exit code (75), its name (busy), a `doctor` finding (LH012) or a table ({})",
+            excerpt(redacted(&args.word)),
+            TABLES.map(|(name, _)| name).join(", ")
         ))),
     }
 }
