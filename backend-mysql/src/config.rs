@@ -133,6 +133,12 @@ impl MysqlConfig {
         }
     }
 
+    /// Whether a login has a password, and may do without TLS.
+    pub(crate) fn may_log_in_unencrypted(&self) -> bool {
+        self.password.as_ref().is_some_and(|password| !password.expose().is_empty())
+            && matches!(self.effective_ssl_mode(), SslMode::Disable | SslMode::Prefer)
+    }
+
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         if self.database.is_empty() || self.user.is_empty() || (self.host.is_empty() && self.socket.is_none())
         {

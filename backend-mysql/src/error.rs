@@ -38,6 +38,12 @@ pub(crate) fn of_statement(error: sqlx::Error) -> StoreError {
         }
         1820 => refused(ErrorKind::PermissionDenied, "the account's password has expired; set a new one"),
         1290 | 1792 | 1836 => read_only(),
+        // ProxySQL pins the session at its `SET`. Avoiding that would only send the reads to a replica.
+        9006 => refused(
+            ErrorKind::ConfigInvalid,
+            "leases need the primary for reads too; add a ProxySQL query rule that sends all statements of this user to \
+             the writer's hostgroup",
+        ),
         1205 => StoreError::throttled(
             format!("{said}: another session has locked the table or one of its rows"),
             None,
@@ -83,7 +89,8 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
         }
         (_, sqlx::Error::Configuration(_)) => (
             ErrorKind::ConfigInvalid,
-            "the account's authentication plugin needs TLS: remove sslmode=disable",
+            "the account's authentication plugin needs TLS, unless the server has the password cached: remove sslmode=disable \
+             or useSSL=false, and enable TLS on the server",
         ),
         (_, sqlx::Error::Tls(cause)) if cause.to_string().contains("does not support TLS") => (
             ErrorKind::ConfigInvalid,

@@ -5,7 +5,7 @@ use leasehold_record::StoreError;
 use sqlx::MySqlConnection;
 
 use crate::error::of_statement;
-use crate::show::variables;
+use crate::show::{value_if_offered, variables};
 
 /// Commits are acknowledged before they are on disk.
 pub const NOT_FLUSHED: Diagnosis = Diagnosis::new(
@@ -47,14 +47,41 @@ pub const ASYNCHRONOUS: Diagnosis = Diagnosis::new(
     "Use semisynchronous replication with the wait point AFTER_SYNC, or have the resource check tokens.",
 );
 
+/// The server accepts writes, and also applies those of another server.
+pub const WRITABLE_REPLICA: Diagnosis = Diagnosis::new(
+    "LH706",
+    Severity::Warning,
+    "The server is writable and replicates from another server. If clients use both, each can grant the same name, and the conflict can stop replication.",
+    "Give all clients the address of one primary, and set read_only on the other servers.",
+);
+
+/// The login depends on the cache of `caching_sha2_password`.
+pub const CACHED_LOGIN: Diagnosis = Diagnosis::new(
+    "LH707",
+    Severity::Warning,
+    "Without TLS, this account can log in only while the server has its password cached. After a restart or a failover, holders and new clients are locked out.",
+    "Enable TLS on the server, and write sslmode=require or verify-full instead of sslmode=disable or useSSL=false.",
+);
+
 /// All diagnoses of this store.
-pub const DIAGNOSES: &[&Diagnosis] =
-    &[&NOT_FLUSHED, &NOT_INNODB, &SMALL_PACKETS, &FEW_CONNECTIONS, &ASYNCHRONOUS];
+pub const DIAGNOSES: &[&Diagnosis] = &[
+    &NOT_FLUSHED,
+    &NOT_INNODB,
+    &SMALL_PACKETS,
+    &FEW_CONNECTIONS,
+    &ASYNCHRONOUS,
+    &WRITABLE_REPLICA,
+    &CACHED_LOGIN,
+];
 
 const SETTINGS: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN \
     ('innodb_flush_log_at_trx_commit', 'log_bin', 'sync_binlog', 'max_allowed_packet', 'max_connections', \
     'rpl_semi_sync_master_wait_point'); \
-    SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Slaves_connected', 'Rpl_semi_sync_master_status')";
+    SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Slaves_connected', 'Slaves_running', \
+    'Rpl_semi_sync_master_status')";
+/// MySQL has no `Slaves_running`. A group's primary runs an applier too, but is the only writer.
+const APPLIERS: &str = "SELECT COUNT(*) FROM performance_schema.replication_applier_status \
+    WHERE service_state = 'ON' AND channel_name NOT LIKE 'group_replication_%'";
 const ENGINE: &str = "SELECT CAST(engine AS BINARY) FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = ?";
 
 pub(crate) async fn settings(
@@ -84,9 +111,52 @@ pub(crate) async fn settings(
     if count("Slaves_connected") > 0 && !waits {
         findings.push(found(&ASYNCHRONOUS, "Slaves_connected"));
     }
+    // A read-only server would have been refused.
+    let sources = match variables.get("Slaves_running") {
+        Some(running) => Some(running.clone()),
+        None => value_if_offered(connection, APPLIERS).await?,
+    };
+    if let Some(sources) = sources.filter(|sources| sources != "0") {
+        findings.push(WRITABLE_REPLICA.found(format!("running replication channels: {sources}")));
+    }
     let engine = sqlx::query_scalar::<_, Option<Vec<u8>>>(ENGINE).bind(table).fetch_optional(connection);
     if let Some(engine) = engine.await.map_err(of_statement)?.flatten().filter(|engine| engine != b"InnoDB") {
         findings.push(NOT_INNODB.found(format!("{table} uses {}", String::from_utf8_lossy(&engine))));
     }
     Ok(findings)
+}
+
+/// Checks a login that has a password. When the cache is empty, the server wants the password over TLS or encrypted with
+/// RSA. sqlx's RSA is left out, because its crate has an open advisory (RUSTSEC-2023-0071).
+pub(crate) async fn login(connection: &mut MySqlConnection) -> Result<Option<Finding>, StoreError> {
+    let status = variables(connection, "SHOW SESSION STATUS LIKE 'Ssl_cipher'").await?;
+    if status.get("Ssl_cipher").is_some_and(|cipher| !cipher.is_empty()) {
+        return Ok(None);
+    }
+    // It can contain the password's hash, so it is never shown (I12).
+    let account = value_if_offered(connection, "SHOW CREATE USER CURRENT_USER()").await?;
+    let detail = "the account uses caching_sha2_password, and the connection is not encrypted";
+    Ok(account.is_some_and(|account| uses_cache(&account)).then(|| CACHED_LOGIN.found(detail)))
+}
+
+fn uses_cache(create_user: &str) -> bool {
+    create_user
+        .split_once(" IDENTIFIED WITH ")
+        .is_some_and(|(_, rest)| rest.trim_start_matches(['\'', '`']).starts_with("caching_sha2_password"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_accounts_plugin_decides_whether_it_needs_the_cache() {
+        for (account, is_cached) in [
+            ("`app`@`%` IDENTIFIED WITH 'caching_sha2_password' AS '<secret>' REQUIRE NONE", true),
+            ("`caching_sha2_password`@`%` IDENTIFIED WITH 'mysql_native_password' AS '<secret>'", false),
+            ("`app`@`%` IDENTIFIED BY PASSWORD '*00'", false),
+        ] {
+            assert_eq!(uses_cache(&format!("CREATE USER {account}")), is_cached, "{account}");
+        }
+    }
 }

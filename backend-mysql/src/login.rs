@@ -21,10 +21,13 @@ fn session(config: &MysqlConfig) -> String {
          innodb_lock_wait_timeout = {seconds}, lock_wait_timeout = {seconds}; \
          SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
          SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', \
-         'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode', 'max_connections'); \
+         'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode', \
+         'group_replication_consistency', 'max_connections'); \
          SHOW GLOBAL STATUS LIKE 'Threads_connected'"
     )
 }
+
+const WAIT_FOR_BACKLOG: &str = "SET SESSION group_replication_consistency = 'BEFORE_ON_PRIMARY_FAILOVER'";
 
 pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Result<Table, StoreError> {
     let options = options(config);
@@ -43,18 +46,31 @@ pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Resu
         return Err(StoreError::refused(ErrorKind::Unsupported, message));
     }
     // An administrator's account could create the table on a replica.
-    if ["read_only", "innodb_read_only"]
-        .iter()
-        .any(|name| variables.get(*name).is_some_and(|value| value != "OFF"))
-    {
+    if is_read_only(&variables) {
         return Err(read_only());
+    }
+    if may_read_before_backlog(&variables) {
+        let setting = crate::show::variables(&mut connection, WAIT_FOR_BACKLOG);
+        timer.timeout(limit, setting).await.ok_or_else(late)??;
     }
     let number = |name: &str| variables.get(name).and_then(|value| value.parse::<usize>().ok());
     // Waiters leave half of the connections to holders and to the application.
     let is_crowded =
         number("Threads_connected").zip(number("max_connections")).is_some_and(|(used, all)| used > all / 2);
     let packet_bytes_max = number("max_allowed_packet").unwrap_or(usize::MAX);
-    Ok(Table::new(connection, config.namespace.clone(), packet_bytes_max, is_crowded))
+    Ok(Table::new(connection, config, packet_bytes_max, is_crowded))
+}
+
+fn is_read_only(variables: &HashMap<String, String>) -> bool {
+    // TiDB shows a number.
+    let is_on = |name: &str| variables.get(name).is_some_and(|value| !matches!(value.as_str(), "OFF" | "0"));
+    is_on("read_only") || is_on("innodb_read_only")
+}
+
+/// Whether a group's new primary answers before it has applied the old one's commits, as it does by default before MySQL 8.4.
+fn may_read_before_backlog(variables: &HashMap<String, String>) -> bool {
+    let value = |name: &str| variables.get(name).map_or("", String::as_str);
+    !value("group_replication_group_name").is_empty() && value("group_replication_consistency") == "EVENTUAL"
 }
 
 fn has_several_writers(variables: &HashMap<String, String>) -> bool {
@@ -103,6 +119,33 @@ fn options(config: &MysqlConfig) -> MySqlConnectOptions {
 mod tests {
     use super::*;
 
+    fn shown(variables: &[(&str, &str)]) -> HashMap<String, String> {
+        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn a_switch_is_read_as_a_word_or_a_number() {
+        for name in ["read_only", "innodb_read_only"] {
+            for (value, is_on) in [("OFF", false), ("0", false), ("ON", true), ("1", true), ("NO_LOCK", true)]
+            {
+                assert_eq!(is_read_only(&shown(&[(name, value)])), is_on, "{name} = {value}");
+            }
+        }
+    }
+
+    #[test]
+    fn consistency_is_raised_only_in_a_group_and_never_lowered() {
+        let (group, level) = ("group_replication_group_name", "group_replication_consistency");
+        for (variables, is_raised) in [
+            (&[(group, "g"), (level, "EVENTUAL")][..], true),
+            (&[(group, "g"), (level, "AFTER")], false),
+            (&[(group, "g")], false),
+            (&[(level, "EVENTUAL")], false),
+        ] {
+            assert_eq!(may_read_before_backlog(&shown(variables)), is_raised, "{variables:?}");
+        }
+    }
+
     #[test]
     fn only_clusters_with_several_primaries_are_refused() {
         let (group, single) = ("group_replication_group_name", "group_replication_single_primary_mode");
@@ -113,9 +156,7 @@ mod tests {
             (&[(group, "g"), (single, "ON")], false),
             (&[(group, ""), (single, "OFF")], false),
         ] {
-            let map =
-                variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-            assert_eq!(has_several_writers(&map), is_refused, "{variables:?}");
+            assert_eq!(has_several_writers(&shown(variables)), is_refused, "{variables:?}");
         }
     }
 }

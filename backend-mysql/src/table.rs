@@ -11,6 +11,7 @@ use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Writ
 use sqlx::mysql::MySqlRow;
 use sqlx::{AssertSqlSafe, Connection, FromRow, MySqlConnection};
 
+use crate::config::MysqlConfig;
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
 use crate::schema::{Namespace, fits, schema_sql};
 use crate::show::text;
@@ -24,6 +25,7 @@ pub(crate) struct Table {
     name: String,
     packet_bytes_max: usize,
     is_crowded: bool,
+    may_be_unencrypted: bool,
 }
 
 /// More than a statement's packet needs besides its values.
@@ -43,11 +45,19 @@ fn literal(bytes: impl AsRef<[u8]>) -> String {
 impl Table {
     pub(crate) fn new(
         connection: MySqlConnection,
-        namespace: Namespace,
+        config: &MysqlConfig,
         packet_bytes_max: usize,
         is_crowded: bool,
     ) -> Self {
-        Table { connection, name: namespace.table(), namespace, packet_bytes_max, is_crowded }
+        let (namespace, may_be_unencrypted) = (config.namespace.clone(), config.may_log_in_unencrypted());
+        Table {
+            connection,
+            name: namespace.table(),
+            namespace,
+            packet_bytes_max,
+            is_crowded,
+            may_be_unencrypted,
+        }
     }
 
     /// Refuses a table with other columns or keys. A missing one is created if `creates`.
@@ -235,6 +245,9 @@ impl RecordStore for Table {
         let store = Duration::from_micros(self.read("").await?.now_us);
         let offset = clock_offset(store, asked, SystemTime::now());
         let mut findings = crate::examine::settings(&mut self.connection, &self.name).await?;
+        if self.may_be_unencrypted {
+            findings.extend(crate::examine::login(&mut self.connection).await?);
+        }
         findings.extend(offset);
         Ok(findings)
     }

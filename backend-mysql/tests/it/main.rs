@@ -189,6 +189,38 @@ async fn a_locked_account_and_an_expired_password_are_not_retryable() {
     }
 }
 
+#[tokio::test]
+async fn a_login_passes_doctor_only_if_it_works_without_the_servers_cache() {
+    SERVER.sql("CREATE USER cached@localhost IDENTIFIED BY 'p'; GRANT ALL ON app.* TO cached@localhost");
+    let mut config = config(&SERVER, "cached");
+    (config.user, config.password) = ("cached".to_owned(), Some(Secret::new("p")));
+    // The last login of the first round fills the cache for the second.
+    for (mode, needs_cache) in [(SslMode::Prefer, false), (SslMode::Disable, !is_mariadb())] {
+        config.ssl_mode = Some(mode);
+        let backend = connect(&config).await.expect("connected");
+        let findings = backend.facets().examine.expect("offered").examine().await.expect("examined");
+        assert_eq!(findings.iter().any(|finding| finding.diagnosis.id == "LH707"), needs_cache, "{mode:?}");
+        // It empties the cache, as a restart does.
+        SERVER.sql("FLUSH PRIVILEGES");
+        if needs_cache {
+            assert_refused(connect(&config).await, ErrorKind::ConfigInvalid, "needs TLS");
+        } else {
+            connect(&config).await.expect("connected again");
+        }
+    }
+}
+
+/// A trigger stands in for ProxySQL.
+#[tokio::test]
+async fn a_proxy_that_splits_reads_from_writes_is_refused_with_advice() {
+    let backend = connect(&config(&SERVER, "pinned")).await.expect("connected");
+    SERVER.sql(
+        "CREATE TRIGGER pinned BEFORE INSERT ON pinned_records FOR EACH ROW \
+         SIGNAL SQLSTATE '45000' SET MYSQL_ERRNO = 9006, MESSAGE_TEXT = 'connection is locked to hostgroup 1'",
+    );
+    assert_refused(backend.acquire(&request()).await, ErrorKind::ConfigInvalid, "query rule");
+}
+
 /// The server has a member's settings, but no peers.
 #[tokio::test]
 async fn a_member_of_a_cluster_with_several_primaries_is_refused() {
