@@ -68,6 +68,7 @@ mod flag;
 pub mod listen;
 #[cfg(feature = "net-no-provider")]
 pub mod net;
+mod pace;
 mod params;
 mod pauses;
 #[doc(hidden)]
@@ -96,6 +97,8 @@ pub use answer::{Does, Errors, one_line};
 pub use contended::Contended;
 pub use error::ConfigError;
 pub use flag::{Flag, Raised};
+#[doc(hidden)]
+pub use pace::Pace;
 #[doc(hidden)]
 pub use params::boolean;
 pub use params::{Param, Params};

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::reconnect::jittered;
-use crate::{Does, Errors, Pauses, Secret, WithoutSecret as _};
+use crate::{Does, Errors, Pace, Pauses, Secret, WithoutSecret as _};
 
 /// The operation that errors of waiting name.
 pub const OP: &str = "waiter";
@@ -52,6 +52,11 @@ pub trait Listener: Sized + Send + 'static {
     /// Whether the connection may have other users and outlive an error. The task then reconnects even without waiters, in
     /// order to unsubscribe.
     const IS_SHARED: bool;
+
+    /// Lets a subscription wait for a slow login.
+    fn pace(_: &Self::Store) -> Option<&Pace> {
+        None
+    }
 
     /// Opens the connection. `was_lost` says whether the last one that was open broke.
     async fn connect(store: &Arc<Self::Store>, was_lost: bool) -> Result<Self, BackendError>;
@@ -229,8 +234,11 @@ impl Hub {
         } else if is_new {
             self.work.notify_one();
         }
-        let acknowledged =
-            self.context.timeout(self.op_timeout, self.acknowledged(&subscription.topics, failures)).await;
+        let give_up = self.context.now() + self.op_timeout;
+        let acknowledged = match L::pace(store) {
+            Some(pace) => pace.task(give_up, self.acknowledged(&subscription.topics, failures)).await,
+            None => self.context.timeout_at(give_up, self.acknowledged(&subscription.topics, failures)).await,
+        };
         acknowledged.ok_or_else(|| self.errors.timed_out(OP, Does::Read, self.op_timeout))??;
         // Wake-ups so far precede the caller's attempt, so they are discarded. That of a close must not get lost with them.
         subscription.wakeup.woken().now_or_never();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// Default timeout of one connection attempt.
 pub const CONNECT: Duration = Duration::from_secs(2);
-/// Default timeout of one call.
+/// Default timeout of one request.
 pub const OP: Duration = Duration::from_secs(2);
 /// Minimum timeout: below it, a healthy network appears to be down.
 pub const MIN: Duration = Duration::from_millis(10);
