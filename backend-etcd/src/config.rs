@@ -28,7 +28,7 @@ pub struct EtcdConfig {
     pub prefix: String,
     /// Timeout of one connection attempt. Default 2 s.
     pub connect_timeout: Duration,
-    /// Timeout of one call; an acquire is also limited to its ttl. Default 2 s.
+    /// Timeout of one request; an acquire is also limited to its ttl. Default 2 s.
     pub op_timeout: Duration,
     /// For encrypted connections.
     pub tls: TlsConfig,

@@ -38,7 +38,7 @@ pub struct PostgresConfig {
     /// Timeout for connecting and logging in to one host. An unresponsive host delays the next by a quarter
     /// of a second. Default 4 s.
     pub connect_timeout: Duration,
-    /// Timeout of one call; an acquire is also limited to its ttl. Keep it no longer than the client's
+    /// Timeout of one request; an acquire is also limited to its ttl. Keep it no longer than the client's
     /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
     pub op_timeout: Duration,
     /// Whether the connection is encrypted, and what is checked. Default: [`SslMode::VerifyFull`], and

@@ -262,7 +262,7 @@ impl Store {
             Purpose::Lock => Arc::clone(&self.sessions.free),
             Purpose::Calls | Purpose::Waiting => self.pool(),
         };
-        let started = self.now();
+        let (started, give_up) = (self.now(), self.conn.pace.deadline(give_up));
         let mut taken = pool.take(op, &self.conn, give_up).await.inspect_err(|error| {
             if error.kind() == ErrorKind::Timeout {
                 self.give_up_idle();
@@ -275,10 +275,12 @@ impl Store {
             taken.session().reap(op, &self.conn).await?;
             act(taken.session()).await
         };
-        let answer = self.context.timeout_at(give_up, acting).await;
+        let sent_at = self.now();
+        let answer = self.conn.pace.request(give_up, acting).await;
         asking.is_answered = true;
         match answer {
             Some(Ok(answer)) => {
+                self.conn.pace.answered(sent_at, self.now());
                 taken.put_back();
                 Ok(answer)
             }

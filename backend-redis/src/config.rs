@@ -33,7 +33,7 @@ pub struct RedisConfig {
     pub namespace: LeaseName,
     /// Timeout of one connection attempt. Default 2 s.
     pub connect_timeout: Duration,
-    /// Timeout of one call; an acquire is also limited to its ttl. Keep it no longer than the client's
+    /// Timeout of one request; an acquire is also limited to its ttl. Keep it no longer than the client's
     /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
     pub op_timeout: Duration,
     /// Which version of the protocol to speak. Default: 2. Renewals use 3 where the server has it, so that notifications can

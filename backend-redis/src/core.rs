@@ -197,7 +197,7 @@ impl Store {
         }
         // A user who may not know is promised nothing.
         let fsync = redis::cmd("CONFIG").arg("GET").arg("appendfsync").take();
-        let answer = wire.call(&fsync, give_up, &self.context).await.ok();
+        let answer = wire.call(&fsync, give_up, &self.conn.pace).await.ok();
         answer.as_ref().and_then(setting).as_deref() == Some("always")
     }
 
@@ -451,8 +451,8 @@ impl Store {
         source: &str,
     ) -> Result<Value, BackendError> {
         let answer = match self.config.is_importing {
-            true => Box::pin(wire.call_asking(command, give_up, &self.context)).await,
-            false => wire.call(command, give_up, &self.context).await,
+            true => Box::pin(wire.call_asking(command, give_up, &self.conn.pace)).await,
+            false => wire.call(command, give_up, &self.conn.pace).await,
         };
         self.interpret(op, does, wire, answer, source)
     }

@@ -83,7 +83,7 @@ impl Store {
             let mut config = RedisConfig::clone(&self.config);
             config.protocol = Protocol::Resp2;
             let (way, _) = self.conn.way(OP).await?;
-            opened = Wire::open(OP, &way, &config, look, &self.conn.clock, &self.context, None).await?;
+            opened = self.conn.dial(OP, &way, &config, look, None).await?;
             &opened
         } else {
             wire
@@ -106,7 +106,7 @@ impl Store {
         missing: &mut BTreeSet<String>,
         give_up: BootTime,
     ) -> Result<Option<Value>, BackendError> {
-        let answer = wire.call(command, give_up, &self.context).await;
+        let answer = wire.call(command, give_up, &self.conn.pace).await;
         match answer.map_err(|e| e.into_error(OP, Does::Read))?.extract_error() {
             Ok(answer) => Ok(Some(answer)),
             Err(e) if e.code() == Some("NOPERM") => {

@@ -46,6 +46,8 @@ impl Store {
         let shortest = shortest_session(&link, link.now() + link.config.connect_timeout).await?;
         let give_up = link.now() + link.config.connect_timeout;
         let sent = link.now();
+        // On a slow link the short sessions fail, and report no answer.
+        context.restart_timeouts(sent);
         let wanted = Wanted { timeout: SESSION_MAX, silence: None, is_detached: false };
         let first = link.connect(OP, wanted, give_up).await?;
         let longest = first.session_timeout();

@@ -2,7 +2,7 @@
 //!
 //! 1. A call goes to the member that is in use ([`Members`]) and has a time limit of its own, kept by the watchdog's
 //!    clock.
-//! 2. A member from which nothing has come for [`HUNG_AFTER`] is left for another one, within the call. What writes
+//! 2. A member from which nothing has come for [`Conn::hung_after`] is left for another one, within the call. What writes
 //!    nothing is then asked there once more, and so is what a compare makes harmless when it arrives twice
 //!    ([`Does::Guarded`]); the first answer counts. Any other write is left to its caller, as an unknown outcome.
 //! 3. Every answer is looked at for the cluster that it comes from.
@@ -177,7 +177,7 @@ impl Link {
     ) -> Result<T, BackendError> {
         let working = self.context.io().spawn(work);
         let _abort = AbortOnDrop(working.abort_handle());
-        working.await.map_err(|_| stopped(op, Does::Read))
+        self.members.pace.follow(working).await.map_err(|_| stopped(op, Does::Read))
     }
 
     /// A transaction.
@@ -221,9 +221,12 @@ impl Link {
         let mut kv = kv.max_decoding_message_size(REPLY_MAX);
         self.count();
         let answer = pin!(kv.txn(txn.clone()));
-        let effect = match self.context.timeout_at(give_up.min(self.now() + HUNG_AFTER), answer).await {
+        let sent = self.now();
+        let patience = self.members.pace.deadline(give_up).min(sent + conn.hung_after());
+        let effect = match self.context.timeout_at(patience, answer).await {
             Some(Ok(answer)) if self.members.check(answer.header()).is_ok() => {
                 using.answered();
+                self.members.pace.answered(sent, self.now());
                 return Ok(answer);
             }
             Some(Err(error)) => match native(op, does, error) {
@@ -288,7 +291,7 @@ impl Link {
         self.refuse_closed(op)?;
         let mut conn = self.members.current().ok_or_else(|| closed(op))?;
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let started = self.now();
+        let (started, give_up) = (self.now(), self.members.pace.deadline(give_up));
         let mut copies = Copies { link: self, conn: Arc::clone(&conn), sent: started, is_open: true };
         let flights = FuturesUnordered::new();
         let mut flights = pin!(flights);
@@ -302,7 +305,7 @@ impl Link {
         // The last error of a copy, while another one may still bring an answer.
         let mut failed: Option<Failure> = None;
         loop {
-            let wake = give_up.min(copies.sent + HUNG_AFTER);
+            let wake = give_up.min(copies.sent + conn.hung_after());
             let next = {
                 let moved = pin!(self.members.moved(conn.id, failed.is_some()));
                 let answer = pin!(async {
@@ -319,7 +322,10 @@ impl Link {
             };
             match next {
                 Next::Answer(Ok(value), from) => {
-                    from.answered(self.now());
+                    let now = self.now();
+                    from.answered(now);
+                    from.measured(started, now);
+                    self.members.pace.answered(started, now);
                     copies.is_open = false;
                     if let Err((known, other)) = self.members.check(value.header()) {
                         self.members.leave(&from);
@@ -342,6 +348,7 @@ impl Link {
                     let is_away = is_away(&error);
                     let failure = native(op, does, error);
                     let Failure::Error(told) = &failure else {
+                        self.members.pace.answered(started, self.now());
                         copies.is_open = false;
                         return Err(refusal_of_a_copy(op, does, failure, unknown || !flights.is_empty()));
                     };

@@ -29,7 +29,7 @@ use futures_util::StreamExt;
 use futures_util::future::{join, select};
 use futures_util::stream::FuturesUnordered;
 use leasehold_backend_common::task::{AbortOnDrop, slept_until};
-use leasehold_backend_common::{Stamp, WithoutSecret as _};
+use leasehold_backend_common::{Pace, Stamp, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use tokio::sync::watch;
 
@@ -42,7 +42,7 @@ use crate::{Endpoint, EtcdConfig, SCHEME};
 const PING_EVERY: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 const _: () = assert!(PING_EVERY.as_secs() > 5);
-/// How long a member may be silent before it is left.
+/// How long a near member may be silent before it is left: see [`Conn::hung_after`].
 pub(crate) const HUNG_AFTER: Duration = Duration::from_millis(500);
 /// How long another member may take to tell its status before it counts as silent too.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
@@ -66,9 +66,25 @@ pub(crate) struct Conn {
     answered: AtomicU64,
     /// When the first call was sent behind that answer; zero when there was none.
     waiting: AtomicU64,
+    /// Its fastest answer, in nanoseconds.
+    round_trip: AtomicU64,
 }
 
 impl Conn {
+    pub(crate) fn round_trip(&self) -> Duration {
+        Duration::from_nanos(self.round_trip.load(Ordering::Relaxed))
+    }
+
+    /// Notes how long an answer took.
+    pub(crate) fn measured(&self, sent: BootTime, now: BootTime) {
+        self.round_trip.fetch_min(now.as_nanos().saturating_sub(sent.as_nanos()), Ordering::Relaxed);
+    }
+
+    /// How long it may be silent before it is left. A distant member is not a silent one.
+    pub(crate) fn hung_after(&self) -> Duration {
+        HUNG_AFTER.max(self.round_trip() * 3 / 2)
+    }
+
     /// A call is sent.
     pub(crate) fn asked(&self, now: BootTime) {
         let (now, long) = (now.as_nanos(), HUNG_AFTER.as_nanos() as u64 * 10);
@@ -83,7 +99,7 @@ impl Conn {
         self.answered.fetch_max(now.as_nanos(), Ordering::AcqRel);
     }
 
-    /// Whether nothing has come from it for [`HUNG_AFTER`], as a call saw it that was sent at `sent`; one that was given
+    /// Whether nothing has come from it for [`Conn::hung_after`], as a call saw it that was sent at `sent`; one that was given
     /// up sooner counts together with those before it.
     pub(crate) fn is_silent(&self, sent: BootTime, now: BootTime) -> bool {
         if self.answered.load(Ordering::Acquire) > sent.as_nanos() {
@@ -92,8 +108,8 @@ impl Conn {
         let waiting = self.waiting.load(Ordering::Acquire);
         let waited =
             Duration::from_nanos(if waiting == 0 { 0 } else { now.as_nanos().saturating_sub(waiting) });
-        let own = now.since(sent);
-        own >= HUNG_AFTER || (own >= HUNG_AFTER / 4 && waited >= HUNG_AFTER)
+        let (own, hung_after) = (now.since(sent), self.hung_after());
+        own >= hung_after || (own >= hung_after / 4 && waited >= hung_after)
     }
 }
 
@@ -101,6 +117,7 @@ impl Conn {
 pub(crate) struct Members {
     config: EtcdConfig,
     context: BackendContext,
+    pub(crate) pace: Arc<Pace>,
     state: watch::Sender<State>,
     made: AtomicU64,
     cluster: OnceLock<u64>,
@@ -130,6 +147,7 @@ impl Members {
         give_up: BootTime,
     ) -> Result<Arc<Self>, BackendError> {
         let members = Arc::new(Members {
+            pace: Arc::new(Pace::new(context.clone(), config.op_timeout)),
             config,
             context,
             state: watch::Sender::default(),
@@ -144,7 +162,8 @@ impl Members {
         let mut first: Option<Arc<Conn>> = None;
         let mut told: Option<Opening> = None;
         let mut unverified: Vec<usize> = (0..all.len()).collect();
-        let mut patience = give_up;
+        // Each attempt has its own timeout.
+        let mut patience = BootTime::MAX;
         // Until all have answered, or those that answer have.
         while let Some(Some(next)) = members.context.timeout_at(patience, opening.next()).await {
             match next {
@@ -153,7 +172,7 @@ impl Members {
                     if first.is_none() {
                         first = Some(conn);
                         // The others are asked only whether they belong to it.
-                        patience = patience.min(members.context.now() + PROBE_WITHIN);
+                        patience = members.context.now() + PROBE_WITHIN;
                     }
                 }
                 // Two clusters: no patience would help.
@@ -330,7 +349,8 @@ impl Members {
     /// Any other member that answers; or the same, over a new connection.
     async fn search(&self, at: usize) -> Option<Arc<Conn>> {
         let now = self.context.now();
-        let within = PROBE_WITHIN.min(self.config.connect_timeout);
+        let hung_after = self.current().map_or(HUNG_AFTER, |conn| conn.hung_after());
+        let within = PROBE_WITHIN.max(hung_after).min(self.config.connect_timeout);
         let others: FuturesUnordered<_> = (0..self.len())
             .filter(|other| *other != at)
             .map(|other| self.open(other, now + within))
@@ -347,23 +367,25 @@ impl Members {
     async fn open(&self, at: usize, give_up: BootTime) -> Result<Arc<Conn>, Opening> {
         let credentials = self.credentials();
         let (url, options) = target(&self.config, at)?;
-        let opening = self.context.io().spawn(dial(url, options));
+        let (pace, limit) = (Arc::clone(&self.pace), self.config.connect_timeout);
+        let dialing = Box::pin(dial(url, options));
+        let opening = self.context.io().spawn(async move { pace.handshake(limit, dialing).await });
         // A member that is frozen would keep it for ever.
         let _abort = AbortOnDrop(opening.abort_handle());
         let started = self.context.now();
-        let (client, status, is_proxy) = match self.context.timeout_at(give_up, opening).await {
-            Some(Ok(Ok(opened))) => opened,
-            Some(Ok(Err(error))) => {
+        let (client, status, is_proxy) = match self.pace.task(give_up, opening).await {
+            Some(Ok(Some(Ok(opened)))) => opened,
+            Some(Ok(Some(Err(error)))) => {
                 let has_no_leader = has_no_leader(&error);
                 let error = native(OP, Does::Read, error).into_error(OP);
                 let error = error.without_secret(self.config.password.as_ref());
                 return Err(Opening { has_no_leader, ..error.into() });
             }
-            None if self.context.now() >= give_up => {
-                return Err(timed_out(OP, Does::Read, self.context.now().since(started)).into());
+            None | Some(Ok(None)) if self.context.now() >= give_up => {
+                return Err(timed_out(OP, Does::Read, limit).into());
             }
             // The watchdog has stopped, or its I/O runtime is gone.
-            None | Some(Err(_)) => return Err(stopped(OP, Does::Read).into()),
+            None | Some(Ok(None) | Err(_)) => return Err(stopped(OP, Does::Read).into()),
         };
         crate::conn::version::check(OP, status.version())?;
         if let Some(header) = status.header() {
@@ -376,9 +398,11 @@ impl Members {
         }
         self.is_proxied.fetch_or(is_proxy, Ordering::AcqRel);
         let id = self.made.fetch_add(1, Ordering::Relaxed) + 1;
-        let answered = AtomicU64::new(self.context.now().as_nanos());
-        let runtimes = Runtimes::default();
-        Ok(Arc::new(Conn { id, client, runtimes, at, credentials, answered, waiting: AtomicU64::new(0) }))
+        let now = self.context.now().as_nanos();
+        let (answered, round_trip) =
+            (AtomicU64::new(now), AtomicU64::new(now.saturating_sub(started.as_nanos())));
+        let (runtimes, waiting) = (Runtimes::default(), AtomicU64::new(0));
+        Ok(Arc::new(Conn { id, client, runtimes, at, credentials, answered, waiting, round_trip }))
     }
 }
 

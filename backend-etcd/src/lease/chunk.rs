@@ -265,15 +265,19 @@ impl Chunk {
                 Err(failure) => Err(failure),
             };
         }
-        let current = link.members.current().map(|conn| conn.id);
+        let (current, round_trip, hung_after) = match link.members.current() {
+            Some(conn) => (Some(conn.id), conn.round_trip(), conn.hung_after()),
+            None => (None, Duration::ZERO, HUNG_AFTER),
+        };
         if let Some(mut stream) = slot.take().filter(|stream| Some(stream.conn) == current) {
             link.count();
             let sent = link.now();
             // A stream that is slow is left: its answer would be taken for that to a later question.
-            let patience = give_up.min(sent + HUNG_AFTER);
+            let patience = link.members.pace.deadline(give_up).min(sent + hung_after);
             if let Some(Ok(Some(answer))) = link.context.timeout_at(patience, stream.exchange()).await
                 && link.members.check(answer.header()).is_ok()
             {
+                link.members.pace.answered(sent, link.now());
                 if answer.ttl() <= 0 {
                     return Err(self.gone());
                 }
@@ -281,11 +285,14 @@ impl Chunk {
                 return Ok(self.kept(sent, &answer));
             }
         }
+        // A new stream takes two round trips.
+        let give_up = give_up.max(link.now() + (round_trip * 3).min(link.config.op_timeout * 2));
         let opening = link.ask(op, Does::Read, give_up, |conn| {
-            let (mut leases, id, conn) = (conn.client.lease_client(), self.id, conn.id);
+            let (mut leases, id, conn) = (conn.client.lease_client(), self.id, Arc::clone(conn));
             async move {
                 let (keeper, answers) = leases.keep_alive(id).await?;
-                let mut stream = Stream { keeper, answers, conn, _closer: None };
+                conn.answered(link.now());
+                let mut stream = Stream { keeper, answers, conn: conn.id, _closer: None };
                 // The client hides the header of the first answer.
                 let sent = link.now();
                 let answer = stream.exchange().await?;
@@ -517,7 +524,8 @@ async fn join_later(
     let is_direct = !link.members.is_proxied();
     for chunk in chunks.iter().filter(|chunk| is_direct && chunk.state.lock().has_room() && is_young(chunk)) {
         // One stream that hangs, and another.
-        let patience = give_up.min(link.now() + HUNG_AFTER * 2);
+        let hung_after = link.members.current().map_or(HUNG_AFTER, |conn| conn.hung_after());
+        let patience = give_up.min(link.now() + hung_after * 2);
         let kept = match chunk.keep_alive(link, op, patience).await {
             Ok(kept) => kept,
             Err(Failure::LeaseGone) => continue,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use leasehold_backend_common::ServerClock;
+use leasehold_backend_common::{Pace, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime};
 use tokio::sync::watch;
 
@@ -22,6 +22,7 @@ pub(crate) struct Connector {
     pub(crate) context: BackendContext,
     pub(crate) statements: Arc<Dialect>,
     pub(crate) clock: ServerClock,
+    pub(crate) pace: Pace,
     /// How a transaction begins behind a pooler.
     pub(crate) begin: Arc<str>,
     /// Which of the hosts was the primary last.
@@ -38,6 +39,7 @@ impl Connector {
         Connector {
             statements: Arc::new(Dialect::new(&config.namespace, config.mode)),
             clock: ServerClock::default(),
+            pace: Pace::new(context.clone(), config.op_timeout),
             begin: begin(&config).into(),
             primary: AtomicUsize::new(0),
             abandoned: Abandoned::default(),

@@ -13,6 +13,7 @@ use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, ErrorKind};
 
 use crate::conn::connector::Connector;
+use crate::conn::login::Purpose;
 use crate::error::{ERRORS, connecting};
 use crate::{Host, PostgresConfig};
 
@@ -29,6 +30,7 @@ pub(crate) fn limit(config: &PostgresConfig) -> Duration {
 pub(crate) async fn first_primary<'a, T: Send, F>(
     op: &'static str,
     conn: &'a Connector,
+    purpose: Purpose,
     ask: impl Fn(&'a Host) -> F + Sync,
 ) -> Result<T, BackendError>
 where
@@ -38,10 +40,16 @@ where
     let first = conn.primary.load(Ordering::Relaxed);
     let attempts = (first..first + hosts.len()).map(|at| {
         // Boxed, because a login is a large future and each wrapper would hold a copy.
-        let asking =
-            conn.context.timeout(conn.config.connect_timeout, Box::pin(ask(&hosts[at % hosts.len()])));
+        let (asking, limit) = (Box::pin(ask(&hosts[at % hosts.len()])), conn.config.connect_timeout);
         let silent = move || Err(connecting(op, false, sqlx::Error::Io(std::io::ErrorKind::TimedOut.into())));
-        async move { asking.await.unwrap_or_else(silent) }
+        async move {
+            let asked = match purpose {
+                // sqlx's pool pauses after a refused connection, which must not pass for a slow answer.
+                Purpose::Waiting => conn.pace.request(conn.now() + limit, asking).await,
+                _ => conn.pace.handshake(limit, asking).await,
+            };
+            asked.unwrap_or_else(silent)
+        }
     });
     let (tried, found) = staggered(&conn.context, attempts).await.map_err(|errors| {
         let errors = errors.into_iter().map(|(_, error)| error);

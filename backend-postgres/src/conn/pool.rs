@@ -220,9 +220,13 @@ impl Pool {
         give_up: BootTime,
         session: &mut Session,
     ) -> Result<bool, BackendError> {
-        let (limit, mut asking) = (give_up.since(conn.now()), Asking { pool: self, is_answered: false });
+        let (sent_at, give_up) = (conn.now(), conn.pace.deadline(give_up));
+        let (limit, mut asking) = (give_up.since(sent_at), Asking { pool: self, is_answered: false });
         let is_open = conn.context.timeout_at(give_up, session.is_open()).await;
         asking.is_answered = is_open.is_some();
+        if is_open == Some(true) {
+            conn.pace.answered(sent_at, conn.now());
+        }
         is_open.ok_or_else(|| expired(op, conn, give_up, ERRORS.timed_out(op, Does::Read, limit)))
     }
 
@@ -369,7 +373,7 @@ impl Pool {
         let limit = conn.now() + crate::conn::hosts::limit(&conn.config);
         loop {
             let arrived = std::pin::pin!(self.arrived.notified());
-            match conn.context.timeout_at(limit, select(&mut told, arrived)).await {
+            match conn.pace.task(limit, select(&mut told, arrived)).await {
                 Some(Either::Left((Ok(opened), _))) => {
                     return Some(opened.map(|session| (session, generation)));
                 }
@@ -394,10 +398,7 @@ async fn within(
     give_up: BootTime,
     taking: impl Future<Output = Result<Taken, BackendError>>,
 ) -> Result<Taken, BackendError> {
-    conn.context
-        .timeout_at(give_up, taking)
-        .await
-        .ok_or_else(|| expired(op, conn, give_up, unconnected(op)))?
+    conn.pace.task(give_up, taking).await.ok_or_else(|| expired(op, conn, give_up, unconnected(op)))?
 }
 
 /// `timed_out`, unless the wait ended early because the watchdog has stopped.

@@ -91,7 +91,7 @@ impl Session {
         conn: &Connector,
         purpose: Purpose,
     ) -> Result<Self, BackendError> {
-        first_primary(op, conn, |host| Self::open_at(op, conn, host, purpose)).await
+        first_primary(op, conn, purpose, |host| Self::open_at(op, conn, host, purpose)).await
     }
 
     async fn open_at(

@@ -71,10 +71,12 @@ impl Store {
     pub(crate) async fn attempt(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
-        let give_up = self.now() + limit;
+        let began = self.now();
         self.overdue.forget(&request.name, request.owner);
         let (mut late, mut raced) = (0, 0);
         loop {
+            // On a slow link, a login or the statement's preparation may have used up the first date.
+            let give_up = self.conn.pace.deadline(began + limit).min(began + request.store_ttl);
             match self.attempt_once(OP, request, give_up).await? {
                 Tried::Granted(token) => {
                     self.entries.take(&request.owner);
@@ -178,10 +180,12 @@ impl Store {
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
         const OP: &str = "release";
-        let give_up = self.give_up();
+        let mut give_up = self.give_up();
         self.overdue.forget(&request.claim.name, request.claim.owner);
         let mut timed_out = None;
         if self.config.mode == Mode::Advisory {
+            // The session gets half of the time, which must cover a round trip.
+            give_up = give_up.max(self.now() + self.conn.pace.allowance() * 2);
             match self.release_lock(OP, request, give_up).await {
                 Ok(Some(released)) => return Ok(released),
                 Err(error) if error.kind() == ErrorKind::Timeout => timed_out = Some(error),

@@ -35,7 +35,7 @@ impl Store {
     ) -> Result<T, BackendError> {
         let started = self.now();
         let mut detaching = Detaching { call: None, io: self.context.io() };
-        let done = self.context.timeout_at(give_up, detaching.call.insert(Box::pin(call))).await;
+        let done = self.conn.pace.task(give_up, detaching.call.insert(Box::pin(call))).await;
         let done = done.ok_or_else(|| self.conn.unanswered(op, Does::Write, started, give_up))?;
         detaching.call = None;
         done
@@ -69,8 +69,11 @@ impl Store {
         let failure = {
             let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
             let wanted = std::pin::pin!(seat.wanted.notified());
-            match self.context.timeout_at(end, select(running, wanted)).await {
-                Some(Either::Left((Ok(rows), _))) => return Ok(Some(rows)),
+            match self.conn.pace.request(end, select(running, wanted)).await {
+                Some(Either::Left((Ok(rows), _))) => {
+                    self.conn.pace.answered(started, self.now());
+                    return Ok(Some(rows));
+                }
                 Some(Either::Left((Err(failure), _))) => Some(failure),
                 _ => None,
             }

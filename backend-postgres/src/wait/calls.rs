@@ -88,7 +88,7 @@ impl ListenerCalls {
         let (calls, _) = self.0.lock().clone()?;
         calls.try_send(Call { op, does, give_up, query, answer }).ok()?;
         let started = conn.now();
-        match conn.context.timeout_at(give_up, answered).await {
+        match conn.pace.task(give_up, answered).await {
             Some(Ok(answer)) => answer,
             _ => Some(Err(Failure::unanswered(conn.unanswered(op, does, started, give_up)))),
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::Pace;
 use leasehold_backend_common::listen::{LOST, Listener, OP};
 use leasehold_core::{BackendError, BootTime, ErrorKind, Wakeups, async_trait, events};
 use sqlx::postgres::{PgListener, PgPool, PgPoolOptions, PgRow};
@@ -51,11 +52,14 @@ impl Connection {
         query: PgQuery,
     ) -> Result<Vec<PgRow>, Failure> {
         store.sent.fetch_add(1, Ordering::Relaxed);
-        let (limit, in_flight) = (give_up.since(store.now()), store.conn.abandoned.in_flight(self.process));
-        match store.context.timeout_at(give_up, self.listener.fetch_all(query)).await {
+        let (sent_at, give_up) = (store.now(), store.conn.pace.deadline(give_up));
+        let (limit, in_flight) = (give_up.since(sent_at), store.conn.abandoned.in_flight(self.process));
+        match store.conn.pace.request(give_up, self.listener.fetch_all(query)).await {
             Some(result) => {
                 in_flight.answered();
-                result.map_err(|e| Failure::of(op, does, e))
+                let rows = result.map_err(|e| Failure::of(op, does, e))?;
+                store.conn.pace.answered(sent_at, store.now());
+                Ok(rows)
             }
             None => {
                 drop(in_flight);
@@ -110,10 +114,15 @@ impl Listener for Connection {
     type Request = Request;
     const IS_SHARED: bool = false;
 
+    fn pace(store: &Store) -> Option<&Pace> {
+        Some(&store.conn.pace)
+    }
+
     async fn connect(store: &Arc<Store>, was_lost: bool) -> Result<Self, BackendError> {
         let (conn, in_use) = (Arc::clone(&store.conn), store.conn.in_use());
         // Only a primary sends notifications.
-        let (listener, pool, process) = first_primary(OP, &conn, |host| listen_at(store, host)).await?;
+        let (listener, pool, process) =
+            first_primary(OP, &conn, Purpose::Waiting, |host| listen_at(store, host)).await?;
         let requests = store.listener_calls.accept();
         store.hub.set_crowded(false);
         if was_lost {
@@ -136,7 +145,7 @@ impl Listener for Connection {
     async fn ping(&mut self, store: &Store) -> Result<(), BackendError> {
         let query = if self.may_see_room { store.statements.room.query() } else { sqlx::query("SELECT 1") };
         let limit = store.config.op_timeout;
-        match store.context.timeout(limit, self.listener.fetch_all(query)).await {
+        match store.conn.pace.request(store.give_up(), self.listener.fetch_all(query)).await {
             Some(Ok(rows)) => store.hub.set_crowded(store.is_crowded(&rows, true)),
             Some(Err(e)) if self.may_see_room && spoils(&e) == Spoiled::No => {
                 self.may_see_room = false;
@@ -194,7 +203,8 @@ async fn listen_at(store: &Store, host: &Host) -> Result<(PgListener, PgPool, Pr
     let connected = log_in(&store.conn, host, Purpose::Waiting, &mark, |options| async move {
         let pool = PgPoolOptions::new()
             .max_connections(1)
-            .acquire_timeout(store.config.connect_timeout)
+            // It covers the whole login.
+            .acquire_timeout(store.config.connect_timeout + store.conn.pace.allowance() * 4)
             .max_lifetime(None)
             .idle_timeout(None)
             .test_before_acquire(false)

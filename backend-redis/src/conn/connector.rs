@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::reconnect::{of_attempt, open_on_runtime};
-use leasehold_backend_common::{ServerClock, WithoutSecret as _};
+use leasehold_backend_common::{Pace, ServerClock, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -40,6 +40,7 @@ pub(crate) struct Connector {
     /// They know where the server is, where that address is theirs.
     pub(crate) sentinels: Option<Sentinels>,
     pub(crate) clock: ServerClock,
+    pub(crate) pace: Pace,
     pub(crate) generation: Generation,
     wakeups: Weak<Wakeups>,
     closed: AtomicBool,
@@ -56,6 +57,7 @@ impl Connector {
             transport: config.transport(&context)?,
             sentinels: Sentinels::of(&config)?,
             clock: ServerClock::default(),
+            pace: Pace::new(context.clone(), config.op_timeout),
             generation: Generation::default(),
             closed: AtomicBool::new(false),
             wakeups,
@@ -121,6 +123,25 @@ impl Connector {
         opened.ok_or_else(|| closed(op))?.without_secret(self.config.password.as_ref()).map_err(of_attempt)
     }
 
+    /// [`Wire::open`] within `connect_timeout`.
+    pub(crate) async fn dial(
+        &self,
+        op: &'static str,
+        way: &Transport,
+        config: &RedisConfig,
+        look: Look,
+        wakeups: Option<Weak<Wakeups>>,
+    ) -> Result<Wire, BackendError> {
+        let give_up = self.now() + config.connect_timeout;
+        let opening = Box::pin(Wire::open(op, way, config, look, &self.clock, &self.context, wakeups));
+        match self.pace.handshake(config.connect_timeout, opening).await {
+            Some(opened) => opened,
+            // Sleeps end at once when the watchdog has stopped.
+            None if self.now() < give_up => Err(closed(op)),
+            None => Err(way.trouble(op, std::io::ErrorKind::TimedOut.into())),
+        }
+    }
+
     /// None if the task panicked.
     async fn open_on(
         self: &Arc<Self>,
@@ -135,8 +156,7 @@ impl Connector {
             let (way, watched) = conn.way(op).await?;
             let subscribes = purpose == Purpose::Renewals && !conn.config.forbids_resp3;
             let wakeups = subscribes.then(|| Weak::clone(&conn.wakeups));
-            let mut wire =
-                Wire::open(op, &way, &conn.config, look, &conn.clock, &conn.context, wakeups).await?;
+            let mut wire = conn.dial(op, &way, &conn.config, look, wakeups).await?;
             if let Some(node) = conn.config.node.as_ref().filter(|node| !node.fallbacks.is_empty()) {
                 node.members(op, &wire, &way, &conn.config).await?;
             }
@@ -147,7 +167,7 @@ impl Connector {
         // Dropping the set aborts the task.
         let mut task = JoinSet::new();
         task.spawn_on(opening, &runtime);
-        Some(match self.context.timeout_at(limit, task.join_next()).await.flatten() {
+        Some(match self.pace.task(limit, task.join_next()).await.flatten() {
             Some(Ok(opened)) => opened,
             Some(Err(e)) if e.is_panic() => return None,
             None if self.now() >= limit => {

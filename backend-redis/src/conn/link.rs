@@ -124,7 +124,7 @@ impl Link {
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
         let revived = Box::pin(revived(silent, &conn.context));
-        match conn.context.timeout_at(give_up, select(made, revived)).await {
+        match conn.pace.task(give_up, select(made, revived)).await {
             Some(Either::Left((made, _))) => made,
             Some(Either::Right((wire, made))) => {
                 drop(made);

@@ -13,7 +13,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
-use leasehold_backend_common::{Secret, ServerClock};
+use leasehold_backend_common::{Pace, Secret, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 use redis::aio::{MultiplexedConnection, SendError};
 use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
@@ -269,10 +269,10 @@ impl Wire {
         &self,
         command: &Cmd,
         give_up: BootTime,
-        context: &BackendContext,
+        pace: &Pace,
     ) -> Result<Value, Unanswered> {
         let mut connection = self.connection.clone();
-        self.bounded(pin!(connection.send_packed_command(command)), give_up, context).await
+        self.bounded(pin!(connection.send_packed_command(command)), give_up, pace).await
     }
 
     /// As [`Wire::call`], right behind `ASKING`, which holds for the next request of the connection.
@@ -280,7 +280,7 @@ impl Wire {
         &self,
         command: &Cmd,
         give_up: BootTime,
-        context: &BackendContext,
+        pace: &Pace,
     ) -> Result<Value, Unanswered> {
         let (mut connection, mut both) = (self.connection.clone(), redis::pipe());
         both.cmd("ASKING").add_command(command.clone());
@@ -292,7 +292,7 @@ impl Wire {
                 (_, answer) => answer.unwrap_or(Value::Nil),
             })
         };
-        self.bounded(call, give_up, context).await
+        self.bounded(call, give_up, pace).await
     }
 
     /// Subscribes to channels, or unsubscribes, in one request. [`Wire::call`] cannot: each channel is acknowledged on its own.
@@ -301,7 +301,7 @@ impl Wire {
         channels: &[String],
         is_subscribed: bool,
         give_up: BootTime,
-        context: &BackendContext,
+        pace: &Pace,
     ) -> Result<Value, Unanswered> {
         let mut connection = self.connection.clone();
         let call = async {
@@ -315,15 +315,16 @@ impl Wire {
                 _ => Err(e),
             })
         };
-        self.bounded(call, give_up, context).await
+        self.bounded(call, give_up, pace).await
     }
 
     async fn bounded(
         &self,
         call: impl Future<Output = Result<Value, RedisError>>,
         give_up: BootTime,
-        context: &BackendContext,
+        pace: &Pace,
     ) -> Result<Value, Unanswered> {
+        let (context, give_up) = (pace.context(), pace.deadline(give_up));
         let sent_at = context.now();
         let mut counted = Counted::new(self, context, sent_at);
         let answer = context.timeout_at(give_up, call).await;
@@ -331,6 +332,7 @@ impl Wire {
         match answer {
             Some(Ok(value)) => {
                 counted.is_answered = true;
+                pace.answered(sent_at, now);
                 self.heard(now);
                 Ok(value)
             }

@@ -62,6 +62,8 @@ impl Store {
         let acquired_ms = self.conn.clock.at(request.sent_at) / 1_000;
         let record = record::held(&request.owner, acquired_ms, &request.holder_info);
         for _ in 0..DATINGS_MAX {
+            // On a slow link, connecting or loading the script may have used up the first date.
+            let give_up = self.conn.pace.deadline(give_up).min(began + request.store_ttl);
             let mut run =
                 Request::new(&scripts::ACQUIRE, 4, 9, 5 * request.name.as_str().len() + record.len() + 128);
             run.arg(keys.key(What::Lease))

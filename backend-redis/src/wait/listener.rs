@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
+use leasehold_backend_common::Pace;
 use leasehold_backend_common::listen::{LOST, Listener, OP};
 use leasehold_core::{BackendError, ErrorKind, Wakeups, async_trait};
 use redis::RedisError;
@@ -26,6 +27,10 @@ impl Listener for Subscriber {
     type Store = Store;
     type Request = ();
     const IS_SHARED: bool = true;
+
+    fn pace(store: &Store) -> Option<&Pace> {
+        Some(&store.conn.pace)
+    }
 
     async fn connect(store: &Arc<Store>, _was_lost: bool) -> Result<Self, BackendError> {
         let limit = store.config.connect_timeout;
@@ -102,7 +107,7 @@ async fn set_subscribed(
     channels: &[String],
     is_subscribed: bool,
 ) -> Result<(), BackendError> {
-    let answer = wire.set_subscribed(channels, is_subscribed, store.give_up(), &store.context).await;
+    let answer = wire.set_subscribed(channels, is_subscribed, store.give_up(), &store.conn.pace).await;
     store.interpret(OP, Does::Read, wire, answer, "").map(drop)
 }
 

@@ -29,10 +29,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::select;
-use leasehold_backend_common::WithoutSecret;
+use futures_util::future::{join_all, select};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::task::AbortOnDrop;
+use leasehold_backend_common::{Pace, WithoutSecret};
 use leasehold_core::{BackendContext, BackendError, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
@@ -59,6 +59,7 @@ const LOGIN_TRIES_MAX: u32 = 12;
 pub(crate) struct Link {
     pub(crate) config: ZkConfig,
     pub(crate) context: BackendContext,
+    pub(crate) pace: Pace,
     /// What the client connects to, as `host:port`.
     pub(crate) endpoints: Vec<String>,
     /// The ACL of new nodes, where the root has one to inherit.
@@ -97,6 +98,7 @@ impl Link {
             None => config.endpoints.iter().map(crate::Endpoint::authority).collect(),
         };
         Ok(Link {
+            pace: Pace::new(context.clone(), config.op_timeout),
             config,
             context,
             endpoints,
@@ -157,7 +159,12 @@ impl Link {
         give_up: BootTime,
         call: impl Future<Output = Result<T, zookeeper_client::Error>>,
     ) -> Result<T, Failure> {
+        use zookeeper_client::Error::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
+        let sent = self.now();
         let answer = self.within(op, does, give_up, call).await?;
+        if matches!(answer, Ok(_) | Err(BadVersion | NoAuth | NoNode | NodeExists | NotEmpty)) {
+            self.pace.answered(sent, self.now());
+        }
         answer.map_err(|error| self.told(op, does, error))
     }
 
@@ -188,7 +195,7 @@ impl Link {
         let started = self.now();
         // The client reads some answers without a look at their length.
         let call = AssertUnwindSafe(call).catch_unwind();
-        match self.context.timeout_at(give_up, pin!(call)).await {
+        match self.pace.request(give_up, pin!(call)).await {
             Some(Ok(answer)) => Ok(answer),
             Some(Err(_panic)) => Err(unreadable(op, does).into()),
             None => {
@@ -227,13 +234,20 @@ impl Link {
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
         let (mut last, mut tries, mut health) = (None, 0, None);
         let mut full_pause = None;
+        // The client makes two round trips: the session, and a ping.
+        let give_up = give_up.max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
         loop {
             if self.now() >= give_up {
                 let late = || timed_out(op, Does::Read, self.config.connect_timeout);
                 return Err(full_pause.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
             let began = self.now();
-            let error = match self.context.timeout_at(give_up, self.open(wanted)).await {
+            let opening = select(Box::pin(self.open(wanted)), Box::pin(self.measure(give_up)));
+            let opened = self.pace.task(give_up, opening).await.map(|first| first.factor_first().0);
+            if matches!(opened, Some(Some(Ok(_)))) {
+                self.pace.answered(began, self.now());
+            }
+            let error = match opened {
                 Some(Some(Ok(client))) => match self.log_in(op, client, give_up).await {
                     Ok(client) => {
                         self.sessions.fetch_add(1, Ordering::Relaxed);
@@ -298,6 +312,30 @@ impl Link {
             last = (!is_silent).then_some(error);
             self.pause(give_up).await;
         }
+    }
+
+    /// Tells a distant server from a silent one while the first session is made, because the client shows no progress before
+    /// its second answer. It never completes.
+    async fn measure(&self, give_up: BootTime) -> Opened {
+        if self.counters().1 == 0 {
+            // It costs a connection, so it starts as late as an answer can still arrive in time.
+            let start = give_up.before(self.config.op_timeout / 8 * 7).max(self.now() + SILENT_AFTER);
+            self.context.sleep_until(start).await;
+            if !is_near_limit(&self.config, &self.context, Whose::All).await {
+                let mut asking = Vec::new();
+                for endpoint in &self.endpoints {
+                    asking.push(async move {
+                        let sent = self.now();
+                        let health = health_of(std::slice::from_ref(endpoint), &self.context, give_up).await;
+                        if health.contains(&Health::Answers) {
+                            self.pace.answered(sent, self.now());
+                        }
+                    });
+                }
+                join_all(asking).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// One try to connect. The client picks a server at random and stays with a silent one for its whole timeout, so a second

@@ -241,7 +241,8 @@ impl Pool {
         // On the I/O thread: a caller that is not polled any more would keep the session from everybody.
         let making = class.make(Arc::clone(link), op, key, ttl, self.slack, give_up);
         // An error means that the I/O runtime is gone.
-        let made = link.context.io().spawn(making).await.map_err(|_| stopped(op, Does::Read))?;
+        let made =
+            link.pace.follow(link.context.io().spawn(making)).await.map_err(|_| stopped(op, Does::Read))?;
         if self.borrowable().is_some() {
             drop(self.take_control());
         }

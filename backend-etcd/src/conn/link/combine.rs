@@ -57,7 +57,7 @@ impl Link {
                 }
             });
         }
-        match self.context.timeout_at(give_up, replied).await {
+        match self.members.pace.task(give_up, replied).await {
             Some(Ok(Reply::Applied(applied))) => Ok(*applied),
             Some(Ok(Reply::Failed(error))) => Err(error.into()),
             Some(Ok(Reply::SendAlone(txn))) => {
