@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::migrate::{safeguard, with_min_epoch};
+use leasehold_core::migrate::{safeguard_after, with_min_epoch};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseClient, Watchdog};
 
 use crate::demand::{self, Demand};
@@ -105,7 +105,7 @@ impl Registry {
     }
 
     /// Connects to the store at `url`, for use with `watchdog`. The target of an unfinished migration
-    /// [refuses to acquire](safeguard).
+    /// [refuses to acquire](leasehold_core::migrate::safeguard).
     ///
     /// Timeouts and failed name look-ups are retried for [`LeaseClient::OPERATION_TIMEOUT`]. A
     /// [refused connection](BackendError::is_refused_connection) fails at once.
@@ -176,10 +176,10 @@ impl Registry {
         let began = context.now();
         loop {
             let attempt = async {
-                let min_epoch = url.min_epoch()?;
+                let (min_epoch, started) = (url.min_epoch()?, context.now());
                 let backend =
                     self.connect_in(url.clone().without_param(epoch::PARAM), context.clone()).await?;
-                Ok(safeguard(backend, min_epoch, &context).await?)
+                Ok(safeguard_after(backend, min_epoch, &context, context.now().since(started)).await?)
             };
             let error = match attempt.await {
                 Ok(backend) => return Ok(backend),

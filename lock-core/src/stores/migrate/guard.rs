@@ -44,19 +44,39 @@ pub async fn safeguard(
     min_epoch: u64,
     context: &BackendContext,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-    Ok(guard_target(with_min_epoch(min_epoch, store).await?, context).await)
+    safeguard_after(store, min_epoch, context, Duration::ZERO).await
+}
+
+/// As [`safeguard`], for a store that `took` this long to connect. The check may take as long: on a slow link, giving it up
+/// would cost the connection.
+#[doc(hidden)]
+pub async fn safeguard_after(
+    store: Arc<dyn LeaseBackend>,
+    min_epoch: u64,
+    context: &BackendContext,
+    took: Duration,
+) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+    Ok(guard_within(with_min_epoch(min_epoch, store).await?, context, CHECK_WITHIN.max(took)).await)
 }
 
 /// Returns `store`, or a backend that refuses to acquire there while it is the target of an unfinished migration. Other
 /// operations work, and [`Migration`](super::Migration) and [`MigratingBackend`](super::MigratingBackend) are exempt.
-/// [`safeguard`] calls this.
+/// [`safeguard`] includes this.
 ///
 /// Costs one read. A store that was not such a target is not checked again.
 ///
 /// # Cancel safety
 /// Dropping the future has no side effects.
 pub async fn guard_target(store: Arc<dyn LeaseBackend>, context: &BackendContext) -> Arc<dyn LeaseBackend> {
-    let is_clear = matches!(context.timeout(CHECK_WITHIN, is_reserved(&*store)).await, Some(Ok(false)));
+    guard_within(store, context, CHECK_WITHIN).await
+}
+
+async fn guard_within(
+    store: Arc<dyn LeaseBackend>,
+    context: &BackendContext,
+    limit: Duration,
+) -> Arc<dyn LeaseBackend> {
+    let is_clear = matches!(context.timeout(limit, is_reserved(&*store)).await, Some(Ok(false)));
     if is_clear { store } else { Arc::new(Guarded { store, is_clear: AtomicBool::new(false) }) }
 }
 

@@ -61,7 +61,7 @@ pub use coordinator::{
 };
 pub use decide::{Goal, Phase, Stage};
 pub use facets::DIAGNOSES;
-pub use guard::{guard_target, safeguard};
+pub use guard::{guard_target, safeguard, safeguard_after};
 #[doc(hidden)]
 pub use min_epoch::with_min_epoch;
 pub use movable::{is_sealed, is_unfinished_target, moves_seal, paged_names};
