@@ -36,10 +36,11 @@ pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Resu
             "the server did not accept a connection in time: check the address, or raise connect_timeout";
         StoreError::refused(ErrorKind::Timeout, message)
     };
-    let opening = timer.timeout(config.connect_timeout, options.connect());
+    let pace = leasehold_backend_common::Pace::new(timer.clone(), config.op_timeout);
+    let opening = pace.handshake(config.connect_timeout, options.connect());
     let mut connection = opening.await.ok_or_else(late)?.map_err(of_login)?;
     let (limit, session) = (config.connect_timeout.max(config.op_timeout), session(config));
-    let variables = timer.timeout(limit, variables(&mut connection, &session)).await.ok_or_else(late)??;
+    let variables = pace.handshake(limit, variables(&mut connection, &session)).await.ok_or_else(late)??;
     if has_several_writers(&variables) {
         let message = "the server belongs to a cluster with several primaries (Galera, or multi-primary Group Replication), \
                        whose reads can be stale: use a server with a single primary, or another store";
