@@ -261,8 +261,8 @@ impl ServerControl for Postgres {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
             _ if self.mode == Mode::Advisory => Err("a lease ends with its connection"),
-            Condition::BlockedWrites | Condition::Restart => Ok(()),
-            _ => Err("the harness can only block writes or restart the server"),
+            Condition::Denial | Condition::BlockedWrites | Condition::Restart => Ok(()),
+            _ => Err("the harness can only deny requests, block writes or restart the server"),
         }
     }
 
@@ -270,6 +270,10 @@ impl ServerControl for Postgres {
         let server = &self.place()?.server;
         if condition == Condition::Restart {
             server.stop();
+            return Ok(());
+        }
+        if condition == Condition::Denial {
+            server.sql(&format!("REVOKE UPDATE ON {}.leases FROM {ROLE}", self.schema()));
             return Ok(());
         }
         // As `CREATE INDEX` does.
@@ -287,6 +291,9 @@ impl ServerControl for Postgres {
         let server = &self.place()?.server;
         match condition {
             Condition::Restart => server.restart().map_err(|e| e.to_string())?,
+            Condition::Denial => {
+                drop(server.sql(&format!("GRANT UPDATE ON {}.leases TO {ROLE}", self.schema())))
+            }
             _ => until_blocking(server, false).await,
         }
         Ok(Misconduct::default())

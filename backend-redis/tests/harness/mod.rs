@@ -286,14 +286,16 @@ impl FaultInjector for Redis {
 impl ServerControl for Redis {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
-            Condition::BlockedWrites | Condition::Restart if std::ptr::eq(self.started, &PLAIN) => Ok(()),
-            _ => Err("the harness can only block writes or restart, on the plain server"),
+            _ if !std::ptr::eq(self.started, &PLAIN) => Err("the harness disturbs only the plain server"),
+            Condition::Denial | Condition::BlockedWrites | Condition::Restart => Ok(()),
+            _ => Err("the harness can only deny requests, block writes or restart"),
         }
     }
 
     async fn begin(&self, condition: Condition) -> Result<(), String> {
         match condition {
             Condition::Restart => self.primary("").stop(),
+            Condition::Denial => drop(self.primary("").must(["ACL", "SETUSER", "default", "-@scripting"])),
             _ => drop(self.primary("").must(["CONFIG", "SET", "min-replicas-to-write", "1"])),
         }
         Ok(())
@@ -302,6 +304,7 @@ impl ServerControl for Redis {
     async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
         match condition {
             Condition::Restart => self.primary("").restart(Keep::Data).map_err(|e| e.to_string())?,
+            Condition::Denial => drop(self.primary("").must(["ACL", "SETUSER", "default", "+@all"])),
             _ => drop(self.primary("").must(["CONFIG", "SET", "min-replicas-to-write", "0"])),
         }
         Ok(Misconduct::default())

@@ -24,8 +24,8 @@ use tracing::Instrument;
 use crate::engine::events;
 use crate::kit::readers::Group;
 use crate::{
-    AcquireError, BackendError, BootTime, Contention, Effect, Lease, LeaseClient, LeaseName, Order, OwnerId,
-    Settings, TryAcquire, Wait, Waiter,
+    AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Lease, LeaseClient, LeaseName,
+    Order, OwnerId, Settings, TryAcquire, Wait, Waiter,
 };
 use attempt::Pursuit;
 use local_queue::Place;
@@ -325,7 +325,11 @@ fn refused(seen: &Contention, waiter: Option<&dyn Waiter>) -> Event {
 
 fn failed(error: Option<&BackendError>) -> Event {
     let since = error.map_or(BootTime::ZERO, BackendError::failing_since);
-    Event::Failed { is_outage: error.is_some_and(BackendError::is_outage), since }
+    let is_outage = error.is_some_and(BackendError::is_outage);
+    match error.map(BackendError::kind) {
+        Some(ErrorKind::PermissionDenied) if !is_outage => Event::Denied { since },
+        _ => Event::Failed { is_outage, since },
+    }
 }
 
 async fn leave(client: &LeaseClient, waiter: Option<(OwnerId, Box<dyn Waiter>)>) {

@@ -16,7 +16,8 @@
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt.
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
-//! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit.
+//! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. A denial counts as one
+//!    for a minute, if the store has answered for this name before.
 //!
 //! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
 
@@ -31,6 +32,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 const OUTAGE_BACKOFF_DIVISOR: u32 = 8;
+/// How long a waiter outlasts denials, as while its permissions are replaced. Then it reports that they are gone.
+const DENIAL_MAX: Duration = Duration::from_secs(60);
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
 pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
@@ -92,6 +95,10 @@ pub(super) enum Event {
     /// A request failed, also one between two acquires. The time before `since` is not its fault.
     Failed {
         is_outage: bool,
+        since: BootTime,
+    },
+    /// As `Failed`, for lack of a permission.
+    Denied {
         since: BootTime,
     },
     /// The action's time has passed, or it has no result.
@@ -227,6 +234,11 @@ impl WaitState {
                 if is_first_round && now + FIRST_WAIT < self.deadline() =>
             {
                 Action::Wait(now + FIRST_WAIT)
+            }
+            (action, Event::Denied { since }) => {
+                let has_worked = !is_first_round && !matches!(action, Action::Subscribe(_));
+                let is_outage = has_worked && now.since(self.answered) < DENIAL_MAX;
+                self.step(Event::Failed { is_outage, since }, now)
             }
             // The attempt reports what is wrong.
             (Action::Subscribe(_), Event::Failed { since, .. }) if is_first_round => {
@@ -432,6 +444,18 @@ mod tests {
         }
         assert!((at(7_000)..=at(7_500)).contains(&now), "{now:?}");
         assert!(pauses[0] <= BACKOFF_MIN && pauses[pauses.len() - 1] >= BACKOFF_MAX / 2, "{pauses:?}");
+    }
+
+    #[test]
+    fn denials_are_an_outage_for_a_minute_once_the_store_has_answered() {
+        let denied = Event::Denied { since: BootTime::ZERO };
+        expect(&mut attempting(Role::Lock, None), &[(1, denied, Fail)]);
+        let mut state = attempting(Role::Lock, None);
+        state.until = Some(BootTime::MAX);
+        let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(BootTime::MAX));
+        expect(&mut state, &[waiting, (100_000, Woken { lag: None }, Attempt)]);
+        assert!(matches!(state.step(denied, at(159_999)), BackOff(_)));
+        expect(&mut state, &[(160_100, Done, Attempt), (160_100, denied, Fail)]);
     }
 
     #[test]
