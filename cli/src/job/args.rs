@@ -45,6 +45,10 @@ pub(crate) struct RunArgs {
     #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true, help_heading = "Waiting")]
     pub(crate) wait: Option<Duration>,
 
+    /// Keep waiting after these signals, such as HUP,USR1. A running command still gets them
+    #[arg(long, value_name = "SIGNALS", value_parser = ignorable, value_delimiter = ',', help_heading = "Waiting")]
+    pub(crate) ignore_while_waiting: Vec<Signal>,
+
     #[command(flatten)]
     pub(crate) mode: ModeArgs,
 
@@ -257,19 +261,48 @@ const SIGNALS: [(&str, Signal); 9] = [
     ("TERM", Signal::TERM),
 ];
 
+/// Signals that `--ignore-while-waiting` takes. leasehold forwards each to a running command.
+const IGNORABLE: [(&str, Signal); 6] = [
+    ("HUP", Signal::HUP),
+    ("INT", Signal::INT),
+    ("QUIT", Signal::QUIT),
+    ("USR1", Signal::USR1),
+    ("USR2", Signal::USR2),
+    ("WINCH", Signal::WINCH),
+];
+
 /// The name of a signal, such as SIGTERM, or its number.
 pub(crate) fn signal_name(number: i32) -> String {
     let known = nix::sys::signal::Signal::try_from(number);
     known.map_or_else(|_| format!("signal {number}"), |signal| signal.to_string())
 }
 
-fn signal(text: &str) -> Result<Signal, String> {
+/// The signal among `known` that `text` names or numbers.
+fn find_signal(text: &str, known: &[(&str, Signal)]) -> Option<Signal> {
     let word = text.to_ascii_uppercase();
     let word = word.strip_prefix("SIG").unwrap_or(&word);
     let number = word.parse::<i32>().ok();
-    let found = SIGNALS.iter().find(|(name, signal)| *name == word || Some(signal.as_raw()) == number);
-    found.map(|(_, signal)| *signal).ok_or_else(|| {
+    let found = known.iter().find(|(name, signal)| *name == word || Some(signal.as_raw()) == number);
+    found.map(|(_, signal)| *signal)
+}
+
+fn signal(text: &str) -> Result<Signal, String> {
+    find_signal(text, &SIGNALS).ok_or_else(|| {
         format!("not a signal that ends a command; use one of {}", SIGNALS.map(|(name, _)| name).join(", "))
+    })
+}
+
+/// Reads one signal of `--ignore-while-waiting`.
+fn ignorable(text: &str) -> Result<Signal, String> {
+    find_signal(text, &IGNORABLE).ok_or_else(|| {
+        let why = if find_signal(text, &[("KILL", Signal::KILL), ("STOP", Signal::STOP)]).is_some() {
+            "no process can ignore this signal"
+        } else if find_signal(text, &[("TERM", Signal::TERM)]).is_some() {
+            "TERM must end a wait, or a service manager could not stop a standby"
+        } else {
+            "not a signal that leasehold can ignore"
+        };
+        format!("{why}; use any of {}", IGNORABLE.map(|(name, _)| name).join(", "))
     })
 }
 
@@ -309,6 +342,24 @@ mod tests {
         assert_eq!((dashed.name.as_str(), dashed.argv), ("--job", vec!["-x".into()]));
         let shell = run(&["job", "-c", "exit 7"]).expect("legal");
         assert_eq!(shell.shell_command, Some("exit 7".into()));
+    }
+
+    #[test]
+    fn signals_to_ignore_are_a_list_and_a_wrong_one_is_explained() {
+        let flag = "--ignore-while-waiting";
+        let given = run(&[flag, "HUP,sigusr1", flag, "3", "job", "cmd"]).expect("legal");
+        assert_eq!(given.ignore_while_waiting, [Signal::HUP, Signal::USR1, Signal::QUIT]);
+        assert_eq!(given.name.as_str(), "job");
+        for (list, why) in [
+            ("HUP,KILL", "no process can ignore"),
+            ("STOP", "no process can ignore"),
+            ("15", "could not stop a standby"),
+            ("HUPP", "not a signal that leasehold can ignore"),
+            ("SEGV", "not a signal that leasehold can ignore"),
+        ] {
+            let error = run(&[flag, list, "job", "cmd"]).expect_err(list).to_string();
+            assert!(error.contains(why) && error.contains("use any of HUP, INT"), "{error}");
+        }
     }
 
     #[test]

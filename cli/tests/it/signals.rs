@@ -74,6 +74,30 @@ fn a_signal_ends_a_wait_and_leaves_nothing() {
 }
 
 #[test]
+fn a_standby_ignores_the_listed_signals_and_its_command_gets_them() {
+    for verb in ["run", "elect"] {
+        let bench = Bench::new();
+        let holder = bench.start(&["j", "-c", "echo up >up; exec sleep 60"]);
+        bench.written("up");
+        let job = "trap 'exit 5' HUP; echo up >led; while :; do sleep 0.05; done";
+        let said = std::fs::File::create(bench.path("said")).expect("a file");
+        let mut command = bench.program();
+        command.args([verb, "-v", "--ignore-while-waiting", "HUP,USR1", "j", "-c", job]).stderr(said);
+        let standby = Proc::spawn(&mut command).expect("it starts");
+        bench.wait_for_waiters(&bench.url(), "j", 1);
+        for (name, signal) in [("SIGHUP", Signal::HUP), ("SIGUSR1", Signal::USR1)] {
+            assert!(standby.signal(signal));
+            let line = format!("{name} is ignored");
+            eventually(SOON, &line, || bench.written("said").contains(&line).then_some(()));
+        }
+        assert!(holder.signal(Signal::TERM));
+        bench.written("led");
+        assert!(standby.signal(Signal::HUP));
+        assert_eq!(finish_started(standby).code, 5, "{verb}");
+    }
+}
+
+#[test]
 fn a_wait_that_was_cancelled_is_granted_nothing_later() {
     let bench = Bench::new();
     let holder = bench.start(&["j", "--", "sh", "-c", "echo up >up; until [ -e go ]; do sleep 0.01; done"]);

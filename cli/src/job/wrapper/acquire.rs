@@ -173,7 +173,7 @@ impl Wrapper<'_> {
     fn waiting_on_terminal(&self, said: FrontSays) -> Result<(), Failure> {
         match said {
             FrontSays::Signal { signal, .. } if !self.senses.signals.catches(signal) => Ok(()),
-            FrontSays::Signal { signal, .. } if signals::ends_a_wait(signal) => Err(interrupted(signal)),
+            FrontSays::Signal { signal, .. } if self.is_ended_by(signal) => Err(interrupted(signal)),
             FrontSays::Signal { signal, .. } => {
                 if let (signal_hook::consts::SIGTSTP, Some(front)) = (signal, self.senses.front) {
                     self.reporter.say(
@@ -196,8 +196,24 @@ impl Wrapper<'_> {
         }
     }
 
+    /// Whether a signal that came while no command runs ends the wait. Reports one that `--ignore-while-waiting` names.
+    pub(super) fn is_ended_by(&self, signal: i32) -> bool {
+        if !self.args.ignore_while_waiting.iter().any(|ignored| ignored.as_raw() == signal) {
+            return signals::ends_a_wait(signal);
+        }
+        let name = crate::job::args::signal_name(signal);
+        let fields = json!({ "signal": name, "number": signal });
+        self.reporter.say(
+            Weight::Progress,
+            "ignored",
+            fields,
+            format_args!("{name} is ignored while waiting"),
+        );
+        false
+    }
+
     pub(super) fn refuse_if_interrupted(&self) -> Result<(), Failure> {
-        match self.senses.signals.take().into_iter().find(|signal| signals::ends_a_wait(*signal)) {
+        match self.senses.signals.take().into_iter().find(|signal| self.is_ended_by(*signal)) {
             None => Ok(()),
             Some(signal) => Err(interrupted(signal)),
         }

@@ -29,7 +29,6 @@ use leasehold::{Lease, LeaseClient, LeaseState, OwnerId, RenewError, Settings, W
 use serde_json::json;
 
 use super::observe::figures::Figures;
-use super::process::signals;
 use crate::context::config::Store;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Weight;
@@ -270,7 +269,7 @@ impl Wrapper<'_> {
                 () = self.senses.bell.rung() => {}
                 said = self.senses.front() => match said {
                     FrontSays::Signal { signal, .. }
-                        if !self.senses.signals.catches(signal) || !signals::ends_a_wait(signal) => {}
+                        if !self.senses.signals.catches(signal) || !self.is_ended_by(signal) => {}
                     FrontSays::Signal { .. } | FrontSays::Gone => return,
                 },
             }
