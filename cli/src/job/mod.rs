@@ -49,6 +49,7 @@ use wrapper::behind::Behind;
 use wrapper::parent::Parent;
 use wrapper::plan::StopPlan;
 use wrapper::progress::Progress;
+use wrapper::systemd::Systemd;
 use wrapper::{Senses, Wrapper, acquire, elect, job};
 pub(crate) use wrapper::{behind, deadline};
 
@@ -138,6 +139,7 @@ fn run_or_fail(
     let runtime = crate::context::connect::runtime()?;
     let ending = runtime.block_on(async {
         let bell = signals.bell().map_err(|e| internal("cannot wait for signals", e))?;
+        let systemd = Systemd::start(&args.name, reporter, parent.1);
         let parent = watched(parent, &args)
             .map_err(|e| internal("--die-with-parent: the parent cannot be watched", e))?;
         let front = behind
@@ -149,8 +151,18 @@ fn run_or_fail(
             .map_err(|e| internal("--progress-fd: cannot create a pipe (ulimit -n)", e))?;
         let observers = Observers::new(&args)?;
         let period = std::sync::OnceLock::new();
-        let wrapper =
-            Wrapper { args: &args, reporter, senses, caller, plan, progress, observers, op_timeout, period };
+        let wrapper = Wrapper {
+            args: &args,
+            reporter,
+            senses,
+            caller,
+            plan,
+            progress,
+            observers,
+            systemd,
+            op_timeout,
+            period,
+        };
         let ending = wrapper.run(&store, settings).await;
         // The shell waits for the front, and takes a job for stopped whose front is.
         if let Some(front) = &front {

@@ -25,6 +25,7 @@ mod signals;
 mod start;
 mod steps;
 mod stores;
+mod systemd;
 mod terminal;
 mod text;
 mod waiters;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::Wrapper;
 use super::behind::FrontSays;
+use super::systemd::Phase;
 use crate::context::config::Store;
 use crate::context::connect::Patience;
 use crate::job::args::RunArgs;
@@ -201,6 +202,7 @@ impl Wrapper<'_> {
         if !self.args.ignore_while_waiting.iter().any(|ignored| ignored.as_raw() == signal) {
             return signals::ends_a_wait(signal);
         }
+        self.systemd.confirm_reload();
         let name = crate::job::args::signal_name(signal);
         let fields = json!({ "signal": name, "number": signal });
         self.reporter.say(
@@ -273,6 +275,7 @@ impl Wrapper<'_> {
                 if told != Some(holder) {
                     told = Some(holder);
                     self.reporter.waiting(name, seen);
+                    self.systemd.enter(Phase::Standby);
                 }
             };
             let acquired = tokio::select! {

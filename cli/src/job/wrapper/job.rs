@@ -10,6 +10,7 @@ use super::Wrapper;
 use super::handle::GuardianHandle;
 use super::outcome::{JobEnd, Outcome};
 use super::supervise::Supervisor;
+use super::systemd::Phase;
 use crate::context::config::Store;
 use crate::job::args::RunArgs;
 use crate::job::guardian::NEVER;
@@ -86,7 +87,10 @@ impl Wrapper<'_> {
         let told = JobReporter { reporter: self.reporter, lease, idle_max: self.args.progress_every };
         let supervisor =
             Supervisor::new(lease, &context, plan, told, self.senses, guardian, self.args.on_revoke);
-        supervisor.run(&argv(self.args), self.caller, self.progress.descriptor()).await.map_err(|e| {
+        self.systemd.enter(Phase::Running);
+        let outcome = supervisor.run(&argv(self.args), self.caller, self.progress.descriptor()).await;
+        self.systemd.enter(Phase::Idle);
+        outcome.map_err(|e| {
             Failure::new(
                 Exit::Internal,
                 format_args!("cannot send instructions to the guardian ({e}): nothing was started"),
@@ -163,6 +167,7 @@ impl Wrapper<'_> {
             environment.push((crate::context::history::HISTORY_VAR, place.for_job()));
         }
         environment.extend(store.variables());
+        environment.extend(self.systemd.variable());
         environment
     }
 }

@@ -22,6 +22,7 @@ pub(super) mod stage;
 mod state;
 mod steps;
 mod supervise;
+pub(super) mod systemd;
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -35,6 +36,7 @@ use crate::output::report::Weight;
 use behind::FrontSays;
 use outcome::{JobEnd, Outcome};
 pub(super) use state::{Senses, Wrapper};
+use systemd::Phase;
 
 /// How long the end waits for clean-ups under way.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(1);
@@ -157,6 +159,7 @@ impl Wrapper<'_> {
                 let weight = if failure.is_connection_limit { Weight::Progress } else { Weight::Warning };
                 self.reporter.say(weight, "warning", fields, line);
             }
+            self.systemd.enter(Phase::Outage);
             let jitter = backoff / 512 * u32::from(OwnerId::random().as_bytes()[0]);
             self.unless_interrupted(tokio::time::sleep((backoff / 2 + jitter).min(left))).await?;
             (*waited, backoff) = (before + began.elapsed(), (backoff * 2).min(BACKOFF_MAX));

@@ -6,6 +6,7 @@ use super::behind::{FrontHandle, FrontSays};
 use super::parent::Parent;
 use super::plan::StopPlan;
 use super::progress::Progress;
+use super::systemd::Systemd;
 use crate::job::args::RunArgs;
 use crate::job::observe::Observers;
 use crate::job::process::caller::Caller;
@@ -41,6 +42,7 @@ pub(in crate::job) struct Wrapper<'a> {
     pub(in crate::job) plan: StopPlan,
     pub(in crate::job) progress: Progress,
     pub(in crate::job) observers: Observers,
+    pub(in crate::job) systemd: Systemd,
     pub(in crate::job) op_timeout: Duration,
     /// The job and period of `--once-per` or `--once-for`.
     pub(in crate::job) period: std::sync::OnceLock<(leasehold::OncePer, leasehold::Period)>,
