@@ -137,7 +137,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "JOB", help_heading = "Progress")]
     pub(crate) steps: Option<String>,
 
-    /// Serve Prometheus metrics at /metrics; a bare port binds to 127.0.0.1
+    /// Serve Prometheus metrics at /metrics, and probes at /healthz and /leader; a bare port binds to 127.0.0.1
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = address, help_heading = "Monitoring")]
     pub(crate) metrics_listen: Option<SocketAddr>,
 

@@ -18,6 +18,7 @@ mod orphans;
 mod own_backend;
 mod periods;
 mod permits;
+mod probes;
 mod progress;
 mod reach;
 mod revoke;

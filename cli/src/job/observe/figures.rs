@@ -1,4 +1,4 @@
-//! Figures of a run: served on a port, and written into a file that a collector reads.
+//! Figures of a run: served on a port, and written into a file that a collector reads. The port also answers probes.
 //!
 //! Both are tried before anything is acquired: a port that is taken, or a folder that is gone, is a wrong command line.
 //! Later troubles cost figures and never the lease.
@@ -20,6 +20,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
+use super::leadership::Leadership;
 use crate::job::args::RunArgs;
 use crate::output::exit::{Exit, Failure};
 
@@ -43,6 +44,7 @@ struct Page {
     watchdog: Watchdog,
     /// The lease name, which is the value of the label `election`.
     name: String,
+    leadership: Leadership,
 }
 
 impl Page {
@@ -55,7 +57,11 @@ impl Page {
 
 impl Figures {
     /// Begins to measure, for clients that are made after it.
-    pub(crate) async fn start(args: &RunArgs, watchdog: &Watchdog) -> Result<Option<Self>, Failure> {
+    pub(crate) async fn start(
+        args: &RunArgs,
+        watchdog: &Watchdog,
+        leadership: &Leadership,
+    ) -> Result<Option<Self>, Failure> {
         if args.metrics_listen.is_none() && args.metrics_textfile.is_none() {
             return Ok(None);
         }
@@ -63,6 +69,7 @@ impl Figures {
             recorder: record(args)?,
             watchdog: watchdog.clone(),
             name: args.name.to_string(),
+            leadership: leadership.clone(),
         });
         if let Some(addr) = args.metrics_listen {
             let listener = TcpListener::bind(addr).await.map_err(|e| {
@@ -179,6 +186,12 @@ async fn connection(stream: TcpStream, page: Arc<Page>) {
 fn response<B>(request: &Request<B>, page: &Page) -> hyper::http::Result<Response<String>> {
     let (status, text) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics" | "/") => (StatusCode::OK, page.text()),
+        // The wrapper's event loop responds. The store is not asked: a restart would not end its outage.
+        (&Method::GET | &Method::HEAD, "/healthz") => (StatusCode::OK, "ok\n".to_owned()),
+        (&Method::GET | &Method::HEAD, "/leader") => match page.leadership.is_leader() {
+            true => (StatusCode::OK, "leader\n".to_owned()),
+            false => (StatusCode::SERVICE_UNAVAILABLE, "not the leader\n".to_owned()),
+        },
         _ => (StatusCode::NOT_FOUND, "The metrics are at /metrics.\n".to_owned()),
     };
     Response::builder()

@@ -1,6 +1,7 @@
 //! Who listens to the events of a run: its history, and the exporter of traces.
 
 pub(super) mod figures;
+mod leadership;
 #[cfg(feature = "otel")]
 mod otel;
 
@@ -15,10 +16,12 @@ use tracing_subscriber::layer::SubscriberExt;
 use crate::context::history::{FLUSH_LIMIT, Place};
 use crate::job::args::RunArgs;
 use crate::output::exit::{Exit, Failure};
+use leadership::Leadership;
 
 /// Without a flag that asks for one of them, no subscriber is installed.
 pub(super) struct Observers {
     history: OnceLock<History>,
+    pub(super) leadership: Leadership,
     #[cfg(feature = "otel")]
     pub(super) otel: Option<otel::Exporter>,
 }
@@ -31,6 +34,7 @@ impl Observers {
         }
         Ok(Observers {
             history: OnceLock::new(),
+            leadership: Leadership::default(),
             #[cfg(feature = "otel")]
             otel: args.otel.then(|| otel::Exporter::start(args)).transpose()?,
         })

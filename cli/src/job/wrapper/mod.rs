@@ -52,7 +52,7 @@ impl Wrapper<'_> {
         if let Some(otel) = &self.observers.otel {
             otel.watch(watchdog.clone());
         }
-        let figures = Figures::start(self.args, &watchdog).await?;
+        let figures = Figures::start(self.args, &watchdog, &self.observers.leadership).await?;
         if self.args.metrics_election {
             leasehold::metrics::election(&self.args.name);
         }
@@ -187,8 +187,10 @@ impl Wrapper<'_> {
     ) -> Result<Outcome, Failure> {
         let (context, token) = (watchdog.context(), lease.token());
         let granted = Instant::now();
+        let lease = self.observers.leadership.begin(lease);
         let run = self.supervised(&lease, watchdog, store);
         let (run, is_told) = self.accompanied(&lease, store, &context, run).await;
+        let lease = self.observers.leadership.end(lease);
         let mut finished = Ok(());
         let outcome = match run {
             Ok(outcome) if outcome.runs_on() => {
