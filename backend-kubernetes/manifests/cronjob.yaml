@@ -12,6 +12,11 @@ spec:
         spec:
           serviceAccountName: leasehold
           restartPolicy: OnFailure
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 65532
+            seccompProfile:
+              type: RuntimeDefault
           containers:
             - name: report
               # Your image, with leasehold in it.
@@ -24,3 +29,12 @@ spec:
                       fieldPath: metadata.namespace
                 - name: LEASEHOLD_STORE
                   value: k8s://$(POD_NAMESPACE)
+              # Add what your command needs.
+              resources:
+                requests:
+                  cpu: 50m
+                  memory: 64Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                capabilities:
+                  drop: [ALL]

@@ -149,8 +149,11 @@ async fn a_missing_namespace_is_noticed_whichever_connection_opens_first() {
 #[tokio::test]
 async fn the_server_accepts_the_example_workloads() {
     apply_role("examples").await;
-    let applied =
-        SERVER.kubectl(&["apply", "--namespace", "examples", "--validate=strict", "-f", "manifests"]);
+    // For a workload, as opposed to a pod, a violation is only a warning.
+    SERVER.kubectl(&["label", "namespace", "examples", "pod-security.kubernetes.io/warn=restricted"]);
+    let apply = ["apply", "-n", "examples", "--validate=strict", "--warnings-as-errors", "-f", "manifests"];
+    let applied = SERVER.kubectl(&apply);
+    assert!(applied.contains("service/scheduler created"), "{applied}");
     assert!(applied.contains("cronjob.batch/report created"), "{applied}");
     assert!(applied.contains("deployment.apps/scheduler created"), "{applied}");
 }
