@@ -303,13 +303,12 @@ fn endurance(turn: &Turn<'_>) -> Result<Done, String> {
         let job = |kind: &str| {
             let mut job = jobs::deployment(suite, name);
             job.name += kind;
-            job.command.arg("--endurance");
+            // A case may wait for the turns of all other stores, or share the processors with three suites.
+            job.command.arg("--endurance").env("LEASEHOLD_TEST_CASE_TIMEOUT", "1800");
             job
         };
         let mut rest = job(" endurance");
         rest.command.args(["--skip", JITTER]).args(turn.filter);
-        // A case may wait for the turns of all other stores.
-        rest.command.env("LEASEHOLD_TEST_CASE_TIMEOUT", "1800");
         rest.command.env("LEASEHOLD_TEST_LOAD_LOCK", target_dir().join("endurance.lock"));
         // The filter may match only cases that this store skips.
         rest.must_pass_a_test = turn.filter.is_none();
