@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use leasehold_core::{Error, Lease, LeaseClient, OwnerId, Token};
 
-use super::HOLD;
 use crate::case::{check, has_readers};
 use crate::endurance::site::{Site, retire};
 use crate::{Bench, Failed};
@@ -14,6 +13,8 @@ use crate::{Bench, Failed};
 const TASKS: usize = 4;
 /// Between two clean-ups. Some records go only once they have expired.
 const CLEAN_UP_EVERY: Duration = Duration::from_secs(5);
+/// ZooKeeper looks for empty directories once a minute, and removes at most 10,000 a minute, also those of earlier cases.
+const CLEAN_WITHIN: Duration = Duration::from_secs(150);
 
 #[derive(Clone, Copy, Debug)]
 enum Primitive {
@@ -63,7 +64,7 @@ pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), F
         let before = size().await?;
 
         let used = use_names(site, &client, site.sizes.names).await?.len();
-        let give_up = site.context().now() + HOLD * 2;
+        let give_up = site.context().now() + CLEAN_WITHIN;
         let after = loop {
             client.collect_garbage().await?;
             let after = size().await?;
