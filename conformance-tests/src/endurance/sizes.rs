@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::Profile;
+use leasehold_core::{Order, Profile};
 
 /// The sizes of the endurance cases. Start with [`Sizes::full`] or [`Sizes::small`], and assign the fields that differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,12 +67,14 @@ impl Sizes {
     /// [`Sizes::full`], within the limits that the server of a built-in store imposes.
     pub fn of(profile: &Profile) -> Self {
         let full = Sizes::full();
+        // Every read and write of a record is an HTTP request. A set of permits is renewed as a whole, with two for each
+        // permit. Each reader that leaves reads the slots of all others, and each waiter reads after every hand-over.
+        let over_http =
+            Sizes { leases: 1_000, readers: 50, permits: 200, waiters_per_name: 40, names: 50, ..full };
         match profile.name {
-            // Every read and write of a record is an HTTP request. A set of permits is renewed as a whole, with two for each
-            // permit. Each reader that leaves reads the slots of all others, and each waiter reads after every hand-over.
-            "k8s" | "s3" => {
-                Sizes { leases: 1_000, readers: 50, permits: 200, waiters_per_name: 40, names: 50, ..full }
-            }
+            // A waiter in a queue also reads and refreshes that, which more than triples its requests.
+            "k8s" if profile.order == Order::Fifo => Sizes { waiting_clients: 80, ..over_http },
+            "k8s" | "s3" => over_http,
             // Every lease has a connection. A client opens 64, and the permits share the server with other cases.
             "postgres-advisory" => Sizes { leases: 60, too_many_leases: 100, permits: 16, ..full },
             // The server takes 60 connections from one address, and all clients of a run have the same.
