@@ -7,8 +7,9 @@ use futures_util::future::join_all;
 
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendError, Claim, Facets, HolderInfo, Inspection, LeaseBackend, LeaseClient,
-    LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TtlChange, Waiter,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Facets, HolderInfo, Inspection,
+    LeaseBackend, LeaseClient, LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    TtlChange, Waiter,
 };
 
 /// How many permits are acquired or released concurrently.
@@ -20,6 +21,7 @@ const LABEL_CHARS_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct Bundle {
     store: Arc<dyn LeaseBackend>,
+    context: BackendContext,
     profile: Profile,
     others: Mutex<Vec<Claim>>,
 }
@@ -29,7 +31,13 @@ impl Bundle {
         let mut profile = client.profile().clone().with_batch_max(1);
         profile.ttl_change = TtlChange::Refused;
         let others = others.iter().map(|name| Claim::new(name.clone(), OwnerId::random(), None)).collect();
-        Bundle { store: Arc::clone(client.backend()), profile, others: Mutex::new(others) }
+        let (store, context) = (Arc::clone(client.backend()), client.0.watchdog.context());
+        Bundle { store, context, profile, others: Mutex::new(others) }
+    }
+
+    /// Gives the next round of requests the client's whole timeout. An acquire still ends within its TTL.
+    fn begin_round(&self) {
+        self.context.restart_timeouts(self.context.now());
     }
 
     fn claims(&self, first: Claim) -> Vec<Claim> {
@@ -47,6 +55,7 @@ impl Bundle {
         let holder_info = HolderInfo::new(label, link).unwrap_or_default();
         let (asked, mut granted) = (self.others.locked().clone(), Vec::new());
         for claims in asked.chunks(CONCURRENT_MAX) {
+            self.begin_round();
             let acquire = async |Claim { name, owner, .. }| {
                 let holder_info = holder_info.clone();
                 self.store.acquire(&AcquireRequest { name, owner, holder_info, ..request.clone() }).await
@@ -101,6 +110,7 @@ impl LeaseBackend for Bundle {
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let mut outcome = Released::Released;
         for claims in self.claims(request.claim.clone()).chunks(CONCURRENT_MAX) {
+            self.begin_round();
             let release =
                 async |claim| self.store.release(&ReleaseRequest { claim, ..request.clone() }).await;
             for released in join_all(claims.iter().cloned().map(release)).await {
