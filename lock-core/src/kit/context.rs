@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::request_timeout::{RequestTimeout, restart_at};
+use crate::kit::request_timeout::{RequestTimeout, relayed, restart_at};
 use crate::kit::timers::{Sleep, TimerHandle, timeout_at};
 use crate::{BootTime, Clock, OwnerId};
 
@@ -77,6 +77,17 @@ impl BackendContext {
     /// Call it from the future that the client awaits. It has no effect from a spawned task.
     pub fn restart_timeouts(&self, at: BootTime) {
         restart_at(at);
+    }
+
+    /// The output of `call`, whose [restarts](BackendContext::restart_timeouts) also go to `relay`. A spawned task can so
+    /// pass them on to its caller.
+    #[doc(hidden)]
+    pub fn relay_restarts<F: Future>(
+        &self,
+        call: F,
+        relay: impl Fn(BootTime),
+    ) -> impl Future<Output = F::Output> {
+        relayed(call, relay)
     }
 
     /// Completes `pause` after this call, by the boot clock.

@@ -21,6 +21,23 @@ pub(crate) fn restart_at(at: BootTime) {
     REPORTED.set(REPORTED.get().max(at));
 }
 
+/// The output of `call`, whose reports also go to `relay`.
+#[allow(clippy::future_not_send)] // Send whenever its arguments are
+pub(crate) async fn relayed<F: Future>(call: F, relay: impl Fn(BootTime)) -> F::Output {
+    let mut call = pin!(call);
+    poll_fn(|cx| {
+        let outer = REPORTED.replace(BootTime::ZERO);
+        let polled = call.as_mut().poll(cx);
+        let reported = REPORTED.get();
+        if reported > BootTime::ZERO {
+            relay(reported);
+        }
+        restart_at(outer);
+        polled
+    })
+    .await
+}
+
 /// When a call is given up.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestTimeout {

@@ -26,12 +26,27 @@ struct Faults {
     errors: Mutex<Vec<BackendError>>,
     /// Waiters queue under another owner ID than their attempts use.
     is_queue_misused: bool,
+    /// How long each acquire and each release takes.
+    round_trip: Duration,
+    last_request: Mutex<Option<AcquireRequest>>,
 }
 
 impl Faults {
     fn new(watchdog: &Watchdog) -> Self {
-        let inner = MemoryBackend::new(watchdog.context());
-        Faults { inner, after_grant: Mutex::default(), errors: Mutex::default(), is_queue_misused: false }
+        Faults {
+            inner: MemoryBackend::new(watchdog.context()),
+            after_grant: Mutex::default(),
+            errors: Mutex::default(),
+            is_queue_misused: false,
+            round_trip: Duration::ZERO,
+            last_request: Mutex::default(),
+        }
+    }
+
+    async fn travel(&self) {
+        if !self.round_trip.is_zero() {
+            tokio::time::sleep(self.round_trip).await;
+        }
     }
 
     /// The store, a client with the faults and one without.
@@ -57,6 +72,8 @@ impl LeaseBackend for Faults {
         if let Some(error) = self.errors.lock().unwrap().pop() {
             return Err(error);
         }
+        *self.last_request.lock().unwrap() = Some(request.clone());
+        self.travel().await;
         let attempt = self.inner.acquire(request).await?;
         let is_grant = matches!(attempt, Attempt::Granted(_)) && request.name == name("n");
         let hook = self.after_grant.lock().unwrap().take_if(|_| is_grant);
@@ -69,6 +86,7 @@ impl LeaseBackend for Faults {
         self.inner.renew(renewals).await
     }
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        self.travel().await;
         self.inner.release(request).await
     }
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
@@ -173,6 +191,41 @@ async fn a_refused_connection_is_an_outage_and_a_refused_request_is_not() -> Res
             assert!(matches!(&refused, Err(Error::Backend(e)) if e.kind() == kind), "{refused:?}");
         }
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_permits_may_take_longer_than_one_timeout() -> Result<(), Error> {
+    let time = TestStore::on_tokio_clock();
+    let slow = Faults { round_trip: LeaseClient::OPERATION_TIMEOUT / 20, ..Faults::new(time.watchdog()) };
+    let (_, client, _) = slow.clients(time.watchdog());
+    let began = tokio::time::Instant::now();
+    let lease = client.lock("n").limit(800).permits(800).try_acquire().await?;
+    assert!(began.elapsed() > LeaseClient::OPERATION_TIMEOUT, "the danger was there");
+    assert!(matches!(lease.release().await?, Released::Released));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_request_of_an_abandoned_attempt_on_a_slow_link_leaves_no_grant() -> Result<(), Error> {
+    const SECOND: Duration = Duration::from_secs(1);
+    let time = TestStore::on_tokio_clock();
+    let (store, client, rival) = Faults::new(time.watchdog()).clients(time.watchdog());
+    let context = time.watchdog().context();
+    *store.after_grant.lock().unwrap() = Some(Box::pin(async move {
+        for _ in 0..100 {
+            tokio::time::sleep(SECOND).await;
+            context.restart_timeouts(context.now());
+        }
+    }));
+    let lock = client.lock("n");
+    assert!(tokio::time::timeout(SECOND / 10, lock.try_acquire()).await.is_err());
+    // The attempt has been aborted, and released twice.
+    tokio::time::sleep(LeaseClient::OPERATION_TIMEOUT * 2 + SECOND).await;
+    let late = store.last_request.lock().unwrap().take().expect("it was sent");
+    assert!(matches!(store.inner.acquire(&late).await?, Attempt::Granted(_)));
+    tokio::time::sleep(LeaseClient::OPERATION_TIMEOUT).await;
+    rival.lock("n").try_acquire().await?.complete().await?;
     Ok(())
 }
 

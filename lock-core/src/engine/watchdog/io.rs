@@ -16,7 +16,7 @@ use super::step::{Batch, Event, Key};
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::measured::Measured;
-use crate::kit::request_timeout::RequestTimeout;
+use crate::kit::request_timeout::{RequestTimeout, relayed};
 use crate::metrics::Meters;
 use crate::types::sync::guarded;
 use crate::{
@@ -436,8 +436,10 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
 /// that those who have the permits wait for.
 async fn clean_up(timing: &Timing, abandoned: Abandoned) {
     let Abandoned { attempt, give_up, release: mut task } = abandoned;
+    let has_continued = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&has_continued);
     // A task of its own: a panic in it must not eat the clean-up.
-    let mut running = tokio::spawn(attempt);
+    let mut running = tokio::spawn(relayed(attempt, move |_| flag.store(true, Ordering::Relaxed)));
     let left = give_up.since(timing.now());
     match timing.within(left, &mut running).await {
         // A refused try leaves nothing behind, and neither does a failure that provably had no effect.
@@ -453,7 +455,7 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
         None => {
             // It still runs. The backend orders this release after it; in case it does not, the
             // release is repeated once the attempt has come to its end.
-            let again = ReleaseTask {
+            let mut again = ReleaseTask {
                 backend: Arc::clone(&task.backend),
                 lanes: Arc::clone(&task.lanes),
                 claim: task.claim.clone(),
@@ -464,8 +466,11 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
             };
             let timeout = task.timeout;
             release(timing, task).await;
-            if timing.within(timeout, &mut running).await.is_none() {
-                running.abort();
+            let is_answered = matches!(timing.within(timeout, &mut running).await, Some(Ok(Ok(_))));
+            running.abort();
+            // On a slow link it has sent further requests, and the last one may still arrive.
+            if !is_answered && has_continued.load(Ordering::Relaxed) {
+                again.again_at = Some(timing.now() + timeout);
             }
             release(timing, again).await;
         }
