@@ -54,6 +54,13 @@ impl Drop for Running<'_> {
         let Some(future) = self.future.take().filter(|_| call.is_sent.load(Ordering::Relaxed)) else {
             return;
         };
+        // Slow answers would extend it, but the client assumes that nothing arrives later than one timeout from now.
+        let (context, limit, count) = (store.context.clone(), store.config.op_timeout, call.renewals.len());
+        let until = store.now() + limit;
+        let future: BoxFuture<'static, Answers> = Box::pin(async move {
+            let answers = context.timeout_at(until, future).await;
+            answers.unwrap_or_else(|| vec![Err(ERRORS.timed_out(OP, Does::Write, limit)); count])
+        });
         let is_pooled = store.config.mode == Mode::Rows;
         if is_pooled && !self.is_overtaken {
             store.renewals.went_silent();
