@@ -70,6 +70,11 @@ impl<'a> Waiting<'a> {
         self.state.answered(self.client.now());
     }
 
+    /// As [`Waiting::answered`], after a wait for a notification.
+    pub(crate) fn kept_waiting(&mut self) {
+        self.state.kept_waiting(self.client.now());
+    }
+
     /// Reports that a request between two acquires has failed. Backs off, and returns whether to retry.
     pub(crate) async fn retries(&mut self, name: &LeaseName, error: &BackendError) -> bool {
         self.state.end_acquire();

@@ -16,8 +16,8 @@
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt.
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
-//! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. A denial counts as one
-//!    for a minute, if the store has answered for this name before.
+//! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. Denials count as one
+//!    for a minute, once the caller has had to wait.
 //!
 //! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
 
@@ -144,6 +144,10 @@ pub(super) struct WaitState {
     answered: BootTime,
     has_failed_since: bool,
     backoff: Duration,
+    /// Whether the store has shown that the caller's permissions suffice for waiting.
+    has_waited: bool,
+    /// The first and the last of the recent denials. Answers between them do not count: only writes may be denied.
+    denials: Option<(BootTime, BootTime)>,
     /// The last action that was returned.
     action: Action,
     acquire: Progress,
@@ -176,6 +180,8 @@ impl WaitState {
             answered: now,
             has_failed_since: false,
             backoff: BACKOFF_MIN,
+            has_waited: false,
+            denials: None,
             action: Action::Fail,
             acquire: Progress::default(),
         }
@@ -210,6 +216,12 @@ impl WaitState {
         (self.answered, self.has_failed_since, self.backoff) = (now, false, BACKOFF_MIN);
     }
 
+    /// As [`WaitState::answered`], when the store has made the caller wait.
+    pub(super) fn kept_waiting(&mut self, now: BootTime) {
+        self.answered(now);
+        self.has_waited = true;
+    }
+
     /// Ends the current acquire, whose future may have been dropped in any action.
     pub(super) fn end_acquire(&mut self) {
         self.action = Action::Fail;
@@ -236,8 +248,8 @@ impl WaitState {
                 Action::Wait(now + FIRST_WAIT)
             }
             (action, Event::Denied { since }) => {
-                let has_worked = !is_first_round && !matches!(action, Action::Subscribe(_));
-                let is_outage = has_worked && now.since(self.answered) < DENIAL_MAX;
+                self.has_waited &= !matches!(action, Action::Subscribe(_));
+                let is_outage = self.record_denial(now) < DENIAL_MAX && self.has_waited;
                 self.step(Event::Failed { is_outage, since }, now)
             }
             // The attempt reports what is wrong.
@@ -280,7 +292,7 @@ impl WaitState {
     }
 
     fn refused(&mut self, by: Blocker, subscription: Subscription, now: BootTime) -> Action {
-        self.answered(now);
+        self.kept_waiting(now);
         let acquire = &mut self.acquire;
         (acquire.was_refused, acquire.subscription, acquire.lag) = (true, subscription, None);
         let is_stuck = by == Blocker::Queue && subscription == Subscription::First;
@@ -318,6 +330,14 @@ impl WaitState {
         }
     }
 
+    /// Returns for how long requests have been denied.
+    fn record_denial(&mut self, now: BootTime) -> Duration {
+        let recent = self.denials.filter(|(_, last)| now.since(*last) < DENIAL_MAX / 2);
+        let first = recent.map_or(now, |(first, _)| first);
+        self.denials = Some((first, now));
+        now.since(first)
+    }
+
     fn failed(&mut self, is_outage: bool, now: BootTime) -> Action {
         self.acquire.lag = None;
         let outage = now.since(self.answered);
@@ -341,6 +361,7 @@ mod tests {
 
     const HEAD: Event = AtHead { pause: None, has_just_waited: false };
     const OUTAGE: Event = Failed { is_outage: true, since: BootTime::ZERO };
+    const DENIED: Event = Event::Denied { since: BootTime::ZERO };
 
     fn at(ms: u64) -> BootTime {
         BootTime::ZERO + Duration::from_millis(ms)
@@ -448,14 +469,24 @@ mod tests {
 
     #[test]
     fn denials_are_an_outage_for_a_minute_once_the_store_has_answered() {
-        let denied = Event::Denied { since: BootTime::ZERO };
-        expect(&mut attempting(Role::Lock, None), &[(1, denied, Fail)]);
+        expect(&mut attempting(Role::Lock, None), &[(1, DENIED, Fail)]);
         let mut state = attempting(Role::Lock, None);
         state.until = Some(BootTime::MAX);
         let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(BootTime::MAX));
-        expect(&mut state, &[waiting, (100_000, Woken { lag: None }, Attempt)]);
-        assert!(matches!(state.step(denied, at(159_999)), BackOff(_)));
-        expect(&mut state, &[(160_100, Done, Attempt), (160_100, denied, Fail)]);
+        expect(&mut state, &[waiting, (2, Woken { lag: None }, Attempt)]);
+        // The first is long before the others. As with permits, each retry is a new acquire that begins with a read.
+        for ms in [3, 100_000, 120_000, 140_000, 159_999] {
+            assert!(matches!(state.step(DENIED, at(ms)), BackOff(_)), "at {ms} ms");
+            state.answered(at(ms));
+            expect(&mut state, &[(ms, Start(Role::Lock), Enter(BootTime::MAX)), (ms, HEAD, Attempt)]);
+        }
+        expect(&mut state, &[(160_000, DENIED, Fail)]);
+    }
+
+    #[test]
+    fn a_reader_that_may_not_subscribe_does_not_retry() {
+        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        expect(&mut attempting(Role::Reader, None), &[subscribing, (2, DENIED, Fail), (2, DENIED, Fail)]);
     }
 
     #[test]

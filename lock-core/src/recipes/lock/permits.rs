@@ -301,7 +301,7 @@ impl Semaphore<'_> {
                 true => watch.changed(longest).await,
                 false => watch.pause(longest).await,
             }
-            waiting.answered();
+            waiting.kept_waiting();
             let released = watch.released().and_then(|index| u32::try_from(index).ok());
             likely = released.filter(|index| *index == 0 || self.caller.limit > 1);
         }
