@@ -138,7 +138,8 @@ impl Pace {
     }
 
     /// Runs a driver's future, which hides its round trips. It is woken when something arrives, so each wake-up that leaves it
-    /// pending counts as an answer. Returns the output with the start of the last round trip.
+    /// pending counts as an answer. So does a timer in it, or a slow name look-up: keep retry loops outside. Returns the output
+    /// with the start of the last round trip.
     async fn watch<F: Future>(
         &self,
         give_up: BootTime,

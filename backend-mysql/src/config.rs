@@ -54,7 +54,7 @@ pub struct MysqlConfig {
     pub connections: usize,
     /// The timeout of one connection attempt.
     pub connect_timeout: Duration,
-    /// The timeout of one call, including a connection attempt other than the first.
+    /// The timeout of one request.
     pub op_timeout: Duration,
 }
 

@@ -27,6 +27,7 @@ mod url;
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use config::{MysqlConfig, SslMode};
+use leasehold_backend_common::Pace;
 use leasehold_core::{Absence, BackendContext, BackendError, ErrorKind};
 use leasehold_record::{RecordBackend, RecordStore, StoreError};
 pub use schema::{Namespace, rights_sql, schema_sql};
@@ -46,20 +47,20 @@ pub const SCHEMES: &[&str] = &["mysql", "mariadb"];
 /// If the future is dropped, the table may have been created.
 pub async fn connect(config: MysqlConfig, context: BackendContext) -> Result<RecordBackend, BackendError> {
     config.validate()?;
-    let (config, timer) = (Arc::new(config), context.clone());
-    let Some(first) = set_up(&config, &context).await.transpose() else {
+    let (pace, config) = (Arc::new(Pace::new(context.clone(), config.op_timeout)), Arc::new(config));
+    let Some(first) = set_up(&config, &pace).await.transpose() else {
         return Err(Absence { profile: config.options().profile(), has_audit_log: false }.into());
     };
     // The backend takes this connection first. It also reports its error, in its own terms.
     let first = Mutex::new(first.map(Some));
     RecordBackend::connect(config.options(), context, move || {
-        let (config, timer) = (Arc::clone(&config), timer.clone());
+        let (config, pace) = (Arc::clone(&config), Arc::clone(&pace));
         let mut first = first.lock().unwrap_or_else(PoisonError::into_inner);
         let open = first.as_mut().map(Option::take).map_err(|error| error.clone());
         async move {
             match open? {
                 Some(table) => Ok(table),
-                None => login::log_in(&config, &timer).await,
+                None => login::log_in(&config, &pace).await,
             }
         }
     })
@@ -68,34 +69,28 @@ pub async fn connect(config: MysqlConfig, context: BackendContext) -> Result<Rec
 
 /// Opens the first connection, and creates or checks the table. Later connections create nothing: an empty table in place of
 /// a dropped one would grant names that are held. None if the table is left to a client that writes.
-async fn set_up(config: &Arc<MysqlConfig>, context: &BackendContext) -> Result<Option<Table>, StoreError> {
+async fn set_up(config: &Arc<MysqlConfig>, pace: &Arc<Pace>) -> Result<Option<Table>, StoreError> {
     let stopped = |_| StoreError::refused(ErrorKind::Closed, "the backend's watchdog has stopped");
-    let (own, timer) = (Arc::clone(config), context.clone());
-    let table =
-        context.io().spawn(async move { login::log_in(&own, &timer).await }).await.map_err(stopped)??;
+    let (context, own, its_pace) = (pace.context(), Arc::clone(config), Arc::clone(pace));
+    let logging_in = context.io().spawn(async move { login::log_in(&own, &its_pace).await });
+    let table = pace.follow(logging_in).await.map_err(stopped)??;
     context.restart_timeouts(context.now());
-    let (config, timer) = (Arc::clone(config), context.clone());
-    context.io().spawn(async move { checked(table, &config, &timer).await }).await.map_err(stopped)?
+    let (config, its_pace) = (Arc::clone(config), Arc::clone(pace));
+    let checking = context.io().spawn(async move { checked(table, &config, &its_pace).await });
+    pace.follow(checking).await.map_err(stopped)?
 }
 
-async fn checked(
-    mut table: Table,
-    config: &MysqlConfig,
-    timer: &BackendContext,
-) -> Result<Option<Table>, StoreError> {
-    let limit = config.connect_timeout + config.op_timeout;
+async fn checked(mut table: Table, config: &MysqlConfig, pace: &Pace) -> Result<Option<Table>, StoreError> {
+    let (limit, may_create) = (config.connect_timeout + config.op_timeout, pace.context().may_create());
     let late =
         || StoreError::refused(ErrorKind::Timeout, "the server did not show or create the table in time");
     if config.creates_table
-        && !timer.may_create()
-        && timer.timeout(limit, table.is_absent()).await.ok_or_else(late)??
+        && !may_create
+        && pace.handshake(limit, table.is_absent()).await.ok_or_else(late)??
     {
         Box::new(table).close().await;
         return Ok(None);
     }
-    timer
-        .timeout(limit, table.check(config.creates_table && timer.may_create()))
-        .await
-        .ok_or_else(late)??;
+    pace.handshake(limit, table.check(config.creates_table && may_create)).await.ok_or_else(late)??;
     Ok(Some(table))
 }

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use leasehold_core::{BackendContext, ErrorKind};
+use leasehold_backend_common::Pace;
+use leasehold_core::ErrorKind;
 use leasehold_record::StoreError;
 use sqlx::ConnectOptions;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
@@ -29,14 +30,13 @@ fn session(config: &MysqlConfig) -> String {
 
 const WAIT_FOR_BACKLOG: &str = "SET SESSION group_replication_consistency = 'BEFORE_ON_PRIMARY_FAILOVER'";
 
-pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Result<Table, StoreError> {
+pub(crate) async fn log_in(config: &MysqlConfig, pace: &Pace) -> Result<Table, StoreError> {
     let options = options(config);
     let late = || {
         let message =
             "the server did not accept a connection in time: check the address, or raise connect_timeout";
         StoreError::refused(ErrorKind::Timeout, message)
     };
-    let pace = leasehold_backend_common::Pace::new(timer.clone(), config.op_timeout);
     let opening = pace.handshake(config.connect_timeout, options.connect());
     let mut connection = opening.await.ok_or_else(late)?.map_err(of_login)?;
     let (limit, session) = (config.connect_timeout.max(config.op_timeout), session(config));
@@ -52,7 +52,7 @@ pub(crate) async fn log_in(config: &MysqlConfig, timer: &BackendContext) -> Resu
     }
     if may_read_before_backlog(&variables) {
         let setting = crate::show::variables(&mut connection, WAIT_FOR_BACKLOG);
-        timer.timeout(limit, setting).await.ok_or_else(late)??;
+        pace.handshake(limit, setting).await.ok_or_else(late)??;
     }
     let number = |name: &str| variables.get(name).and_then(|value| value.parse::<usize>().ok());
     // Waiters leave half of the connections to holders and to the application.

@@ -49,7 +49,8 @@ pub struct Options {
     pub ttl_min: Duration,
     /// The timeout of one request, from when it is sent. Default: 2 s.
     pub op_timeout: Duration,
-    /// The timeout of opening a connection, if it is longer than `op_timeout`. Default: 2 s.
+    /// The timeout of opening a connection, if it is longer than `op_timeout`. A login of several round trips can
+    /// [restart](leasehold_core::BackendContext::restart_timeouts) it. Default: 2 s.
     pub connect_timeout: Duration,
     /// The longest pause between two reads of the first waiter. Later ones pause up to five times as long. Default: 100 ms.
     pub poll_interval: Duration,

@@ -82,7 +82,7 @@ struct Request<F> {
     lane: Lane,
     does: Does,
     send: F,
-    /// When its login or its exchange began. `None` while it waits for its turn.
+    /// When its exchange or the current round trip of its login began. `None` while it waits for its turn.
     started_at: Mutex<Option<BootTime>>,
     is_sent: AtomicBool,
 }
@@ -214,7 +214,8 @@ impl Pool {
                 return Err(error.clone());
             }
             start();
-            let (mut connection, _in_use, was_idle) = self.connection(request.lane).await?;
+            let (mut connection, _in_use, was_idle) =
+                self.connection(request.lane, &request.started_at).await?;
             request.is_sent.store(true, Ordering::Relaxed);
             let opening =
                 if connection.is_connected() { Duration::ZERO } else { self.options.connect_timeout };
@@ -249,7 +250,11 @@ impl Pool {
     }
 
     /// A connection, and whether it has been idle. Near the server's limit, a request waits for one that is in use.
-    async fn connection(&self, lane: Lane) -> Result<(Connection, InUse<'_>, bool), StoreError> {
+    async fn connection(
+        &self,
+        lane: Lane,
+        started_at: &Mutex<Option<BootTime>>,
+    ) -> Result<(Connection, InUse<'_>, bool), StoreError> {
         // A renewal does not wait behind a call that may hang, unless the server refuses its login.
         let mut shares = lane == Lane::Calls && self.is_crowded();
         let (give_up, mut refusal) = (self.context.now() + self.options.op_timeout, None);
@@ -269,8 +274,11 @@ impl Pool {
             if let Some(refusal) = refusal {
                 return Err(refusal);
             }
-            let deadline = self.context.now() + self.options.connect_timeout.max(self.options.op_timeout);
-            let opened = self.context.timeout_at(deadline, (self.connect)()).await;
+            let limit = self.options.connect_timeout.max(self.options.op_timeout);
+            let deadline = self.context.now() + limit;
+            let on_answer = move |at: BootTime| self.note_login_answer(lane, started_at, at);
+            let login = self.context.relay_restarts((self.connect)(), on_answer);
+            let opened = self.context.request_timeout(limit, login).await;
             let opened = opened.unwrap_or_else(|| Err(self.timed_out(deadline)));
             let mut state = self.state.lock();
             if opened.as_ref().map_or_else(StoreError::is_connection_limit, |new| new.is_crowded()) {
@@ -285,6 +293,14 @@ impl Pool {
                 Err(error) => (shares, refusal) = (true, Some(error.of_login())),
             }
         }
+    }
+
+    /// An answer that a login reports restarts the timeouts of its request, and of those that wait for their turn.
+    fn note_login_answer(&self, lane: Lane, started_at: &Mutex<Option<BootTime>>, at: BootTime) {
+        let before = *started_at.lock();
+        *started_at.lock() = before.max(Some(at));
+        let mut state = self.state.lock();
+        state.answered_at[lane as usize] = state.answered_at[lane as usize].max(at);
     }
 
     /// Sleeps also end early, once the watchdog has stopped.

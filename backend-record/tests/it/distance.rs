@@ -203,6 +203,28 @@ async fn a_holder_stays_when_every_request_takes_most_of_its_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_login_that_reports_its_answers_outlasts_the_timeouts() {
+    const SLOW: Duration = Duration::from_millis(1_500);
+    let far = Far::new(SLOW, 16);
+    let context = far.time.watchdog().context();
+    let (server, timer) = (Arc::clone(&far.server), context.clone());
+    let log_in = move || {
+        let (server, context) = (Arc::clone(&server), timer.clone());
+        async move {
+            for _ in 0..7 {
+                sleep(SLOW).await;
+                context.restart_timeouts(context.now());
+            }
+            server.lock().connections += 1;
+            Ok::<_, StoreError>(Link { server, context, is_crowded: false })
+        }
+    };
+    let connecting = RecordBackend::connect(far.options.clone(), context.clone(), log_in);
+    let connected = context.request_timeout(LeaseClient::OPERATION_TIMEOUT, connecting).await;
+    connected.expect("in time").expect("connected");
+}
+
+#[tokio::test(start_paused = true)]
 async fn readers_that_renew_one_record_together_take_a_few_requests_each() {
     const READERS: usize = 40;
     let far = Far::new(Duration::from_millis(70), 16);

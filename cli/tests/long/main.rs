@@ -41,6 +41,7 @@ mod rounds_s3;
 mod rounds_sqlite;
 mod rounds_zk;
 mod setup_faults;
+mod slow_link;
 mod stock_servers;
 mod zk;
 
