@@ -14,7 +14,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// The name that they read.
 const PROBED: &str = "leasehold:probe";
 
-/// Runs a command on the selected store, and fails if it takes longer than the operation timeout.
+/// Runs a command on the selected store, and fails if one takes longer than the operation timeout.
 pub(crate) fn ask(
     target: Target<'_>,
     work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
@@ -29,7 +29,10 @@ pub(crate) fn ask_store(
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
     with_client(store, op_timeout, async |client, context| {
-        context.timeout(op_timeout, work(client, context)).await.ok_or_else(|| silent(store, op_timeout))?
+        context
+            .request_timeout(op_timeout, work(client, context))
+            .await
+            .ok_or_else(|| silent(store, op_timeout))?
     })
 }
 
@@ -73,7 +76,7 @@ async fn silence(client: &LeaseClient, context: &BackendContext, op_timeout: Dur
     let Ok(name) = LeaseName::new(PROBED) else { unreachable!("a legal name") };
     loop {
         context.sleep(PROBE_EVERY).await;
-        if context.timeout(op_timeout, client.backend().inspect(&name)).await.is_none() {
+        if context.request_timeout(op_timeout, client.backend().inspect(&name)).await.is_none() {
             return;
         }
     }

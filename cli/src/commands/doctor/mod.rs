@@ -125,7 +125,7 @@ impl Examination {
         self.promises = leasehold_conformance::words(&**backend);
         let facets = backend.facets();
         if let Some(examine) = facets.examine {
-            match watchdog.context().timeout(op_timeout, examine.examine()).await {
+            match watchdog.context().request_timeout(op_timeout, examine.examine()).await {
                 Some(Ok(found)) => self.findings.extend(found),
                 Some(Err(e)) => self.findings.push(failed(&e)),
                 None => self.findings.push(silent("examine", op_timeout)),
@@ -157,7 +157,7 @@ impl Examination {
             let mut page = Page::first();
             page.limit = 1;
             if let Some(Err(e)) =
-                watchdog.context().timeout(op_timeout, admin.list(trips::PREFIX, &page)).await
+                watchdog.context().request_timeout(op_timeout, admin.list(trips::PREFIX, &page)).await
                 && e.kind() == ErrorKind::PermissionDenied
             {
                 self.findings.push(known::LIST.found(e.to_string()));

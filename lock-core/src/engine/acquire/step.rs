@@ -250,6 +250,8 @@ impl WaitState {
             (action, Event::Denied { since }) => {
                 self.has_waited &= !matches!(action, Action::Subscribe(_));
                 let is_outage = self.record_denial(now) < DENIAL_MAX && self.has_waited;
+                // The store responds, so the outage limit does not apply.
+                self.answered = now;
                 self.step(Event::Failed { is_outage, since }, now)
             }
             // The attempt reports what is wrong.
@@ -470,7 +472,7 @@ mod tests {
     #[test]
     fn denials_are_an_outage_for_a_minute_once_the_store_has_answered() {
         expect(&mut attempting(Role::Lock, None), &[(1, DENIED, Fail)]);
-        let mut state = attempting(Role::Lock, None);
+        let mut state = attempting(Role::Lock, Some(Duration::from_secs(2)));
         state.until = Some(BootTime::MAX);
         let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(BootTime::MAX));
         expect(&mut state, &[waiting, (2, Woken { lag: None }, Attempt)]);
