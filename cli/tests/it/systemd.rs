@@ -71,8 +71,7 @@ fn a_standby_is_ready_pings_and_reloads_and_a_leader_leaves_the_pings_to_its_com
     manager.until("READY=1");
 
     assert!(holder.signal(Signal::TERM));
-    manager.until("STATUS=Holding \"j\"");
-    manager.until(TIME_TO_START);
+    assert!(manager.until(TIME_TO_START).contains("STATUS=Holding \"j\""));
     assert_eq!(bench.written("seen"), format!("unset 300000 {}", bench.path("notify")));
     // No event marks the absence of pings. This is two watchdog timeouts.
     std::thread::sleep(Duration::from_millis(600));
@@ -86,7 +85,7 @@ fn a_standby_is_ready_pings_and_reloads_and_a_leader_leaves_the_pings_to_its_com
 }
 
 #[test]
-fn a_run_that_need_not_wait_leaves_readiness_to_its_command() {
+fn a_run_that_need_not_wait_neither_reports_readiness_nor_starts_the_watchdog() {
     let bench = Bench::new();
     let manager = Manager::new(&bench);
     let job = format!("{SHOW}; sleep 0.3");
@@ -94,7 +93,7 @@ fn a_run_that_need_not_wait_leaves_readiness_to_its_command() {
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(bench.written("seen").starts_with("unset "));
     let sent = manager.queued();
-    assert!(!sent.is_empty() && sent.lines().all(|line| line == PING), "{sent}");
+    assert!(!sent.is_empty() && sent.lines().all(|line| line == "EXTEND_TIMEOUT_USEC=600000000"), "{sent}");
 }
 
 #[test]

@@ -113,7 +113,7 @@ impl Notifier {
                     phase = *phases.borrow_and_update();
                     self.enter(phase).await;
                 }
-                _ = pings.tick(), if must_ping => self.send(None, vec![NotifyState::Watchdog]).await,
+                _ = pings.tick(), if must_ping => self.ping().await,
             }
         }
     }
@@ -131,18 +131,25 @@ impl Notifier {
 
     /// Gives the command a whole timeout, and time to start if the watchdog is running already.
     async fn hand_over(&mut self) {
-        let was_started = std::mem::replace(&mut self.is_started, true);
-        if was_started {
+        self.ping().await;
+        if std::mem::replace(&mut self.is_started, true) {
             let status = format!("Holding {:?}", self.name);
-            self.send(Some(status), Vec::new()).await;
+            // After the ping, which would undo it. So does the command's first ping.
+            let time_to_start = self.timeout.map(|_| NotifyState::ExtendTimeoutUsec(FIRST_PING_WITHIN_US));
+            self.send(Some(status), Vec::from_iter(time_to_start)).await;
         }
-        if self.timeout.is_some() {
-            self.send(None, vec![NotifyState::Watchdog]).await;
-            if was_started {
-                // After the ping, which would undo it. So does the command's first ping.
-                self.send(None, vec![NotifyState::ExtendTimeoutUsec(FIRST_PING_WITHIN_US)]).await;
-            }
-        }
+    }
+
+    /// Postpones the watchdog by one timeout.
+    async fn ping(&mut self) {
+        let Some(timeout) = self.timeout else { return };
+        let state = if self.is_started {
+            NotifyState::Watchdog
+        } else {
+            // A ping would start the watchdog of a unit that is not ready yet, and so kill a command that starts slowly.
+            NotifyState::ExtendTimeoutUsec(u32::try_from(timeout.as_micros()).unwrap_or(u32::MAX))
+        };
+        self.send(None, vec![state]).await;
     }
 
     async fn reload(&mut self) {
