@@ -14,7 +14,7 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// The name that they read.
 const PROBED: &str = "leasehold:probe";
 
-/// Runs a command on the selected store, and fails if one takes longer than the operation timeout.
+/// [`ask_store`] on the selected store.
 pub(crate) fn ask(
     target: Target<'_>,
     work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
@@ -22,7 +22,7 @@ pub(crate) fn ask(
     ask_store(&target.resolve()?, target.op_timeout, async |client, _| work(client).await)
 }
 
-/// Runs a command of a few requests, and fails if it takes longer than the operation timeout.
+/// Runs a command of a few requests, and fails if one takes longer than the operation timeout.
 pub(crate) fn ask_store(
     store: &Store,
     op_timeout: Duration,
