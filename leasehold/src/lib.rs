@@ -179,3 +179,7 @@ struct Primitives;
 #[cfg(doctest)]
 #[doc = include_str!("../manual/switching")]
 struct Switching;
+
+#[cfg(doctest)]
+#[doc = include_str!("../manual/orders")]
+struct Orders;
