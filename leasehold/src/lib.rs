@@ -181,5 +181,9 @@ struct Primitives;
 struct Switching;
 
 #[cfg(doctest)]
+#[doc = include_str!("../manual/backend-contract")]
+struct BackendContract;
+
+#[cfg(doctest)]
 #[doc = include_str!("../manual/orders")]
 struct Orders;
