@@ -1,4 +1,4 @@
-//! When a grant expires, by this client's boot clock. `docs/record-stores.md` has the safety argument.
+//! When a grant expires, by this client's boot clock. `DESIGN.md` has the safety argument.
 //!
 //! The first sighting of a version fixes its expiry. Forgetting a sighting is safe while the store's clocks agree and
 //! nobody deletes its records, because the next one is judged afresh.
