@@ -82,6 +82,7 @@ impl BackendContext {
     /// The output of `call`, whose [restarts](BackendContext::restart_timeouts) also go to `relay`. A spawned task can so
     /// pass them on to its caller.
     #[doc(hidden)]
+    #[allow(clippy::future_not_send)] // Send whenever its arguments are
     pub fn relay_restarts<F: Future>(
         &self,
         call: F,
