@@ -251,7 +251,8 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
                 bench.pass(a.ttl()).await;
                 done = break_before_the_reply(&bench, (&a, &b), &link, call, ending).await?;
             }
-            applied += u32::from(done);
+            // A client that remembers its grant can release it in one request, whatever its other calls take.
+            applied += u32::from(done && (call != Call::Release || bench.calls_are_one_request()));
         }
     }
     if bench.calls_are_one_request() {
@@ -262,7 +263,7 @@ pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<
     } else {
         check!(
             applied == 0,
-            "expected no call to be applied before its first response, as `in_several_requests` declares, but {applied} were"
+            "expected no acquire or renewal to be applied before its first response, as `in_several_requests` declares, but {applied} were"
         );
     }
     Ok(())
