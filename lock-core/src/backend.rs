@@ -6,9 +6,12 @@
 //! * **Building blocks.** [`BackendContext`] has the clock, timeouts and the I/O runtime. [`Record`] implements the
 //!   rules for one name, and [`Blocking`] runs calls that block. [`PollWaiter`], [`Wakeups`] and [`WaitQueue`]
 //!   implement waiting.
+//! * **Readers and permits** are optional. [`Mode::admit`] decides their order, [`ReaderList`] has the rules for readers,
+//!   and [`Semaphore`] the names of permits.
 
 pub use async_trait::async_trait;
 
+pub use crate::contract::admission::Permits;
 pub use crate::contract::audit::{AUDIT_RECORDS_MAX, AuditLog};
 pub use crate::contract::backend::{
     FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
@@ -25,7 +28,9 @@ pub use crate::contract::request::{
 };
 pub use crate::kit::blocking::Blocking;
 pub use crate::kit::context::BackendContext;
+pub use crate::kit::reader_list::ReaderList;
 pub use crate::kit::record::{NoRecord, Record, Write};
+pub use crate::kit::semaphore::Semaphore;
 pub use crate::kit::timers::Sleep;
 pub use crate::kit::wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
 pub use crate::kit::waiter::PollWaiter;

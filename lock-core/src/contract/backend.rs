@@ -196,6 +196,19 @@ pub struct Facets<'a> {
     pub observe: Option<&'a dyn crate::Observe>,
     /// The downgrade of a writer to a reader.
     pub convert: Option<&'a dyn crate::Convert>,
+    /// Whether `acquire` and `waiter` take [`Mode::Permits`](crate::Mode::Permits). Otherwise the client takes permits one by
+    /// one. Both kinds of client may share a semaphore, so one atomic step must do all of this:
+    ///
+    /// 1. If the owner holds as many of the permits as it asks for, restart their TTLs and grant them again.
+    /// 2. Compare [`AcquireRequest::limit_record`]. A change of that value either precedes the step, or finds its permits.
+    /// 3. Decide by [`Mode::admit`](crate::Mode::admit). The [holder](crate::Semaphore::first_waiter) of the request's name
+    ///    precedes its queue.
+    /// 4. Grant each permit as an exclusive lease of the owner, and remove the owner's queue entry. Only the first permit has
+    ///    the holder information.
+    ///
+    /// A refusal shows the permit that expires first, and [`Contention::largest_ahead`]. The release of a permit whose claim
+    /// has the mode, and the removal of an entry, notify at least the first waiter.
+    pub grants_permits: bool,
     /// For a migration, the store that clients currently rely on. For inspection only.
     pub serving: Option<&'a dyn LeaseBackend>,
 }

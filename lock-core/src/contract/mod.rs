@@ -1,5 +1,6 @@
 //! The traits that a store implements, with their requests and responses.
 
+pub(crate) mod admission;
 pub(crate) mod audit;
 pub(crate) mod backend;
 pub(crate) mod convert;

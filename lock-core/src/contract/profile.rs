@@ -184,6 +184,13 @@ impl Profile {
         self
     }
 
+    /// Sets [`Profile::shared`].
+    #[must_use]
+    pub const fn with_shared(mut self, shared: Declared) -> Self {
+        self.shared = shared;
+        self
+    }
+
     /// Sets the margin.
     #[must_use]
     pub const fn with_margin(mut self, margin: Duration) -> Self {
@@ -234,7 +241,8 @@ impl Profile {
     }
 
     /// Rejects a request that needs something this profile does not declare. Every backend calls it first in
-    /// `acquire` and `waiter`, so that an unsupported request never reaches the store.
+    /// `acquire` and `waiter`, so that an unsupported request never reaches the store. It rejects [`Mode::Permits`], so a
+    /// backend that [grants permits](crate::Facets::grants_permits) checks only the [TTL](Profile::refuse_ttl) of those.
     ///
     /// # Errors
     /// [`ErrorKind::Unsupported`] or [`ErrorKind::ConfigInvalid`] (ttl out of range), always with
@@ -244,6 +252,7 @@ impl Profile {
         let what = match (request.mode, request.admission) {
             (Mode::Shared, _) if self.shared == Declared::No => "shared leases",
             (Mode::Permit { .. }, _) if self.permits == Declared::No => "permits (semaphores)",
+            (Mode::Permits(_), _) => "permits (semaphores)",
             (_, Admission::Queue) if self.queue == Declared::No => "a queue of waiters",
             _ => return Ok(()),
         };

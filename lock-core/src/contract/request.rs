@@ -1,8 +1,9 @@
 //! What is asked of a backend and what it answers: small argument structs, owned replies.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{BackendError, BootTime, HolderInfo, LeaseName, OwnerId, Token};
+use crate::{BackendError, BootTime, HolderInfo, LeaseName, OwnerId, Permits, Token};
 
 /// How a name is shared among its holders.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -12,13 +13,18 @@ pub enum Mode {
     #[default]
     Exclusive,
     /// Any number of shared holders, and no exclusive holder at the same time. Those that overlap should have the same
-    /// token, which fences and migrations rely on.
+    /// token, which fences and migrations rely on. Each has its own expiry.
+    ///
+    /// A reader is refused while the holders' token is not above its `token_floor`. It cannot join in a sealed store.
     Shared,
-    /// At most `of` holders.
+    /// At most `of` holders. The client does not send it: [`Lock::limit`](crate::Lock::limit) uses [`Mode::Permits`].
     Permit {
         /// The maximum number of concurrent holders. All clients of this name must use the same value.
         of: u32,
     },
+    /// Permits of the [`Semaphore`](crate::Semaphore) whose queue is the request's name. Only a store that
+    /// [grants permits](crate::Facets::grants_permits) gets it.
+    Permits(Permits),
 }
 
 /// What the store does with a refused attempt.
@@ -63,6 +69,9 @@ pub struct AcquireRequest {
     pub token_time_us: u64,
     /// Several clients will renew this grant. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
     pub is_joint: bool,
+    /// With [`Mode::Permits`], the [stored limit](crate::Semaphore::limit) that the request follows from. If the store has
+    /// another value or none, it grants nothing and answers that the request [is outdated](Contention::is_outdated).
+    pub limit_record: Option<Arc<[u8]>>,
     /// The boot clock just before the call. Value stores return it as the grant's anchor (I3).
     pub sent_at: BootTime,
 }
@@ -82,6 +91,7 @@ impl AcquireRequest {
             unaided: false,
             token_time_us: 0,
             is_joint: false,
+            limit_record: None,
             sent_at,
         }
     }
@@ -97,7 +107,7 @@ impl AcquireRequest {
 
     /// The claim that releases this attempt, whether or not it was granted.
     pub fn claim(&self) -> Claim {
-        Claim { name: self.name.clone(), owner: self.owner, token: None }
+        Claim { name: self.name.clone(), owner: self.owner, token: None, mode: self.mode }
     }
 }
 
@@ -124,6 +134,10 @@ pub struct Grant {
     pub ttl: Duration,
     /// The holder's boot clock before the request that last started the store's countdown.
     pub anchor: BootTime,
+    /// The mode of its request.
+    pub mode: Mode,
+    /// With [`Mode::Permits`], `name` and `token` are those of the first permit, and these are the others.
+    pub further: Vec<Claim>,
 }
 
 impl Grant {
@@ -135,12 +149,14 @@ impl Grant {
             token,
             ttl: request.store_ttl,
             anchor: request.sent_at,
+            mode: request.mode,
+            further: Vec::new(),
         }
     }
 
     /// The claim of this grant.
     pub fn claim(&self) -> Claim {
-        Claim { name: self.name.clone(), owner: self.owner, token: Some(self.token) }
+        Claim { name: self.name.clone(), owner: self.owner, token: Some(self.token), mode: self.mode }
     }
 }
 
@@ -164,7 +180,13 @@ pub struct Contention {
     pub is_own: bool,
     /// The limit of a semaphore that has too few free permits. The client sets this, not the backend.
     pub limit: Option<u32>,
-    /// No writer is the cause: other readers are joining or leaving, and the caller retries.
+    /// For a shared request: an earlier waiter conflicts with it, whoever holds the name.
+    pub is_behind_writer: bool,
+    /// For permits: the most that one earlier waiter needs.
+    pub largest_ahead: u32,
+    /// For permits: the stored limit differs from [`AcquireRequest::limit_record`].
+    pub is_outdated: bool,
+    /// No holder or waiter is the cause: other clients are between two of their steps, and the caller retries.
     pub(crate) is_transient: bool,
     /// The caller runs under the lease that it would have to wait for.
     pub(crate) is_nested: bool,
@@ -220,12 +242,15 @@ pub struct Claim {
     pub owner: OwnerId,
     /// The token, if a grant was received.
     pub token: Option<Token>,
+    /// The mode of the request. A queue entry keeps it. For a renewal or a release it is only a hint, which may save a request
+    /// or wake a waiter sooner: the store finds the owner's grant whatever it says.
+    pub mode: Mode,
 }
 
 impl Claim {
     /// A claim of `owner` on `name`.
     pub fn new(name: LeaseName, owner: OwnerId, token: Option<Token>) -> Self {
-        Claim { name, owner, token }
+        Claim { name, owner, token, mode: Mode::Exclusive }
     }
 }
 

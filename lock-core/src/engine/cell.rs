@@ -19,8 +19,8 @@ use crate::engine::settings::{Overrun, RenewalPlan};
 use crate::engine::watchdog::step::PAUSE_MIN;
 use crate::types::sync::{Arc, AtomicU64, Mutex, MutexGuard, Ordering, guarded, lock};
 use crate::{
-    BackendError, BootTime, Claim, EndReason, LeaseName, LeaseOver, LeaseState, LostCause, OwnerId, Token,
-    deadline,
+    BackendError, BootTime, Claim, EndReason, LeaseName, LeaseOver, LeaseState, LostCause, Mode, OwnerId,
+    Token, deadline,
 };
 
 pub(crate) struct LeaseCell {
@@ -48,6 +48,7 @@ pub(crate) struct LeaseCell {
     progress_nanos: AtomicU64,
     pub(crate) on_overrun: Option<Overrun>,
     pub(crate) is_shared: bool,
+    pub(crate) mode: Mode,
     cold: Mutex<Cold>,
 }
 
@@ -60,8 +61,6 @@ struct Cold {
     is_cut_off: bool,
     /// Some work under it was dropped or has panicked. Unlike after a cut-off, the job as a whole may still succeed.
     is_interrupted: bool,
-    /// How many permits of a semaphore it stands for; zero for a lock.
-    permits: u32,
     at_risk: bool,
     is_near_limit: bool,
     /// Renewals that were sent and not answered yet.
@@ -132,7 +131,8 @@ impl LeaseCell {
             believed_nanos: AtomicU64::new(ttl.as_nanos() as u64),
             progress_nanos: AtomicU64::new(since.as_nanos()),
             on_overrun: None,
-            is_shared: false,
+            is_shared: claim.mode == Mode::Shared,
+            mode: claim.mode,
             cold: Mutex::new(Cold::default()),
         }
     }
@@ -153,7 +153,7 @@ impl LeaseCell {
     }
 
     pub(crate) fn claim(&self) -> Claim {
-        Claim::new(self.name.clone(), self.owner, Some(self.token))
+        Claim { mode: self.mode, ..Claim::new(self.name.clone(), self.owner, Some(self.token)) }
     }
 
     pub(crate) fn ttl(&self) -> Duration {
@@ -201,12 +201,9 @@ impl LeaseCell {
         cold.is_cut_off || cold.is_interrupted
     }
 
-    pub(crate) fn set_permits(&self, permits: u32) {
-        lock(&self.cold).permits = permits;
-    }
-
+    /// How many permits of a semaphore it stands for; zero for a lock.
     pub(crate) fn permits(&self) -> u32 {
-        lock(&self.cold).permits
+        if matches!(self.mode, Mode::Permits(_)) { self.mode.permits_needed() } else { 0 }
     }
 
     /// How long a lease that is over was held.

@@ -398,7 +398,7 @@ impl Lease {
         };
         if !is_clean && !self.cell.plan.lock_delay.is_zero() {
             let delayed = self.cell.delayed_until(now);
-            if now < delayed && self.client.profile().keep_for == Declared::No {
+            if now < delayed && !self.can_keep_name() {
                 return None;
             }
             keep_until = keep_until.max(delayed);
@@ -407,6 +407,11 @@ impl Lease {
         task.again_at = self.late_until.filter(|late_until| now < *late_until);
         task.place = place;
         Some(task)
+    }
+
+    /// Whether a release can keep the name taken. A reader's cannot, because other readers may remain.
+    pub(crate) fn can_keep_name(&self) -> bool {
+        self.client.profile().keep_for == Declared::Yes && !self.cell.is_shared
     }
 
     #[inline]

@@ -41,7 +41,8 @@ pub fn queue_ticket(owner: &OwnerId) -> String {
 pub trait WaitQueue: Send + Sync + 'static {
     /// Appends the owner to the name's queue, or extends its entry, so that the entry lives for `ttl`.
     ///
-    /// Returns how long the holder or an earlier waiter blocks the name unless it renews: zero if it is this owner's turn.
+    /// Returns how long the holder or an earlier waiter blocks the name unless it renews: zero if it is this owner's turn. A
+    /// store with [modes](crate::Mode::admit) keeps the claim's mode in the entry, and counts only those who conflict with it.
     ///
     /// # Errors
     /// The store's error. The waiter then polls.

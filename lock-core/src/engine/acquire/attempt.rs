@@ -21,14 +21,16 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 
+use super::Role;
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
+use crate::engine::modes::Route;
 use crate::engine::watchdog::{Abandoned, CLEANUPS_MAX, IoTask, ReleaseTask};
 use crate::kit::request_timeout::RequestTimeout;
 use crate::{
     AcquireError, AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, EndReason, ErrorKind,
-    Grant, Lease, LeaseClient, LeaseName, OwnerId, ReleaseRequest, Settings, Token, TryAcquire, Waiter,
-    deadline,
+    Grant, Lease, LeaseBackend, LeaseClient, LeaseName, Mode, OwnerId, ReleaseRequest, Settings, Token,
+    TryAcquire, Waiter, deadline,
 };
 
 /// The owner of one acquisition, and whether the store may hold something for it.
@@ -36,6 +38,10 @@ pub(crate) struct Pursuit<'a> {
     client: &'a LeaseClient,
     name: &'a LeaseName,
     settings: &'a Settings,
+    /// None for an exclusive lock.
+    route: Option<&'a Arc<Route>>,
+    /// See [`Permits::spared`](crate::Permits::spared).
+    pub(super) spared: u32,
     owner: OwnerId,
     /// The store may hold a grant that nobody has taken over.
     unclear: bool,
@@ -45,8 +51,23 @@ pub(crate) struct Pursuit<'a> {
 }
 
 impl<'a> Pursuit<'a> {
-    pub(crate) fn new(client: &'a LeaseClient, name: &'a LeaseName, settings: &'a Settings) -> Self {
-        Pursuit { client, name, settings, owner: OwnerId::random(), unclear: false, late_until: None }
+    pub(crate) fn new(
+        client: &'a LeaseClient,
+        name: &'a LeaseName,
+        settings: &'a Settings,
+        route: Option<&'a Arc<Route>>,
+    ) -> Self {
+        let owner = OwnerId::random();
+        Pursuit { client, name, settings, route, spared: 0, owner, unclear: false, late_until: None }
+    }
+
+    fn backend(&self) -> Arc<dyn LeaseBackend> {
+        self.route.map_or_else(|| Arc::clone(&self.client.0.backend), |route| Arc::clone(route) as _)
+    }
+
+    /// An adapter makes many calls of the store in one.
+    fn timeout(&self) -> Duration {
+        self.route.map_or(self.client.0.operation_timeout, |_| self.client.wrapper_timeout())
     }
 
     /// Who asks now: another one after each release.
@@ -70,13 +91,15 @@ impl<'a> Pursuit<'a> {
                 }
                 Attempt::Granted(grant) => grant,
             };
-            match client.0.token_marks.accept(self.name, grant.token) {
+            // Readers that overlap have the same token.
+            let is_reader = self.route.is_some_and(|route| route.role() == Role::Reader);
+            match if is_reader { Ok(()) } else { client.0.token_marks.accept(&grant.name, grant.token) } {
                 Ok(()) => return self.hold(grant, sent_at, answered_at).map(TryAcquire::Granted),
                 Err(seen) => {
-                    events::regression(client.profile().name, self.name, grant.token, seen);
+                    events::regression(client.profile().name, &grant.name, grant.token, seen);
                     self.take_back().await;
                     if floor.replace(seen).is_some() {
-                        let (name, granted) = (self.name.clone(), grant.token);
+                        let (name, granted) = (grant.name, grant.token);
                         return Err(AcquireError::TokenRegression { name, granted, seen });
                     }
                 }
@@ -87,7 +110,7 @@ impl<'a> Pursuit<'a> {
     /// A waiter for the owner who asks now.
     pub(crate) async fn waiter(&self) -> Result<Box<dyn Waiter>, BackendError> {
         let request = self.request(self.client.now(), None);
-        self.client.bounded("waiter", Effect::None, self.client.0.backend.waiter(&request)).await
+        self.client.bounded("waiter", Effect::None, self.backend().waiter(&request)).await
     }
 
     fn request(&self, sent_at: BootTime, floor: Option<Token>) -> AcquireRequest {
@@ -96,11 +119,17 @@ impl<'a> Pursuit<'a> {
         request.lock_delay = self.settings.lock_delay;
         request.holder_info = self.settings.holder.clone();
         request.token_floor = floor;
+        if let Some(route) = self.route {
+            route.prepare(&mut request, self.spared);
+        }
         request
     }
 
     fn claim(&self) -> Claim {
-        Claim::new(self.name.clone(), self.owner, None)
+        match self.route {
+            Some(_) => self.request(BootTime::ZERO, None).claim(),
+            None => Claim::new(self.name.clone(), self.owner, None),
+        }
     }
 
     /// Refuses while too many clean-ups are under way.
@@ -122,8 +151,8 @@ impl<'a> Pursuit<'a> {
         let client = self.client;
         let sent_at = client.now();
         let request = self.request(sent_at, floor);
-        let backend = Arc::clone(&client.0.backend);
-        let limit = client.0.operation_timeout.min(self.settings.ttl);
+        let (backend, limit) = (self.backend(), self.timeout().min(self.settings.ttl));
+        let is_emulated = self.route.is_some_and(|route| route.is_emulated);
         let mut attempting = Attempting {
             attempt: Some(Box::pin(async move { backend.acquire(&request).await })),
             // A grant that takes longer than its TTL is worthless.
@@ -142,8 +171,8 @@ impl<'a> Pursuit<'a> {
         }
         match answer {
             Some(Ok(answer)) => {
-                // A reader's join takes many round trips, so the handshake says more about its renewals.
-                if !client.0.is_shared || client.round_trip().is_zero() {
+                // An emulated mode takes any number of round trips, which say nothing about its renewals.
+                if !is_emulated {
                     client.0.lanes.trips.add_acquire(answered_at.since(sent_at));
                 }
                 // A grant is unclear until somebody holds it; a refusal tells that nothing is held.
@@ -171,9 +200,10 @@ impl<'a> Pursuit<'a> {
         let settings = &crate::mutant::misread(self.settings);
         #[cfg(not(leasehold_mutants))]
         let settings = self.settings;
-        let client = self.client;
+        let (client, asked) = (self.client, self.route.map(|route| (route, self.claim())));
+        let mode = asked.as_ref().map_or(Mode::Exclusive, |(_, asked)| asked.mode);
         let shortened =
-            (client.0.is_shared && grant.ttl < settings.store_ttl()).then(|| within(settings, grant.ttl));
+            (mode == Mode::Shared && grant.ttl < settings.store_ttl()).then(|| within(settings, grant.ttl));
         let settings = shortened.as_ref().unwrap_or(settings);
         if client.is_closed() {
             self.give_up();
@@ -188,8 +218,10 @@ impl<'a> Pursuit<'a> {
             let (name, took, ttl) = (grant.name, now.since(anchor), grant.ttl);
             return Err(AcquireError::GrantedTooLate { name, took, ttl });
         }
+        let keeper = asked.and_then(|(route, asked)| route.keeper(&asked, &grant));
+        let client = keeper.as_ref().unwrap_or(client);
         let mut cell = LeaseCell::new(
-            grant.claim(),
+            Claim { mode, ..grant.claim() },
             grant.token,
             settings.plan(),
             (backend, margin),
@@ -198,7 +230,7 @@ impl<'a> Pursuit<'a> {
             hard_end(settings, sent_at, now),
             valid_until,
         );
-        (cell.on_overrun, cell.is_shared) = (settings.on_overrun.clone(), client.0.is_shared);
+        cell.on_overrun = settings.on_overrun.clone();
         let cell = crate::types::sync::Arc::new(cell);
         let key =
             client.0.watchdog.shared().add(client.0.group, crate::types::sync::Arc::clone(&cell), anchor);
@@ -212,7 +244,7 @@ impl<'a> Pursuit<'a> {
     async fn take_back(&mut self) {
         let client = self.client;
         let request = ReleaseRequest::new(self.claim(), client.now());
-        if client.bounded("release", Effect::Unknown, client.0.backend.release(&request)).await.is_ok() {
+        if client.bounded("release", Effect::Unknown, self.backend().release(&request)).await.is_ok() {
             self.owner = OwnerId::random();
             self.unclear = false;
         } else {
@@ -230,7 +262,8 @@ impl<'a> Pursuit<'a> {
     fn let_go(&mut self) -> ReleaseTask {
         let (claim, now) = (self.claim(), self.client.now());
         let mut task = self.client.release_task(claim, self.settings.store_ttl(), BootTime::ZERO, now);
-        task.again_at = self.late_until.take();
+        (task.backend, task.timeout, task.again_at) =
+            (self.backend(), self.timeout(), self.late_until.take());
         self.owner = OwnerId::random();
         self.unclear = false;
         task

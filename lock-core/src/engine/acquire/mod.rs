@@ -15,6 +15,7 @@ pub(crate) mod token_marks;
 pub(crate) mod waited;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -22,6 +23,7 @@ use futures_util::future::poll_immediate;
 use tracing::Instrument;
 
 use crate::engine::events;
+use crate::engine::modes::Route;
 use crate::kit::readers::Group;
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Lease, LeaseClient, LeaseName,
@@ -49,7 +51,8 @@ impl<'a> Waiting<'a> {
     pub(crate) fn new(client: &'a LeaseClient, settings: &Settings, wait: Option<Wait>) -> Self {
         // A try has no deadline, so it saves the readings of the clock.
         let now = wait.map_or(BootTime::ZERO, |_| client.now());
-        let state = WaitState::new(now, wait, settings.outage_limit);
+        let mut state = WaitState::new(now, wait, settings.outage_limit);
+        state.patience = client.0.operation_timeout;
         Waiting { client, state, observer: None }
     }
 
@@ -65,16 +68,6 @@ impl<'a> Waiting<'a> {
         self.state.left(self.client.now())
     }
 
-    /// Reports that a request between two acquires has succeeded.
-    pub(crate) fn answered(&mut self) {
-        self.state.answered(self.client.now());
-    }
-
-    /// As [`Waiting::answered`], after a wait for a notification.
-    pub(crate) fn kept_waiting(&mut self) {
-        self.state.kept_waiting(self.client.now());
-    }
-
     /// Reports that a request between two acquires has failed. Backs off, and returns whether to retry.
     pub(crate) async fn retries(&mut self, name: &LeaseName, error: &BackendError) -> bool {
         self.state.end_acquire();
@@ -84,7 +77,7 @@ impl<'a> Waiting<'a> {
         true
     }
 
-    pub(crate) fn observe(&mut self, seen: &Contention) {
+    fn observe(&mut self, seen: &Contention) {
         if let (Some(observer), false) = (&mut self.observer, self.state.is_try()) {
             observer(seen);
         }
@@ -104,30 +97,61 @@ impl<'a> Waiting<'a> {
         settings: &Settings,
         role: Role,
     ) -> Result<Lease, AcquireError> {
-        match self.acquire(self.client, name, settings, role).await? {
+        match self.acquire(name, settings, role).await? {
             TryAcquire::Granted(lease) => Ok(lease),
             TryAcquire::Held(seen) => Err(self.timed_out(name, seen)),
         }
     }
 
-    /// Acquires `name` through `client`, which is this wait's client or a wrapper of it. Returns the last refusal if the
-    /// name is held until the deadline.
-    pub(crate) async fn acquire(
+    /// Acquires `name` exclusively. Returns the last refusal if the name is held until the deadline.
+    pub(crate) fn acquire(
         &mut self,
-        client: &LeaseClient,
         name: &LeaseName,
         settings: &Settings,
         role: Role,
+    ) -> impl Future<Output = Result<TryAcquire, AcquireError>> {
+        self.metered(name, settings, role, None)
+    }
+
+    /// As [`Waiting::lease`], as a reader or for permits.
+    pub(crate) async fn through(
+        &mut self,
+        route: Route,
+        name: &LeaseName,
+        settings: &Settings,
+    ) -> Result<Lease, AcquireError> {
+        match self.metered(name, settings, route.role(), Some(&Arc::new(route))).await? {
+            TryAcquire::Granted(lease) => Ok(lease),
+            TryAcquire::Held(seen) => Err(self.timed_out(name, seen)),
+        }
+    }
+
+    /// The one attempt of a route that takes over an exclusive grant. It is no acquire of the user.
+    pub(crate) async fn convert(
+        client: &LeaseClient,
+        route: Route,
+        name: &LeaseName,
+        settings: &Settings,
     ) -> Result<TryAcquire, AcquireError> {
+        Pursuit::new(client, name, settings, Some(&Arc::new(route))).attempt().await
+    }
+
+    async fn metered(
+        &mut self,
+        name: &LeaseName,
+        settings: &Settings,
+        role: Role,
+        route: Option<&Arc<Route>>,
+    ) -> Result<TryAcquire, AcquireError> {
+        let client = self.client;
         client.refuse(settings)?;
         let (span, is_try) = (events::acquire_span(client.profile().name, name), self.is_try());
-        // A reader or a permit takes several acquires, and its lock counts them as one.
-        let is_metered = role == Role::Lock && !client.0.is_shared;
-        let meter = is_metered.then(|| Acquiring::new(client, name, !is_try)).flatten();
+        let meter = (role != Role::Internal).then(|| Acquiring::new(client, name, !is_try)).flatten();
         let mut gate = Gate::default();
-        let answer = pin!(self.run(client, name, settings, role, &mut gate)).instrument(span).await;
+        let answer = pin!(self.run(name, settings, role, route, &mut gate)).instrument(span).await;
         Acquiring::end(meter, || match &answer {
             Ok(TryAcquire::Granted(_)) => "granted",
+            Ok(TryAcquire::Held(seen)) if seen.is_outdated => "error",
             Ok(TryAcquire::Held(_)) if is_try => "busy",
             Ok(TryAcquire::Held(_)) => "timeout",
             Err(_) => "error",
@@ -137,7 +161,7 @@ impl<'a> Waiting<'a> {
     }
 
     /// Lets the releases of this client's dropped guards of `name` reach the store first, if the caller cannot wait for them.
-    pub(crate) async fn follow_releases(&mut self, name: &LeaseName) -> Result<(), BackendError> {
+    async fn follow_releases(&mut self, name: &LeaseName) -> Result<(), BackendError> {
         let pending = &self.client.0.pending;
         if pending.cleanups() == 0 || !self.state.is_immediate() {
             return Ok(());
@@ -147,46 +171,58 @@ impl<'a> Waiting<'a> {
         Box::pin(ended).await.map_err(|error| error.with_name(name))
     }
 
-    /// One attempt on an internal lease or a permit.
+    /// One attempt on an internal lease.
     pub(crate) async fn try_internal(
         client: &LeaseClient,
         name: &LeaseName,
         settings: &Settings,
     ) -> Result<TryAcquire, AcquireError> {
-        Waiting::new(client, settings, None).acquire(client, name, settings, Role::Internal).await
+        Waiting::new(client, settings, None).acquire(name, settings, Role::Internal).await
     }
 
     /// Carries out the state machine's actions.
     async fn run(
         &mut self,
-        client: &LeaseClient,
         name: &LeaseName,
         settings: &Settings,
         role: Role,
+        route: Option<&Arc<Route>>,
         gate: &mut Gate,
     ) -> Result<TryAcquire, AcquireError> {
-        // Readers and permits do this once for all their steps.
-        if role == Role::Lock && !client.0.is_shared {
-            if let Some(seen) = self.nested_conflict(name, false).await {
-                return Ok(TryAcquire::Held(seen));
-            }
+        if matches!(role, Role::Lock | Role::Reader)
+            && let Some(seen) = self.nested_conflict(name, role == Role::Reader).await
+        {
+            return Ok(TryAcquire::Held(seen));
+        }
+        if role != Role::Internal {
             self.follow_releases(name).await?;
         }
+        let (client, local) = (self.client, route.map_or(name, |route| &route.local));
+        // A nested caller must not wait behind tasks that the store does not show.
+        let deadlock = route.and_then(|route| route.deadlock.as_ref());
+        let mut may_pass = role == Role::Permit;
         // Dropped in reverse, so that the next task starts after this one has left the store.
         let mut place: Option<Place> = None;
-        let mut pursuit = Pursuit::new(client, name, settings);
+        let mut pursuit = Pursuit::new(client, name, settings, route);
         let mut waiter: Option<(OwnerId, Box<dyn Waiter>)> = None;
         let (mut seen, mut lease, mut error) = (Contention::default(), None, None);
         let mut event = Event::Start(role);
         loop {
-            let now = if self.is_try() { BootTime::ZERO } else { client.now() };
+            let now = if self.is_try() && route.is_none() { BootTime::ZERO } else { client.now() };
             event = match self.state.step(event, now) {
+                Action::Enter(_) if deadlock.is_some() => {
+                    Event::AtHead { pause: None, has_just_waited: false }
+                }
+                Action::Enter(_) if role == Role::Reader => at_head(client, local),
+                Action::Enter(_) if std::mem::take(&mut may_pass) && !will_wait(client, local) => {
+                    Event::Passed
+                }
                 Action::Enter(until) => {
-                    place = self.enter(client, name, role, until).await;
+                    place = self.enter(local, role, until).await;
                     match place {
-                        Some(_) => at_head(client, name),
+                        Some(_) => at_head(client, local),
                         None => {
-                            seen = client.0.queues.contention(name, client.now()).unwrap_or_default();
+                            seen = client.0.queues.contention(local, client.now()).unwrap_or(seen);
                             Event::Done
                         }
                     }
@@ -206,7 +242,7 @@ impl<'a> Waiting<'a> {
                     Some(Err(failure)) => failed(error.insert(AcquireError::from(failure)).backend()),
                     None => {
                         // The store may still be removing this owner's entry, and refuse the owner until then.
-                        pursuit = Pursuit::new(client, name, settings);
+                        pursuit = Pursuit::new(client, name, settings, route);
                         Event::Done
                     }
                 },
@@ -217,19 +253,26 @@ impl<'a> Waiting<'a> {
                     let woken = gate.beside(pin!(client.by(until, waiter.wait(&seen)))).await;
                     woken.map_or(Event::Done, |()| Event::Woken { lag: waiter.lag() })
                 }
-                Action::Attempt => match attempt(&mut pursuit, gate).await {
+                Action::Attempt => match attempt(&mut pursuit, spared(client, route, &place), gate).await {
                     Ok(TryAcquire::Granted(granted)) => {
                         lease = Some(granted);
                         Event::Granted
                     }
-                    Ok(TryAcquire::Held(refusal)) => {
+                    Ok(TryAcquire::Held(refusal)) if refusal.is_outdated => {
                         seen = refusal;
-                        if role != Role::Internal {
+                        Event::Outdated
+                    }
+                    Ok(TryAcquire::Held(refusal)) => {
+                        let limit = route.and_then(|route| route.terms());
+                        seen = Contention { limit: limit.map(|it| it.capacity.min(it.usable)), ..refusal };
+                        seen.is_nested =
+                            !seen.is_transient && deadlock.is_some_and(|is_endless| is_endless(&seen));
+                        if role != Role::Internal && !seen.is_nested {
                             self.observe(&seen);
                         }
                         // An entry belongs to one owner, and the owner changes after an unknown outcome.
                         let own = waiter.as_ref().filter(|(owner, _)| *owner == pursuit.owner());
-                        refused(&seen, own.map(|(_, waiter)| &**waiter))
+                        refused(&seen, route.map(|route| &**route), own.map(|(_, waiter)| &**waiter))
                     }
                     Err(failure) => failed(error.insert(failure).backend()),
                 },
@@ -239,6 +282,21 @@ impl<'a> Waiting<'a> {
                 }
                 Action::Leave => {
                     gate.beside(pin!(leave(client, waiter.take()))).await;
+                    Event::Done
+                }
+                Action::Revise { is_arriving } => {
+                    let Some(route) = route else { unreachable!("only permits have a limit") };
+                    leave(client, waiter.take_if(|_| is_arriving)).await;
+                    match Box::pin(route.revise(is_arriving)).await {
+                        Ok(true) => Event::Done,
+                        Ok(false) => Event::Hopeless,
+                        Err(failure) => failed(error.insert(AcquireError::from(failure)).backend()),
+                    }
+                }
+                Action::StepAside(until) => {
+                    leave(client, waiter.take()).await;
+                    place = None;
+                    client.0.watchdog.sleep_until(until).await;
                     Event::Done
                 }
                 Action::BackOff(until) => {
@@ -252,13 +310,13 @@ impl<'a> Waiting<'a> {
                         meters.watch_lag(lag);
                     }
                     if let Some(until) = waited_until {
-                        client.0.waited.record(name, until);
+                        client.0.waited.record(local, until);
                     }
-                    if role == Role::Reader {
-                        // Joining a group leaves the entry, which later readers would take for a writer's.
+                    if route.is_some_and(|route| route.is_emulated) {
+                        // The store does not know that this grant ends the wait.
                         leave(client, waiter).await;
                     }
-                    if let Some(place) = place {
+                    if let Some(place) = place.filter(|_| route.is_none()) {
                         place.hold(&lease.cell, &settings.holder);
                     }
                     return Ok(TryAcquire::Granted(lease));
@@ -267,19 +325,21 @@ impl<'a> Waiting<'a> {
                     leave(client, waiter).await;
                     return Ok(TryAcquire::Held(seen));
                 }
+                Action::GiveUp => {
+                    let cause = match role {
+                        Role::Permit => "other clients took every permit that became free",
+                        _ => "another reader has not finished joining or leaving",
+                    };
+                    return Err(client.contended(name, cause).into());
+                }
                 Action::Fail => return Err(error.unwrap_or_else(|| unreachable!("a request has failed"))),
             };
         }
     }
 
     /// Waits for the head of the local queue. The observer sees the client's own lease, as the store would report it.
-    async fn enter(
-        &mut self,
-        client: &LeaseClient,
-        name: &LeaseName,
-        role: Role,
-        until: BootTime,
-    ) -> Option<Place> {
+    async fn enter(&mut self, name: &LeaseName, role: Role, until: BootTime) -> Option<Place> {
+        let client = self.client;
         let mut entering = pin!(client.0.queues.enter(name));
         if let Some(place) = poll_immediate(&mut entering).await {
             return Some(place);
@@ -292,7 +352,26 @@ impl<'a> Waiting<'a> {
     }
 }
 
-async fn attempt(pursuit: &mut Pursuit<'_>, gate: &mut Gate) -> Result<TryAcquire, AcquireError> {
+/// Whether a caller for permits has just had to wait, and no other task of its client waits now.
+fn will_wait(client: &LeaseClient, local: &LeaseName) -> bool {
+    client.profile().order == Order::Fifo
+        && client.0.waited.is_recent(local, client.now())
+        && client.0.queues.members(local) == 0
+}
+
+/// How many tasks of this client wait for permits ahead of the caller. The store knows the first of them.
+fn spared(client: &LeaseClient, route: Option<&Arc<Route>>, place: &Option<Place>) -> u32 {
+    let route =
+        route.filter(|route| route.role() == Role::Permit && route.deadlock.is_none() && place.is_none());
+    route.map_or(0, |route| client.0.queues.members(&route.local).saturating_sub(1) as u32)
+}
+
+async fn attempt(
+    pursuit: &mut Pursuit<'_>,
+    spared: u32,
+    gate: &mut Gate,
+) -> Result<TryAcquire, AcquireError> {
+    pursuit.spared = spared;
     gate.beside(pin!(pursuit.attempt())).await
 }
 
@@ -314,10 +393,19 @@ fn at_head(client: &LeaseClient, name: &LeaseName) -> Event {
     }
 }
 
-fn refused(seen: &Contention, waiter: Option<&dyn Waiter>) -> Event {
+fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>) -> Event {
+    let terms = route.and_then(Route::terms);
     let by = match &seen.holder {
+        _ if seen.is_nested => return Event::Hopeless,
+        _ if terms.is_some_and(crate::Permits::is_oversized) => Blocker::Limit,
+        _ if seen.is_transient && route.is_some() => Blocker::Others,
+        // A semaphore's entry may have joined under another limit, so its turn proves nothing.
+        _ if terms.is_some() => Blocker::Holder,
         None => Blocker::Queue,
-        holder if Group::of(holder.as_ref()).is_some() => Blocker::Readers,
+        // An emulated reader takes the gate in any case.
+        holder if Group::of(holder.as_ref()).is_some() && route.is_none_or(|route| !route.is_emulated) => {
+            Blocker::Readers
+        }
         Some(_) => Blocker::Holder,
     };
     let subscription = match waiter {

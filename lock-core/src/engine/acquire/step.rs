@@ -6,25 +6,30 @@
 //! Start ─► Enter ─► Yield? ─► Subscribe? ─► Wait? ─► Attempt
 //!
 //! Attempt ─┬─ granted ─► Grant
+//!          ├─ outdated ► Revise ─► Attempt
 //!          ├─ refused ─► BlockReaders? ─► Subscribe | Wait | Leave ─► Attempt      at the deadline: TimeOut
 //!          └─ failed ──► BackOff ─► Attempt                                        otherwise: Fail
 //! ```
 //!
 //! 1. **Local queue.** Only the first of a client's tasks contends in the store. It [yields](super::handover) first if
-//!    it has just released the name. A try skips the queue, and makes one attempt.
+//!    it has just released the name. A try skips the queue, and makes one attempt. Readers skip it too, so that they enter
+//!    together, and a caller for permits enters it only after a refusal.
 //! 2. **Subscribe, then attempt, then wait**, so that no release is missed (I9). After a
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt.
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
 //! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. Denials count as one
 //!    for a minute, once the caller has had to wait.
+//! 6. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
+//! 7. **Other clients' steps** are no reason for a refusal, so they are waited out also after the deadline.
 //!
 //! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
 
 use std::time::Duration;
 
+use crate::engine::modes::REFRESH;
 use crate::types::rng::Jitter;
-use crate::{BootTime, Wait};
+use crate::{BootTime, LeaseClient, PollWaiter, Wait};
 
 /// The backoff doubles from the minimum to the maximum. In a long outage it grows further, so that many waiters do not
 /// overload a store that comes back.
@@ -42,12 +47,12 @@ const REFUSED_TURNS_MAX: u32 = 3;
 /// What an acquire is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The lock that the user asked for. If a group of readers refuses it, it stops more of them from joining.
+    /// An exclusive lock that the user asked for.
     #[default]
     Lock,
-    /// One reader, whose backend must not be used again after an error. The caller retries with a new one.
     Reader,
-    /// A gate, a guard or a permit. The observer does not see its refusals.
+    Permit,
+    /// A gate or a guard. The observer does not see its refusals.
     Internal,
 }
 
@@ -55,9 +60,14 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Blocker {
     Holder,
+    /// A group that the caller has to outlast, so that no more readers should join it.
     Readers,
     /// The name has no holder.
     Queue,
+    /// Other clients are between two of their steps.
+    Others,
+    /// The semaphore's limit is too low for the caller.
+    Limit,
 }
 
 /// The attempt's owner in the store's queue, or among its subscribers.
@@ -79,6 +89,12 @@ pub(super) enum Event {
         pause: Option<Duration>,
         has_just_waited: bool,
     },
+    /// This task makes an attempt before it enters the local queue.
+    Passed,
+    /// The attempt assumed another limit than the stored one.
+    Outdated,
+    /// The wait cannot succeed.
+    Hopeless,
     /// `is_blocked`: the name is held, or another waiter is first.
     Subscribed {
         is_blocked: bool,
@@ -120,6 +136,12 @@ pub(super) enum Action {
     BlockReaders,
     /// Leave the store's queue.
     Leave,
+    /// Read the semaphore's limit. A caller that `is_arriving` first leaves the store's queue, which makes a limit look in use.
+    Revise {
+        is_arriving: bool,
+    },
+    /// Leave both queues, and sleep.
+    StepAside(BootTime),
     /// Sleep before a retry.
     BackOff(BootTime),
     /// Return the lease. `lag` is how late the last wait may have ended. If `waited_until` is set, the next acquire of
@@ -132,6 +154,8 @@ pub(super) enum Action {
     TimeOut,
     /// Return the last error.
     Fail,
+    /// Report that other clients' steps have not ended.
+    GiveUp,
 }
 
 #[derive(Debug)]
@@ -140,6 +164,8 @@ pub(super) struct WaitState {
     /// `None` for a try.
     until: Option<BootTime>,
     outage_limit: Option<Duration>,
+    /// For how long after the deadline other clients' steps are waited out.
+    pub(super) patience: Duration,
     /// The store's last response, the end of the last wait, or the start of the outage that followed.
     answered: BootTime,
     has_failed_since: bool,
@@ -159,7 +185,12 @@ struct Progress {
     role: Role,
     has_just_waited: bool,
     was_refused: bool,
-    has_met_readers: bool,
+    /// The next acquire must begin with an attempt: only a refusal closes the readers' gate, or corrects a limit.
+    needs_refusal: bool,
+    /// It has to enter the local queue before it subscribes.
+    is_outside: bool,
+    /// Since when only other clients' steps have been in its way.
+    hindered: Option<BootTime>,
     subscription: Subscription,
     refused_turns: u32,
     /// Of the wait before the current attempt.
@@ -177,6 +208,7 @@ impl WaitState {
             started: now,
             until,
             outage_limit,
+            patience: LeaseClient::OPERATION_TIMEOUT,
             answered: now,
             has_failed_since: false,
             backoff: BACKOFF_MIN,
@@ -212,12 +244,12 @@ impl WaitState {
     }
 
     /// Ends the current outage.
-    pub(super) fn answered(&mut self, now: BootTime) {
+    fn answered(&mut self, now: BootTime) {
         (self.answered, self.has_failed_since, self.backoff) = (now, false, BACKOFF_MIN);
     }
 
     /// As [`WaitState::answered`], when the store has made the caller wait.
-    pub(super) fn kept_waiting(&mut self, now: BootTime) {
+    fn kept_waiting(&mut self, now: BootTime) {
         self.answered(now);
         self.has_waited = true;
     }
@@ -234,6 +266,16 @@ impl WaitState {
                 self.acquire = Progress { role, ..Progress::default() };
                 self.until.map_or(Action::Attempt, Action::Enter)
             }
+            (_, Event::Passed) => {
+                self.acquire.is_outside = true;
+                self.first_request(now)
+            }
+            (_, Event::AtHead { .. }) if !is_first_round => {
+                self.answered(now);
+                Action::Subscribe(BootTime::MAX)
+            }
+            (_, Event::Hopeless) => Action::TimeOut,
+            (_, Event::Outdated) => self.outdated(now),
             (_, Event::AtHead { pause, has_just_waited }) => {
                 self.acquire.has_just_waited = has_just_waited;
                 match pause {
@@ -241,7 +283,7 @@ impl WaitState {
                     None => self.first_request(now),
                 }
             }
-            (Action::Yield(_), Event::Done) => self.first_request(now),
+            (Action::Yield(_), Event::Done) if is_first_round => self.first_request(now),
             (_, Event::Subscribed { is_blocked: true })
                 if is_first_round && now + FIRST_WAIT < self.deadline() =>
             {
@@ -261,15 +303,12 @@ impl WaitState {
             }
             (_, Event::Woken { lag }) => self.after_wait(lag, now),
             (Action::Wait(_), Event::Done) if is_first_round => self.after_wait(None, now),
-            (Action::Enter(_) | Action::Wait(_), Event::Done) => Action::TimeOut,
+            (Action::Enter(_) | Action::Wait(_), Event::Done) if self.acquire.hindered.is_none() => {
+                Action::TimeOut
+            }
             (_, Event::Refused { by, subscription }) => self.refused(by, subscription, now),
             (Action::BlockReaders, Event::Done) => self.after_refusal(),
             (_, Event::Granted) => self.granted(now),
-            (Action::Attempt | Action::Subscribe(_), Event::Failed { .. })
-                if self.acquire.role == Role::Reader =>
-            {
-                Action::Fail
-            }
             (_, Event::Failed { is_outage, since }) => {
                 self.record_failure(since);
                 self.failed(is_outage, now)
@@ -299,16 +338,47 @@ impl WaitState {
         (acquire.was_refused, acquire.subscription, acquire.lag) = (true, subscription, None);
         let is_stuck = by == Blocker::Queue && subscription == Subscription::First;
         acquire.refused_turns = if is_stuck { acquire.refused_turns + 1 } else { 0 };
-        let blocks_readers = by == Blocker::Readers && acquire.role == Role::Lock;
-        acquire.has_met_readers |= blocks_readers;
-        match (now >= self.deadline(), blocks_readers) {
-            (true, _) => Action::TimeOut,
-            (false, true) => Action::BlockReaders,
-            (false, false) => self.after_refusal(),
+        let blocks_readers = by == Blocker::Readers && acquire.role != Role::Internal;
+        acquire.needs_refusal |= blocks_readers;
+        acquire.hindered = acquire.hindered.filter(|_| by == Blocker::Others);
+        match by {
+            Blocker::Others => match self.hindered_for(now) {
+                None => self.after_refusal(),
+                Some(waited) if waited >= self.patience => Action::GiveUp,
+                Some(waited) => {
+                    let pause = (waited / 2).clamp(PollWaiter::PAUSE_MIN, PollWaiter::PAUSE_MAX);
+                    Action::Yield(now + Jitter::seeded().shorten(pause, 50))
+                }
+            },
+            _ if now >= self.deadline() => Action::TimeOut,
+            Blocker::Limit => {
+                self.acquire.is_outside = true;
+                Action::StepAside((now + REFRESH).min(self.deadline()))
+            }
+            _ if blocks_readers => Action::BlockReaders,
+            _ => self.after_refusal(),
         }
     }
 
-    fn after_refusal(&self) -> Action {
+    /// For how long after the deadline other clients have held the caller up. None before the deadline.
+    fn hindered_for(&mut self, now: BootTime) -> Option<Duration> {
+        let since = self.deadline().max(*self.acquire.hindered.get_or_insert(now));
+        (now >= since).then(|| now.since(since))
+    }
+
+    fn outdated(&mut self, now: BootTime) -> Action {
+        self.answered(now);
+        self.acquire.needs_refusal = true;
+        match self.hindered_for(now) {
+            Some(waited) if waited >= self.patience => Action::GiveUp,
+            _ => Action::Revise { is_arriving: !self.acquire.was_refused },
+        }
+    }
+
+    fn after_refusal(&mut self) -> Action {
+        if std::mem::take(&mut self.acquire.is_outside) {
+            return Action::Enter(self.deadline());
+        }
         match self.acquire.subscription {
             // Only the operation timeout applies.
             Subscription::None => Action::Subscribe(BootTime::MAX),
@@ -318,9 +388,8 @@ impl WaitState {
     }
 
     fn granted(&mut self, now: BootTime) -> Action {
-        let Progress { was_refused, has_met_readers, lag, .. } = self.acquire;
-        // Only a refusal closes the gate, so after readers the next acquire must begin with an attempt.
-        let waited_until = ((was_refused || lag.is_some()) && !has_met_readers).then_some(self.answered);
+        let Progress { was_refused, needs_refusal, lag, .. } = self.acquire;
+        let waited_until = ((was_refused || lag.is_some()) && !needs_refusal).then_some(self.answered);
         self.answered(now);
         Action::Grant { lag, waited_until }
     }
@@ -356,9 +425,10 @@ impl WaitState {
 #[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::Action::{
-        Attempt, BackOff, BlockReaders, Enter, Fail, Grant, Leave, Subscribe, TimeOut, Yield,
+        Attempt, BackOff, BlockReaders, Enter, Fail, GiveUp, Grant, Leave, Revise, StepAside, Subscribe,
+        TimeOut, Yield,
     };
-    use super::Event::{AtHead, Done, Failed, Granted, Start, Subscribed, Woken};
+    use super::Event::{AtHead, Done, Failed, Granted, Hopeless, Outdated, Passed, Start, Subscribed, Woken};
     use super::*;
 
     const HEAD: Event = AtHead { pause: None, has_just_waited: false };
@@ -433,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_writer_blocks_readers() {
+    fn an_internal_lease_blocks_no_readers() {
         let by_readers = refused(Blocker::Readers, Subscription::None);
         let steps = [
             (1, by_readers, BlockReaders),
@@ -442,7 +512,7 @@ mod tests {
             (3, Granted, Grant { lag: None, waited_until: None }),
         ];
         expect(&mut attempting(Role::Lock, None), &steps);
-        expect(&mut attempting(Role::Reader, None), &[(1, by_readers, Subscribe(BootTime::MAX))]);
+        expect(&mut attempting(Role::Internal, None), &[(1, by_readers, Subscribe(BootTime::MAX))]);
     }
 
     #[test]
@@ -476,7 +546,7 @@ mod tests {
         state.until = Some(BootTime::MAX);
         let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(BootTime::MAX));
         expect(&mut state, &[waiting, (2, Woken { lag: None }, Attempt)]);
-        // The first is long before the others. As with permits, each retry is a new acquire that begins with a read.
+        // The first is long before the others. As in a periodic job, each retry is a new acquire.
         for ms in [3, 100_000, 120_000, 140_000, 159_999] {
             assert!(matches!(state.step(DENIED, at(ms)), BackOff(_)), "at {ms} ms");
             state.answered(at(ms));
@@ -488,7 +558,7 @@ mod tests {
     #[test]
     fn a_reader_that_may_not_subscribe_does_not_retry() {
         let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
-        expect(&mut attempting(Role::Reader, None), &[subscribing, (2, DENIED, Fail), (2, DENIED, Fail)]);
+        expect(&mut attempting(Role::Reader, None), &[subscribing, (2, DENIED, Fail)]);
     }
 
     #[test]
@@ -500,10 +570,43 @@ mod tests {
     }
 
     #[test]
-    fn other_errors_and_those_of_a_reader_go_to_the_caller() {
+    fn other_errors_go_to_the_caller() {
         expect(&mut attempting(Role::Lock, None), &[(1, Failed { is_outage: false, since: at(0) }, Fail)]);
-        let mut reader = attempting(Role::Reader, None);
-        expect(&mut reader, &[(1, OUTAGE, Fail)]);
-        assert!(matches!(reader.step(OUTAGE, at(1)), BackOff(_)), "the caller may retry");
+    }
+
+    #[test]
+    fn a_caller_for_permits_queues_only_after_a_refusal_and_while_it_fits() {
+        let full = refused(Blocker::Holder, Subscription::None);
+        let steps = [
+            (0, Start(Role::Permit), Enter(at(10_000))),
+            (0, Passed, Attempt),
+            (1, Outdated, Revise { is_arriving: true }),
+            (2, Done, Attempt),
+            (3, full, Enter(at(10_000))),
+            (4, HEAD, Subscribe(BootTime::MAX)),
+            (5, Subscribed { is_blocked: true }, Attempt),
+            (6, Outdated, Revise { is_arriving: false }),
+            (7, Done, Attempt),
+            (8, refused(Blocker::Limit, Subscription::Waiting), StepAside(at(2_008))),
+            (2_008, Done, Attempt),
+            (2_009, full, Enter(at(10_000))),
+            (10_000, Done, TimeOut),
+        ];
+        expect(&mut attempting(Role::Permit, None), &steps);
+        let mismatch = [(1, Outdated, Revise { is_arriving: true }), (2, Hopeless, TimeOut)];
+        expect(&mut attempting(Role::Permit, None), &mismatch);
+    }
+
+    #[test]
+    fn a_try_waits_out_the_steps_of_other_clients_but_not_for_ever() {
+        let mut state = WaitState::new(at(0), None, None);
+        expect(&mut state, &[(1_000, Start(Role::Reader), Attempt)]);
+        let (mut now, hindered) = (at(1_000), refused(Blocker::Others, Subscription::None));
+        while let Yield(until) = state.step(hindered, now) {
+            now = until;
+            assert_eq!(state.step(Done, now), Attempt);
+        }
+        assert_eq!(state.action, GiveUp);
+        assert!((at(6_000)..=at(6_250)).contains(&now), "{now:?}");
     }
 }

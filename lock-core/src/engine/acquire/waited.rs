@@ -21,12 +21,9 @@ impl Waited {
         *self.0.locked() = Some((name.clone(), now));
     }
 
-    /// Moves the last wait to `other`, if it was for `name`.
-    pub(crate) fn pass_to(&self, other: &Waited, name: &LeaseName) {
-        let last = self.0.locked().take_if(|(last, _)| last == name);
-        if let Some((_, at)) = last {
-            other.record(name, at);
-        }
+    /// As [`Waited::take`], without using the answer up.
+    pub(super) fn is_recent(&self, name: &LeaseName, now: BootTime) -> bool {
+        self.0.locked().as_ref().is_some_and(|(last, at)| last == name && now.since(*at) < RECENT)
     }
 
     /// Whether the last wait was for `name`, and recent. Each wait answers true once.

@@ -22,7 +22,7 @@ impl LeaseClient {
         name: &LeaseName,
         settings: &Settings,
     ) -> Result<TryAcquire, AcquireError> {
-        Waiting::new(self, settings, None).acquire(self, name, settings, Role::Lock).await
+        Waiting::new(self, settings, None).acquire(name, settings, Role::Lock).await
     }
 
     /// Waits until the name is granted or the wait times out.

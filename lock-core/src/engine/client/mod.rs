@@ -21,7 +21,6 @@ use crate::engine::acquire::local_queue::LocalQueues;
 use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
 use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
-use crate::kit::readers::Recent;
 use crate::kit::watch::{Watch, inspect_many};
 use crate::{
     BackendError, BootTime, Claim, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Page, Profile,
@@ -52,9 +51,6 @@ pub(crate) struct ClientInner {
     pub(crate) token_marks: TokenMarks,
     /// The state that all revocation listeners of this client share. The first one creates it.
     pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
-    /// Whether this client's leases are read locks.
-    pub(crate) is_shared: bool,
-    pub(crate) readers: Arc<Recent>,
     /// What the handshake measured; zero before.
     round_trip_nanos: AtomicU64,
     closed: AtomicBool,
@@ -99,25 +95,26 @@ impl LeaseClient {
             waited: Waited::default(),
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),
-            is_shared: false,
-            readers: Arc::default(),
             round_trip_nanos: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }))
     }
 
     /// A client of a wrapper around this client's backend. This client's shutdown waits for its clean-ups too.
-    pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>, is_shared: bool) -> Self {
+    pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>) -> Self {
         let round_trip = self.round_trip();
-        let timeout = self.0.operation_timeout.saturating_add(round_trip * WRAPPER_ROUND_TRIPS);
-        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, timeout);
+        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, self.wrapper_timeout());
         if let Some(inner) = Arc::get_mut(&mut client.0) {
-            (inner.pending, inner.is_shared) = (Arc::clone(&self.0.pending), is_shared);
+            inner.pending = Arc::clone(&self.0.pending);
         }
         if !round_trip.is_zero() {
             client.set_round_trip(round_trip);
         }
         client
+    }
+
+    pub(crate) fn wrapper_timeout(&self) -> Duration {
+        self.0.operation_timeout.saturating_add(self.round_trip() * WRAPPER_ROUND_TRIPS)
     }
 
     /// The store's guarantees and limits.

@@ -1,9 +1,7 @@
 //! What clients know about a group of readers.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::types::sync::MutexExt;
 use crate::{BootTime, Claim, HolderInfo, HolderView, LeaseName, OwnerId, Token};
 
 const BLOCKS_READERS: &str = "leasehold.blocks-readers";
@@ -11,8 +9,6 @@ const BLOCKS_READERS: &str = "leasehold.blocks-readers";
 const FOR_OLD_READERS: &str = "leasehold.only-old-readers";
 /// Follows the TTL of a group that [is apart](Group::is_apart). Earlier releases cannot parse that, and see a writer.
 const APART: &str = "/apart";
-/// How many memberships a client remembers.
-const RECENT_MAX: usize = 64;
 
 /// Overlapping readers, which hold a name as one grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,32 +83,4 @@ pub(super) struct Membership {
     pub(super) index: u32,
     /// The anchor and TTL of this client's grant or renewal of the group.
     pub(super) renewed: Option<(BootTime, Duration)>,
-    /// A few slots that other readers held.
-    pub(super) others: Vec<u32>,
-}
-
-/// The memberships that a client's readers have left while their groups went on. The next reader of the name takes one,
-/// and saves the search for a slot, its registration and a renewal.
-#[derive(Debug, Default)]
-pub(crate) struct Recent(Mutex<Vec<(LeaseName, BootTime, Membership)>>);
-
-impl Recent {
-    /// How long a group is expected to last.
-    const AGE_MAX: Duration = Duration::from_secs(1);
-
-    pub(super) fn keep(&self, name: &LeaseName, membership: Membership, now: BootTime) {
-        let mut recent = self.0.locked();
-        if recent.len() == RECENT_MAX {
-            recent.remove(0);
-        }
-        recent.push((name.clone(), now, membership));
-    }
-
-    /// A membership of a group with at least this TTL, which the new slot will have even if that group has ended.
-    pub(super) fn take(&self, name: &LeaseName, ttl: Duration, now: BootTime) -> Option<Membership> {
-        let mut recent = self.0.locked();
-        recent.retain(|(_, left_at, _)| now.since(*left_at) < Self::AGE_MAX);
-        let at = recent.iter().rposition(|(of, _, member)| of == name && member.group.ttl >= ttl)?;
-        Some(recent.remove(at).2)
-    }
 }

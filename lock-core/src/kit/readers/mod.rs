@@ -23,7 +23,6 @@
 //! If the last reader dies, the name expires one TTL after its last renewal.
 
 mod group;
-mod native;
 mod reader;
 mod roster;
 mod waiter;
@@ -32,19 +31,16 @@ use std::sync::Arc;
 
 #[cfg(leasehold_mutants)]
 pub(crate) use group::is_blocking;
-pub(crate) use group::{Founding, Group, Recent, marked_as_blocking};
-pub(crate) use native::NativeReader;
+pub(crate) use group::{Founding, Group, marked_as_blocking};
 pub(crate) use reader::{Reader, Stance};
 pub(crate) use roster::{Roster, forget_ended_groups, forget_groups_ended_in, forget_if_ended};
 
 use super::names::Names;
 use crate::{BackendContext, BackendError, Declared, ErrorKind, LeaseBackend, LeaseName};
 
-/// Whether `store` can have readers, natively or as a group.
-pub(crate) fn is_supported(store: &dyn LeaseBackend) -> bool {
-    let profile = store.profile();
-    profile.shared == Declared::Yes
-        || (profile.joint_renewal == Declared::Yes && store.facets().fenced.is_some())
+/// Whether readers can form groups in `store`.
+pub(crate) fn has_groups(store: &dyn LeaseBackend) -> bool {
+    store.profile().joint_renewal == Declared::Yes && store.facets().fenced.is_some()
 }
 
 /// A backend for one reader's acquisition of `name`. After an error from its acquire, release it and create another.
@@ -55,15 +51,12 @@ pub(crate) fn reader_of(
     founding: Founding,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
     let refusal = |kind, message| BackendError::refusal(kind, store.profile().name, "acquire", message);
-    if !is_supported(&*store) {
+    if !has_groups(&*store) {
         return Err(refusal(ErrorKind::Unsupported, "this store has no shared locks; nothing was written"));
-    }
-    if store.profile().shared == Declared::Yes {
-        return Ok(Arc::new(NativeReader::new(store, None)));
     }
     let too_long = || refusal(ErrorKind::ConfigInvalid, "the name is too long for a shared lock; shorten it");
     let names = Names::new(name).ok_or_else(too_long)?;
-    let mut reader = Reader::new(store, context, names, Stance::Trying, Arc::default());
+    let mut reader = Reader::new(store, context, names);
     reader.founding = founding;
     Ok(Arc::new(reader))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join;
 
-use super::group::{Founding, Group, Membership, Recent, is_blocking};
+use super::group::{Founding, Group, Membership, is_blocking};
 use super::roster::Roster;
 use super::waiter::ReaderWaiter;
 use crate::kit::names::Names;
@@ -37,6 +37,8 @@ pub(crate) enum Stance {
     Arriving,
     /// It holds the gate. If it `is_early`, it arrived before every waiting writer.
     AtHead { is_early: bool },
+    /// The store's own queue has admitted it. It only joins a group, and never starts one.
+    Joining,
     /// It takes over this exclusive grant.
     Converting(Claim),
 }
@@ -73,6 +75,8 @@ struct State {
     /// The owner ID with which this reader would start a group.
     owner: OwnerId,
     is_owner_used: bool,
+    /// The exclusive grant that it takes over.
+    converts: Option<Claim>,
     is_queued: bool,
     slot: Option<Slot>,
     /// It has taken a slot since its last refusal.
@@ -96,23 +100,17 @@ pub(crate) struct Reader {
     pub(super) founding: Founding,
     /// The shortest TTL that it adopts.
     least_ttl: Duration,
-    recent: Arc<Recent>,
     state: Arc<Mutex<State>>,
 }
 
 impl Reader {
-    pub(crate) fn new(
-        store: Arc<dyn LeaseBackend>,
-        context: BackendContext,
-        names: Names,
-        stance: Stance,
-        recent: Arc<Recent>,
-    ) -> Self {
+    pub(crate) fn new(store: Arc<dyn LeaseBackend>, context: BackendContext, names: Names) -> Self {
         let mut profile = store.profile().clone().with_keep_for(Declared::No).with_batch_max(1);
         profile.ttl_change = TtlChange::Refused;
         let state = Arc::new(Mutex::new(State {
             owner: OwnerId::random(),
             is_owner_used: false,
+            converts: None,
             is_queued: false,
             slot: None,
             had_slot: false,
@@ -125,16 +123,29 @@ impl Reader {
         Reader {
             roster: Arc::new(Roster::new(store, context, names)),
             profile,
-            stance,
+            stance: Stance::Trying,
             founding: Founding::default(),
             least_ttl: Duration::ZERO,
-            recent,
             state,
         }
     }
 
-    pub(crate) fn with_least_ttl(self, least_ttl: Duration) -> Self {
-        Reader { least_ttl, ..self }
+    /// The same reader, for an attempt in this `stance`.
+    pub(crate) fn standing(self, stance: Stance, least_ttl: Duration) -> Self {
+        if let Stance::Converting(from) = &stance {
+            self.state.locked().converts = Some(from.clone());
+        }
+        Reader { stance, least_ttl, ..self }
+    }
+
+    pub(crate) fn is_same(&self, other: &Reader) -> bool {
+        Arc::ptr_eq(&self.state, &other.state)
+    }
+
+    /// Whether it cannot make another attempt.
+    pub(crate) fn is_spent(&self) -> bool {
+        let state = self.state.locked();
+        state.is_unclear || state.left.is_some() || state.slot.is_some()
     }
 
     /// Whether an attempt has seen a writer that may be waiting.
@@ -174,7 +185,9 @@ impl Reader {
         let queued = name.waiting.unwrap_or(0).saturating_sub(u64::from(state.is_queued));
         let queued = if mutant!(ReaderIgnoresTheQueue) || mutant!(WriterStarves) { 0 } else { queued };
         let writers = match (&self.stance, queued) {
-            (Stance::AtHead { is_early: true }, _) | (Stance::AtHead { .. }, 0) => Writers::None,
+            (Stance::AtHead { is_early: true } | Stance::Joining, _) | (Stance::AtHead { .. }, 0) => {
+                Writers::None
+            }
             _ if gate.holder().is_some_and(|gate| is_blocking(&gate.info)) => Writers::Waiting,
             (_, 0) => Writers::None,
             (Stance::Trying, 1) if !state.is_queued => {
@@ -189,18 +202,13 @@ impl Reader {
     }
 
     /// Takes a slot unless it has one, and returns its index.
-    async fn take_slot(
-        &self,
-        request: &AcquireRequest,
-        first: u32,
-        ttl: Duration,
-    ) -> Result<u32, BackendError> {
+    async fn take_slot(&self, request: &AcquireRequest, ttl: Duration) -> Result<u32, BackendError> {
         if let Some(slot) = &self.state.locked().slot {
             return Ok(slot.index);
         }
         self.state.locked().had_slot = true;
         for tries in 0..SLOT_TRIES {
-            let index = if tries == 0 { first } else { fastrand::u32(..1 << (tries * 2).min(SLOT_BITS_MAX)) };
+            let index = fastrand::u32(..1 << (tries * 2).min(SLOT_BITS_MAX));
             let (name, owner) = (self.roster.names.slot("reader", index), OwnerId::random());
             let store_ttl = request.store_ttl.min(ttl);
             let request = AcquireRequest { name, owner, store_ttl, sent_at: self.now(), ..request.clone() };
@@ -235,9 +243,9 @@ impl Reader {
         group: Group,
         renewed: Option<(BootTime, Duration)>,
     ) -> Result<Option<Membership>, BackendError> {
-        let index = self.take_slot(request, 0, group.ttl).await?;
+        let index = self.take_slot(request, group.ttl).await?;
         let is_registered = self.roster.register(group.token, group.is_apart, index).await?;
-        let membership = is_registered.then_some(Membership { group, index, renewed, others: Vec::new() });
+        let membership = is_registered.then_some(Membership { group, index, renewed });
         self.state.locked().membership = membership.clone();
         Ok(membership)
     }
@@ -290,10 +298,6 @@ impl Reader {
         let patience = if self.state.locked().closed.is_some() { Duration::ZERO } else { PATIENCE };
         let patient_until = self.now() + patience.min(request.store_ttl / 4);
         let mut pause = PAUSE_MIN;
-        if let Some(recent) = self.recent.take(&request.name, request.store_ttl, self.now()) {
-            self.take_slot(request, recent.index, recent.group.ttl).await?;
-            self.state.locked().membership = Some(recent);
-        }
         let mut last = Contention::default();
         for _ in 0..ROUNDS_MAX {
             let is_patient = pause == PAUSE_MIN || self.now() < patient_until;
@@ -348,6 +352,7 @@ impl Reader {
                 // The next round reads `closing` after this registration.
                 None => self.enrol(request, group, None).await.map(|_| Round::Again),
             },
+            None if matches!(self.stance, Stance::Joining) => Ok(Round::Ended(Attempt::Held(seen))),
             // A taken name is attempted all the same: only then may a store announce a release, or notice an expiry.
             None if !is_queued && is_behind_writer => Ok(Round::Ended(Attempt::Held(seen))),
             None => self.start(request, &name).await,
@@ -357,8 +362,7 @@ impl Reader {
     /// Tries to start a group on a name that was `found` so.
     async fn start(&self, request: &AcquireRequest, found: &Inspection) -> Result<Round, BackendError> {
         // The slot comes first, so that no reader can close a group before the reader that started it is counted.
-        let index =
-            if found.is_taken() { None } else { Some(self.take_slot(request, 0, Duration::MAX).await?) };
+        let index = if found.is_taken() { None } else { Some(self.take_slot(request, Duration::MAX).await?) };
         let (asked, is_new) = self.group_request(request);
         let grant = match self.roster.store.acquire(&asked).await? {
             Attempt::Granted(grant) => grant,
@@ -377,7 +381,7 @@ impl Reader {
         let (group, renewed) = (self.started(request, &grant), Some((grant.anchor, grant.ttl)));
         // With an owner ID that was sent before, a duplicate of that request may have started the group earlier.
         if is_new && index == Some(0) {
-            let member = Membership { group, index: 0, renewed, others: Vec::new() };
+            let member = Membership { group, index: 0, renewed };
             return Ok(self.granted(request, member).map_or(Round::Again, Round::Ended));
         }
         let Some(member) = self.enrol(request, group, renewed).await? else { return Ok(Round::Again) };
@@ -395,15 +399,13 @@ impl Reader {
 
     /// Starts a group from an exclusive grant. Its slot is registered first, so nobody can close the group.
     async fn convert(&self, request: &AcquireRequest, from: &Claim) -> Result<Attempt, BackendError> {
-        let index = self.take_slot(request, 0, Duration::MAX).await?;
+        let index = self.take_slot(request, Duration::MAX).await?;
         if let (Some(store), Some(token)) = (self.roster.store.facets().convert, from.token)
             && self.roster.register(token, self.founding.is_apart, index).await?
             && let Some(grant) = store.convert(from, &self.group_request(request).0).await?
         {
             let (group, renewed) = (self.started(request, &grant), Some((grant.anchor, grant.ttl)));
-            if let Some(granted) =
-                self.granted(request, Membership { group, index, renewed, others: Vec::new() })
-            {
+            if let Some(granted) = self.granted(request, Membership { group, index, renewed }) {
                 return Ok(granted);
             }
         }
@@ -415,7 +417,7 @@ impl Reader {
         self.release_slot().await?;
         // A slot may have kept the last reader from ending the group.
         if std::mem::take(&mut self.state.locked().had_slot) {
-            self.roster.end_empty_group(&[]).await?;
+            self.roster.end_empty_group().await?;
         }
         Ok(Attempt::Held(seen))
     }
@@ -447,13 +449,13 @@ impl Reader {
 
     async fn leave(&self) -> Result<Released, BackendError> {
         let name = self.roster.names.name();
-        let (member, left) = {
+        let (member, left, converts) = {
             let state = self.state.locked();
-            (state.membership.clone(), state.left.clone())
+            (state.membership.clone(), state.left.clone(), state.converts.clone())
         };
-        if let (Stance::Converting(from), None) = (&self.stance, &member) {
+        if let (Some(from), None) = (converts, &member) {
             // First, so that a late conversion cannot start a group after the check below.
-            self.roster.release(from.clone()).await?;
+            self.roster.release(from).await?;
         }
         let mut outcome = left;
         if let (Some(member), None) = (&member, &outcome) {
@@ -466,12 +468,8 @@ impl Reader {
         let outcome = outcome.or(of_slot).unwrap_or(Released::AlreadyReleased);
         self.state.locked().left = Some(outcome.clone());
         // After an unknown outcome, this reader may also have started a group.
-        let sample = member.as_ref().map(|member| &member.others[..]).unwrap_or_default();
-        let others = self.roster.end_empty_group(sample).await?;
-        let member = self.state.locked().membership.take();
-        if let Some(member) = member.filter(|_| !others.is_empty()) {
-            self.recent.keep(name, Membership { others, ..member }, self.now());
-        }
+        self.roster.end_empty_group().await?;
+        self.state.locked().membership = None;
         Ok(outcome)
     }
 }

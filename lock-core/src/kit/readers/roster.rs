@@ -19,8 +19,6 @@ use crate::{
 
 /// How long a client that dies while it closes a group keeps new readers waiting.
 const CLOSING_TTL: Duration = Duration::from_secs(2);
-/// How many slots of other readers a leaving reader tries before it lists them all.
-const SAMPLE_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Roster {
@@ -121,34 +119,25 @@ impl Roster {
         Ok(Census { group, has_registrations: !keys.is_empty(), taken })
     }
 
-    /// Ends the group that holds the name if it has no reader. Otherwise returns a few slots that are taken, of which the
-    /// last to be released repeats this check. `sample` has slots that are likely to be taken.
-    pub(super) async fn end_empty_group(&self, sample: &[u32]) -> Result<Vec<u32>, BackendError> {
+    /// Ends the group that holds the name if it has no reader. Otherwise the last one to leave repeats this check.
+    pub(super) async fn end_empty_group(&self) -> Result<(), BackendError> {
         // An earlier call was dropped, or has failed.
         self.stop_closing().await?;
-        if !sample.is_empty() {
-            let (group, taken) = self.inspect(sample).await?;
-            if group.is_none() || !taken.is_empty() {
-                return Ok(if group.is_some() { sample.to_vec() } else { Vec::new() });
-            }
-        }
         let (mut ended, mut is_apart) = (None, false);
         loop {
-            let Census { group, mut taken, .. } = self.census(is_apart).await?;
-            let Some(group) = group.filter(|group| Some(*group) != ended) else { return Ok(Vec::new()) };
+            let Census { group, taken, .. } = self.census(is_apart).await?;
+            let Some(group) = group.filter(|group| Some(*group) != ended) else { return Ok(()) };
             if std::mem::replace(&mut is_apart, group.is_apart) != group.is_apart {
                 continue;
             }
             if !taken.is_empty() || !self.start_closing(group).await? {
-                fastrand::shuffle(&mut taken);
-                taken.truncate(SAMPLE_MAX);
-                return Ok(taken);
+                return Ok(());
             }
             ended = self.close(group).await?.then_some(group);
             self.stop_closing().await?;
             // A reader that left meanwhile has relied on this client.
             if ended.is_some() && self.inspect(&[]).await?.0.is_none() {
-                return Ok(Vec::new());
+                return Ok(());
             }
         }
     }

@@ -1,6 +1,6 @@
 //! A semaphore's limit, which is a fenced value.
 //!
-//! A client reads it again after it has taken a permit. To change it, a client writes the value and then inspects the
+//! An attempt compares it with or after the grant of a permit. To change it, a client writes the value and then inspects the
 //! permits. One of the two sees the other's write, so no permit is held that the current limit does not count.
 //!
 //! Garbage collection removes the record by the same handshake, and a client that finds none gives its permit back. The
@@ -18,31 +18,29 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, InvalidLock, Lock, names_of};
 use crate::engine::acquire::{Waiting, readers};
-use crate::kit::kinds::RecordKind;
-use crate::kit::names::Names;
 use crate::{
     BackendError, Contention, Effect, Fenced, FencedStore, HoldMode, Inspection, Lease, LeaseClient,
-    LeaseName, PollWaiter, Settings, TryAcquire, Waiter,
+    LeaseName, Permits, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
 };
 
-const CURRENT: &str = "limit";
+const CURRENT: &str = Semaphore::LIMIT_KEY;
 /// A copy of the last limit that was set or reset, which restores the dropped fields of the other key.
 const LAST_SET: &str = "set";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limit {
     /// One in a pause: 5e4a0d5 takes zero for corruption, and 4ac1830 for an idle semaphore.
-    pub(super) limit: u32,
+    limit: u32,
     is_changing: bool,
     /// It was [set](LeaseClient::set_limit), and applies whatever limit a caller gives.
     #[serde(default)]
-    pub(super) is_set: bool,
+    is_set: bool,
     /// The earlier, higher limit, while permits above the current one may be held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lowered_from: Option<u32>,
+    lowered_from: Option<u32>,
     /// It was set to zero. Always written, so its absence shows the write of an earlier release.
     #[serde(default)]
-    pub(super) is_paused: bool,
+    is_paused: bool,
     /// While it is set, the limit that callers gave before, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     of_callers: Option<u32>,
@@ -74,8 +72,25 @@ pub(super) struct Caller {
 }
 
 impl Limit {
+    /// The limit that a caller gives.
+    pub(super) fn plain(limit: u32) -> Self {
+        Limit { limit, ..Limit::default() }
+    }
+
+    pub(super) fn encoded(self) -> Vec<u8> {
+        serde_json::to_vec(&self).unwrap_or_default()
+    }
+
+    /// What `caller` asks for under this limit.
+    pub(super) fn terms(self, caller: Caller) -> Permits {
+        let extra = u32::from(mutant!(PermitBeyondLimit));
+        let usable = if caller.needs_first { 1 } else { self.limit + extra };
+        let (capacity, span) = (self.capacity() + extra, self.span() + extra);
+        Permits { capacity, usable, span, ..Permits::new(caller.permits, self.limit) }
+    }
+
     /// Whether `caller` can use this limit as it is.
-    pub(super) fn admits(self, caller: Caller) -> bool {
+    fn admits(self, caller: Caller) -> bool {
         let agrees = match (self.reset, caller.is_arriving) {
             (Some(Reset::Open), true) => false,
             (Some(Reset::Decided), false) => caller.permits <= self.limit,
@@ -85,7 +100,7 @@ impl Limit {
     }
 
     /// The number of permits up to which callers are admitted.
-    pub(super) fn capacity(self) -> u32 {
+    fn capacity(self) -> u32 {
         if self.is_paused && !mutant!(PauseAdmitsOne) { 0 } else { self.limit }
     }
 
@@ -122,41 +137,36 @@ pub(super) enum Collected {
 }
 
 /// The stored limit of one semaphore.
-pub(super) struct LimitRecord<'a> {
-    client: &'a LeaseClient,
-    values: &'a dyn FencedStore,
-    pub(super) names: Names,
+pub(super) struct LimitRecord {
+    client: LeaseClient,
+    pub(super) semaphore: Semaphore,
     /// The name of the record, and of the lease that guards changes to it.
     name: LeaseName,
 }
 
-impl<'a> LimitRecord<'a> {
-    pub(super) fn new(client: &'a LeaseClient, name: &LeaseName) -> Result<Self, Error> {
-        let names = names_of(name)?;
-        Ok(LimitRecord {
-            client,
-            values: client.values_for("a semaphore")?,
-            name: names.internal(RecordKind::Limit),
-            names,
-        })
+impl LimitRecord {
+    pub(super) fn new(client: &LeaseClient, name: &LeaseName) -> Result<Self, Error> {
+        let semaphore = Semaphore(names_of(name)?);
+        let record = LimitRecord { client: client.clone(), name: semaphore.limit(), semaphore };
+        record.values()?;
+        Ok(record)
     }
 
-    /// The lease that waiters take in turn.
-    pub(super) fn gate(&self) -> LeaseName {
-        self.names.internal(RecordKind::PermitGate)
+    fn values(&self) -> Result<&dyn FencedStore, BackendError> {
+        self.client.values_for("a semaphore")
     }
 
-    /// The names of all permits that may be held.
-    pub(super) fn permits(&self, limit: Limit) -> Vec<LeaseName> {
-        (0..limit.span()).map(|index| self.names.slot("permit", index)).collect()
+    async fn read(&self) -> Result<Option<Limit>, BackendError> {
+        Ok(self.read_stored().await?.map(|(limit, _)| limit))
     }
 
-    pub(super) async fn read(&self) -> Result<Option<Limit>, BackendError> {
-        let Some((current, json)) = self.read_key(CURRENT).await? else { return Ok(None) };
+    /// The limit, and the bytes that an attempt compares.
+    async fn read_stored(&self) -> Result<Option<(Limit, Vec<u8>)>, BackendError> {
+        let Some((current, json, stored)) = self.read_key(CURRENT).await? else { return Ok(None) };
         let lacks = |field: &str| json.get(field).is_none();
         let is_partial = lacks("is_set") || (current.is_set && lacks("is_paused"));
         let set = if is_partial { self.read_key(LAST_SET).await? } else { None };
-        Ok(Some(match set.map(|(set, _)| set).filter(|set| set.is_set) {
+        let limit = match set.map(|(set, ..)| set).filter(|set| set.is_set) {
             Some(set) if lacks("is_set") => {
                 let span = set.span().max(current.limit);
                 Limit { lowered_from: (span > set.limit).then_some(span), was_overwritten: true, ..set }
@@ -165,40 +175,41 @@ impl<'a> LimitRecord<'a> {
                 Limit { is_paused: set.is_paused, of_callers: set.of_callers, ..current }
             }
             _ => current,
-        }))
+        };
+        Ok(Some((limit, stored)))
     }
 
-    /// A stored limit, and the fields that it was read from.
-    async fn read_key(&self, key: &str) -> Result<Option<(Limit, serde_json::Value)>, BackendError> {
-        let value = self.client.bounded("acquire", Effect::None, self.values.get(&self.name, key)).await?;
-        let parse = |text: &[u8]| {
-            let json: serde_json::Value = serde_json::from_slice(text).ok()?;
+    /// A stored limit, and the fields and bytes that it was read from.
+    async fn read_key(&self, key: &str) -> Result<Option<(Limit, serde_json::Value, Vec<u8>)>, BackendError> {
+        let value = self.client.bounded("acquire", Effect::None, self.values()?.get(&self.name, key)).await?;
+        let parse = |text: Vec<u8>| {
+            let json: serde_json::Value = serde_json::from_slice(&text).ok()?;
             let limit = Limit::deserialize(&json).ok()?;
             let numbers = [limit.limit, limit.span(), limit.without_override()];
-            numbers.iter().all(|number| (1..=Lock::LIMIT_MAX).contains(number)).then_some((limit, json))
+            numbers.iter().all(|number| (1..=Lock::LIMIT_MAX).contains(number)).then_some((limit, json, text))
         };
-        value.map(|value| parse(&value.value).ok_or_else(|| self.client.unreadable(&self.name))).transpose()
+        value.map(|value| parse(value.value).ok_or_else(|| self.client.unreadable(&self.name))).transpose()
     }
 
-    /// The limit for `caller`, where the record was `found` so. Stores the caller's own if the semaphore is
-    /// [unused](Self::is_unused) or was just reset.
-    pub(super) async fn settle(&self, mut found: Option<Limit>, caller: Caller) -> Result<Limit, Error> {
+    /// The limit for `caller`, and its bytes. Stores the caller's own if the semaphore is [unused](Self::is_unused) or was just
+    /// reset.
+    pub(super) async fn settle(&self, caller: Caller) -> Result<(Limit, Vec<u8>), Error> {
         let give_up = self.client.now() + self.client.0.operation_timeout;
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         loop {
-            if let Some(limit) = found.filter(|found| found.admits(caller)) {
-                return Ok(limit);
+            if let Some(found) = self.read_stored().await?.filter(|(found, _)| found.admits(caller)) {
+                return Ok(found);
             }
             let adopt = async |guard: &Lease, old: Option<Limit>| self.adopt(guard, old, caller).await;
             if let Some(limit) = self.guarded(adopt).await? {
-                return Ok(limit);
+                // If an earlier release has written it meanwhile, the attempt is outdated once more.
+                return Ok((limit, limit.encoded()));
             }
             if self.client.now() >= give_up {
                 return Err(self.contended().into());
             }
             // The guard's holder probably writes the same limit.
             backoff.wait(&Contention::default()).await;
-            found = self.read().await?;
         }
     }
 
@@ -209,14 +220,14 @@ impl<'a> LimitRecord<'a> {
         change: impl AsyncFnOnce(&Lease, Option<Limit>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let ttl = Settings::new().ttl(Duration::MAX);
-        let settings = readers::internal(self.client, &ttl);
-        let TryAcquire::Granted(guard) = Waiting::try_internal(self.client, &self.name, &settings).await?
+        let settings = readers::internal(&self.client, &ttl);
+        let TryAcquire::Granted(guard) = Waiting::try_internal(&self.client, &self.name, &settings).await?
         else {
             return Ok(None);
         };
         let changed = async {
             // From here on, a delayed write of an earlier guard is rejected.
-            self.accepted(self.values.advance(&self.name, guard.token())).await?;
+            self.accepted(self.values()?.advance(&self.name, guard.token())).await?;
             change(&guard, self.read().await?).await
         };
         let changed = changed.await;
@@ -226,7 +237,7 @@ impl<'a> LimitRecord<'a> {
 
     async fn adopt(&self, guard: &Lease, old: Option<Limit>, caller: Caller) -> Result<Limit, Error> {
         let Caller { limit: wanted, is_arriving, .. } = caller;
-        let new = Limit { limit: wanted, ..Limit::default() };
+        let new = Limit::plain(wanted);
         let Some(old) = old else { return self.write(guard, new).await };
         if old.reset == Some(Reset::Open) {
             let reset = Some(if is_arriving { Reset::Decided } else { Reset::Open });
@@ -245,7 +256,7 @@ impl<'a> LimitRecord<'a> {
         if is_marked {
             self.write(guard, kept).await?;
         }
-        let name = self.names.name().clone();
+        let name = self.semaphore.0.name().clone();
         kept.admits(caller).then_some(kept).ok_or(Error::LimitMismatch {
             name,
             requested: wanted,
@@ -254,7 +265,10 @@ impl<'a> LimitRecord<'a> {
     }
 
     /// Stops counting the permits above a lowered limit once they are free. A later call makes up for a failure.
-    pub(super) async fn forget_higher_limit(&self) {
+    pub(super) async fn forget_higher_limit(&self, known: Limit) {
+        if known.lowered_from.is_none() || !matches!(self.is_free(known, known.limit).await, Ok(true)) {
+            return;
+        }
         let forget = async |guard: &Lease, old: Option<Limit>| match old {
             Some(old) if old.lowered_from.is_some() && self.is_free(old, old.limit).await? => {
                 self.write(guard, Limit { lowered_from: None, ..old }).await.map(drop)
@@ -305,10 +319,10 @@ impl<'a> LimitRecord<'a> {
 
     /// Whether all permits are free and, for a caller that `is_arriving`, nobody waits.
     async fn is_unused(&self, limit: Limit, is_arriving: bool) -> Result<bool, BackendError> {
-        // The gate comes first: a waiter takes its permit before it leaves the gate.
+        // The queue comes first: a waiter takes its permit before it leaves the queue.
         if is_arriving {
-            let gate = self.client.inspect(&self.gate()).await?;
-            if gate.is_taken() || gate.waiting > Some(0) {
+            let queue = self.client.inspect(&self.semaphore.queue()).await?;
+            if queue.is_taken() || queue.waiting > Some(0) {
                 return Ok(false);
             }
         }
@@ -317,7 +331,8 @@ impl<'a> LimitRecord<'a> {
 
     /// Whether all permits from index `first` on are free.
     async fn is_free(&self, limit: Limit, first: u32) -> Result<bool, BackendError> {
-        let permits = self.client.inspect_many(&self.permits(limit)[first as usize..]).await?;
+        let permits =
+            self.client.inspect_many(&self.semaphore.permits(limit.span())[first as usize..]).await?;
         Ok(!permits.iter().any(Inspection::is_taken) || mutant!(LimitChangesWhileInUse))
     }
 
@@ -328,8 +343,7 @@ impl<'a> LimitRecord<'a> {
     async fn write_key(&self, guard: &Lease, key: &str, limit: Limit) -> Result<Limit, Error> {
         // The mark that would reject this write may have been collected.
         guard.check().map_err(|_| self.contended())?;
-        let text = serde_json::to_vec(&limit).unwrap_or_default();
-        self.accepted(self.values.put(&self.name, key, &text, guard.token())).await?;
+        self.accepted(self.values()?.put(&self.name, key, &limit.encoded(), guard.token())).await?;
         Ok(limit)
     }
 
@@ -345,7 +359,7 @@ impl<'a> LimitRecord<'a> {
 
     fn contended(&self) -> BackendError {
         self.client.contended(
-            self.names.name(),
+            self.semaphore.0.name(),
             "another client is changing the semaphore's limit, so a change by this call may not apply",
         )
     }
@@ -449,9 +463,9 @@ impl LeaseClient {
     pub async fn inspect_permits(&self, name: &LeaseName) -> Result<Vec<Inspection>, BackendError> {
         let Ok(record) = LimitRecord::new(self, name) else { return Ok(Vec::new()) };
         let Some(limit) = record.read().await? else { return Ok(Vec::new()) };
-        let (gate, permits) = (record.gate(), record.permits(limit));
-        let (gate, permits) = try_join(self.inspect(&gate), self.inspect_many(&permits)).await?;
-        let waiting = gate.waiting.map(|queued| queued + u64::from(gate.holder().is_some()));
+        let (queue, permits) = (record.semaphore.queue(), record.semaphore.permits(limit.span()));
+        let (queue, permits) = try_join(self.inspect(&queue), self.inspect_many(&permits)).await?;
+        let waiting = Semaphore::waiting(&queue);
         let shown = (0..).zip(permits).filter(|(index, permit)| *index < limit.limit || permit.is_taken());
         Ok(shown.map(|(_, permit)| Inspection { waiting, ..permit }).collect())
     }

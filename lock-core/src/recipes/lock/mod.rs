@@ -5,14 +5,12 @@
 mod options;
 
 mod all;
-mod bundle;
 #[cfg(feature = "calendar")]
 mod calendar;
 mod collect;
 mod election;
 mod error;
 mod limit;
-mod nested;
 mod once;
 mod period;
 mod period_admin;
@@ -38,12 +36,11 @@ pub use period_record::FinishedPeriod;
 #[cfg(feature = "calendar")]
 pub use zone::Zone;
 
-use crate::engine::acquire::meter::Acquiring;
 use crate::engine::acquire::{Role, Waiting};
 use crate::kit::names::Names;
 use crate::{
-    Contention, Declared, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode,
-    NameError, Released, Settings,
+    Contention, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError,
+    Released, Settings,
 };
 use options::Options;
 
@@ -93,15 +90,16 @@ impl Lock {
 
     option_methods!();
 
-    /// Takes the name as a reader: concurrently with other readers, but never with an exclusive holder. A
-    /// waiting exclusive acquire stops new readers from joining.
+    /// Takes the name as a reader: concurrently with other readers, but never with an exclusive holder. Readers and writers
+    /// are served in the order of their arrival, if the store has a queue.
     ///
-    /// Readers that overlap have the same token, which is above the previous writer's and below the next one's. `min_hold` and
-    /// [`Lease::set_ttl`] are not supported.
+    /// Readers that overlap have the same token, which is above the previous writer's and below the next one's. `min_hold` is
+    /// not supported.
     ///
     /// The store needs [`Profile::shared`](crate::Profile::shared), or
-    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, a reader that joins
-    /// readers with a shorter TTL gets [that TTL](Lease::ttl).
+    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, and beside readers of an
+    /// earlier release, a reader that joins readers with a shorter TTL gets [that TTL](Lease::ttl), and cannot
+    /// [change it](Lease::set_ttl).
     pub fn shared(mut self) -> Self {
         self.is_shared = true;
         self
@@ -194,52 +192,14 @@ impl Lock {
     ) -> Result<Lease, Error> {
         match self.mode()? {
             Mode::Exclusive => Ok(waiting.lease(name, settings, Role::Lock).await?),
-            // Boxed, so that it does not enlarge the future of an exclusive lock.
-            _ => Box::pin(self.acquire_in_steps(waiting, name, settings)).await,
-        }
-    }
-
-    /// Readers and permits take several steps, and start again after an outage.
-    async fn acquire_in_steps(
-        &self,
-        waiting: &mut Waiting<'_>,
-        name: &LeaseName,
-        settings: &Settings,
-    ) -> Result<Lease, Error> {
-        let (meter, is_try) = (Acquiring::new(waiting.client, name, !waiting.is_try()), waiting.is_try());
-        let acquired = loop {
-            let acquired = match self.try_nested(waiting, name, settings).await {
-                Some(acquired) => acquired,
-                None => self.take_steps(waiting, name, settings).await,
-            };
-            match acquired {
-                Err(Error::Backend(ref error)) if waiting.retries(name, error).await => {}
-                acquired => break acquired,
+            // Boxed, so that they do not enlarge the future of an exclusive lock.
+            Mode::Permit { of: limit } => {
+                let (permits, needs_first) = (self.permits.unwrap_or(1), self.needs_first_permit);
+                let caller = limit::Caller { limit, permits, needs_first, is_arriving: false };
+                Box::pin(permits::acquire(waiting, name, settings, caller)).await
             }
-        };
-        Acquiring::end(meter, || match &acquired {
-            Ok(_) => "granted",
-            Err(Error::Held { .. }) if is_try => "busy",
-            Err(Error::Held { .. }) => "timeout",
-            Err(_) => "error",
-        });
-        acquired
-    }
-
-    async fn take_steps(
-        &self,
-        waiting: &mut Waiting<'_>,
-        name: &LeaseName,
-        settings: &Settings,
-    ) -> Result<Lease, Error> {
-        waiting.follow_releases(name).await?;
-        let Some(limit) = self.limit else { return shared::acquire(waiting, name, settings).await };
-        let permits = self.permits.unwrap_or(1);
-        let caller =
-            limit::Caller { limit, permits, needs_first: self.needs_first_permit, is_arriving: false };
-        let lease = permits::acquire(waiting, name, settings, caller).await?;
-        lease.cell.set_permits(permits);
-        Ok(lease)
+            _ => Box::pin(shared::acquire(waiting, name, settings)).await,
+        }
     }
 
     fn mode(&self) -> Result<Mode, InvalidLock> {
@@ -295,9 +255,8 @@ impl Lease {
         let (checked, name, token) = (self.check(), self.name().clone(), self.token());
         self.cell.cancel();
         // Such a grant serves its lock delay by expiring, so the store is not asked.
-        let is_left_to_expire = !self.settings.lock_delay.is_zero()
-            && self.client.profile().keep_for == Declared::No
-            && self.cell.has_unfinished_work();
+        let is_left_to_expire =
+            !self.settings.lock_delay.is_zero() && !self.can_keep_name() && self.cell.has_unfinished_work();
         let cause = match self.release().await {
             Ok(Released::AlreadyReleased) if is_left_to_expire => return checked,
             Ok(Released::Released) | Err(_) => return checked,

@@ -1,27 +1,14 @@
-//! Waiting for a shared lock, and the downgrade to one. [`crate::kit::readers`] has the protocol that makes them safe.
-//!
-//! Fairness comes from the name's [gate](readers):
-//! * A writer that readers refuse holds it with a mark, and no reader joins a group meanwhile.
-//! * Waiting readers take it in turn, so only one of them waits for the name. When that reader is in, it releases the
-//!   gate, which wakes the next one.
-
-use std::pin::pin;
-use std::sync::Arc;
-use std::time::Duration;
-
-use futures_util::future::{Either, select};
+//! Shared locks, and the downgrade to one.
 
 use super::{Error, InvalidLock, names_of};
-use crate::engine::acquire::{Role, Waiting, readers};
+use crate::engine::acquire::Waiting;
+use crate::engine::modes::Route;
 use crate::kit::names::Names;
-use crate::kit::readers::{Group, NativeReader, Reader, Stance, forget_ended_groups, marked_as_blocking};
+use crate::kit::readers::forget_ended_groups;
 use crate::{
-    AcquireError, BackendError, Contention, Declared, EndReason, Lease, LeaseBackend, LeaseClient, LeaseName,
-    LeaseOver, LeaseState, LostCause, PollWaiter, Settings, TryAcquire, Waiter,
+    BackendError, Declared, EndReason, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause,
+    Settings, TryAcquire,
 };
-
-/// A join takes half as many round trips.
-const ROUND_TRIPS_MIN: u32 = 10;
 
 pub(super) async fn acquire(
     waiting: &mut Waiting<'_>,
@@ -29,34 +16,13 @@ pub(super) async fn acquire(
     settings: &Settings,
 ) -> Result<Lease, Error> {
     let (client, names) = (waiting.client, check(waiting.client, name, settings)?);
-    let acquired = match client.profile().shared {
-        Declared::Yes if !waiting.is_try() => {
-            let reader = client.over(native(client), true);
-            client.0.waited.pass_to(&reader.0.waited, name);
-            let acquired = waiting.acquire(&reader, name, settings, Role::Lock).await?;
-            reader.0.waited.pass_to(&client.0.waited, name);
-            acquired
-        }
-        Declared::Yes => try_patiently(client, name, settings, || native(client)).await?,
-        Declared::No => {
-            let mut waited = None;
-            while waited.is_none() && !waiting.is_try() {
-                waited = wait_at_gate(waiting, &names, settings).await?;
-            }
-            match waited {
-                // Other readers are no reason to refuse one, however short its wait.
-                None | Some(TryAcquire::Held(Contention { is_transient: true, .. })) => {
-                    let trying = || reader(client, &names, Stance::Trying, least_ttl(client, settings)) as _;
-                    try_patiently(client, name, settings, trying).await?
-                }
-                Some(answer) => answer,
-            }
-        }
-    };
-    match acquired {
-        TryAcquire::Granted(lease) => Ok(lease),
-        TryAcquire::Held(seen) => Err(waiting.timed_out(name, seen).into()),
+    let is_nested = !waiting.enclosing(|cell| cell.name == *name).await.is_empty();
+    let mut route = Route::reader(client, names, settings, None, !waiting.is_try() && !is_nested);
+    if is_nested {
+        // It is behind a writer or needs a new group, and both wait for the outer reader.
+        route.deadlock = Some(Box::new(|seen| !seen.is_sealed));
     }
+    Ok(waiting.through(route, name, settings).await?)
 }
 
 /// Rejects a shared lock that the store cannot carry, before any request.
@@ -73,91 +39,6 @@ pub(super) fn check(client: &LeaseClient, name: &LeaseName, settings: &Settings)
         return Ok(names);
     };
     Err(client.unsupported("acquire", message).into())
-}
-
-fn native(client: &LeaseClient) -> Arc<dyn LeaseBackend> {
-    Arc::new(NativeReader::new(Arc::clone(client.backend()), None))
-}
-
-fn reader(client: &LeaseClient, names: &Names, stance: Stance, least_ttl: Duration) -> Arc<Reader> {
-    let (store, context) = (Arc::clone(client.backend()), client.0.watchdog.context());
-    Arc::new(
-        Reader::new(store, context, names.clone(), stance, Arc::clone(&client.0.readers))
-            .with_least_ttl(least_ttl),
-    )
-}
-
-/// The shortest TTL of a group that this reader can join. It has to renew in time, and to keep its lock delay.
-fn least_ttl(client: &LeaseClient, settings: &Settings) -> Duration {
-    let least = (client.round_trip() * ROUND_TRIPS_MIN).max(settings.lock_delay.saturating_mul(2));
-    if settings.auto_renew { least.min(settings.store_ttl()) } else { settings.store_ttl() }
-}
-
-/// One attempt, through a client for this acquisition alone, so that the watchdog renews a reader like any other lease.
-async fn try_once(
-    client: &LeaseClient,
-    reader: Arc<dyn LeaseBackend>,
-    name: &LeaseName,
-    settings: &Settings,
-) -> Result<TryAcquire, Error> {
-    Ok(client.over(reader, true).try_acquire(name, settings).await?)
-}
-
-/// A try, which is repeated within the operation timeout while only other readers are in its way.
-async fn try_patiently(
-    client: &LeaseClient,
-    name: &LeaseName,
-    settings: &Settings,
-    reader: impl Fn() -> Arc<dyn LeaseBackend> + Send,
-) -> Result<TryAcquire, Error> {
-    let give_up = client.now() + client.0.operation_timeout;
-    let mut backoff = PollWaiter::new(client.0.watchdog.context());
-    while client.now() < give_up {
-        match try_once(client, reader(), name, settings).await? {
-            TryAcquire::Held(seen) if seen.is_transient => backoff.wait(&Contention::default()).await,
-            answer => return Ok(answer),
-        }
-    }
-    Err(client.contended(name, "another reader has not finished joining or leaving").into())
-}
-
-/// None if the reader has lost the gate, and so its place: others would take its entry in the name's queue for a writer's.
-async fn wait_at_gate(
-    waiting: &mut Waiting<'_>,
-    names: &Names,
-    settings: &Settings,
-) -> Result<Option<TryAcquire>, Error> {
-    let (client, name) = (waiting.client, names.name());
-    let mut least = least_ttl(client, settings);
-    let arriving = reader(client, names, Stance::Arriving, least);
-    let (seen, has_room) = match try_once(client, Arc::clone(&arriving) as _, name, settings).await {
-        Ok(TryAcquire::Held(seen)) => {
-            let has_room = Group::of(seen.holder.as_ref()).is_none_or(|group| group.ttl >= least);
-            (seen, has_room)
-        }
-        Err(Error::Acquire(AcquireError::GrantedTooLate { ttl, .. })) if ttl < settings.store_ttl() => {
-            least = settings.store_ttl();
-            (Contention::default(), false)
-        }
-        answer => return answer.map(Some),
-    };
-    waiting.observe(&seen);
-    let (mut of_gate, is_early) = (readers::internal(client, settings), !arriving.has_met_writers());
-    // A reader that cannot join this group must outlast it, as a writer does. One that yields to a writer keeps that writer
-    // from the gate, and so has to stop old readers for it.
-    if !has_room || !is_early {
-        of_gate.holder = marked_as_blocking(settings.holder.label(), has_room);
-    }
-    let gate = waiting.acquire(client, &names.gate(), &of_gate, Role::Internal).await?;
-    let TryAcquire::Granted(gate) = gate else { return Ok(Some(TryAcquire::Held(seen))) };
-    let head = client.over(reader(client, names, Stance::AtHead { is_early }, least), true);
-    let acquired =
-        match select(pin!(waiting.acquire(&head, name, settings, Role::Reader)), pin!(gate.lost())).await {
-            Either::Left((acquired, _)) => Some(acquired),
-            Either::Right(_) => None,
-        };
-    gate.release_unused().await;
-    Ok(acquired.transpose()?)
 }
 
 impl Lease {
@@ -188,13 +69,10 @@ impl Lease {
             settings.max_hold = Some(end.since(client.now()));
         }
         client.refuse(&settings)?;
-        let reader: Arc<dyn LeaseBackend> = match (client.profile().shared, self.cell.claim()) {
-            (Declared::Yes, from) => Arc::new(NativeReader::new(Arc::clone(client.backend()), Some(from))),
-            (Declared::No, from) => reader(&client, &names, Stance::Converting(from), Duration::ZERO),
-        };
+        let route = Route::reader(&client, names, &settings, Some(self.cell.claim()), false);
         // First, because the reader's clean-up after an unknown outcome frees the name.
         let ending = self.end_for_successor();
-        let TryAcquire::Granted(lease) = try_once(&client, reader, &name, &settings).await? else {
+        let TryAcquire::Granted(lease) = Waiting::convert(&client, route, &name, &settings).await? else {
             return Err(LeaseOver { name, token, state: LeaseState::Lost(LostCause::ExpiredInStore) }.into());
         };
         ending.confirm();

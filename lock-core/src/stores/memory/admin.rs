@@ -26,20 +26,17 @@ impl LeaseAdmin for MemoryBackend {
         self.refuse_keep_for("force_release", request.keep_for, &request.name)?;
         let now = self.context.now();
         let mut contents = self.open("force_release")?;
-        let Some(record) = contents.read(&request.name).filter(|record| record.is_live(now)) else {
-            return Ok(Released::AlreadyReleased);
-        };
-        if record.token != request.token {
-            return Ok(Released::NotHeld { by: record.view(now) });
+        let Ok((released, ended)) = contents.decide(&request.name, now, |readers, found| {
+            let (released, write, ended) = readers.force_release(found, request, now);
+            Ok::<_, std::convert::Infallible>(((released, ended), write))
+        });
+        if matches!(released, Released::Released) {
+            ended.into_iter().for_each(|owner| contents.revoke(owner, &request.by, &request.reason));
+            contents.raise_floor(request.token);
+            drop(contents);
+            self.wake_after_end(&request.name, now);
         }
-        if let Some(owner) = record.owner {
-            contents.revoke(owner, &request.by, &request.reason);
-        }
-        contents.raise_floor(record.token);
-        contents.write(&request.name, record.end(request.keep_for, now));
-        drop(contents);
-        self.wake_first(&request.name, now);
-        Ok(Released::Released)
+        Ok(released)
     }
 
     async fn raise_floor(&self, _: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {

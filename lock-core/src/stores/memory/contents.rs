@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use super::fenced::FencedRecord;
 use crate::kit::record::Write;
-use crate::{BootTime, Inspection, LeaseName, LostCause, OwnerId, Record, Token};
+use crate::{BootTime, Inspection, LeaseName, LostCause, OwnerId, ReaderList, Record, Token};
 
 /// A sweep looks at every record, after at least so many acquires.
 const SWEEP_EVERY_MIN: usize = 1024;
@@ -20,6 +20,7 @@ const REVOKED_MAX: usize = 1024;
 pub(crate) struct Contents {
     pub(super) faults: super::faults::Faults,
     pub(crate) records: HashMap<LeaseName, Record>,
+    readers: HashMap<LeaseName, ReaderList>,
     pub(crate) queues: super::waiting::Queues,
     /// No later token is at or below this.
     pub(crate) floor: Option<Token>,
@@ -32,6 +33,34 @@ pub(crate) struct Contents {
 impl Contents {
     pub(super) fn read(&self, name: &LeaseName) -> Option<Record> {
         self.records.get(name).cloned()
+    }
+
+    /// The readers of the name's current record.
+    pub(super) fn readers(&self, name: &LeaseName, now: BootTime) -> ReaderList {
+        match self.readers.get(name) {
+            Some(ReaderList { group: Some(group), readers, .. }) => {
+                ReaderList::of(*group, readers.clone(), self.records.get(name), now)
+            }
+            _ => ReaderList::default(),
+        }
+    }
+
+    /// Applies a decision about the record of `name` and its readers.
+    pub(super) fn decide<T, E>(
+        &mut self,
+        name: &LeaseName,
+        now: BootTime,
+        decision: impl FnOnce(&mut ReaderList, Option<Record>) -> Result<(T, Write), E>,
+    ) -> Result<T, E> {
+        let mut readers = self.readers(name, now);
+        let (answer, write) = decision(&mut readers, self.read(name))?;
+        if readers.group.is_some() {
+            self.readers.insert(name.clone(), readers);
+        } else if !self.readers.is_empty() {
+            self.readers.remove(name);
+        }
+        self.write(name, write);
+        Ok(answer)
     }
 
     pub(super) fn write(&mut self, name: &LeaseName, write: Write) {
@@ -55,7 +84,7 @@ impl Contents {
     }
 
     pub(super) fn inspect(&self, name: &LeaseName, now: BootTime) -> Inspection {
-        Record::inspect(self.records.get(name), name, now, self.floor)
+        self.readers(name, now).inspect(self.records.get(name), name, now, self.floor)
     }
 
     pub(super) fn revoke(&mut self, owner: OwnerId, by: &str, reason: &str) {
@@ -77,7 +106,7 @@ impl Contents {
     /// Removes the records that have expired, and returns their number. The floor keeps their tokens.
     pub(super) fn remove_expired(&mut self, now: BootTime) -> usize {
         let before = self.records.len();
-        let Contents { records, floor, .. } = self;
+        let Contents { records, readers, floor, .. } = self;
         records.retain(|_, record| {
             let live = record.is_live(now);
             if !live {
@@ -85,6 +114,7 @@ impl Contents {
             }
             live
         });
+        readers.retain(|name, _| records.contains_key(name));
         self.acquires_until_sweep = self.records.len().max(SWEEP_EVERY_MIN);
         before - self.records.len()
     }

@@ -4,7 +4,7 @@
 //! Every call is one atomic step under one lock:
 //!
 //! 1. Read the record of the name ([`Contents`]).
-//! 2. Ask the rules of a grant what to answer and what to write ([`Record`]).
+//! 2. Ask the rules of a grant what to answer and what to write ([`Record`](crate::Record), [`ReaderList`](crate::ReaderList)).
 //! 3. Write that, and answer.
 //!
 //! Waiters queue in `waiting`. Operations for people are in `admin`, values that refuse a late writer in `fenced`.
@@ -22,8 +22,10 @@ mod fenced;
 mod member;
 mod movable;
 mod observe;
+mod permits;
 mod waiting;
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -33,9 +35,9 @@ use async_trait::async_trait;
 
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Durability,
-    ErrorKind, Facets, Grant, Inspection, LeaseBackend, LeaseName, Profile, QueueEntries, Record,
-    ReleaseRequest, Released, RenewAnswer, Renewal, TokenError, WaitMode, Waiter, Wakeups,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Declared, Durability, ErrorKind,
+    Facets, Grant, Inspection, LeaseBackend, LeaseName, Mode, Profile, QueueEntries, ReleaseRequest,
+    Released, RenewAnswer, Renewal, Semaphore, TokenError, WaitMode, Waiter, Wakeups,
 };
 
 pub(crate) use contents::Contents;
@@ -63,6 +65,7 @@ impl MemoryBackend {
     /// The profile of every memory backend.
     pub const PROFILE: Profile = Profile::new("memory")
         .with_joint_renewal(crate::Declared::Yes)
+        .with_shared(crate::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(20),
             Duration::from_secs(366 * 24 * 3600),
@@ -80,7 +83,7 @@ impl MemoryBackend {
     }
 
     /// Creates an empty store with a custom profile, which rejects whatever that profile does not declare.
-    /// For tests.
+    /// Without [`Profile::shared`] it grants no permits either. For tests.
     #[doc(hidden)]
     pub fn declaring(profile: Profile, context: BackendContext) -> Self {
         MemoryBackend { store: Arc::default(), context, profile, closed: Arc::default() }
@@ -111,6 +114,15 @@ impl MemoryBackend {
             return Err(self.refusal(ErrorKind::Closed, op, "the store was closed"));
         }
         Ok(self.contents())
+    }
+
+    /// Rejects what the profile does not declare. Returns the semaphore of a request for permits.
+    fn refuse(&self, request: &AcquireRequest) -> Result<Option<Semaphore>, BackendError> {
+        let is_permits = matches!(request.mode, Mode::Permits(_)) && self.profile.shared == Declared::Yes;
+        match is_permits.then(|| Semaphore::of(&request.name)).flatten() {
+            Some(semaphore) => self.profile.refuse_ttl(request.store_ttl).map(|()| Some(semaphore)),
+            None => self.profile.refuse(request).map(|()| None),
+        }
     }
 
     /// Refuses to keep a name taken where the profile does not declare it.
@@ -148,21 +160,32 @@ impl LeaseBackend for MemoryBackend {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        self.profile.refuse(request)?;
+        let semaphore = self.refuse(request)?;
         let (now, clock_us) = (self.context.now(), self.context.clock().unix_micros());
         let mut contents = self.open("acquire")?;
         contents.faults.readable("acquire", &request.name)?;
         contents.sweep(now);
-        if let Some(left) = contents.blocked_by_queue(&request.name, request.owner, now) {
-            return Ok(Attempt::Held(Contention::new(None, Some(left))));
-        }
-        let found = contents.read(&request.name);
-        let (attempt, write) = Record::acquire(found, request, now, clock_us, contents.floor)
-            .map_err(|e| self.no_token("acquire", e).with_name(&request.name))?;
-        contents.write(&request.name, write);
+        let (name, floor) = (&request.name, contents.floor);
+        let attempt = match (&semaphore, request.mode) {
+            (Some(semaphore), Mode::Permits(permits)) => {
+                contents.acquire_permits(semaphore, permits, request, (now, clock_us))
+            }
+            _ => match contents.refusal(&request.claim(), now) {
+                Some(seen) => Ok(Attempt::Held(seen)),
+                None => {
+                    contents.decide(name, now, |it, found| it.acquire(found, request, now, clock_us, floor))
+                }
+            },
+        };
+        let attempt = attempt.map_err(|e| self.no_token("acquire", e).with_name(name))?;
         if matches!(attempt, Attempt::Granted(_)) {
-            contents.queues.remove(&request.name, request.owner);
-            contents.faults.reply("acquire", &request.name)?;
+            let was_queued = contents.queues.remove(name, request.owner);
+            let reply = contents.faults.reply("acquire", name);
+            drop(contents);
+            if was_queued && semaphore.is_some() {
+                self.wake_next(name, now);
+            }
+            reply?;
         }
         Ok(attempt)
     }
@@ -176,9 +199,8 @@ impl LeaseBackend for MemoryBackend {
         let mut renew = |renewal: &Renewal| {
             let name = &renewal.claim.name;
             contents.faults.readable("renew", name)?;
-            let (answer, write) = Record::renew(contents.read(name), renewal, now, clock_us)
-                .map_err(|e| self.no_token("renew", e).with_name(name))?;
-            contents.write(name, write);
+            let answer = contents.decide(name, now, |it, found| it.renew(found, renewal, now, clock_us));
+            let answer = answer.map_err(|e| self.no_token("renew", e).with_name(name))?;
             contents.faults.reply("renew", name)?;
             Ok(match (answer, contents.revoked.get(&renewal.claim.owner)) {
                 (RenewAnswer::Lost(_), Some(revoked)) => RenewAnswer::Lost(revoked.clone()),
@@ -194,12 +216,13 @@ impl LeaseBackend for MemoryBackend {
         let mut contents = self.open("release")?;
         contents.faults.readable("release", name)?;
         // Caller and store share one clock: its reading serves here.
-        let (released, write) = Record::release(contents.read(name), request, request.sent_at);
-        contents.write(name, write);
+        let now = request.sent_at;
+        let Ok(released) =
+            contents.decide(name, now, |it, found| Ok::<_, Infallible>(it.release(found, request, now)));
         if matches!(released, Released::Released) {
             let reply = contents.faults.reply("release", name);
             drop(contents);
-            self.wake_first(name, request.sent_at);
+            self.wake_after_end(name, now);
             reply?;
         } else {
             drop(contents);
@@ -218,7 +241,7 @@ impl LeaseBackend for MemoryBackend {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        self.profile.refuse(request)?;
+        self.refuse(request)?;
         self.open("waiter").map(drop)?;
         Ok(Box::new(waiting::MemoryWaiter::new(self, request).await))
     }
@@ -230,7 +253,10 @@ impl LeaseBackend for MemoryBackend {
             movable: Some(self),
             member: Some(self),
             observe: Some(self),
-            convert: (self.profile.joint_renewal == Declared::Yes).then_some(self),
+            convert: [self.profile.joint_renewal, self.profile.shared]
+                .contains(&Declared::Yes)
+                .then_some(self),
+            grants_permits: self.profile.shared == Declared::Yes,
             ..Facets::default()
         }
     }
@@ -248,10 +274,10 @@ impl Convert for MemoryBackend {
         let now = self.context.now();
         let mut contents = self.open("convert")?;
         contents.faults.readable("convert", &to.name)?;
-        let (grant, write) = Record::convert(contents.read(&to.name), from, to, now);
-        contents.write(&to.name, write);
+        let Ok(grant) =
+            contents.decide(&to.name, now, |it, found| Ok::<_, Infallible>(it.convert(found, from, to, now)));
         drop(contents);
-        self.wake_first(&to.name, now);
+        self.wake_next(&to.name, now);
         Ok(grant)
     }
 }

@@ -8,33 +8,44 @@ use async_trait::async_trait;
 
 use super::MemoryBackend;
 use crate::{
-    AcquireRequest, BackendError, BootTime, Claim, Contention, LeaseName, OwnerId, QueueEntry, WaitQueue,
-    Waiter, Wakeup, queue_ticket,
+    AcquireRequest, BackendError, BootTime, Claim, Contention, LeaseName, Mode, OwnerId, QueueEntry,
+    Semaphore, WaitQueue, Waiter, Wakeup, queue_ticket,
 };
 
-/// The waiters of each name in order, with the expiry of their entries.
+/// The waiters of each name, in order.
 #[derive(Default)]
-pub(crate) struct Queues(HashMap<LeaseName, VecDeque<(OwnerId, BootTime)>>);
+pub(crate) struct Queues(HashMap<LeaseName, VecDeque<Entry>>);
+
+struct Entry {
+    owner: OwnerId,
+    mode: Mode,
+    expires: BootTime,
+}
 
 impl Queues {
-    /// The first waiter that has not expired.
-    pub(super) fn first(&self, name: &LeaseName, now: BootTime) -> Option<(OwnerId, BootTime)> {
-        self.0.get(name)?.iter().copied().find(|(_, expires)| now < *expires)
+    fn live(&self, name: &LeaseName, now: BootTime) -> impl Iterator<Item = &Entry> {
+        self.0.get(name).into_iter().flatten().filter(move |entry| now < entry.expires)
+    }
+
+    /// The modes and expiries of the live entries that precede the claim's own.
+    pub(super) fn before(&self, claim: &Claim, now: BootTime) -> impl Iterator<Item = (Mode, BootTime)> {
+        let before = self.live(&claim.name, now).take_while(|entry| entry.owner != claim.owner);
+        before.map(|entry| (entry.mode, entry.expires))
     }
 
     fn join(&mut self, claim: &Claim, expires: BootTime) {
         let expires = if mutant!(QueueEntryNeverExpires) { BootTime::MAX } else { expires };
         let queue = self.0.entry(claim.name.clone()).or_default();
-        match queue.iter_mut().find(|(owner, _)| *owner == claim.owner) {
-            Some(entry) => entry.1 = expires,
-            None => queue.push_back((claim.owner, expires)),
+        match queue.iter_mut().find(|entry| entry.owner == claim.owner) {
+            Some(entry) => entry.expires = expires,
+            None => queue.push_back(Entry { owner: claim.owner, mode: claim.mode, expires }),
         }
     }
 
     /// Whether the owner had an entry.
     pub(super) fn remove(&mut self, name: &LeaseName, owner: OwnerId) -> bool {
         let Some(queue) = self.0.get_mut(name) else { return false };
-        let entry = queue.iter().position(|(other, _)| *other == owner).and_then(|at| queue.remove(at));
+        let entry = queue.iter().position(|entry| entry.owner == owner).and_then(|at| queue.remove(at));
         if queue.is_empty() {
             self.0.remove(name);
         }
@@ -43,36 +54,65 @@ impl Queues {
 }
 
 impl super::Contents {
-    /// How long an earlier waiter keeps `owner` from a name that is free.
-    pub(super) fn blocked_by_queue(
-        &self,
-        name: &LeaseName,
-        owner: OwnerId,
-        now: BootTime,
-    ) -> Option<Duration> {
-        let (_, expires) = self.queues.first(name, now).filter(|(first, _)| *first != owner)?;
-        self.held_for(name, now).is_none().then(|| expires.since(now))
+    /// Why a writer or a reader has to wait, if it conflicts with a holder or an earlier waiter.
+    pub(super) fn refusal(&self, claim: &Claim, now: BootTime) -> Option<Contention> {
+        let held = self.records.get(&claim.name).filter(|record| record.is_live(now));
+        let readers = self.readers(&claim.name, now);
+        if held.is_some_and(|record| readers.is_held_by(record, claim.owner)) {
+            return None;
+        }
+        let conflicts = |mode| claim.mode.admit([mode], &[]).is_none();
+        let waiter = self.queues.before(claim, now).find(|(mode, _)| conflicts(*mode));
+        let mut seen = held.map(|record| readers.contention(record, now)).unwrap_or_default();
+        if !readers.held_against(held, claim.owner, now).is_some_and(conflicts) {
+            seen.remaining = Some(waiter?.1.since(now));
+        }
+        Some(Contention { is_behind_writer: waiter.is_some() && claim.mode == Mode::Shared, ..seen })
     }
 
-    fn held_for(&self, name: &LeaseName, now: BootTime) -> Option<Duration> {
-        self.records.get(name).filter(|record| record.is_live(now)).map(|record| record.expires.since(now))
+    /// The first waiter, and the readers that directly follow a reader.
+    fn next_waiters(&self, name: &LeaseName, now: BootTime) -> Vec<OwnerId> {
+        let readers = self.queues.live(name, now).take_while(|entry| entry.mode == Mode::Shared).count();
+        self.queues.live(name, now).take(readers.max(1)).map(|entry| entry.owner).collect()
+    }
+
+    /// Whether the first waiter may have become admissible.
+    fn is_open(&self, name: &LeaseName, now: BootTime) -> bool {
+        let first = self.queues.live(name, now).next();
+        let is_reader = first.is_some_and(|first| first.mode == Mode::Shared);
+        let is_free = self.records.get(name).is_none_or(|record| !record.is_live(now));
+        is_free || (is_reader && self.readers(name, now).group.is_some())
     }
 }
 
 impl MemoryBackend {
-    /// Wakes the first waiter of a name, or all of them if every entry has expired.
-    pub(super) fn wake_first(&self, name: &LeaseName, now: BootTime) {
-        let first = self.contents().queues.first(name, now);
-        let ticket = first.map(|(owner, _)| queue_ticket(&owner)).unwrap_or_default();
-        self.store.wakeups.wake_ticket(name.as_str(), &ticket);
+    /// Wakes the waiters whose turn may have come, or all of them if every entry has expired.
+    pub(super) fn wake_next(&self, name: &LeaseName, now: BootTime) {
+        let next = self.contents().next_waiters(name, now);
+        next.iter().for_each(|owner| self.store.wakeups.wake_ticket(name.as_str(), &queue_ticket(owner)));
+        if next.is_empty() {
+            self.store.wakeups.wake(name);
+        }
+    }
+
+    /// Wakes those who wait for a name that has lost a holder, and for the semaphore that it is a permit of.
+    pub(super) fn wake_after_end(&self, name: &LeaseName, now: BootTime) {
+        if self.contents().readers(name, now).group.is_none() {
+            self.wake_next(name, now);
+        }
+        if let Some(queue) = Semaphore::of(name).map(|semaphore| semaphore.queue()).filter(|it| it != name)
+            && self.contents().is_open(&queue, now)
+        {
+            self.wake_next(&queue, now);
+        }
     }
 
     pub(super) fn remove_entry(&self, claim: &Claim) {
         let now = self.context.now();
         let mut contents = self.contents();
-        if contents.queues.remove(&claim.name, claim.owner) && contents.held_for(&claim.name, now).is_none() {
+        if contents.queues.remove(&claim.name, claim.owner) && contents.is_open(&claim.name, now) {
             drop(contents);
-            self.wake_first(&claim.name, now);
+            self.wake_next(&claim.name, now);
         }
     }
 }
@@ -83,10 +123,13 @@ impl WaitQueue for MemoryBackend {
         let now = self.context.now();
         let mut contents = self.open("waiter")?;
         contents.queues.join(claim, now + ttl);
-        let blocked_for = contents.held_for(&claim.name, now);
-        Ok(blocked_for
-            .or_else(|| contents.blocked_by_queue(&claim.name, claim.owner, now))
-            .unwrap_or_default())
+        let refusal = match (claim.mode, Semaphore::of(&claim.name)) {
+            (Mode::Permits(permits), Some(semaphore)) => {
+                contents.admit_permits(claim, &semaphore.permits(permits.span), now).err()
+            }
+            _ => contents.refusal(claim, now),
+        };
+        Ok(refusal.map_or(Duration::ZERO, |seen| seen.remaining.unwrap_or(ttl)))
     }
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {

@@ -1,0 +1,392 @@
+//! Permits on a store that [grants them](crate::Facets::grants_permits), or taken one by one on any other.
+//!
+//! Taken one by one, they are safe by a handshake: a caller reads the limit after it has its permits, and whoever changes the
+//! limit inspects the permits after its write. Waiters take the lease of the semaphore's queue in turn. Only its holder
+//! watches the permits, and it is in none of their queues.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures_util::future::try_join;
+
+use super::bundle::{Bundle, acquire_all, release_all};
+use super::turn::{Place, Turn};
+use super::{Adapter, REFRESH, Refreshing};
+use crate::engine::acquire::{FIRST_WAIT, readers};
+use crate::kit::watch::{Watch, inspect_many};
+use crate::types::sync::MutexExt;
+use crate::{
+    AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, Grant, Inspection,
+    LeaseBackend, LeaseClient, LeaseName, Mode, OwnerId, Permits, PollWaiter, ReleaseRequest, Released,
+    Semaphore, Settings, Waiter,
+};
+
+/// How often one attempt chooses permits, if other callers are faster.
+const ROUNDS_MAX: u32 = 3;
+
+fn permits_of(request: &AcquireRequest) -> Permits {
+    match request.mode {
+        Mode::Permits(permits) => permits,
+        _ => unreachable!("a semaphore's route states its mode"),
+    }
+}
+
+fn bundle_of(client: &LeaseClient, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
+    (!grant.further.is_empty()).then(|| Arc::new(Bundle::new(client, grant.further.clone())) as _)
+}
+
+impl LeaseClient {
+    /// The most permits that one waiter of the semaphore `name` needs; zero if nobody waits. A store that does not grant
+    /// permits shows only the first waiter. Public for the CLI.
+    #[doc(hidden)]
+    pub async fn permits_needed_first(&self, name: &LeaseName) -> Result<u32, BackendError> {
+        let Some(queue) = Semaphore::named(name).map(|semaphore| semaphore.queue()) else { return Ok(0) };
+        if !self.backend().facets().grants_permits {
+            return Ok(waiters(&self.inspect(&queue).await?).next().map_or(0, Mode::permits_needed));
+        }
+        // Without capacity it is refused, and a refusal writes nothing.
+        let mut request = AcquireRequest::new(queue, OwnerId::random(), self.profile().ttl_min, self.now());
+        request.mode = Mode::Permits(Permits::new(1, 0));
+        Ok(match self.bounded("inspect", Effect::None, self.backend().acquire(&request)).await? {
+            Attempt::Held(seen) => seen.largest_ahead,
+            Attempt::Granted(_) => 0,
+        })
+    }
+}
+
+/// The modes of a semaphore's waiters, as far as an inspection of its queue shows them.
+fn waiters(queue: &Inspection) -> impl Iterator<Item = Mode> + Clone + use<> {
+    let first = queue.holder().map(|first| Semaphore::first_waiter(&first.info));
+    first.into_iter().chain(std::iter::repeat_n(Mode::Exclusive, queue.waiting.unwrap_or(0) as usize))
+}
+
+pub(super) struct Native {
+    client: LeaseClient,
+    semaphore: Semaphore,
+    /// The widest span that a request has had.
+    span: AtomicU32,
+}
+
+impl Native {
+    pub(super) fn new(client: &LeaseClient, semaphore: Semaphore) -> Self {
+        Native { client: client.clone(), semaphore, span: AtomicU32::new(0) }
+    }
+}
+
+#[async_trait]
+impl Adapter for Native {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        self.span.fetch_max(permits_of(request).span, Ordering::Relaxed);
+        self.client.backend().acquire(request).await
+    }
+
+    /// The store has chosen the permits, so it is asked which.
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        let (store, fingerprint) = (self.client.backend(), request.claim.owner.fingerprint());
+        // First, because a backend orders the release of a claim after that claim's attempts.
+        store.release(request).await?;
+        let mut seen =
+            inspect_many(&**store, &self.semaphore.permits(self.span.load(Ordering::Relaxed))).await?;
+        seen.retain(|permit| permit.holder().is_some_and(|holder| holder.fingerprint == fingerprint));
+        let claims: Vec<_> =
+            seen.into_iter().map(|own| Claim { name: own.name, ..request.claim.clone() }).collect();
+        release_all(&**store, &self.client.0.watchdog.context(), &claims, request).await
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        Ok(Box::new(Refreshing(self.client.backend().waiter(request).await?)))
+    }
+
+    fn keeper(&self, _: &Claim, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
+        bundle_of(&self.client, grant)
+    }
+}
+
+pub(super) struct Emulated {
+    client: LeaseClient,
+    semaphore: Semaphore,
+    of_gate: Settings,
+    /// Also under a raised limit, a caller with a limit of one prefers the permit that has its steps.
+    prefers_first: bool,
+    place: Place,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The permits that each owner's last attempt has asked for, and not given back.
+    asked: HashMap<OwnerId, Vec<Claim>>,
+    /// When the limit was last found unchanged.
+    read_at: Option<BootTime>,
+    refused: Option<Contention>,
+    span: u32,
+    /// The first waiter's subscription, and its span. An attempt reads through it, which arms it.
+    watch: Option<(u32, Watch)>,
+    /// A permit whose release was announced.
+    released: Option<u32>,
+    /// A free permit was refused, for a waiter in its own queue. Nobody announces when that one leaves.
+    must_poll: bool,
+}
+
+impl Emulated {
+    pub(super) fn new(
+        client: &LeaseClient,
+        semaphore: Semaphore,
+        settings: &Settings,
+        prefers_first: bool,
+    ) -> Self {
+        let (of_gate, place, state) = (readers::internal(client, settings), Place::default(), Arc::default());
+        Emulated { client: client.clone(), semaphore, of_gate, prefers_first, place, state }
+    }
+
+    /// Whether the stored limit is the one that `request` follows from.
+    async fn is_current(&self, request: &AcquireRequest) -> Result<bool, BackendError> {
+        let (Some(values), Some(expected)) = (self.client.backend().facets().fenced, &request.limit_record)
+        else {
+            return Ok(true);
+        };
+        let asked_at = self.client.now();
+        let found = values.get(&self.semaphore.limit(), Semaphore::LIMIT_KEY).await?;
+        let is_current = found.is_some_and(|found| *found.value == **expected);
+        self.state.locked().read_at = is_current.then_some(asked_at);
+        Ok(is_current)
+    }
+
+    async fn inspect_permits(&self, span: u32) -> Result<Vec<Inspection>, BackendError> {
+        self.client.0.watchdog.context().restart_timeouts(self.client.now());
+        let watch = self.state.locked().watch.take();
+        let Some((_, mut watch)) = watch.filter(|(watched, _)| *watched == span) else {
+            return inspect_many(&**self.client.backend(), &self.semaphore.permits(span)).await;
+        };
+        let seen = watch.inspect().await?;
+        self.state.locked().watch = Some((span, watch));
+        Ok(seen)
+    }
+
+    async fn attempt(&self, request: &AcquireRequest, is_first: bool) -> Result<Attempt, BackendError> {
+        let (permits, now) = (permits_of(request), self.client.now());
+        let (is_recent, refused, mut likely) = {
+            let mut state = self.state.locked();
+            (state.span, state.must_poll) = (permits.span, false);
+            (
+                state.read_at.is_some_and(|at| now < at + REFRESH / 2),
+                state.refused.clone(),
+                state.released.take(),
+            )
+        };
+        let reading = async { Ok(is_recent || self.is_current(request).await?) };
+        let queue = async {
+            let seen = (!is_first).then(|| self.client.backend().inspect(&request.name));
+            futures_util::future::OptionFuture::from(seen).await.transpose()
+        };
+        // The gate wakes it, so it need not ask again after its subscription.
+        let waiting = refused.filter(|_| !is_first && self.place.has_waiter());
+        if let (Some(seen), true) = (&waiting, is_recent) {
+            return Ok(Attempt::Held(Contention { is_transient: false, ..seen.clone() }));
+        }
+        let (is_current, queue) = try_join(reading, queue).await?;
+        if !is_current {
+            return Ok(Attempt::Held(Contention { is_outdated: true, ..Contention::default() }));
+        }
+        let before: Vec<Mode> = queue.iter().flat_map(waiters).collect();
+        let largest_ahead = before.first().map_or(0, |first| first.permits_needed());
+        if let Some(seen) = waiting {
+            return Ok(Attempt::Held(Contention { is_transient: false, largest_ahead, ..seen }));
+        }
+        if queue.is_some_and(|queue| queue.free_in.is_some_and(|left| left > FIRST_WAIT)) {
+            // An attempt on the gate would only be refused.
+            self.client.0.waited.record(&request.name, now);
+        }
+        if !is_first && before.is_empty() && permits.spared == 0 {
+            // While most permits are free, a random one is. That saves reading them all.
+            likely = Some(if self.prefers_first { 0 } else { fastrand::u32(..permits.usable) });
+        }
+        let is_plain = permits.count == 1 && permits.capacity == permits.span;
+        let likely = likely
+            .filter(|index| is_plain && *index < permits.usable && (*index == 0 || !self.prefers_first));
+        let attempt = self.choose_and_take(request, &before, likely).await?;
+        Ok(match attempt {
+            Attempt::Held(seen) => Attempt::Held(Contention { largest_ahead, ..seen }),
+            granted => granted,
+        })
+    }
+
+    async fn choose_and_take(
+        &self,
+        request: &AcquireRequest,
+        before: &[Mode],
+        mut likely: Option<u32>,
+    ) -> Result<Attempt, BackendError> {
+        let (permits, mut reserved, mut last) = (permits_of(request), Vec::new(), Contention::default());
+        for round in 0..ROUNDS_MAX {
+            let mut chosen = Vec::from_iter(likely.take());
+            let is_guess = !chosen.is_empty();
+            if !is_guess {
+                let seen = self.inspect_permits(permits.span).await?;
+                let is_taken =
+                    |(index, permit): (u32, &Inspection)| permit.is_taken() || reserved.contains(&index);
+                let taken: Vec<bool> = (0..).zip(&seen).map(is_taken).collect();
+                let Some(lowest) = request.mode.admit(before.iter().copied(), &taken) else {
+                    let next = seen.iter().filter(|it| it.free_in.is_some()).min_by_key(|it| it.free_in);
+                    self.state.locked().must_poll = !reserved.is_empty();
+                    let seen = next.map(|next| Contention::new(next.holder().cloned(), next.free_in));
+                    return Ok(Attempt::Held(seen.unwrap_or_default()));
+                };
+                // Callers outside the queue would collide on the lowest ones.
+                let free = (0..permits.usable).zip(taken).filter(|(_, is_taken)| !is_taken).map(|(at, _)| at);
+                let is_random = !self.prefers_first || round + 1 == ROUNDS_MAX;
+                chosen = if is_random { fastrand::choose_multiple(free, lowest.len()) } else { lowest };
+                chosen.sort_unstable();
+            }
+            match self.take(request, &chosen).await.map_err(BackendError::with_unknown_effect)? {
+                Attempt::Held(seen) if !seen.is_outdated && !seen.is_sealed => {
+                    // A guess may have met a permit that is only kept, which the read shows.
+                    reserved.extend(
+                        chosen.iter().filter(|_| seen.holder.is_none() && !seen.is_transient && !is_guess),
+                    );
+                    last = seen;
+                }
+                ended => return Ok(ended),
+            }
+        }
+        Ok(Attempt::Held(Contention { is_transient: true, ..last }))
+    }
+
+    /// Takes all of the `chosen` permits, if the limit still admits them afterwards.
+    async fn take(&self, request: &AcquireRequest, chosen: &[u32]) -> Result<Attempt, BackendError> {
+        let permits = permits_of(request);
+        let claim = |index: &u32| Claim::new(self.semaphore.permit(*index), OwnerId::random(), None);
+        let claims: Vec<_> = chosen.iter().map(claim).collect();
+        self.state.locked().asked.insert(request.owner, claims.clone());
+        let context = self.client.0.watchdog.context();
+        let refusal = match acquire_all(&**self.client.backend(), &context, &claims, request).await? {
+            Ok(grant) => {
+                context.restart_timeouts(context.now());
+                let is_current = mutant!(LimitNotConfirmed) || self.is_current(request).await?;
+                // Under a lowered limit, two callers can each have found room for one more.
+                let has_room = !is_current || permits.span == permits.capacity || {
+                    let seen = self.inspect_permits(permits.span).await?;
+                    seen.iter().filter(|permit| permit.is_taken()).count() <= permits.capacity as usize
+                };
+                if is_current && has_room {
+                    return Ok(Attempt::Granted(grant));
+                }
+                Contention { is_outdated: !is_current, is_transient: is_current, ..Contention::default() }
+            }
+            Err((seen, asked)) => {
+                self.state.locked().asked.insert(request.owner, claims[..asked].to_vec());
+                seen
+            }
+        };
+        self.give_back(request).await?;
+        Ok(Attempt::Held(refusal))
+    }
+
+    async fn give_back(&self, request: &AcquireRequest) -> Result<(), BackendError> {
+        self.release(&ReleaseRequest::new(request.claim(), self.client.now())).await?;
+        self.state.locked().asked.remove(&request.owner);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Adapter for Emulated {
+    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        let is_first = self.place.is_first()?;
+        // After an unknown outcome.
+        self.give_back(request).await?;
+        let attempt = self.attempt(request, is_first).await?;
+        if let Attempt::Held(seen) = &attempt {
+            self.state.locked().refused = Some(seen.clone()).filter(|seen| !seen.is_outdated);
+        }
+        Ok(attempt)
+    }
+
+    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+        let claims = self.state.locked().asked.get(&request.claim.owner).cloned().unwrap_or_default();
+        release_all(&**self.client.backend(), &self.client.0.watchdog.context(), &claims, request).await
+    }
+
+    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+        let holder = Semaphore::waiting_for(permits_of(request).count, &self.of_gate.holder);
+        Ok(Box::new(GateWaiter {
+            turn: self.place.turn(&self.client, self.semaphore.queue()),
+            of_gate: self.of_gate.clone().holder(holder),
+            client: self.client.clone(),
+            semaphore: self.semaphore.clone(),
+            state: Arc::clone(&self.state),
+            backoff: PollWaiter::new(self.client.0.watchdog.context()),
+        }))
+    }
+
+    fn keeper(&self, _: &Claim, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
+        bundle_of(&self.client, grant)
+    }
+}
+
+/// Takes the gate, and then watches the permits.
+struct GateWaiter {
+    turn: Turn,
+    of_gate: Settings,
+    client: LeaseClient,
+    semaphore: Semaphore,
+    state: Arc<Mutex<State>>,
+    backoff: PollWaiter,
+}
+
+#[async_trait]
+impl Waiter for GateWaiter {
+    async fn wait(&mut self, seen: &Contention) {
+        if !self.turn.is_first() {
+            return self.turn.come(|| self.of_gate.clone()).await;
+        }
+        if seen.is_transient {
+            return self.backoff.wait(&Contention::default()).await;
+        }
+        let (watch, span, read_at, must_poll) = {
+            let mut state = self.state.locked();
+            (state.watch.take(), state.span, state.read_at, state.must_poll)
+        };
+        let (watch, released) = match watch {
+            Some((watched, mut watch)) if watched == span => {
+                let until_read = read_at.map_or(REFRESH, |at| (at + REFRESH).since(self.client.now()));
+                let expiry = seen.remaining.map(|left| left.saturating_add(Duration::from_millis(1)));
+                let longest = expiry.map_or(until_read, |expiry| expiry.min(until_read));
+                if must_poll {
+                    watch.pause(longest).await
+                } else {
+                    watch.changed(longest).await
+                }
+                let released = watch.released().and_then(|index| u32::try_from(index).ok());
+                (watch, released)
+            }
+            // An attempt follows the subscription (I9).
+            _ => match self.client.watch(self.semaphore.permits(span)).await {
+                Ok(watch) => (watch, None),
+                Err(error) => return self.turn.fail(error),
+            },
+        };
+        let mut state = self.state.locked();
+        (state.watch, state.released) = (Some((span, watch)), released);
+    }
+
+    async fn leave(&mut self) {
+        self.turn.leave().await;
+    }
+}
+
+impl Drop for GateWaiter {
+    fn drop(&mut self) {
+        let watch = self.state.locked().watch.take();
+        drop(watch);
+    }
+}
+
+impl std::fmt::Debug for GateWaiter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("GateWaiter").field("turn", &self.turn).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,67 @@
+//! The stored names of a semaphore.
+
+use super::kinds::RecordKind;
+use super::names::Names;
+use crate::{HolderInfo, Inspection, LeaseName, Mode, Permits};
+
+/// The metadata of the queue's lease, if its holder needs more than one permit.
+const COUNT_KEY: &str = "leasehold.permits";
+
+/// Where a semaphore is stored, for a backend that [grants permits](crate::Facets::grants_permits).
+#[derive(Clone, Debug)]
+pub struct Semaphore(pub(crate) Names);
+
+impl Semaphore {
+    /// The key of the limit among the fenced values of [`Semaphore::limit`].
+    pub const LIMIT_KEY: &str = "limit";
+
+    /// The semaphore that users know as `name`. `None` if the name is too long for one.
+    pub fn named(name: &LeaseName) -> Option<Self> {
+        Names::new(name).map(Semaphore)
+    }
+
+    /// The semaphore of which `name` is the [queue](Semaphore::queue) or a [permit](Semaphore::permit).
+    pub fn of(name: &LeaseName) -> Option<Self> {
+        let unreserved = name.as_str().strip_prefix(LeaseName::RESERVED);
+        let of_queue = unreserved.and_then(|rest| rest.strip_prefix(RecordKind::PermitGate.prefix()));
+        let given = of_queue.or_else(|| Some(name.as_str().rsplit_once("#permit-")?.0))?;
+        Self::named(&LeaseName::new(given).ok()?)
+    }
+
+    /// The name whose queue orders the waiters. A client that assembles permits itself also takes its lease while it is the
+    /// first waiter.
+    pub fn queue(&self) -> LeaseName {
+        self.0.internal(RecordKind::PermitGate)
+    }
+
+    /// The exclusive lease that is the permit `index`.
+    pub fn permit(&self, index: u32) -> LeaseName {
+        self.0.slot("permit", index)
+    }
+
+    /// The permits with an index below `span`.
+    pub fn permits(&self, span: u32) -> Vec<LeaseName> {
+        (0..span).map(|index| self.permit(index)).collect()
+    }
+
+    /// The name of the fenced values that have the limit.
+    pub fn limit(&self) -> LeaseName {
+        self.0.internal(RecordKind::Limit)
+    }
+
+    /// What the holder of the queue's lease waits for, by its metadata. It precedes all entries.
+    pub fn first_waiter(info: &HolderInfo) -> Mode {
+        let count = info.meta().find(|(key, _)| *key == COUNT_KEY).and_then(|(_, count)| count.parse().ok());
+        Mode::Permits(Permits::new(count.unwrap_or(1), 0))
+    }
+
+    /// The reverse of [`Semaphore::first_waiter`].
+    pub(crate) fn waiting_for(count: u32, info: &HolderInfo) -> HolderInfo {
+        if count > 1 { info.with_note(COUNT_KEY, count.to_string()) } else { info.clone() }
+    }
+
+    /// The number of waiters that an inspection of the queue shows.
+    pub(crate) fn waiting(queue: &Inspection) -> Option<u64> {
+        queue.waiting.map(|queued| queued + u64::from(queue.holder().is_some()))
+    }
+}
