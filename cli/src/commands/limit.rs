@@ -46,11 +46,11 @@ async fn set_and_show(client: &LeaseClient, args: &LimitArgs) -> Result<Ending, 
     let found = client.limit_of(name).await?;
     if client.is_limit_ignored(name).await? {
         write_line(&format!(
-            "leasehold: warning: a client of release 4ac1830 has used {name:?} since its limit was set. Such clients fail or exceed that limit: upgrade them"
+            "leasehold: warning: a client of release 0.1.2 has used {name:?} since its limit was set. Such clients fail or exceed that limit: upgrade them"
         ));
     } else if args.limit == Some(0) {
         write_line(
-            "leasehold: running jobs continue, and clients up to release 5e4a0d5 can still start jobs",
+            "leasehold: running jobs continue, and clients up to release 0.1.3 can still start jobs",
         );
     }
     print(match found {
