@@ -107,6 +107,67 @@ fn the_contents_have_every_page_of_the_book() {
     }
 }
 
+/// Whether a link of a page that is `depth` folders below the book's top leads out of the book.
+fn leaves_the_book(depth: usize, link: &str) -> bool {
+    link.starts_with('/') || link.matches("../").count() > depth
+}
+
+/// mdBook renders only `docs`, so a link that works in the repository can still break in the book.
+#[test]
+fn links_work_in_the_rendered_book() {
+    assert!(leaves_the_book(0, "../README.md") && !leaves_the_book(1, "../start.md"));
+    let book = root().join("docs");
+    let keeps_names = support::read("docs/book.toml").contains("\nuse-default-preprocessors = false");
+    for page in pages().into_iter().filter(|page| page.starts_with(&book)) {
+        let depth = page.strip_prefix(&book).expect("below").components().count() - 1;
+        for link in links(&support::read(&page)).into_iter().filter(|link| !link.contains("://")) {
+            let place = format!("{}: {link}", page.display());
+            assert!(!leaves_the_book(depth, &link), "{place} leads out of the book");
+            assert!(!link.contains("SUMMARY.md"), "{place} is not rendered");
+            assert!(keeps_names || !link.contains("README.md"), "{place} is rendered as index.html");
+        }
+    }
+}
+
+/// The lines of Rust blocks that rustdoc and mdBook hide, and a repository browser shows.
+fn hidden_lines(page: &str) -> Vec<&str> {
+    let (mut in_rust, mut found) = (false, Vec::new());
+    for line in page.lines().map(str::trim) {
+        if let Some(language) = line.strip_prefix("```") {
+            in_rust = language.starts_with("rust");
+        } else if in_rust && (line == "#" || line.starts_with("# ")) {
+            found.push(line);
+        }
+    }
+    found
+}
+
+#[test]
+fn no_page_has_hidden_doctest_lines() {
+    let sample = "# Title\n```rust\n# use a;\n#[test]\n#\n```\n# Next\n```sh\n# comment\n```";
+    assert_eq!(hidden_lines(sample), ["# use a;", "#"]);
+    for page in pages() {
+        let text = support::read(&page);
+        assert_eq!(hidden_lines(&text), Vec::<&str>::new(), "{}", page.display());
+    }
+}
+
+#[test]
+fn only_the_table_of_versions_names_their_commits() {
+    let compat = support::read("docs/compat.md");
+    let table = compat.split("\n\n").find(|table| table.starts_with("| Version | Commit |"));
+    let table = table.expect("the table of versions");
+    let commits = quoted(table);
+    assert!(commits.len() >= 4, "{commits:?}");
+    let top = ["README.md", "CHANGELOG.md", "SECURITY.md"].map(|name| root().join(name));
+    for page in pages().into_iter().filter(|page| page.starts_with(root().join("docs"))).chain(top) {
+        let text = support::read(&page).replace(table, "");
+        for &commit in &commits {
+            assert!(!text.contains(commit), "{}: write the version of {commit}", page.display());
+        }
+    }
+}
+
 #[test]
 fn the_books_code_is_compiled() {
     let facade = support::read("leasehold/src/lib.rs");
