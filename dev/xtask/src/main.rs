@@ -58,7 +58,7 @@ Usage: cargo xtask COMMAND
   sim [--scenario leases|waiting|records|waiting-records] [--seeds N] [--from SEED] [--jobs N] [--keep-going] | [--seed SEED]
                       simulated runs of client, watchdog and locks: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
-  api COMMIT          write the listing of a release's public API (docs/compat.md)
+  api RELEASE         write the listing of a release's public API, by version or commit (docs/compat.md)
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
   bench --peers       compare with other lock libraries (needs Go, a JDK and Maven)
   bench --primitives  measure semaphores and shared locks; with --peers, beside other libraries

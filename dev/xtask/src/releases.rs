@@ -15,6 +15,8 @@ use crate::targets::SHARED_FEATURES;
 /// A released commit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Release {
+    /// Its name in the manual. The manifests of 0.1.1 to 0.1.3 still say 0.1.0.
+    pub(crate) version: &'static str,
     pub(crate) commit: &'static str,
     /// The features of its CLI that are not default.
     features: &'static str,
@@ -23,10 +25,21 @@ pub(crate) struct Release {
 }
 
 pub(crate) const RELEASES: [Release; 4] = [
-    Release { commit: "7bb0046", features: "", lacks_etcd_urls: true },
-    Release { commit: "0993979", features: "leasehold-cli/etcd,leasehold-cli/otel", lacks_etcd_urls: false },
-    Release { commit: "4ac1830", features: "leasehold-cli/etcd,leasehold-cli/otel", lacks_etcd_urls: false },
+    Release { version: "0.1.0", commit: "7bb0046", features: "", lacks_etcd_urls: true },
     Release {
+        version: "0.1.1",
+        commit: "0993979",
+        features: "leasehold-cli/etcd,leasehold-cli/otel",
+        lacks_etcd_urls: false,
+    },
+    Release {
+        version: "0.1.2",
+        commit: "4ac1830",
+        features: "leasehold-cli/etcd,leasehold-cli/otel",
+        lacks_etcd_urls: false,
+    },
+    Release {
+        version: "0.1.3",
         commit: "5e4a0d5",
         features: "leasehold-cli/etcd,leasehold-cli/kubernetes,leasehold-cli/otel,leasehold-cli/s3",
         lacks_etcd_urls: false,

@@ -35,9 +35,8 @@ pub(crate) fn check(mark: &Marked, until: Instant) -> Result<String, String> {
     for release in RELEASES {
         let promised = parse(&read(&file(release.commit, "txt"))?);
         let known = parse(&read(&file(release.commit, "known.txt"))?);
-        problems.extend(
-            compare(&promised, &known, &offered).iter().map(|line| format!("{}: {line}", release.commit)),
-        );
+        let name = format!("{} ({})", release.version, release.commit);
+        problems.extend(compare(&promised, &known, &offered).iter().map(|line| format!("{name}: {line}")));
         facts += pairs(&promised).count();
         excused += pairs(&known).count();
     }
@@ -50,11 +49,12 @@ pub(crate) fn check(mark: &Marked, until: Instant) -> Result<String, String> {
     ))
 }
 
-/// `cargo xtask api COMMIT`: writes the listing of a release.
+/// `cargo xtask api RELEASE`: writes the listing of a release.
 pub(crate) fn command(args: &[&str]) -> Outcome {
-    let release = RELEASES.iter().find(|release| args == [release.commit]);
-    let release =
-        release.ok_or("usage: cargo xtask api COMMIT, with a commit that dev/xtask/src/releases.rs lists")?;
+    let release = RELEASES.iter().find(|release| args == [release.commit] || args == [release.version]);
+    let release = release.ok_or(
+        "usage: cargo xtask api RELEASE, with a version or commit that dev/xtask/src/releases.rs lists",
+    )?;
     release.export()?;
     let (mark, until) = (Marked::new("api"), Instant::now() + Duration::from_secs(3600));
     let listing = list(&release.manifest(), release.cargo("test"), Side::Promised, &mark, until)?;
@@ -73,7 +73,7 @@ fn file(commit: &str, extension: &str) -> PathBuf {
 fn list(manifest: &Path, test: Cargo, side: Side, mark: &Marked, until: Instant) -> Result<Listing, String> {
     let metadata = Cargo::new("metadata").args(["--no-deps", "--format-version=1", "--manifest-path"]);
     let metadata = json(&metadata.args([&*manifest.to_string_lossy()]).output()?)?;
-    // The testkit can be packaged, but has no stable API.
+    // The testkit has no stable API, but lacked `publish = false` up to 0.1.3.
     let is_public = |package: &&Value| package["publish"].is_null() && package["name"] != "leasehold-testkit";
     let published: Vec<&Value> = each(&metadata["packages"]).filter(is_public).collect();
     // The packages in `no-provider` compile a source that is listed already.
