@@ -261,6 +261,8 @@ fn packages(turn: &Turn<'_>) -> Result<Done, String> {
     }
     let cargo = Cargo::new("package")
         .args(["--workspace", "--allow-dirty"])
+        // The testkit is not published, so a package cannot depend on it.
+        .args(["--exclude=leasehold-testkit", "--exclude=leasehold-bench", "--exclude=xtask"])
         .with_kubernetes_version()
         .env("CARGO_TARGET_DIR", folder.to_string_lossy());
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("built".to_owned()))
