@@ -3,6 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use leasehold_core::Backoff;
+
 /// The pause after a first failure.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
 /// The longest pause.
@@ -41,7 +43,7 @@ impl Pauses {
     /// The backoff after a failure that follows `failures` earlier ones.
     pub fn after(&self, failures: u32) -> Duration {
         let longest = Duration::from_micros(self.longest.load(Ordering::Relaxed));
-        self.first.saturating_mul(1 << failures.min(10)).min(longest)
+        Backoff::new(self.first, longest).after(failures.min(10))
     }
 }
 

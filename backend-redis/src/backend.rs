@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{BackendContext, BackendError, Durability, LeaseName, Profile, Token, WaitMode};
+use leasehold_core::{
+    BackendContext, BackendError, Backoff, Durability, LeaseName, Profile, Token, WaitMode,
+};
 use redis::{Cmd, Value};
 
 use crate::cluster::{All, Cluster};
@@ -16,9 +18,9 @@ use crate::{RedisConfig, SCHEME};
 
 /// How often a call follows a name of a cluster that moves. One move is usual, and another one a coincidence.
 pub(crate) const MOVES_MAX: u32 = 3;
-/// How often a call is repeated while the keys of its name are being migrated, and the first pause. The pauses double.
+/// How often a call is repeated while the keys of its name are being migrated, and the pauses in between.
 pub(crate) const MIGRATION_TRIES: u32 = 5;
-pub(crate) const MIGRATION_PAUSE: Duration = Duration::from_millis(5);
+pub(crate) const MIGRATION_PAUSES: Backoff = Backoff::new(Duration::from_millis(5), Duration::MAX);
 
 /// Makes a call at the server that has a slot, and again where that has moved to.
 macro_rules! at {
@@ -38,7 +40,7 @@ macro_rules! at {
                     if $crate::lease::resharding::is_migrating(&error)
                         && tries < $crate::backend::MIGRATION_TRIES =>
                 {
-                    $backend.store.context.sleep($crate::backend::MIGRATION_PAUSE * (1 << tries)).await;
+                    $backend.store.context.sleep($crate::backend::MIGRATION_PAUSES.after(tries)).await;
                     tries += 1;
                 }
                 Err(error) if $backend.has_moved(slot, &error) && moves < $crate::backend::MOVES_MAX => {

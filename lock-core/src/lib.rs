@@ -98,6 +98,8 @@ pub use engine::watchdog::{Watchdog, WatchdogError, WatchdogStats};
 pub use engine::work::{Permit, RunError};
 #[doc(hidden)]
 pub use kit::absence::Absence;
+#[doc(hidden)]
+pub use kit::backoff::Backoff;
 pub use kit::events;
 pub use kit::fence::FencePost;
 #[doc(hidden)]

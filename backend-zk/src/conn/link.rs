@@ -30,10 +30,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select};
-use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_backend_common::{Pace, WithoutSecret};
-use leasehold_core::{BackendContext, BackendError, BootTime, events};
+use leasehold_core::{BackendContext, BackendError, Backoff, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 
@@ -233,13 +232,13 @@ impl Link {
         self.refuse_closed(op)?;
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
         let (mut last, mut tries, mut health) = (None, 0, None);
-        let mut full_pause = None;
+        let mut full_backoff: Option<Backoff> = None;
         // The client makes two round trips: the session, and a ping.
         let give_up = give_up.max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
         loop {
             if self.now() >= give_up {
                 let late = || timed_out(op, Does::Read, self.config.connect_timeout);
-                return Err(full_pause.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
+                return Err(full_backoff.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
             let began = self.now();
             let opening = select(Box::pin(self.open(wanted)), Box::pin(self.measure(give_up)));
@@ -282,11 +281,10 @@ impl Link {
             let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
             let is_refused = has_failed && !is_slow;
             if is_refused
-                && (full_pause.is_some() || is_near_limit(&self.config, &self.context, Whose::All).await)
+                && (full_backoff.is_some() || is_near_limit(&self.config, &self.context, Whose::All).await)
             {
-                let pause = full_pause.map_or(PAUSE, |pause: Duration| (pause * 2).min(FULL_PAUSE_MAX));
-                full_pause = Some(pause);
-                self.context.sleep_until((self.now() + jittered(pause)).min(give_up)).await;
+                let pause = full_backoff.get_or_insert(Backoff::new(PAUSE, FULL_PAUSE_MAX)).next_jittered();
+                self.context.sleep_until((self.now() + pause).min(give_up)).await;
                 self.refuse_closed(op)?;
                 continue;
             }
@@ -298,7 +296,7 @@ impl Link {
             tries += 1;
             let at_once = self.logs_in_at_once.load(Ordering::Acquire);
             let is_unsure =
-                self.counters().1 > 0 || full_pause.is_some() || at_once && tries < LOGIN_TRIES_MAX;
+                self.counters().1 > 0 || full_backoff.is_some() || at_once && tries < LOGIN_TRIES_MAX;
             let refusal = health.as_deref().filter(|_| is_refused).and_then(|health| refusal(op, health));
             let is_frozen =
                 is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);

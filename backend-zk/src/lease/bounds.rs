@@ -9,17 +9,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
-use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::task::slept_until;
+use leasehold_core::Backoff;
 
 use crate::conn::link::{Link, Wanted};
 use crate::core::Store;
 use crate::lease::sweep::retire;
 
 /// A server that gives no session, for example at its connection limit, is asked until it does: it may be the one that
-/// shortened ours. The pause doubles so many times.
-const DOUBLINGS: u32 = 7;
-const PAUSE: Duration = Duration::from_millis(100);
+/// shortened ours.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(12_800));
 
 /// Runs until the backend is gone.
 pub(crate) async fn recheck(store: Weak<Store>, link: Arc<Link>) {
@@ -34,14 +33,15 @@ pub(crate) async fn recheck(store: Weak<Store>, link: Arc<Link>) {
 }
 
 async fn check(store: &Weak<Store>, link: &Link, endpoint: &str) {
-    for tried in (0..DOUBLINGS).chain(std::iter::repeat(DOUBLINGS)) {
+    let mut backoff = BACKOFF;
+    loop {
         let Some(timeout) = store.upgrade().and_then(|store| store.pool.longest_timeout()) else { return };
         let wanted = Wanted { timeout, silence: None, is_detached: false };
         let give_up = link.now() + link.config.connect_timeout;
         let Some(given) =
             link.connect_to(endpoint, wanted, give_up).await.map(|client| client.session_timeout())
         else {
-            if !slept_until(&link.context, link.now() + jittered(PAUSE * (1 << tried))).await {
+            if !slept_until(&link.context, link.now() + backoff.next_jittered()).await {
                 return;
             }
             continue;

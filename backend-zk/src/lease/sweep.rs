@@ -23,7 +23,7 @@ use futures_util::StreamExt;
 use futures_util::future::{join_all, ready};
 use leasehold_backend_common::Pauses;
 use leasehold_backend_common::task::slept_until;
-use leasehold_core::{BackendContext, BootTime, LeaseName, Token};
+use leasehold_core::{BackendContext, Backoff, BootTime, LeaseName, Token};
 
 use crate::conn::link::{Link, Wanted};
 use crate::conn::session::{Beat, Session};
@@ -48,19 +48,20 @@ const IDLE_FOR: Duration = Duration::from_secs(60);
 
 /// Ends what is over, until the backend is gone.
 pub(crate) async fn sweep(store: Weak<Store>, table: Arc<Table>, context: BackendContext) {
-    let (mut searched, mut pause) = (context.now(), SEARCH_PAUSE_MIN);
+    let (mut searched, mut backoff) = (context.now(), Backoff::new(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX));
     loop {
         let Some(strong) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
         let now = strong.link.now();
         let (due, mut next) = table.due(now);
         if strong.pool.sessions().iter().any(|session| session.strays_until() > now) {
-            if now >= searched + pause {
-                (searched, pause) = (now, (pause * 2).min(SEARCH_PAUSE_MAX));
+            if now >= searched + backoff.pause() {
+                searched = now;
+                backoff.next_pause();
                 drop(context.io().spawn(search(Weak::clone(&store))));
             }
-            next = next.min(searched + pause);
+            next = next.min(searched + backoff.pause());
         } else {
-            pause = SEARCH_PAUSE_MIN;
+            backoff.reset();
         }
         close_idle(&strong, &context);
         drop(strong);

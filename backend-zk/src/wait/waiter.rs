@@ -20,8 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
-use leasehold_backend_common::reconnect::jittered;
-use leasehold_core::{AcquireRequest, Admission, BackendError, Contention, PollWaiter, Waiter, async_trait};
+use leasehold_core::{
+    AcquireRequest, Admission, BackendError, Backoff, Contention, PollWaiter, Waiter, async_trait,
+};
 
 use crate::conn::reads::Read;
 use crate::conn::servers::{Whose, is_near_limit};
@@ -64,7 +65,7 @@ pub(crate) struct ZkWaiter {
     /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
     own: Option<(Place, Watch)>,
     poll: PollWaiter,
-    backoff: Duration,
+    backoff: Backoff,
     was_notified: bool,
     is_first: bool,
 }
@@ -84,7 +85,7 @@ impl ZkWaiter {
             watching: None,
             own: None,
             poll,
-            backoff: BACKOFF_MIN,
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             was_notified: false,
             is_first: false,
         };
@@ -207,9 +208,7 @@ impl Waiter for ZkWaiter {
                 Ok(Stand::Queued) if self.turn().await.is_ok() => return true,
                 Ok(Stand::Yielding) => {
                     store.pool.close_unused(link.now());
-                    let pause = jittered(self.backoff);
-                    self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
-                    pause
+                    self.backoff.next_jittered()
                 }
                 // As those do who have no place: a pause, and a look.
                 _ => self.poll.next_pause(seen),

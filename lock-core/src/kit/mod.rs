@@ -1,6 +1,7 @@
 //! Building blocks for backends: records, waiters, queues, timers, blocking calls and readers.
 
 pub(crate) mod absence;
+pub(crate) mod backoff;
 pub(crate) mod blocking;
 pub(crate) mod context;
 pub mod events;

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold::{BootTime, Clock, SystemClock};
+use leasehold::{Backoff, BootTime, Clock, SystemClock};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fd::{BorrowedFd, OwnedFd};
 use rustix::io::Errno;
@@ -158,7 +158,7 @@ struct Guardian {
     /// The processes that were alive when the wrapper died.
     orphaned: Listing,
     said_reading: bool,
-    pause: Duration,
+    backoff: Backoff,
     futile_hunts: u32,
     in_a_storm: bool,
 }
@@ -201,7 +201,7 @@ impl Guardian {
             killed: HashSet::new(),
             orphaned: Listing::default(),
             said_reading: false,
-            pause: STRIKE_PAUSE_MIN,
+            backoff: Backoff::new(STRIKE_PAUSE_MIN, STRIKE_PAUSE_MAX),
             futile_hunts: 0,
             in_a_storm: false,
         })
@@ -472,7 +472,7 @@ impl Guardian {
         self.see_end(ended);
         self.futile_hunts = if left.is_futile() { self.futile_hunts + 1 } else { 0 };
         if left.storm {
-            self.pause = Duration::ZERO;
+            self.backoff.skip();
         }
         let out_of_reach = i32::try_from(left.out_of_reach).unwrap_or(i32::MAX);
         (self.futile_hunts > FUTILE_MAX).then_some(out_of_reach)
@@ -490,11 +490,7 @@ impl Guardian {
                 self.phase.stop_due(self.times).min(self.phase.kill_due(self.times))
             }
             Phase::Leaving { .. } => SystemClock.now() + READ_LOOK,
-            Phase::Killing => {
-                let pause = self.pause;
-                self.pause = (pause * 2).clamp(STRIKE_PAUSE_MIN, STRIKE_PAUSE_MAX);
-                SystemClock.now() + pause
-            }
+            Phase::Killing => SystemClock.now() + self.backoff.next_pause(),
         };
         set_timer(&self.timer, wake)?;
         let mut descriptors =

@@ -21,7 +21,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use leasehold::{BootTime, Clock, SystemClock};
+use leasehold::{Backoff, BootTime, Clock, SystemClock};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, kill_process,
@@ -276,7 +276,7 @@ impl Tree {
         mut ended: impl FnMut(Pid, WaitStatus),
     ) -> usize {
         let until = SystemClock.now() + limit;
-        let mut pause = Duration::from_micros(200);
+        let mut backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(10));
         let (mut futile, mut empty) = (0, 0);
         loop {
             let left = self.hunt(None, &mut ended);
@@ -295,8 +295,7 @@ impl Tree {
             }
             if !left.storm {
                 // The kernel ends them when it comes to it, and tells nobody but their parents.
-                std::thread::sleep(pause.min(until.since(now)));
-                pause = (pause * 2).min(Duration::from_millis(10));
+                std::thread::sleep(backoff.next_pause().min(until.since(now)));
             }
         }
     }

@@ -26,7 +26,7 @@ pub(super) mod systemd;
 
 use std::time::{Duration, Instant, SystemTime};
 
-use leasehold::{Lease, LeaseClient, LeaseState, OwnerId, RenewError, Settings, Watchdog};
+use leasehold::{Backoff, Lease, LeaseClient, LeaseState, RenewError, Settings, Watchdog};
 use serde_json::json;
 
 use super::observe::figures::Figures;
@@ -138,12 +138,13 @@ impl Wrapper<'_> {
         waited: &mut Duration,
         step: impl AsyncFn(Duration) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let (began, before, mut backoff) = (Instant::now(), *waited, BACKOFF_MIN);
+        let (began, before) = (Instant::now(), *waited);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             let result = step(*waited).await;
             if (before + began.elapsed()).saturating_sub(*waited) > self.op_timeout.saturating_mul(4) {
                 // The store has answered since the last failure, so this is a new outage.
-                backoff = BACKOFF_MIN;
+                backoff.reset();
             }
             let left = self.wait().saturating_sub(before + began.elapsed());
             let failure = match result {
@@ -152,7 +153,7 @@ impl Wrapper<'_> {
                 Err(failure) if failure.is_outage && self.waits_through_outages() => failure,
                 result => return result,
             };
-            if backoff == BACKOFF_MIN {
+            if backoff.pause() == BACKOFF_MIN {
                 let fields = json!({ "lease": self.args.name.as_str(), "message": failure.message });
                 let line = format_args!("waiting for a connection: {}", failure.message);
                 // A mistyped address must not look like a healthy standby in a service's log.
@@ -160,9 +161,8 @@ impl Wrapper<'_> {
                 self.reporter.say(weight, "warning", fields, line);
             }
             self.systemd.enter(Phase::Outage);
-            let jitter = backoff / 512 * u32::from(OwnerId::random().as_bytes()[0]);
-            self.unless_interrupted(tokio::time::sleep((backoff / 2 + jitter).min(left))).await?;
-            (*waited, backoff) = (before + began.elapsed(), (backoff * 2).min(BACKOFF_MAX));
+            self.unless_interrupted(tokio::time::sleep(backoff.next_jittered().min(left))).await?;
+            *waited = before + began.elapsed();
         }
     }
 

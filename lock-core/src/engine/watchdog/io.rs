@@ -16,6 +16,7 @@ use super::step::{Batch, Event, Key};
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::measured::Measured;
+use crate::kit::backoff::Backoff;
 use crate::kit::request_timeout::{RequestTimeout, relayed};
 use crate::metrics::Meters;
 use crate::types::sync::guarded;
@@ -480,7 +481,7 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
 /// Releases until the store answers, or until it has let the grant run out by itself.
 async fn release(timing: &Timing, mut task: ReleaseTask) {
     let started = timing.now();
-    let mut pause = RELEASE_PAUSE_MIN;
+    let mut backoff = Backoff::new(RELEASE_PAUSE_MIN, RELEASE_PAUSE_MAX);
     loop {
         // For the call alone: whoever pauses holds up nobody. Never closed.
         let permit = task.lanes.cleanups.acquire().await;
@@ -511,8 +512,8 @@ async fn release(timing: &Timing, mut task: ReleaseTask) {
         if now >= task.until {
             return task.tell("expired");
         }
-        timing.sleep(pause).await;
         let away = (now.since(started) / RELEASE_PAUSE_DIVISOR).min(RELEASE_PAUSE_LIMIT);
-        pause = (pause * 2).min(RELEASE_PAUSE_MAX.max(away));
+        backoff.longest = RELEASE_PAUSE_MAX.max(away);
+        timing.sleep(backoff.next_pause()).await;
     }
 }

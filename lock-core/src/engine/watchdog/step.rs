@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::io::Lanes;
 use crate::engine::cell::{Extended, LeaseCell};
 use crate::engine::measured::Measured;
+use crate::kit::backoff::Backoff;
 use crate::types::rng::SharedJitter;
 use crate::types::sync::Arc;
 use crate::{BootTime, EndReason, LeaseBackend, LeaseState, LostCause, OwnerId};
@@ -512,7 +513,7 @@ impl State {
         let Some(deadline) = cell.deadline() else { return self.rest(key.index) };
         let first = *entry.first_failure.get_or_insert(now);
         let pause_max = cell.plan.interval(cell.believed()) / 4;
-        let pause = (RETRY_PAUSE_MIN * 2u32.saturating_pow(entry.failures.min(16))).min(pause_max);
+        let pause = Backoff::new(RETRY_PAUSE_MIN, pause_max).after(entry.failures.min(16));
         entry.failures = entry.failures.saturating_add(1);
         // One call that failed is tried again as one.
         let retry = now + self.jitter.shorten(pause, 50, now);
