@@ -54,6 +54,7 @@
 //! * Two crypto providers in one program: [`net::crypto_provider`] selects one, and installs no process-wide default.
 
 mod answer;
+mod cluster;
 #[doc(hidden)]
 pub mod combine;
 mod contended;

@@ -3,44 +3,18 @@
 mod env;
 mod url;
 
-use std::fmt;
-use std::time::Duration;
-
 use leasehold_backend_common::net::Schemes;
-use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
+use leasehold_backend_common::{ConfigError, Params, cluster_config};
 
 use crate::SCHEME;
 
-/// Connection settings. Create them with [`EtcdConfig::new`] or [`EtcdConfig::from_params`]. `Debug` shows no
-/// secret.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct EtcdConfig {
-    /// Where the members of the cluster listen for clients.
-    pub endpoints: Vec<Endpoint>,
-    /// Whether connections are encrypted.
-    pub encrypted: bool,
-    /// The user, where authentication is enabled.
-    pub user: Option<String>,
-    /// The user's password.
-    pub password: Option<Secret>,
-    /// The prefix of all keys. Leases under different prefixes are independent. Default `leasehold`.
-    pub prefix: String,
-    /// Timeout of one connection attempt. Default 2 s.
-    pub connect_timeout: Duration,
-    /// Timeout of one request; an acquire is also limited to its ttl. Default 2 s.
-    pub op_timeout: Duration,
-    /// For encrypted connections.
-    pub tls: TlsConfig,
-}
-
-/// Where one member listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
-    /// Name or address of the host; an IPv6 address without brackets.
-    pub host: String,
-    /// The port, usually 2379.
-    pub port: u16,
+cluster_config! {
+    /// Connection settings. Create them with [`EtcdConfig::new`] or [`EtcdConfig::from_params`]. `Debug` shows no
+    /// secret.
+    pub struct EtcdConfig {
+        /// The prefix of all keys. Leases under different prefixes are independent. Default `leasehold`.
+        pub prefix: String = EtcdConfig::PREFIX.to_owned(),
+    }
 }
 
 /// What the store knows.
@@ -48,27 +22,9 @@ pub(crate) const PARAMS: Params = Params::new(SCHEME, EtcdConfig::PARAMS);
 /// How its URLs begin, for advice.
 pub(crate) const URLS: Schemes = Schemes { plain: "etcd://", tls: "etcds://" };
 
-impl Endpoint {
-    /// `host:port`, as a URL has it.
-    pub(crate) fn authority(&self) -> String {
-        let Endpoint { host, port } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-    }
-}
-
 impl EtcdConfig {
-    /// Default of [`EtcdConfig::connect_timeout`].
-    pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
-    /// Default of [`EtcdConfig::op_timeout`].
-    pub const OP_TIMEOUT: Duration = timeout::OP;
-    /// Maximum timeout: beyond it, a caller should retry instead.
-    pub const TIMEOUT_MAX: Duration = timeout::MAX;
-    /// Minimum timeout: below it, a healthy network appears to be down.
-    pub const TIMEOUT_MIN: Duration = timeout::MIN;
     /// Longest prefix, in bytes.
     pub const PREFIX_BYTES_MAX: usize = 256;
-    /// Maximum number of endpoints, well above any practical cluster size.
-    pub const ENDPOINTS_MAX: usize = 32;
     /// Default of [`EtcdConfig::prefix`].
     pub const PREFIX: &'static str = "leasehold";
     /// The port of an endpoint that names none.
@@ -83,20 +39,6 @@ impl EtcdConfig {
         "tls_key",
         "tls_server_name",
     ];
-
-    /// The defaults for the cluster at `endpoints`.
-    pub fn new(endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
-        EtcdConfig {
-            endpoints: endpoints.into_iter().collect(),
-            encrypted: false,
-            user: None,
-            password: None,
-            prefix: Self::PREFIX.to_owned(),
-            connect_timeout: Self::CONNECT_TIMEOUT,
-            op_timeout: Self::OP_TIMEOUT,
-            tls: TlsConfig::default(),
-        }
-    }
 
     /// Validates the configuration without any I/O.
     ///
@@ -127,22 +69,10 @@ impl EtcdConfig {
     }
 }
 
-impl fmt::Debug for EtcdConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EtcdConfig")
-            .field("endpoints", &self.endpoints)
-            .field("encrypted", &self.encrypted)
-            .field("login", &self.user.is_some())
-            .field("prefix", &self.prefix)
-            .field("connect_timeout", &self.connect_timeout)
-            .field("op_timeout", &self.op_timeout)
-            .field("tls", &self.tls)
-            .finish()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn parse(

@@ -2,77 +2,37 @@
 
 mod url;
 
-use std::fmt;
 use std::time::Duration;
 
-use leasehold_backend_common::{ConfigError, Params, Secret, TlsConfig, timeout};
+use leasehold_backend_common::{ConfigError, Params, cluster_config};
 
 use crate::SCHEME;
 
-/// Connection settings. Create them with [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no
-/// secret.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct ZkConfig {
-    /// Where the servers of the ensemble listen for clients.
-    pub endpoints: Vec<Endpoint>,
-    /// Whether connections are encrypted.
-    pub encrypted: bool,
-    /// The user (digest authentication). With a login, new nodes belong to that user; without one, they are
-    /// open to all clients.
-    pub user: Option<String>,
-    /// The user's password.
-    pub password: Option<Secret>,
-    /// The parent node of all data, created on first use. Leases under different roots are independent.
-    /// Default `/leasehold`.
-    pub root: String,
-    /// The servers' `tickTime`. On an ensemble, a session timeout is the ttl plus one tick plus the time that
-    /// the client may be silent (2 s at most). Default 2 s.
-    pub tick: Duration,
-    /// The servers' `maxClientCnxns`, or 0 for no limit. Waiters give up their connection when other processes of this host
-    /// use two thirds of it. Default 60.
-    pub max_client_cnxns: u32,
-    /// Timeout of one connection attempt. Default 2 s.
-    pub connect_timeout: Duration,
-    /// Timeout of one request; an acquire is also limited to its ttl. Default 2 s.
-    pub op_timeout: Duration,
-    /// For encrypted connections.
-    pub tls: TlsConfig,
-}
-
-/// Where one server listens.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Endpoint {
-    /// Name or address of the host; an IPv6 address without brackets.
-    pub host: String,
-    /// The port, usually 2181.
-    pub port: u16,
+cluster_config! {
+    /// Connection settings. Create them with [`ZkConfig::new`] or [`ZkConfig::from_params`]. `Debug` shows no
+    /// secret.
+    ///
+    /// A login uses digest authentication. With one, new nodes belong to that user; without one, they are open to all
+    /// clients.
+    pub struct ZkConfig {
+        /// The parent node of all data, created on first use. Leases under different roots are independent.
+        /// Default `/leasehold`.
+        pub root: String = ZkConfig::ROOT.to_owned(),
+        /// The servers' `tickTime`. On an ensemble, a session timeout is the ttl plus one tick plus the time that
+        /// the client may be silent (2 s at most). Default 2 s.
+        pub tick: Duration = ZkConfig::TICK,
+        /// The servers' `maxClientCnxns`, or 0 for no limit. Waiters give up their connection when other processes of this host
+        /// use two thirds of it. Default 60.
+        pub max_client_cnxns: u32 = ZkConfig::MAX_CLIENT_CNXNS,
+    }
 }
 
 /// What the store knows.
 pub(crate) const PARAMS: Params = Params::new(SCHEME, ZkConfig::PARAMS);
 
-impl Endpoint {
-    /// `host:port`, as a URL has it.
-    pub(crate) fn authority(&self) -> String {
-        let Endpoint { host, port } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-    }
-}
-
 impl ZkConfig {
-    /// Default of [`ZkConfig::connect_timeout`].
-    pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
-    /// Default of [`ZkConfig::op_timeout`].
-    pub const OP_TIMEOUT: Duration = timeout::OP;
-    /// Maximum timeout: beyond it, a caller should retry instead.
-    pub const TIMEOUT_MAX: Duration = timeout::MAX;
-    /// Minimum timeout: below it, a healthy network appears to be down.
-    pub const TIMEOUT_MIN: Duration = timeout::MIN;
     /// Longest root, in bytes.
     pub const ROOT_BYTES_MAX: usize = 256;
-    /// Maximum number of endpoints, well above any practical ensemble size.
-    pub const ENDPOINTS_MAX: usize = 32;
     /// Default of [`ZkConfig::root`].
     pub const ROOT: &'static str = "/leasehold";
     /// Default of [`ZkConfig::tick`]: that of the servers.
@@ -94,22 +54,6 @@ impl ZkConfig {
         "tls_server_name",
         "tls_insecure",
     ];
-
-    /// The defaults for the ensemble at `endpoints`.
-    pub fn new(endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
-        ZkConfig {
-            endpoints: endpoints.into_iter().collect(),
-            encrypted: false,
-            user: None,
-            password: None,
-            root: Self::ROOT.to_owned(),
-            tick: Self::TICK,
-            max_client_cnxns: Self::MAX_CLIENT_CNXNS,
-            connect_timeout: Self::CONNECT_TIMEOUT,
-            op_timeout: Self::OP_TIMEOUT,
-            tls: TlsConfig::default(),
-        }
-    }
 
     /// Validates the configuration without any I/O.
     ///
@@ -143,22 +87,6 @@ impl ZkConfig {
 fn is_segment(text: &str) -> bool {
     let is_odd = |c: char| c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..='\u{ffff}');
     !text.is_empty() && text != "." && text != ".." && !text.chars().any(is_odd)
-}
-
-impl fmt::Debug for ZkConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZkConfig")
-            .field("endpoints", &self.endpoints)
-            .field("encrypted", &self.encrypted)
-            .field("login", &self.user.is_some())
-            .field("root", &self.root)
-            .field("tick", &self.tick)
-            .field("max_client_cnxns", &self.max_client_cnxns)
-            .field("connect_timeout", &self.connect_timeout)
-            .field("op_timeout", &self.op_timeout)
-            .field("tls", &self.tls)
-            .finish()
-    }
 }
 
 #[cfg(test)]

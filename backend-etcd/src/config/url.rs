@@ -63,9 +63,7 @@ impl EtcdConfig {
         login: Option<(String, Option<String>)>,
         params: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, ConfigError> {
-        let endpoints =
-            hosts.into_iter().map(|(host, port)| Endpoint { host, port: port.unwrap_or(Self::PORT) });
-        let mut config = EtcdConfig::new(endpoints);
+        let mut config = EtcdConfig::new(hosts.into_iter().map(Endpoint::of));
         config.encrypted = match scheme {
             "etcd" => false,
             "etcds" => true,
@@ -91,12 +89,9 @@ impl EtcdConfig {
 
     fn set(&mut self, param: &Param<String>) -> Result<(), ConfigError> {
         match param.name() {
-            "connect_timeout" => self.connect_timeout = param.time()?,
-            "op_timeout" => self.op_timeout = param.time()?,
-            "password_file" => self.password = Some(param.password_file()?),
             // `validate` refuses it.
             "insecure-skip-tls-verify" => self.tls.insecure |= param.flag()?,
-            _ => self.tls.set(param)?,
+            _ => self.set_common(param)?,
         }
         Ok(())
     }

@@ -62,9 +62,7 @@ impl ZkConfig {
         login: Option<(String, Option<String>)>,
         params: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, ConfigError> {
-        let endpoints =
-            hosts.into_iter().map(|(host, port)| Endpoint { host, port: port.unwrap_or(Self::PORT) });
-        let mut config = ZkConfig::new(endpoints);
+        let mut config = ZkConfig::new(hosts.into_iter().map(Endpoint::of));
         config.encrypted = match scheme {
             "zk" | "zookeeper" => false,
             "zks" => true,
@@ -97,21 +95,18 @@ impl ZkConfig {
 
     fn set(&mut self, param: &Param<String>) -> Result<(), ConfigError> {
         match param.name() {
-            "connect_timeout" => self.connect_timeout = param.time()?,
-            "op_timeout" => self.op_timeout = param.time()?,
             "max_client_cnxns" => self.max_client_cnxns = param.number("a number, or 0 for no limit")?,
             "tick" => self.tick = param.time()?,
-            "password_file" => self.password = Some(param.password_file()?),
             "verify_certs" => self.tls.insecure = !param.flag()?,
             "backup" | "hosts" => {
                 for text in param.value().split(',') {
                     let (host, port) =
                         dialect::endpoint(text).ok_or(param.bad("HOST:PORT, separated by commas"))?;
                     let host = host.trim_matches(['[', ']']).to_owned();
-                    self.endpoints.push(Endpoint { host, port: port.unwrap_or(Self::PORT) });
+                    self.endpoints.push(Endpoint::of((host, port)));
                 }
             }
-            _ => self.tls.set(param)?,
+            _ => self.set_common(param)?,
         }
         Ok(())
     }
