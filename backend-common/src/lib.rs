@@ -62,6 +62,8 @@ mod contended;
 pub mod dialect;
 mod error;
 pub mod examine;
+#[doc(hidden)]
+pub mod fence;
 mod file;
 mod flag;
 #[cfg(feature = "net-no-provider")]

@@ -25,15 +25,15 @@ mod txn;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, DeleteOptions, GetOptions, Txn, TxnOp, TxnOpResponse};
-use leasehold_core::{
-    BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait, refuse_fenced,
-};
+use leasehold_backend_common::fence::Change;
+use leasehold_backend_common::fenced_store;
+use leasehold_core::{BackendError, Fenced, FencedValue, LeaseName, Stale, Token};
 
 pub use txn::{FenceError, fence_answer, fence_txn};
 
 use crate::SCHEME;
 use crate::backend::EtcdBackend;
-use crate::core::{Store, TRIES_MAX};
+use crate::core::TRIES_MAX;
 use crate::error::{Does, busy};
 use crate::keys::{Keys, end_of};
 use crate::lease::record::{corrupt, digits, undigits};
@@ -52,79 +52,27 @@ fn at_most(mark: &str, token: Token) -> Compare {
     Compare::value(mark, CompareOp::Less, digits(token.get().saturating_add(1)))
 }
 
-#[async_trait]
-impl FencedStore for EtcdBackend {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.store.fenced("advance", name, token, Vec::new()).await
-    }
+fenced_store!(EtcdBackend, SCHEME);
 
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        refuse_fenced(SCHEME, key, value)?;
-        let mut stored = digits(token.get()).into_bytes();
-        stored.extend_from_slice(value);
-        let put = TxnOp::put(self.store.keys.value(name, key), stored, None);
-        self.store.fenced("put", name, token, vec![put]).await
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
-        const OP: &str = "get";
-        let link = &self.store.link;
+impl EtcdBackend {
+    /// Moves the mark and applies `change` in one transaction, or tells the highest token.
+    async fn fenced(&self, name: &LeaseName, token: Token, change: Change) -> Result<Fenced, BackendError> {
+        let (link, keys, op) = (&self.store.link, &self.store.keys, change.op());
         let give_up = link.give_up(Duration::MAX);
-        let read = link.get(OP, give_up, &self.store.keys.value(name, key), None).await?;
-        let Some(kv) = read.kvs().first() else { return Ok(None) };
-        let parts = kv.value().split_at_checked(20);
-        let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
-        let (token, value) = parts.ok_or_else(|| corrupt(OP, "fenced value").with_name(name))?;
-        Ok(Some(FencedValue { value, token }))
-    }
-
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
-        const OP: &str = "list";
-        let link = &self.store.link;
-        let (all, start) = (self.store.keys.values(name), self.store.keys.value(name, prefix));
-        let options = GetOptions::new().with_range(end_of(&start)).with_keys_only().with_limit(KEYS_AT_ONCE);
-        let (mut keys, mut from, mut revision) = (Vec::new(), start, 0);
-        loop {
-            let options = options.clone().with_revision(revision);
-            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
-            let page = read.kvs().iter().filter_map(|kv| kv.key_str().ok()?.strip_prefix(&*all));
-            keys.extend(page.map(str::to_owned));
-            let Some(last) = read.kvs().last().filter(|_| read.more()) else { return Ok(keys) };
-            from = format!("{}\0", last.key_str().map_err(|_| corrupt(OP, "key of a fenced value"))?);
-            // All pages show the revision of the first.
-            if revision == 0 {
-                revision = read.header().map_or(0, |header| header.revision());
+        let mark = keys.mark(name);
+        let mut writes = vec![TxnOp::put(mark.as_str(), digits(token.get()), None)];
+        match change {
+            Change::Advance => {}
+            Change::Put { key, value } => {
+                let stored = [digits(token.get()).into_bytes(), value].concat();
+                writes.push(TxnOp::put(keys.value(name, &key), stored, None));
+            }
+            Change::Purge => {
+                let start = keys.values(name);
+                let range = DeleteOptions::new().with_range(end_of(&start));
+                writes.push(TxnOp::delete(start, Some(range)));
             }
         }
-    }
-
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        let start = self.store.keys.values(name);
-        let range = DeleteOptions::new().with_range(end_of(&start));
-        self.store.fenced("purge", name, token, vec![TxnOp::delete(start, Some(range))]).await
-    }
-}
-
-impl Store {
-    /// Moves the mark and does `then` in one transaction, or tells the highest token.
-    async fn fenced(
-        &self,
-        op: &'static str,
-        name: &LeaseName,
-        token: Token,
-        then: Vec<TxnOp>,
-    ) -> Result<Fenced, BackendError> {
-        let link = &self.link;
-        let give_up = link.give_up(Duration::MAX);
-        let mark = self.keys.mark(name);
-        let mut writes = vec![TxnOp::put(mark.as_str(), digits(token.get()), None)];
-        writes.extend(then);
         let mut compare = at_most(&mark, token);
         for _ in 0..TRIES_MAX {
             let txn = Txn::new()
@@ -156,5 +104,37 @@ impl Store {
             };
         }
         Err(busy(op).with_name(name))
+    }
+
+    async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+        const OP: &str = "get";
+        let link = &self.store.link;
+        let give_up = link.give_up(Duration::MAX);
+        let read = link.get(OP, give_up, &self.store.keys.value(name, key), None).await?;
+        let Some(kv) = read.kvs().first() else { return Ok(None) };
+        let parts = kv.value().split_at_checked(20);
+        let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
+        let (token, value) = parts.ok_or_else(|| corrupt(OP, "fenced value").with_name(name))?;
+        Ok(Some(FencedValue { value, token }))
+    }
+
+    async fn list_fenced(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+        const OP: &str = "list";
+        let link = &self.store.link;
+        let (all, start) = (self.store.keys.values(name), self.store.keys.value(name, prefix));
+        let options = GetOptions::new().with_range(end_of(&start)).with_keys_only().with_limit(KEYS_AT_ONCE);
+        let (mut keys, mut from, mut revision) = (Vec::new(), start, 0);
+        loop {
+            let options = options.clone().with_revision(revision);
+            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
+            let page = read.kvs().iter().filter_map(|kv| kv.key_str().ok()?.strip_prefix(&*all));
+            keys.extend(page.map(str::to_owned));
+            let Some(last) = read.kvs().last().filter(|_| read.more()) else { return Ok(keys) };
+            from = format!("{}\0", last.key_str().map_err(|_| corrupt(OP, "key of a fenced value"))?);
+            // All pages show the revision of the first.
+            if revision == 0 {
+                revision = read.header().map_or(0, |header| header.revision());
+            }
+        }
     }
 }

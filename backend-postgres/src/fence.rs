@@ -9,10 +9,9 @@
 //!   leasehold but the token that they write.
 //! * `FencedStore` keeps small values.
 
-use leasehold_core::{
-    BackendError, ErrorKind, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait,
-    refuse_fenced,
-};
+use leasehold_backend_common::fence::Change;
+use leasehold_backend_common::fenced_store;
+use leasehold_core::{BackendError, ErrorKind, Fenced, FencedValue, LeaseName, Stale, Token};
 use sqlx::postgres::PgRow;
 use sqlx::{Connection as _, Executor as _, PgConnection, Postgres, Row as _, Transaction};
 
@@ -254,28 +253,37 @@ fn refuse_newer(rows: &[PgRow]) -> Result<(), FenceError> {
     newer.map_or(Ok(()), |version| Err(FenceError::NewerVersion(version)))
 }
 
-impl PostgresBackend {
-    /// A statement that answers a row where the token was accepted.
-    async fn fenced(
-        &self,
-        op: &'static str,
-        name: &LeaseName,
-        presented: Token,
-        query: impl Fn() -> PgQuery + Send + Sync,
-    ) -> Result<Fenced, BackendError> {
-        let rows = self.store.call(op, Does::Write, query).await;
-        self.verdict(op, name, presented, rows).await
-    }
+fenced_store!(PostgresBackend, SCHEME);
 
-    /// A row means that the token was accepted; without one, the mark tells why not.
-    async fn verdict(
-        &self,
-        op: &'static str,
-        name: &LeaseName,
-        presented: Token,
-        rows: Result<Vec<PgRow>, BackendError>,
-    ) -> Result<Fenced, BackendError> {
-        let store = &self.store;
+impl PostgresBackend {
+    async fn fenced(&self, name: &LeaseName, token: Token, change: Change) -> Result<Fenced, BackendError> {
+        let (store, op) = (&self.store, change.op());
+        let (advance, put) = (&store.statements.fence_advance, &store.statements.fence_put);
+        let rows = match &change {
+            Change::Advance => {
+                let query = || advance.query().bind(name.as_str().to_owned()).bind(token.as_i64());
+                store.call(op, Does::Write, query).await
+            }
+            Change::Put { key, value } => {
+                Self::refuse_key(op, key)?;
+                let query = || {
+                    let query = put.query().bind(name.as_str().to_owned()).bind(token.as_i64());
+                    query.bind(key.clone()).bind(value.clone())
+                };
+                store.call(op, Does::Write, query).await
+            }
+            Change::Purge => {
+                let arguments = [Literal::Name(name), Literal::Token(token)];
+                let text = format!(
+                    "{}; {}",
+                    advance.with(&arguments),
+                    store.statements.fence_purge.with(&arguments)
+                );
+                let run = async |session: &mut Session| session.run_to_commit(op, &text).await;
+                store.with_session(op, Does::Write, Purpose::Calls, store.give_up(), run).await
+            }
+        };
+        // A row means that the token was accepted; without one, the mark tells why not.
         if !rows.map_err(|e| e.with_name(name))?.is_empty() {
             return Ok(Fenced::Accepted);
         }
@@ -287,7 +295,7 @@ impl PostgresBackend {
         let highest = Token::try_from(highest).map_err(|_| {
             corrupt(op, "the high-water mark of this name is not a valid token").with_name(name)
         })?;
-        Ok(Fenced::Stale(Stale { presented, highest }))
+        Ok(Fenced::Stale(Stale { presented: token, highest }))
     }
 
     async fn fenced_rows(
@@ -307,34 +315,8 @@ impl PostgresBackend {
         let message = "a key may not contain a NUL character on PostgreSQL; nothing was written";
         Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
     }
-}
 
-#[async_trait]
-impl FencedStore for PostgresBackend {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        let statement = &self.store.statements.fence_advance;
-        let query = || statement.query().bind(name.as_str().to_owned()).bind(token.as_i64());
-        self.fenced("advance", name, token, query).await
-    }
-
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        refuse_fenced(SCHEME, key, value)?;
-        Self::refuse_key("put", key)?;
-        let statement = &self.store.statements.fence_put;
-        let query = || {
-            let query = statement.query().bind(name.as_str().to_owned()).bind(token.as_i64());
-            query.bind(key.to_owned()).bind(value.to_vec())
-        };
-        self.fenced("put", name, token, query).await
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+    async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         const OP: &str = "get";
         if Self::refuse_key(OP, key).is_err() {
             return Ok(None);
@@ -353,7 +335,7 @@ impl FencedStore for PostgresBackend {
         Ok(Some(FencedValue { value: get(OP, row, "value")?, token }))
     }
 
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+    async fn list_fenced(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "list";
         if Self::refuse_key(OP, prefix).is_err() {
             return Ok(Vec::new());
@@ -361,15 +343,5 @@ impl FencedStore for PostgresBackend {
         let statement = &self.store.statements.fence_list;
         let query = || statement.query().bind(name.as_str().to_owned()).bind(prefix.to_owned());
         self.fenced_rows(OP, name, query).await?.iter().map(|row| get(OP, row, "key")).collect()
-    }
-
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        const OP: &str = "purge";
-        let (store, arguments) = (&self.store, [Literal::Name(name), Literal::Token(token)]);
-        let (advance, purge) = (&store.statements.fence_advance, &store.statements.fence_purge);
-        let text = format!("{}; {}", advance.with(&arguments), purge.with(&arguments));
-        let run = async |session: &mut Session| session.run_to_commit(OP, &text).await;
-        let rows = store.with_session(OP, Does::Write, Purpose::Calls, store.give_up(), run).await;
-        self.verdict(OP, name, token, rows).await
     }
 }

@@ -21,10 +21,9 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-use leasehold_core::{
-    BackendError, Fenced, FencedStore, FencedValue, LeaseName, NameError, Stale, Token, async_trait,
-    refuse_fenced,
-};
+use leasehold_backend_common::fence::Change;
+use leasehold_backend_common::fenced_store;
+use leasehold_core::{BackendError, Fenced, FencedValue, LeaseName, NameError, Stale, Token};
 use redis::Value;
 
 use crate::SCHEME;
@@ -69,15 +68,20 @@ pub fn stale(error: &str, presented: Token) -> Option<Stale> {
     Some(Stale { presented, highest })
 }
 
+fenced_store!(RedisBackend, SCHEME);
+
 impl RedisBackend {
     async fn fenced(
         &self,
-        op: &'static str,
         name: &LeaseName,
         presented: Token,
-        key: &str,
-        value: &[u8],
+        change: Change,
     ) -> Result<Fenced, BackendError> {
+        let op = change.op();
+        let (key, value) = match change {
+            Change::Put { key, value } => (key, value),
+            Change::Advance | Change::Purge => (String::new(), Vec::new()),
+        };
         let keys = self.store.keys.of(name);
         let mut run = Request::new(&scripts::FENCE, 2, 6, value.len() + key.len() + 256);
         run.arg(keys.key(What::Mark))
@@ -101,26 +105,8 @@ impl RedisBackend {
     fn values_key(&self, name: &LeaseName) -> String {
         self.store.keys.of(name).key(What::Values)
     }
-}
 
-#[async_trait]
-impl FencedStore for RedisBackend {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fenced("advance", name, token, "", b"").await
-    }
-
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        refuse_fenced(SCHEME, key, value)?;
-        self.fenced("put", name, token, key, value).await
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+    async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         const OP: &str = "get";
         let mut command = redis::cmd("HGET");
         command.arg(self.values_key(name)).arg(key);
@@ -136,7 +122,7 @@ impl FencedStore for RedisBackend {
         }
     }
 
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+    async fn list_fenced(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "list";
         let mut command = redis::cmd("HKEYS");
         command.arg(self.values_key(name));
@@ -145,9 +131,5 @@ impl FencedStore for RedisBackend {
         keys.retain(|key| key.starts_with(prefix));
         keys.sort_unstable();
         Ok(keys)
-    }
-
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fenced("purge", name, token, "", b"").await
     }
 }

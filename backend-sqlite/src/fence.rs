@@ -10,10 +10,9 @@
 
 use std::sync::Arc;
 
-use leasehold_core::{
-    BackendError, ErrorKind, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait,
-    refuse_fenced,
-};
+use leasehold_backend_common::fence::Change;
+use leasehold_backend_common::fenced_store;
+use leasehold_core::{BackendError, ErrorKind, Fenced, FencedValue, LeaseName, Stale, Token};
 use sqlx::{Connection, Row as _, SqliteConnection};
 
 use crate::SCHEME;
@@ -120,7 +119,7 @@ pub async fn fence(
     advance(transaction, name, token).await.inspect_err(count)
 }
 
-/// Counts a rejection in a user's transaction. Those of [`FencedStore`] are counted by its callers.
+/// Counts a rejection in a user's transaction. Those of `FencedStore` are counted by its callers.
 fn count(error: &FenceError) {
     if matches!(error, FenceError::Stale(_)) {
         leasehold_core::metrics::fencing_rejected(SCHEME);
@@ -200,13 +199,6 @@ async fn put(
     Ok(())
 }
 
-/// What a fenced transaction of the store itself does after its token was accepted.
-enum Change {
-    Nothing,
-    Put { key: String, value: Vec<u8> },
-    Purge,
-}
-
 /// One transaction: the mark, then the change, tried until the file is not busy.
 async fn change(
     store: Arc<Store>,
@@ -250,7 +242,7 @@ async fn try_change(
 ) -> Result<(), FenceError> {
     let mut transaction = checkout.connection()?.begin_with("BEGIN IMMEDIATE").await?;
     match change {
-        Change::Nothing => advance(&mut transaction, name, token).await?,
+        Change::Advance => advance(&mut transaction, name, token).await?,
         Change::Put { key, value } => put(&mut transaction, name, key, value, token).await?,
         Change::Purge => {
             advance(&mut transaction, name, token).await?;
@@ -278,6 +270,8 @@ async fn try_forget(checkout: &mut Checkout, name: &LeaseName, mark: Token) -> R
     Ok(is_forgotten)
 }
 
+fenced_store!(SqliteBackend, SCHEME);
+
 impl SqliteBackend {
     /// See [`LeaseAdmin::forget_fenced`](leasehold_core::LeaseAdmin::forget_fenced).
     pub(crate) async fn forget(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
@@ -297,13 +291,8 @@ impl SqliteBackend {
         file.writer.run(OP, Driver::Io, job).await
     }
 
-    async fn fenced(
-        &self,
-        op: &'static str,
-        name: &LeaseName,
-        token: Token,
-        what: Change,
-    ) -> Result<Fenced, BackendError> {
+    async fn fenced(&self, name: &LeaseName, token: Token, what: Change) -> Result<Fenced, BackendError> {
+        let op = what.op();
         let file = self.store.file(op).await?;
         let (store, name) = (Arc::clone(&self.store), name.clone());
         let job = async move |checkout| change(store, checkout, op, name, token, what).await;
@@ -334,27 +323,8 @@ impl SqliteBackend {
         };
         rows.map_err(|e| e.with_name(name))
     }
-}
 
-#[async_trait]
-impl FencedStore for SqliteBackend {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fenced("advance", name, token, Change::Nothing).await
-    }
-
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        refuse_fenced(SCHEME, key, value)?;
-        let what = Change::Put { key: key.to_owned(), value: value.to_vec() };
-        self.fenced("put", name, token, what).await
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+    async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         let rows = self.fenced_rows("get", GET, name, key).await?;
         let Some(row) = rows.first() else { return Ok(None) };
         let token: i64 = row.try_get(1).map_err(|e| native("get", e))?;
@@ -364,12 +334,8 @@ impl FencedStore for SqliteBackend {
         Ok(Some(FencedValue { value, token }))
     }
 
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+    async fn list_fenced(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         let rows = self.fenced_rows("list", LIST, name, prefix).await?;
         rows.iter().map(|row| row.try_get(0).map_err(|e| native("list", e))).collect()
-    }
-
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fenced("purge", name, token, Change::Purge).await
     }
 }

@@ -13,10 +13,9 @@ mod multi;
 
 use std::time::Duration;
 
-use leasehold_core::{
-    BackendError, BootTime, Fenced, FencedStore, FencedValue, LeaseName, OwnerId, Stale, Token, async_trait,
-    refuse_fenced,
-};
+use leasehold_backend_common::fence::Change;
+use leasehold_backend_common::fenced_store;
+use leasehold_core::{BackendError, BootTime, Fenced, FencedValue, LeaseName, OwnerId, Stale, Token};
 use zookeeper_client::{Client, CreateMode, MultiWriteError, MultiWriter};
 
 pub use multi::{FenceError, fenced_multi};
@@ -59,24 +58,19 @@ enum Then<'a> {
     Delete(Vec<String>),
 }
 
-#[async_trait]
-impl FencedStore for ZkBackend {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.store.fenced("advance", name, token, || Then::Nothing).await
+fenced_store!(ZkBackend, SCHEME);
+
+impl ZkBackend {
+    async fn fenced(&self, name: &LeaseName, token: Token, change: Change) -> Result<Fenced, BackendError> {
+        let (store, op) = (&self.store, change.op());
+        match &change {
+            Change::Advance => store.fenced(op, name, token, || Then::Nothing).await,
+            Change::Put { key, value } => store.fenced(op, name, token, || Then::Put { key, value }).await,
+            Change::Purge => self.purge_fenced(name, token).await,
+        }
     }
 
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        refuse_fenced(SCHEME, key, value)?;
-        self.store.fenced("put", name, token, || Then::Put { key, value }).await
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
+    async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         const OP: &str = "get";
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
@@ -88,7 +82,7 @@ impl FencedStore for ZkBackend {
         Ok(Some(FencedValue { value, token }))
     }
 
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
+    async fn list_fenced(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "list";
         let store = &self.store;
         let give_up = store.link.give_up(Duration::MAX);
@@ -102,7 +96,7 @@ impl FencedStore for ZkBackend {
         Ok(keys)
     }
 
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
+    async fn purge_fenced(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
         const OP: &str = "purge";
         let store = &self.store;
         loop {
