@@ -119,6 +119,8 @@ enum Command {
     Completions(commands::completions::CompletionsArgs),
     /// Print the man page
     Man(commands::man::ManArgs),
+    /// Print the version, commit and features of this build
+    Version,
 }
 
 /// Runs the program on this process's arguments, with the stores of `registry`, and returns its exit code.
@@ -217,5 +219,6 @@ fn dispatch(cli: Cli, behind: Option<Behind>) -> Result<Ending, Failure> {
         Command::Explain(args) => commands::explain::run(&args),
         Command::Completions(args) => Ok(commands::completions::run(command(), &args)),
         Command::Man(args) => commands::man::run(command(), &args),
+        Command::Version => Ok(commands::version::run()),
     }
 }

@@ -27,4 +27,5 @@ pub(crate) mod step;
 pub(crate) mod supervise;
 pub(crate) mod timeline;
 pub(crate) mod top;
+pub(crate) mod version;
 pub(crate) mod watch;

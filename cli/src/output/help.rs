@@ -10,7 +10,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Observe leases", &["list", "inspect", "watch", "top", "history", "timeline", "periods"]),
     ("Manage holders", &["revoke", "force-release", "supervise", "limit", "reset-periods"]),
     ("Manage stores", &["init", "doctor", "conformance", "migrate", "epoch", "gc"]),
-    ("Reference", &["explain", "completions", "man"]),
+    ("Reference", &["explain", "completions", "man", "version"]),
 ];
 
 /// Arguments of example command lines. The first word is the subcommand whose help shows them.

@@ -29,6 +29,7 @@ mod stores;
 mod systemd;
 mod terminal;
 mod text;
+mod version;
 mod waiters;
 mod wallclock;
 mod watch;
