@@ -13,6 +13,7 @@ mod sabotage;
 
 mod crowd;
 mod dashboard;
+mod dist;
 mod doctor;
 mod failovers;
 mod history;

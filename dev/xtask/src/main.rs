@@ -7,6 +7,7 @@
 //! | `sim` | simulated runs of client, watchdog and locks, as many as wanted |
 //! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
 //! | `api` | lists the public API of a release |
+//! | `dist` | the release archive |
 //! | `bench` | the measurements, beside the raw client |
 //! | `overhead` | what metrics and tracing cost |
 //!
@@ -18,6 +19,7 @@ mod api;
 mod campaigns;
 mod cargo;
 mod client_cases;
+mod dist;
 mod docs;
 mod features;
 mod jobs;
@@ -46,7 +48,7 @@ Usage: cargo xtask COMMAND
   test [--full | --release | --all-setups] [--resume] [-p CRATE]... [PART...] [-- FILTER]
                       run the default tier, or the named parts
       --full          also run fault tests, chaos tests, mutants, a longer simulation and compatibility checks
-      --release       also check features, other platforms, rustdoc and packaging
+      --release       also check features, other platforms, rustdoc, packaging and the release archive
       --all-setups    also run clusters, secured servers and other server versions (dev/setups/README.md)
       --resume        continue an interrupted run with the same arguments and source
       -p CRATE        only the tests of this package or directory
@@ -59,6 +61,7 @@ Usage: cargo xtask COMMAND
                       simulated runs of client, watchdog and locks: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
   api RELEASE         write the listing of a release's public API, by version or commit (docs/compat.md)
+  dist                build the static release archive in target/dist; `test dist` also tests it
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
   bench --peers       compare with other lock libraries (needs Go, a JDK and Maven)
   bench --primitives  measure semaphores and shared locks; with --peers, beside other libraries
@@ -79,6 +82,7 @@ fn main() -> ExitCode {
         Some("test") => test::Options::parse(&rest).and_then(test::run),
         Some("campaigns") => campaigns::command(&rest),
         Some("api") => api::command(&rest),
+        Some("dist") => dist::command(&rest),
         Some("docs") => docs::command(&rest),
         Some("bench") if rest == ["--baseline"] => baseline(),
         Some("bench") if rest == ["--migration"] => measure("moving_speed::"),

@@ -38,6 +38,8 @@ const NEEDS: &[(&str, &str, Tier)] = &[
     ("wine", "wine64", Tier::Release),
     ("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-win32", Tier::Release),
     ("pip3", "python3-pip", Tier::Release),
+    ("musl-gcc", "musl-tools", Tier::Release),
+    ("buildah", "buildah", Tier::Release),
     ("nft", "nftables", Tier::AllSetups),
 ];
 
@@ -61,9 +63,24 @@ fn missing(tier: Tier) -> Vec<&'static str> {
 /// # Errors
 /// When something is missing and cannot be installed: the command to run.
 pub(crate) fn install(tier: Tier) -> Result<String, String> {
+    install_missing(&missing(tier), can_install())
+}
+
+/// Installs only what the release archive's build needs.
+///
+/// # Errors
+/// As [`install`].
+pub(crate) fn install_for_dist() -> Result<String, String> {
+    let mut packages = missing(Tier::Release);
+    packages.retain(|name| {
+        ["gcc", "libc6-dev", "libprotobuf-dev", "musl-tools", "protobuf-compiler"].contains(name)
+    });
+    install_missing(&packages, can_install())
+}
+
+fn can_install() -> bool {
     // The owner of /proc/self is the effective user.
-    let is_root = std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0);
-    install_missing(&missing(tier), is_root && exists(Path::new("apt-get")))
+    std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) && exists(Path::new("apt-get"))
 }
 
 /// Checks that the tests will find Kubernetes and MinIO, which they install on first use.
@@ -91,7 +108,7 @@ fn install_missing(packages: &[&str], can_install: bool) -> Result<String, Strin
     }
     let install = [&["install", "-y", "--no-install-recommends"], packages].concat();
     let remedy = format!(
-        "the tests need system packages that are missing. On Debian or Ubuntu, run:\n\n    \
+        "system packages are missing. On Debian or Ubuntu, run:\n\n    \
          sudo apt-get update && sudo apt-get {}\n\n\
          Elsewhere, install their equivalents; CONTRIBUTING.md says how to point the tests at them.",
         install.join(" ")

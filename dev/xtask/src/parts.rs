@@ -10,7 +10,9 @@ use crate::journal::Journal;
 use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::{MODEL, SHARED_FEATURES, Target, Targets};
-use crate::{api, campaigns, client_cases, docs, features, portable, promises, readme, releases, versions};
+use crate::{
+    api, campaigns, client_cases, dist, docs, features, portable, promises, readme, releases, versions,
+};
 
 /// One part of the test run.
 pub(crate) struct Part {
@@ -80,6 +82,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("portable", Tier::Release, 50, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
     part("rustdoc", Tier::Release, 15, rustdoc, "the API documentation builds without warnings"),
     part("packages", Tier::Release, 45, packages, "each crate builds from its own package"),
+    part("dist", Tier::Release, 120, dist, "the static binary passes the CLI's tests, and works in an empty root and in its image; needs rustup and micromamba"),
     part("endurance", Tier::AllSetups, 60, endurance, "each store far away, crowded, out of order and after many names; takes a filter; needs micromamba"),
     part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
@@ -126,7 +129,7 @@ impl Turn<'_> {
         ];
         let is_heavy = |job: &Job| {
             suites.iter().any(|suite| job.name.starts_with(suite))
-                || matches!(job.module(), "stock_servers" | "crowd" | "record_stores")
+                || matches!(job.module(), "stock_servers" | "crowd" | "record_stores" | "dist")
         };
         let (mut heavy, mut others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
         // The models have no deadlines, and use the processor time that the heavy jobs leave.
@@ -266,6 +269,32 @@ fn packages(turn: &Turn<'_>) -> Result<Done, String> {
         .with_kubernetes_version()
         .env("CARGO_TARGET_DIR", folder.to_string_lossy());
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("built".to_owned()))
+}
+
+/// The release archive, and the CLI's default tests on its program. Two long modules add Kubernetes, S3 and OpenTelemetry.
+fn dist(turn: &Turn<'_>) -> Result<Done, String> {
+    // These shift the clock or slow the disk with `LD_PRELOAD`, which a static program ignores.
+    const PRELOADING_MODULES: [&str; 2] = ["cli/it/waiters", "cli/it/wallclock"];
+    const PRELOADING_TESTS: [&str; 4] = [
+        "periods::a_calendar_job_runs_on_each_local_day_and_is_told_which",
+        "periods::a_key_is_forgotten_by_its_age",
+        "periods::a_midnight_job_that_starts_early_warns_or_runs_with_an_offset",
+        "periods::zones_with_one_name_and_other_rules_repeat_no_period",
+    ];
+    let program = dist::build(turn.mark, turn.until)?;
+    let cli = Turn { targets: &turn.targets.only(|target| target.folder == "cli"), ..*turn };
+    build_examples(&cli)?;
+    let mut jobs = cli.jobs(&cli.targets.only(|target| target.kind == "test"), Tier::Default)?;
+    jobs.retain(|job| match job.name.strip_prefix("cli/long/") {
+        Some(module) => matches!(module, "otel" | "record_stores"),
+        None => !PRELOADING_MODULES.contains(&job.name.as_str()),
+    });
+    jobs.extend(cli.ignored(|module| module == "dist")?);
+    for job in &mut jobs {
+        job.command.env(dist::FOLDER, dist::folder());
+        job.command.args(PRELOADING_TESTS.into_iter().flat_map(|test| ["--skip", test]));
+    }
+    dist::standing_in(&program, || turn.run_mixed(jobs))
 }
 
 fn api(turn: &Turn<'_>) -> Result<Done, String> {

@@ -109,7 +109,7 @@ pub(crate) fn run(options: Options) -> Outcome {
     if !on_conda_servers.is_empty()
         && parts
             .iter()
-            .any(|part| matches!(part.name, "long" | "campaigns" | "released" | "tls" | "endurance"))
+            .any(|part| matches!(part.name, "long" | "campaigns" | "released" | "tls" | "dist" | "endurance"))
     {
         needs::conda_servers()?;
     }
@@ -218,7 +218,7 @@ mod tests {
         );
         assert_eq!(
             names(&["--release"])[full.len()..],
-            ["features", "tls", "portable", "rustdoc", "packages"]
+            ["features", "tls", "portable", "rustdoc", "packages", "dist"]
         );
         assert_eq!(names(&["--all-setups", "--full"]).len(), PARTS.len());
         assert_eq!(names(&["-p", "cli", "--full"]), ["build", "tests", "doctests", "long"]);
