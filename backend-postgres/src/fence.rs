@@ -274,11 +274,8 @@ impl PostgresBackend {
             }
             Change::Purge => {
                 let arguments = [Literal::Name(name), Literal::Token(token)];
-                let text = format!(
-                    "{}; {}",
-                    advance.with(&arguments),
-                    store.statements.fence_purge.with(&arguments)
-                );
+                let purge = store.statements.fence_purge.with(&arguments);
+                let text = format!("{}; {purge}", advance.with(&arguments));
                 let run = async |session: &mut Session| session.run_to_commit(op, &text).await;
                 store.with_session(op, Does::Write, Purpose::Calls, store.give_up(), run).await
             }
