@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{BackendError, Effect, ErrorKind};
+use leasehold_core::{BackendError, Effect, ErrorKind, TokenError};
 
 /// Whether a call may change the store: only then can its outcome be unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +79,29 @@ impl Errors {
     /// The backend was closed before the call: [`ErrorKind::Closed`].
     pub fn closed(self, op: &'static str) -> BackendError {
         self.refused(op, ErrorKind::Closed, "the store was closed")
+    }
+
+    /// Others kept changing what the call had read, so each of its writes did nothing: [`ErrorKind::Unavailable`].
+    #[doc(hidden)]
+    pub fn busy(self, op: &'static str) -> BackendError {
+        let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
+        self.refused(op, ErrorKind::Unavailable, message)
+    }
+
+    /// No larger token exists, so nothing was granted: [`ErrorKind::TokenRegression`].
+    #[doc(hidden)]
+    pub fn exhausted(self, op: &'static str) -> BackendError {
+        self.refused(op, ErrorKind::TokenRegression, TokenError::NativeExhausted.to_string())
+    }
+
+    /// `what` was read, and leasehold did not write it: [`ErrorKind::Corrupt`]. `item` is the store's word for it.
+    #[doc(hidden)]
+    pub fn corrupt(self, op: &'static str, what: &str, item: &str) -> BackendError {
+        let message = format!(
+            "the {what} holds something that leasehold did not write, or a newer version did; it was left as \
+             it is. Inspect it, and delete the {item} if it is not needed"
+        );
+        self.refused(op, ErrorKind::Corrupt, message)
     }
 }
 

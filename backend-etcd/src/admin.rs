@@ -16,7 +16,7 @@ use crate::SCHEME;
 use crate::backend::EtcdBackend;
 use crate::conn::link::KEYS_MAX;
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{Does, OrError, busy};
+use crate::error::{Does, ERRORS, OrError};
 use crate::keys::end_of;
 use crate::lease::chunk::grant;
 use crate::lease::look::shown;
@@ -187,7 +187,7 @@ impl Store {
                 Ended::Instead(other) => return Ok(not_ours(other)),
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 
     /// Writes down who ends the grant and why, before it is ended: a holder that finds it gone finds the note.

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::SCHEME;
 use crate::conn::link::Link;
-use crate::error::{Does, OrError, exhausted};
+use crate::error::{Does, ERRORS, OrError};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
 use crate::lease::recent::RecentLease;
@@ -232,7 +232,7 @@ impl Found {
 pub(crate) fn found(op: &'static str, kv: &KeyValue) -> Result<Found, BackendError> {
     let record = KeyRecord::from_text(kv.value())
         .ok_or_else(|| corrupt(op, "key of the lease (PREFIX/lease/NAME)"))?;
-    let token = record.token(kv.create_revision()).map_err(|_| exhausted(op))?;
+    let token = record.token(kv.create_revision()).map_err(|_| ERRORS.exhausted(op))?;
     let (created, modified, lease) = (kv.create_revision(), kv.mod_revision(), kv.lease());
     Ok(Found { record, token, value: kv.value().to_vec(), created, modified, lease })
 }

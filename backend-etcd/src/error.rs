@@ -2,7 +2,7 @@
 
 use leasehold_backend_common::net::tls_trouble;
 use leasehold_backend_common::{Errors, one_line};
-use leasehold_core::{BackendError, Effect, ErrorKind, TokenError};
+use leasehold_core::{BackendError, Effect, ErrorKind};
 
 use crate::SCHEME;
 use crate::config::URLS;
@@ -25,7 +25,7 @@ pub(crate) fn is_full(error: &BackendError) -> bool {
 }
 
 /// What all stores say in the same words.
-const ERRORS: Errors = Errors::new(SCHEME);
+pub(crate) const ERRORS: Errors = Errors::new(SCHEME);
 
 /// Longest piece of the server's own words in a message.
 const SAID_MAX: usize = 160;
@@ -304,11 +304,6 @@ pub(crate) fn stopped(op: &'static str, does: Does) -> BackendError {
     ERRORS.stopped(op, does.common())
 }
 
-/// The backend was closed before the call.
-pub(crate) fn closed(op: &'static str) -> BackendError {
-    ERRORS.closed(op)
-}
-
 /// The backend was closed while an answer was waited for.
 pub(crate) fn cut_off(op: &'static str, does: Does) -> BackendError {
     ERRORS.cut_off(op, does.common())
@@ -331,18 +326,6 @@ pub(crate) fn other_cluster(
     BackendError::new(ErrorKind::ConfigInvalid, does.unanswered(), SCHEME, op, message)
 }
 
-/// Refused before anything was sent, or after a look that changed nothing.
-pub(crate) fn refused(op: &'static str, kind: ErrorKind, message: impl Into<String>) -> BackendError {
-    ERRORS.refused(op, kind, message)
-}
-
-/// Others changed the same keys again and again between our look and our write.
-pub(crate) fn busy(op: &'static str) -> BackendError {
-    // why: each write compared what was read, and did nothing.
-    let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
-    BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
-}
-
 /// The own wall clock lies too far ahead of the store's tokens, or where there are none, of its servers' clock.
 pub(crate) fn clock_ahead(op: &'static str, days: u64) -> BackendError {
     // why: refused after a look, before anything was written.
@@ -353,13 +336,6 @@ pub(crate) fn clock_ahead(op: &'static str, days: u64) -> BackendError {
          unused for that long, run: leasehold epoch raise"
     );
     BackendError::new(ErrorKind::ConfigInvalid, Effect::None, SCHEME, op, message)
-}
-
-/// No larger token exists.
-pub(crate) fn exhausted(op: &'static str) -> BackendError {
-    // why: refused before it was granted, or released again.
-    let message = TokenError::NativeExhausted.to_string();
-    BackendError::new(ErrorKind::TokenRegression, Effect::None, SCHEME, op, message)
 }
 
 #[cfg(test)]

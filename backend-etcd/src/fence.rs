@@ -34,7 +34,7 @@ pub use txn::{FenceError, fence_answer, fence_txn};
 use crate::SCHEME;
 use crate::backend::EtcdBackend;
 use crate::core::TRIES_MAX;
-use crate::error::{Does, busy};
+use crate::error::{Does, ERRORS};
 use crate::keys::{Keys, end_of};
 use crate::lease::record::{corrupt, digits, undigits};
 
@@ -103,7 +103,7 @@ impl EtcdBackend {
                 }
             };
         }
-        Err(busy(op).with_name(name))
+        Err(ERRORS.busy(op).with_name(name))
     }
 
     async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {

@@ -19,7 +19,7 @@ use crate::conn::link::Link;
 use crate::conn::pool::Pool;
 use crate::conn::reads::Read;
 use crate::conn::session::Session;
-use crate::error::{Failure, exhausted};
+use crate::error::{ERRORS, Failure};
 use crate::keys::{KEPT, Keys, NOTE, Place, Tag};
 use crate::lease::decide::Line;
 use crate::lease::known::Tokens;
@@ -67,7 +67,7 @@ impl Found {
     pub(crate) fn parse(op: &'static str, place: Place, text: &[u8], stat: &Stat) -> Result<Self, Failure> {
         let record = NodeRecord::from_text(text).ok_or_else(|| corrupt(op, "node of the holder"))?;
         let zxid = record.granted.unwrap_or(stat.czxid);
-        let token = record.meta.token(zxid).map_err(|_| exhausted(op))?;
+        let token = record.meta.token(zxid).map_err(|_| ERRORS.exhausted(op))?;
         Ok(Found { place, record, zxid, token, version: stat.version })
     }
 

@@ -1,15 +1,13 @@
 //! ZooKeeper's errors and what they mean: one table.
 
-use std::time::Duration;
-
 pub(crate) use leasehold_backend_common::Does;
 use leasehold_backend_common::Errors;
-use leasehold_core::{BackendError, Effect, ErrorKind, TokenError};
+use leasehold_core::{BackendError, Effect, ErrorKind};
 use zookeeper_client::Error;
 
 use crate::SCHEME;
 
-const ERRORS: Errors = Errors::new(SCHEME);
+pub(crate) const ERRORS: Errors = Errors::new(SCHEME);
 
 /// Why a call has no result.
 #[derive(Clone, Debug)]
@@ -147,7 +145,7 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
 /// The servers refuse the user and password that were given.
 pub(crate) fn login_refused(op: &'static str) -> BackendError {
     let message = "the servers refuse digest authentication. They may require SASL (Kerberos, DIGEST-MD5), which is not supported: allow the digest scheme in enforce.auth.schemes";
-    refused(op, ErrorKind::PermissionDenied, message)
+    ERRORS.refused(op, ErrorKind::PermissionDenied, message)
 }
 
 /// The session that a call needs is over.
@@ -158,37 +156,10 @@ pub(crate) fn session_over(op: &'static str) -> BackendError {
     BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
 }
 
-/// The call's own time limit passed.
-pub(crate) fn timed_out(op: &'static str, does: Does, after: Duration) -> BackendError {
-    ERRORS.timed_out(op, does, after)
-}
-
 /// An answer that the client cannot read.
 pub(crate) fn unreadable(op: &'static str, does: Does) -> BackendError {
     let message = "the response is invalid: is this a ZooKeeper server of version 3.6 or later?";
     BackendError::new(ErrorKind::Other, does.unanswered(), SCHEME, op, message)
-}
-
-/// The watchdog stopped while an answer was waited for.
-pub(crate) fn stopped(op: &'static str, does: Does) -> BackendError {
-    ERRORS.stopped(op, does)
-}
-
-/// The backend was closed.
-pub(crate) fn closed(op: &'static str) -> BackendError {
-    ERRORS.closed(op)
-}
-
-/// Refused before anything was sent, or after a look that changed nothing.
-pub(crate) fn refused(op: &'static str, kind: ErrorKind, message: impl Into<String>) -> BackendError {
-    ERRORS.refused(op, kind, message)
-}
-
-/// Others changed the same nodes again and again between our look and our write.
-pub(crate) fn busy(op: &'static str) -> BackendError {
-    // why: each write compared what was read, or was taken back.
-    let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
-    BackendError::new(ErrorKind::Unavailable, Effect::None, SCHEME, op, message)
 }
 
 /// An error, which names the right that this login lacks where that is why.
@@ -204,14 +175,7 @@ pub(crate) fn lacks(op: &'static str, rights: &str) -> BackendError {
          the root's ACL; its digest entries only if their creator has the admin permission on the root \
          (cdrwa)"
     );
-    refused(op, ErrorKind::PermissionDenied, message)
-}
-
-/// No larger token exists.
-pub(crate) fn exhausted(op: &'static str) -> BackendError {
-    // why: refused before it was granted, or released again.
-    let message = TokenError::NativeExhausted.to_string();
-    BackendError::new(ErrorKind::TokenRegression, Effect::None, SCHEME, op, message)
+    ERRORS.refused(op, ErrorKind::PermissionDenied, message)
 }
 
 #[cfg(test)]
@@ -242,6 +206,6 @@ mod tests {
         let broken = Error::UnmarshalError { entity: "answer", reason: &"too short" };
         let read = native("inspect", Does::Read, broken).into_error("inspect");
         assert!(read.is_retryable() && read.effect() == Effect::None, "one frame ends no wait: {read}");
-        assert_eq!(timed_out("renew", Does::Write, Duration::ZERO).kind(), Timeout);
+        assert_eq!(ERRORS.timed_out("renew", Does::Write, std::time::Duration::ZERO).kind(), Timeout);
     }
 }

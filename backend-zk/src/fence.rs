@@ -24,7 +24,7 @@ use crate::SCHEME;
 use crate::backend::ZkBackend;
 use crate::conn::reads::{Get, Read};
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{Does, Failure, OrError, busy};
+use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::lease::record::{corrupt, digits, undigits};
 
 /// Values deleted in one transaction: few enough for the servers' limit of a request.
@@ -172,7 +172,7 @@ impl Store {
             }
             guess = Some(path);
         }
-        Err(busy(op).with_name(name))
+        Err(ERRORS.busy(op).with_name(name))
     }
 
     /// Moves the mark and does `then` in one transaction, or tells the highest token.
@@ -212,7 +212,7 @@ impl Store {
                 Err(failure) => return Err(failure.into_error(op).with_name(name)),
             }
         }
-        Err(busy(op).with_name(name))
+        Err(ERRORS.busy(op).with_name(name))
     }
 
     /// Deletes a name's mark and values if the mark is `token`. More values than fit into one transaction are left alone.
@@ -243,7 +243,7 @@ impl Store {
                 Err(failure) => return Err(failure.into_error(OP)),
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 
     /// The first mark of a name, under a name that no mark ever had.

@@ -15,7 +15,7 @@ use crate::conn::login::logins;
 use crate::conn::pool::Pool;
 use crate::conn::session::Slack;
 use crate::core::Store;
-use crate::error::{Does, Failure, OrError, lacks, refused};
+use crate::error::{Does, ERRORS, Failure, OrError, lacks};
 use crate::keys::Keys;
 use crate::lease::bounds::recheck;
 use crate::lease::known::Tokens;
@@ -225,7 +225,7 @@ fn bounded(
              leases with a tick of {tick:?}: raise maxSessionTimeout, or give the servers' tickTime in the \
              URL (tick=…)"
         );
-        return Err(refused("connect", ErrorKind::ConfigInvalid, message));
+        return Err(ERRORS.refused("connect", ErrorKind::ConfigInvalid, message));
     }
     Ok(profile)
 }

@@ -8,7 +8,7 @@ use leasehold_core::{BackendError, Inspection, LeaseName, Observe, Watcher, asyn
 use crate::backend::ZkBackend;
 use crate::conn::reads::{Get, Read};
 use crate::core::{Found, Occupant, Store, TRIES_MAX};
-use crate::error::{Failure, OrError, busy};
+use crate::error::{ERRORS, Failure, OrError};
 use crate::keys::KEPT;
 use crate::lease::decide::Line;
 use crate::wait::watcher::ZkWatcher;
@@ -78,6 +78,6 @@ impl Store {
                 return try_join_all(inspecting).await;
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 }

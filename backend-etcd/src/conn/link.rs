@@ -48,8 +48,8 @@ use tokio::sync::Semaphore;
 use crate::EtcdConfig;
 use crate::conn::members::{Conn, HUNG_AFTER, Members};
 use crate::error::{
-    Does, Failure, OrError, closed, cut_off, is_away, is_stale_login, native, other_cluster, refused,
-    stopped, timed_out,
+    Does, ERRORS, Failure, OrError, cut_off, is_away, is_stale_login, native, other_cluster, stopped,
+    timed_out,
 };
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
@@ -143,7 +143,7 @@ impl Link {
     }
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
-        if self.is_closed() { Err(closed(op)) } else { Ok(()) }
+        if self.is_closed() { Err(ERRORS.closed(op)) } else { Ok(()) }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -289,7 +289,7 @@ impl Link {
         send: impl Fn(&Arc<Conn>) -> F + Send + Sync,
     ) -> Result<Answered<T>, Failure> {
         self.refuse_closed(op)?;
-        let mut conn = self.members.current().ok_or_else(|| closed(op))?;
+        let mut conn = self.members.current().ok_or_else(|| ERRORS.closed(op))?;
         self.calls.fetch_add(1, Ordering::Relaxed);
         let (started, give_up) = (self.now(), self.members.pace.deadline(give_up));
         let mut copies = Copies { link: self, conn: Arc::clone(&conn), sent: started, is_open: true };
@@ -369,14 +369,14 @@ impl Link {
                 }
                 Next::Moved => {
                     let Some(current) = self.members.current() else {
-                        let error = if flights.is_empty() { closed(op) } else { cut_off(op, does) };
+                        let error = if flights.is_empty() { ERRORS.closed(op) } else { cut_off(op, does) };
                         return Err(unsettled(error.into(), unknown));
                     };
                     if current.id == conn.id {
                         // Nobody else answers.
                         if flights.is_empty() {
                             copies.is_open = false;
-                            let failure = failed.take().unwrap_or_else(|| closed(op).into());
+                            let failure = failed.take().unwrap_or_else(|| ERRORS.closed(op).into());
                             return Err(unsettled(failure, unknown));
                         }
                         failed = None;
@@ -435,7 +435,7 @@ fn refusal_of_a_copy(op: &'static str, does: Does, failure: Failure, unknown: bo
         Failure::LeaseGone if unknown && does != Does::Read => {
             let message =
                 "the request was resent, and its etcd lease has expired since the first copy; retry it";
-            refused(op, ErrorKind::Unavailable, message).with_unknown_effect().into()
+            ERRORS.refused(op, ErrorKind::Unavailable, message).with_unknown_effect().into()
         }
         failure => unsettled(failure, unknown),
     }

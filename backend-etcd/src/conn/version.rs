@@ -2,7 +2,7 @@
 
 use leasehold_core::{BackendError, ErrorKind};
 
-use crate::error::refused;
+use crate::error::ERRORS;
 
 /// The oldest version that the suite runs on.
 const OLDEST: (u32, u32) = (3, 4);
@@ -17,5 +17,5 @@ pub(crate) fn check(op: &'static str, version: &str) -> Result<(), BackendError>
         "the server is etcd {major}.{minor}, and leasehold needs {}.{} or later: update it",
         OLDEST.0, OLDEST.1
     );
-    Err(refused(op, ErrorKind::ConfigInvalid, message))
+    Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
 }

@@ -14,7 +14,7 @@ use leasehold_core::{
 
 use crate::SCHEME;
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{Failure, busy, exhausted, refused};
+use crate::error::{ERRORS, Failure};
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{Fresh, Seat, seconds};
 use crate::lease::record::KeyRecord;
@@ -107,7 +107,7 @@ impl Store {
             }
             let known = self.tokens.known(&self.link, OP, request.token_floor, give_up).await?;
             if known.meta.is_sealed() {
-                return Err(exhausted(OP));
+                return Err(ERRORS.exhausted(OP));
             }
             let (before, probe) = (self.tokens.seen(), self.tokens.key());
             let (carrier, mut anchor, ttl) = if request.is_joint {
@@ -130,7 +130,9 @@ impl Store {
                         self.table.end_now(&request.owner, self.link.now());
                         let message = "the store was restored from a backup during the call, so the grant was \
                              withdrawn. Retry";
-                        return Err(refused(OP, ErrorKind::Unavailable, message).with_unknown_effect());
+                        return Err(ERRORS
+                            .refused(OP, ErrorKind::Unavailable, message)
+                            .with_unknown_effect());
                     }
                     let mut grant = Grant::of(request, token);
                     (grant.anchor, grant.ttl) = (anchor, ttl);
@@ -147,7 +149,7 @@ impl Store {
                     if sight.meta.as_deref() == Some(known.meta.to_text(SCHEME).as_bytes()) {
                         let message =
                             "this owner was released before its attempt arrived; nothing was granted";
-                        return Err(refused(OP, ErrorKind::Other, message));
+                        return Err(ERRORS.refused(OP, ErrorKind::Other, message));
                     }
                     // Epoch or base were changed.
                     self.tokens.doubt();
@@ -156,7 +158,7 @@ impl Store {
                 Tried::LeaseGone => self.tokens.doubt(),
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 
     /// The answer to an attempt that something stands against; none when nothing does.
@@ -180,7 +182,7 @@ impl Store {
                 self.places.remove(owner);
                 let message = "the queue entry for this name was not kept alive in time and expired; nothing was \
                      granted. Retry to join the end of the queue";
-                Err(refused(OP, ErrorKind::Unavailable, message))
+                Err(ERRORS.refused(OP, ErrorKind::Unavailable, message))
             }
         }
     }
@@ -254,7 +256,7 @@ impl Store {
                 Err(_) => {
                     // Taken back by the sweeper, at once.
                     self.table.end_now(&request.owner, link.now());
-                    Err(exhausted(OP).with_unknown_effect())
+                    Err(ERRORS.exhausted(OP).with_unknown_effect())
                 }
             };
         }

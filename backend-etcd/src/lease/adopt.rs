@@ -11,7 +11,7 @@ use etcd_client::{PutOptions, Txn, TxnOp};
 use leasehold_core::{BackendError, BootTime, Claim, Effect, LostCause, Token};
 
 use crate::core::{Found, Store, TRIES_MAX};
-use crate::error::{Does, Failure, busy};
+use crate::error::{Does, ERRORS, Failure};
 use crate::lease::chunk::Fresh;
 use crate::lease::record::{KeyRecord, is_same};
 use crate::lease::table::{Entry, Held, Moving};
@@ -68,7 +68,7 @@ impl Store {
                         continue;
                     }
                     let modified = answered.value.header().map_or(0, |header| header.revision());
-                    let Some(seat) = moving.arrived() else { return Err(busy(op)) };
+                    let Some(seat) = moving.arrived() else { return Err(ERRORS.busy(op)) };
                     let name = claim.name.clone();
                     let revisions = (mine.created, modified);
                     let entry = Entry::new(name, key, text.as_bytes(), revisions, seat, anchor + ttl);
@@ -89,7 +89,7 @@ impl Store {
                 Err(Failure::Error(error)) => return Err(error),
             }
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 
     /// Puts one transaction's worth of grants on leases of their ttl that were kept alive `since` that moment, all or none. Returns

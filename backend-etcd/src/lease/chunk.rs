@@ -42,7 +42,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::conn::link::{Headed, KEYS_MAX, Link, finish};
 use crate::conn::members::HUNG_AFTER;
-use crate::error::{Does, Failure, OrError, refused, timed_out};
+use crate::error::{Does, ERRORS, Failure, OrError, timed_out};
 use crate::lease::proxy;
 
 /// One etcd lease, and who is on it.
@@ -303,7 +303,7 @@ impl Chunk {
             Ok(_) if link.members.is_proxied() => {
                 let message =
                     "the keep-alive failed over to a gRPC proxy, whose answer proves nothing; retry it";
-                Err(refused(op, ErrorKind::Unavailable, message).into())
+                Err(ERRORS.refused(op, ErrorKind::Unavailable, message).into())
             }
             Ok(Opened { stream, answer: Some(answer), sent }) if answer.ttl() > 0 => {
                 if let Ok(permit) = Arc::clone(&link.streams).try_acquire_owned() {
@@ -317,7 +317,7 @@ impl Chunk {
             Ok(Opened { answer: Some(_), .. }) | Err(Failure::LeaseGone) => Err(self.gone()),
             Ok(Opened { answer: None, .. }) => {
                 let message = "the server ended the keep-alive stream; the client reopens it";
-                Err(refused(op, ErrorKind::Unavailable, message).into())
+                Err(ERRORS.refused(op, ErrorKind::Unavailable, message).into())
             }
             Err(failure) => Err(failure),
         }
@@ -541,7 +541,7 @@ async fn join_later(
         }
     }
     let chunk = make(link, op, ttl_s, give_up).await?;
-    let no_seat = || refused(op, ErrorKind::Other, "a new etcd lease has no room");
+    let no_seat = || ERRORS.refused(op, ErrorKind::Other, "a new etcd lease has no room");
     let seat = chunk.sit().ok_or_else(no_seat)?;
     chunks.push(chunk);
     Ok(seat)
@@ -585,7 +585,7 @@ pub(crate) async fn grant(
     let given = u64::try_from(made.ttl()).unwrap_or(0);
     if given < ttl_s {
         let message = format!("the server gave a lease of {given} s where {ttl_s} s were asked for");
-        return Err(refused(op, ErrorKind::Other, message));
+        return Err(ERRORS.refused(op, ErrorKind::Other, message));
     }
     Ok((made.id(), Duration::from_secs(given)))
 }

@@ -10,7 +10,7 @@ use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Effect, Grant
 
 use crate::backend::EtcdBackend;
 use crate::core::{Store, TRIES_MAX};
-use crate::error::busy;
+use crate::error::ERRORS;
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{grant, seconds};
 use crate::lease::record::KeyRecord;
@@ -80,6 +80,6 @@ impl Store {
             }
         }
         // The last write may have been applied by an earlier copy.
-        Err(busy(OP).with_unknown_effect())
+        Err(ERRORS.busy(OP).with_unknown_effect())
     }
 }

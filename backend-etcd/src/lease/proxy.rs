@@ -13,7 +13,7 @@ use std::time::Duration;
 use leasehold_core::{BootTime, ErrorKind};
 
 use crate::conn::link::{Link, finish};
-use crate::error::{Does, Failure, refused};
+use crate::error::{Does, ERRORS, Failure};
 
 /// The proxy's half second, and as much again for the servers.
 const TRIGGER_WITHIN: Duration = Duration::from_secs(1);
@@ -53,7 +53,7 @@ pub(crate) async fn keep_alive(
     // The leader rounds down. A member that has just lost its leadership reports more than the ttl.
     let Some(anchor) = granted.checked_sub(left).filter(|_| is_triggered).map(|age| asked - age) else {
         let message = "the gRPC proxy did not renew the lease in time; retry it";
-        return Err(refused(op, ErrorKind::Unavailable, message).into());
+        return Err(ERRORS.refused(op, ErrorKind::Unavailable, message).into());
     };
     Ok(Evidence { asked, anchor, term: answer.header().map_or(0, |header| header.raft_term()) })
 }

@@ -3,9 +3,9 @@
 use etcd_client::{Compare, CompareOp};
 pub(crate) use leasehold_backend_common::records::{HEADROOM, Meta, Note, digits, undigits};
 use leasehold_backend_common::records::{fields, numbers};
-use leasehold_core::{BackendError, Effect, ErrorKind, HolderInfo, HolderView, OwnerId, Token, TokenError};
+use leasehold_core::{BackendError, ErrorKind, HolderInfo, HolderView, OwnerId, Token, TokenError};
 
-use crate::SCHEME;
+use crate::error::ERRORS;
 
 /// The first lines tell what it is, and its version.
 const LEASE: &str = "leasehold-etcd lease 1";
@@ -59,24 +59,16 @@ impl KeyRecord {
 
 /// The key of the tokens holds what leasehold did not write. Other words than [`corrupt`]: the epoch goes with it.
 pub(crate) fn corrupt_meta(op: &'static str) -> BackendError {
-    // why: it was read, and nothing was written.
-    let effect = Effect::None;
     let message = "the key PREFIX/meta, from which tokens are made, holds something that leasehold did not write, or \
          a newer version did; nothing was granted. Restore its last good value. Do not just delete it: it \
          holds the epoch, and tokens would restart below those already granted. If the value is lost, \
          delete the key and run leasehold epoch raise until the epoch is larger than it ever was";
-    BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
+    ERRORS.refused(op, ErrorKind::Corrupt, message)
 }
 
 /// What leasehold did not write.
 pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
-    // why: it was read, and nothing was written.
-    let effect = Effect::None;
-    let message = format!(
-        "the {what} holds something that leasehold did not write, or a newer version did; it was left as \
-         it is. Inspect it, and delete the key if it is not needed"
-    );
-    BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
+    ERRORS.corrupt(op, what, "key")
 }
 
 /// That a key holds this record, as it was last written at this revision. The revision alone would not do: it comes

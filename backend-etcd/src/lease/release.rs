@@ -19,7 +19,7 @@ use leasehold_core::{
 };
 
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{OrError, busy, is_full, refused};
+use crate::error::{ERRORS, OrError, is_full};
 use crate::lease::chunk::{grant, revoke, seconds};
 use crate::lease::record::is_same;
 use crate::wait::line::removal;
@@ -127,7 +127,7 @@ impl Store {
                 Ended::Instead(other) | Ended::Unclear(other) => return Ok(not_ours(other)),
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 
     /// Whether a forced release has left its note for this grant.
@@ -229,7 +229,7 @@ impl Store {
 pub(crate) fn maybe_kept(op: &'static str) -> BackendError {
     let message = "the request was resent and the grant has ended, but it is unknown whether the name was kept in \
          between; this call does not keep it now. Inspect the name";
-    refused(op, ErrorKind::Unavailable, message).with_unknown_effect()
+    ERRORS.refused(op, ErrorKind::Unavailable, message).with_unknown_effect()
 }
 
 /// The answer to a release whose grant is not there.

@@ -10,7 +10,7 @@ use leasehold_backend_common::task::slept_until;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 
 use crate::core::{Store, TRIES_MAX};
-use crate::error::busy;
+use crate::error::ERRORS;
 use crate::lease::record::is_same;
 use crate::lease::release::Ended;
 use crate::lease::table::{Due, Table};
@@ -114,6 +114,6 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 }

@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use crate::SCHEME;
 use crate::conn::date::servers_clock;
 use crate::conn::link::Link;
-use crate::error::{Does, OrError, busy, clock_ahead, exhausted};
+use crate::error::{Does, ERRORS, OrError, clock_ahead};
 use crate::lease::record::{HEADROOM, Meta, corrupt_meta, is_same};
 
 /// How far tokens may lie behind the wall clock before the base is lifted.
@@ -244,7 +244,7 @@ impl Tokens {
                 // Above all that was seen of the other history.
                 by_clock.base = by_clock.base.max(highest.saturating_sub(counted));
             }
-            let lifted = change(by_clock, counted).ok_or_else(|| exhausted(op))?;
+            let lifted = change(by_clock, counted).ok_or_else(|| ERRORS.exhausted(op))?;
             let modified = found.map_or(0, |(_, modified)| modified);
             if found.is_some() && lifted == meta {
                 let known = Known { meta, modified, revision };
@@ -280,7 +280,7 @@ impl Tokens {
                 return Ok(known);
             }
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 }
 

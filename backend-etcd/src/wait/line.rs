@@ -31,7 +31,7 @@ use leasehold_core::{
 
 use crate::conn::link::backlog::Applied;
 use crate::core::{Found, Store, TRIES_MAX, found};
-use crate::error::{Does, Failure, OrError, busy, refused};
+use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::keys::tag;
 use crate::lease::chunk::{Fresh, seconds};
 use crate::wait::places::{Before, Place, Position};
@@ -255,7 +255,7 @@ impl Store {
             let Some(existing) = existing else {
                 self.places.remove(owner);
                 let message = "this owner was released before its queue entry was created";
-                return Err(refused(op, ErrorKind::Other, message));
+                return Err(ERRORS.refused(op, ErrorKind::Other, message));
             };
             let created = existing.create_revision();
             let is_from_this_request =
@@ -268,7 +268,7 @@ impl Store {
             self.places.remove(owner);
             self.unstand(op, owner, &Place { created, ..place }, give_up).await?;
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 
     /// Deletes a place.

@@ -40,7 +40,7 @@ use tokio::task::JoinHandle;
 use crate::conn::members::Members;
 use crate::conn::watch::{ends_record, open_watch};
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{OrError, refused};
+use crate::error::{ERRORS, OrError};
 use crate::wait::places::{Before, Place, Position};
 
 const OP: &str = "waiter";
@@ -137,7 +137,7 @@ impl EtcdWaiter {
                 return Ok(false);
             }
         }
-        Err(refused(
+        Err(ERRORS.refused(
             OP,
             ErrorKind::Unavailable,
             "the servers did not set up the watch on the preceding queue entry",

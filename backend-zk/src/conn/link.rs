@@ -39,7 +39,7 @@ use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 use crate::conn::login::logins;
 use crate::conn::relay::Relay;
 use crate::conn::servers::{Health, Whose, full, health_of, is_near_limit, refusal};
-use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
+use crate::error::{Does, ERRORS, Failure, login_refused, native, unreadable};
 use crate::{SCHEME, ZkConfig};
 
 /// What errors call the making of a store.
@@ -123,7 +123,7 @@ impl Link {
     }
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
-        if self.is_closed() { Err(closed(op)) } else { Ok(()) }
+        if self.is_closed() { Err(ERRORS.closed(op)) } else { Ok(()) }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -202,12 +202,12 @@ impl Link {
                 let now = self.now();
                 // Sleeps end early only when the watchdog has stopped.
                 let error = if now < give_up {
-                    stopped(op, does)
+                    ERRORS.stopped(op, does)
                 } else if op == CONNECT {
                     // Its steps have one limit, which the user set. No lease depends on what they write.
-                    timed_out(op, Does::Read, self.config.connect_timeout)
+                    ERRORS.timed_out(op, Does::Read, self.config.connect_timeout)
                 } else {
-                    timed_out(op, does, now.since(started))
+                    ERRORS.timed_out(op, does, now.since(started))
                 };
                 Err(error.into())
             }
@@ -237,7 +237,7 @@ impl Link {
         let give_up = give_up.max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
         loop {
             if self.now() >= give_up {
-                let late = || timed_out(op, Does::Read, self.config.connect_timeout);
+                let late = || ERRORS.timed_out(op, Does::Read, self.config.connect_timeout);
                 return Err(full_backoff.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
             let began = self.now();
@@ -267,7 +267,7 @@ impl Link {
                 Some(Some(Err(error))) => error,
                 None if self.now() >= give_up => continue,
                 // The watchdog has stopped, or its I/O runtime is gone.
-                None | Some(None) => return Err(stopped(op, Does::Read)),
+                None | Some(None) => return Err(ERRORS.stopped(op, Does::Read)),
             };
             if matches!(error, zookeeper_client::Error::AuthFailed)
                 && self.config.user.is_some()

@@ -17,7 +17,7 @@ use zookeeper_client::Client;
 use crate::SCHEME;
 use crate::conn::link::{Link, Wanted};
 use crate::conn::session::{Key, Session, Slack, too_short};
-use crate::error::{Does, refused, stopped};
+use crate::error::{Does, ERRORS};
 
 /// Most sessions at a time: each is a connection, and a server takes only so many of a host.
 const CLASSES_MAX: usize = 64;
@@ -132,7 +132,7 @@ impl Pool {
                     "this client has {CLASSES_MAX} sessions already, one for each ttl and for each {} KiB of node paths (jute.maxbuffer): use fewer ttls, fewer leases or shorter names",
                     PATH_BYTES_MAX / 1024
                 );
-                return Err(refused(op, ErrorKind::Unavailable, message));
+                return Err(ERRORS.refused(op, ErrorKind::Unavailable, message));
             }
         }
         Ok(Arc::clone(classes.entry(key).or_default()))
@@ -241,8 +241,11 @@ impl Pool {
         // On the I/O thread: a caller that is not polled any more would keep the session from everybody.
         let making = class.make(Arc::clone(link), op, key, ttl, self.slack, give_up);
         // An error means that the I/O runtime is gone.
-        let made =
-            link.pace.follow(link.context.io().spawn(making)).await.map_err(|_| stopped(op, Does::Read))?;
+        let made = link
+            .pace
+            .follow(link.context.io().spawn(making))
+            .await
+            .map_err(|_| ERRORS.stopped(op, Does::Read))?;
         if self.borrowable().is_some() {
             drop(self.take_control());
         }

@@ -29,7 +29,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 
 use crate::config::PARAMS;
-use crate::error::{refused, stopped};
+use crate::error::ERRORS;
 use crate::sys::peer::{self, Whose, whose};
 use crate::{ZkConfig, error::Does};
 
@@ -49,19 +49,19 @@ impl Relay {
     pub(crate) async fn start(config: &ZkConfig, context: &BackendContext) -> Result<Self, BackendError> {
         if !peer::IS_SUPPORTED {
             let message = "TLS to ZooKeeper (zks://) is supported only on Linux: connect with zk:// through a TLS tunnel, or use another store";
-            return Err(refused(OP, ErrorKind::ConfigInvalid, message));
+            return Err(ERRORS.refused(OP, ErrorKind::ConfigInvalid, message));
         }
         let trouble = Arc::new(Mutex::new(None));
         let mut relay = Relay { addrs: Vec::new(), listening: Vec::new(), trouble: Arc::clone(&trouble) };
         for endpoint in &config.endpoints {
             let transport = Transport::tls(&PARAMS, SCHEMES, &endpoint.host, endpoint.port, &config.tls)?;
             let binding = context.io().spawn(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-            let bound = binding.await.map_err(|_| stopped(OP, Does::Read))?;
+            let bound = binding.await.map_err(|_| ERRORS.stopped(OP, Does::Read))?;
             let listener = bound.and_then(|listener| Ok((listener.local_addr()?, listener)));
             let (addr, listener) = listener.map_err(|error| {
                 let message =
                     format!("no port of the loopback interface is to be had for TLS ({})", error.kind());
-                refused(OP, ErrorKind::Unavailable, message).with_source(error)
+                ERRORS.refused(OP, ErrorKind::Unavailable, message).with_source(error)
             })?;
             let limit = config.op_timeout;
             let served = serve(listener, addr, transport, context.clone(), limit, Arc::clone(&trouble));
@@ -112,7 +112,7 @@ async fn serve(
                 Whose::Ours => pass(&mut client, &transport, &context, limit).await.err(),
                 Whose::Anothers => {
                     let message = "a connection to the TLS relay of this process does not belong to it: is /proc there?";
-                    Some(refused(OP, ErrorKind::PermissionDenied, message))
+                    Some(ERRORS.refused(OP, ErrorKind::PermissionDenied, message))
                 }
                 // It says nothing of the server.
                 Whose::Gone => return,

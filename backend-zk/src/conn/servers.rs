@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::ZkConfig;
-use crate::error::refused;
+use crate::error::ERRORS;
 use crate::sys::sockets::{established, own_inodes};
 
 /// A reply to `srvr` is a few hundred bytes.
@@ -110,7 +110,7 @@ pub(crate) enum Whose {
 /// The error for a host at its connection limit.
 pub(crate) fn full(op: &'static str) -> BackendError {
     let message = "the server's connection limit for this host is reached (maxClientCnxns, 60 by default): run fewer clients here, or raise the limit and give its value as max_client_cnxns in the URL";
-    refused(op, ErrorKind::Unavailable, message).with_connection_limit()
+    ERRORS.refused(op, ErrorKind::Unavailable, message).with_connection_limit()
 }
 
 /// The error for servers that are reachable and give no session; none if no server is reachable.
@@ -124,5 +124,5 @@ pub(crate) fn refusal(op: &'static str, health: &[Health]) -> Option<BackendErro
     } else {
         return None;
     };
-    Some(refused(op, ErrorKind::Unavailable, message))
+    Some(ERRORS.refused(op, ErrorKind::Unavailable, message))
 }

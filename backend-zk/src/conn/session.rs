@@ -32,7 +32,7 @@ use zookeeper_client::Client;
 
 use crate::conn::deletes::Deletes;
 use crate::conn::link::Link;
-use crate::error::{Does, Failure, refused, stopped};
+use crate::error::{Does, ERRORS, Failure};
 use crate::keys::Keys;
 
 /// Longest silence of a client on an ensemble: each session is longer by it, so that a name is free so much later when
@@ -285,7 +285,7 @@ impl Session {
         match link.context.io().spawn(beating).await {
             Ok(beat) => beat,
             // The I/O runtime is gone.
-            Err(_) => Err(stopped(op, Does::Write).into()),
+            Err(_) => Err(ERRORS.stopped(op, Does::Write).into()),
         }
     }
 
@@ -352,7 +352,7 @@ pub(crate) fn too_short(op: &'static str, given: Duration, asked: Duration) -> F
         "the server granted a session timeout of {given:?} instead of {asked:?}: its bounds differ from \
          those of the first server contacted (minSessionTimeout, maxSessionTimeout)"
     );
-    refused(op, ErrorKind::ConfigInvalid, message).into()
+    ERRORS.refused(op, ErrorKind::ConfigInvalid, message).into()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::conn::pool::{Seat, millis};
 use crate::conn::reads::Read;
 use crate::conn::session::Session;
 use crate::core::{Occupant, Store, TRIES_MAX};
-use crate::error::{Does, Failure, OrError, busy, exhausted, refused};
+use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::keys::{Place, Tag};
 use crate::lease::calls::Ending;
 use crate::lease::decide::{Decision, Line};
@@ -131,8 +131,8 @@ impl Store {
         // One after the other had it, each time that we looked.
         match met_others {
             true => Ok(Attempt::Held(Contention::default())),
-            false if session_ended => Err(busy(OP).with_unknown_effect()),
-            false => Err(busy(OP)),
+            false if session_ended => Err(ERRORS.busy(OP).with_unknown_effect()),
+            false => Err(ERRORS.busy(OP)),
         }
     }
 
@@ -300,7 +300,7 @@ impl Store {
             self.take_back(made.entry, give_up).await?;
             self.outdated(op, made.known, made.seen.as_ref(), give_up).await?;
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 
     /// Makes the node, with the list and `meta` behind it; none when the session ended, and with it whatever it made.
@@ -315,7 +315,7 @@ impl Store {
         let (name, tag) = (&request.name, asking.tag);
         let known = self.known(op, give_up).await?;
         if known.meta.is_sealed() {
-            return Err(exhausted(op));
+            return Err(ERRORS.exhausted(op));
         }
         let record = NodeRecord {
             meta: known.meta,
@@ -363,7 +363,8 @@ impl Store {
                 Ok(((stat, sequence), looked, changed)) => {
                     session.answered(sent);
                     let sequence = i32::try_from(sequence.into_i64()).map_err(|_| {
-                        refused(op, ErrorKind::Other, "the servers returned an unexpected counter value")
+                        ERRORS
+                            .refused(op, ErrorKind::Other, "the servers returned an unexpected counter value")
                             .with_unknown_effect()
                     })?;
                     let place = Place { tag, session: session.id, sequence };
@@ -409,7 +410,7 @@ impl Store {
                 }
             }
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 
     fn entry(
@@ -431,7 +432,7 @@ impl Store {
             name: request.name.clone(),
             path: self.path(&request.name, place),
             place,
-            token: token.unwrap_or(Token::new(1).map_err(|_| exhausted(OP))?),
+            token: token.unwrap_or(Token::new(1).map_err(|_| ERRORS.exhausted(OP))?),
             meta_zxid: known.mzxid,
             session: Arc::clone(session),
             _seat: None,
@@ -442,7 +443,7 @@ impl Store {
         };
         if token.is_err() {
             self.put_to_end(entry);
-            return Err(exhausted(OP));
+            return Err(ERRORS.exhausted(OP));
         }
         Ok(entry)
     }
@@ -615,7 +616,7 @@ fn writes_anyway(request: &AcquireRequest) -> bool {
 /// Nothing was done: this owner's last node is not deleted yet.
 fn still_ending(op: &'static str) -> BackendError {
     let message = "the last grant of this owner is still being ended; retry with another owner";
-    refused(op, ErrorKind::Unavailable, message)
+    ERRORS.refused(op, ErrorKind::Unavailable, message)
 }
 
 /// An attempt under way. Unless it is settled when it is dropped, a node of it may come up that nobody has seen.

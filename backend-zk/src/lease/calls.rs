@@ -8,7 +8,7 @@ use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, ReleaseReque
 use crate::conn::reads::Read;
 use crate::conn::session::Session;
 use crate::core::{Found, Occupant, Store, TRIES_MAX};
-use crate::error::{Does, Failure, OrError, busy};
+use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::keys::{Place, Tag};
 use crate::lease::decide::Line;
 use crate::lease::table::{Entry, Kind};
@@ -174,7 +174,7 @@ impl Store {
                 occupant => return self.inspection(&session, OP, name, (&line, &occupant), give_up).await,
             }
         }
-        Err(busy(OP))
+        Err(ERRORS.busy(OP))
     }
 }
 

@@ -10,7 +10,7 @@ use leasehold_core::{AcquireRequest, BackendError, BootTime, Claim, Convert, Gra
 use crate::backend::ZkBackend;
 use crate::conn::session::Session;
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{Failure, OrError, busy};
+use crate::error::{ERRORS, Failure, OrError};
 use crate::keys::{Place, Tag};
 use crate::lease::acquire::{Tried, granted};
 use crate::lease::mark;
@@ -53,7 +53,7 @@ impl Store {
                 return Ok(grant);
             }
         }
-        Err(busy(OP).with_unknown_effect())
+        Err(ERRORS.busy(OP).with_unknown_effect())
     }
 
     /// Replaces the node of `old`; none if the table is to be consulted again.

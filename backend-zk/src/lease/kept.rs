@@ -14,7 +14,7 @@ use crate::conn::link::Wanted;
 use crate::conn::pool::millis;
 use crate::conn::session::Session;
 use crate::core::Store;
-use crate::error::{Does, Failure, OrError, refused};
+use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::keys::{KEPT, NOTE, Place};
 use crate::lease::record::{Kept, Note};
 
@@ -32,7 +32,7 @@ pub(crate) fn refuse_long_note(op: &'static str, request: &ForceRelease) -> Resu
     let message = format!(
         "author and reason have {bytes} bytes, and the limit is {NOTE_BYTES_MAX} (jute.maxbuffer): shorten the reason; nothing was released"
     );
-    Err(refused(op, ErrorKind::ConfigInvalid, message))
+    Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
 }
 
 impl Store {
@@ -107,7 +107,7 @@ impl Store {
              session is {:?} (maxSessionTimeout); the lease is unchanged",
             self.profile.ttl_max
         );
-        refused(op, ErrorKind::Unsupported, message)
+        ERRORS.refused(op, ErrorKind::Unsupported, message)
     }
 
     /// Writes down who ends the grant and why, before it is ended: a holder that finds it gone finds the note.

@@ -2,7 +2,7 @@
 
 use leasehold_core::{AcquireRequest, BackendError, ErrorKind, HolderInfo, HolderInfoError, Mode};
 
-use crate::error::refused;
+use crate::error::ERRORS;
 
 const KEY: &str = "leasehold.shared";
 // One byte each, so that settling never makes the metadata too large.
@@ -48,7 +48,11 @@ fn with_mark(info: &HolderInfo, value: Option<&'static str>) -> Result<HolderInf
 }
 
 fn too_large(op: &'static str) -> BackendError {
-    refused(op, ErrorKind::ConfigInvalid, "a shared lock needs 32 bytes of the holder metadata; shorten it")
+    ERRORS.refused(
+        op,
+        ErrorKind::ConfigInvalid,
+        "a shared lock needs 32 bytes of the holder metadata; shorten it",
+    )
 }
 
 /// The request's holder information, with a mark if and only if the request is shared.

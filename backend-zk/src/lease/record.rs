@@ -4,9 +4,9 @@ use std::time::Duration;
 
 pub(crate) use leasehold_backend_common::records::{HEADROOM, Meta, Note, digits, undigits};
 use leasehold_backend_common::records::{fields, numbers};
-use leasehold_core::{BackendError, Effect, ErrorKind, HolderInfo, HolderView, OwnerId, Token};
+use leasehold_core::{BackendError, HolderInfo, HolderView, OwnerId, Token};
 
-use crate::SCHEME;
+use crate::error::ERRORS;
 use crate::keys::Tag;
 use crate::lease::mark::{Role, unmarked};
 
@@ -88,13 +88,7 @@ impl Kept {
 
 /// What leasehold did not write.
 pub(crate) fn corrupt(op: &'static str, what: &str) -> BackendError {
-    // why: it was read, and nothing was written.
-    let effect = Effect::None;
-    let message = format!(
-        "the {what} holds something that leasehold did not write, or a newer version did; it was left as \
-         it is. Inspect it, and delete the node if it is not needed"
-    );
-    BackendError::new(ErrorKind::Corrupt, effect, SCHEME, op, message)
+    ERRORS.corrupt(op, what, "node")
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use crate::conn::pool::millis;
 use crate::conn::reads::Read;
 use crate::conn::session::{Beat, Session};
 use crate::core::Store;
-use crate::error::{Failure, OrError, refused};
+use crate::error::{ERRORS, Failure, OrError};
 use crate::keys::Tag;
 use crate::lease::table::{Entry, Kind};
 
@@ -147,7 +147,7 @@ impl Store {
                 "a session fixes the ttl of its leases: it is {ttl:?}, not {:?}; the lease is unchanged",
                 asked.store_ttl
             );
-            return Some(Err(refused(OP, ErrorKind::Unsupported, message)));
+            return Some(Err(ERRORS.refused(OP, ErrorKind::Unsupported, message)));
         }
         let is_renewed = self.table.renewed(entry.place, sent + ttl);
         is_renewed.then_some(Ok(RenewAnswer::Renewed { anchor: sent, ttl, revoke: None }))
@@ -176,7 +176,8 @@ impl Store {
     /// The answer for a node that its session no longer has. The sweeper may have moved it to another session meanwhile.
     async fn off_session(&self, entry: &Entry, give_up: BootTime) -> Answer {
         if self.has_moved(entry) {
-            let error = refused(OP, ErrorKind::Unavailable, "the lease moved to another session meanwhile");
+            let error =
+                ERRORS.refused(OP, ErrorKind::Unavailable, "the lease moved to another session meanwhile");
             return Err(error.with_unknown_effect());
         }
         self.table.remove(entry.place);
@@ -204,7 +205,7 @@ impl Store {
         let is_ours = |session: i64| self.pool.sessions().iter().any(|ours| ours.id == session);
         if line.holder().is_some_and(|holder| holder.tag == tag && !is_ours(holder.session)) {
             let message = "this owner holds the name on a session of another client, which alone renews it";
-            return Err(refused(OP, ErrorKind::Unsupported, message));
+            return Err(ERRORS.refused(OP, ErrorKind::Unsupported, message));
         }
         let otherwise = LostCause::ExpiredInStore;
         Ok(RenewAnswer::Lost(self.cause(OP, name, (tag, renewal.claim.token), otherwise, give_up).await))

@@ -26,7 +26,7 @@ use crate::SCHEME;
 use crate::conn::link::Wanted;
 use crate::conn::reads::Read;
 use crate::core::Store;
-use crate::error::{Does, Failure, OrError, busy, exhausted, lacking, refused};
+use crate::error::{Does, ERRORS, Failure, OrError, lacking};
 use crate::lease::known::Known;
 use crate::lease::record::{HEADROOM, Meta, corrupt};
 
@@ -70,7 +70,7 @@ impl Store {
             }
             self.prepare(op, give_up).await?;
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 
     /// A place was made under `used`, and its session sees something else. Whoever has made a node sees all that was
@@ -92,7 +92,7 @@ impl Store {
         }
         let message = "the store's endpoints belong to two ensembles of ZooKeeper, so a name could have two holders; \
              nothing was granted. List the servers of one ensemble only";
-        Err(refused(op, ErrorKind::ConfigInvalid, message))
+        Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
     }
 
     /// Whether the endpoints have different `meta` nodes. Otherwise the node was deleted and created again.
@@ -148,7 +148,7 @@ impl Store {
         for _ in 0..TRIES_MAX {
             let known = self.read_meta(op, give_up).await?;
             let zxid = u64::try_from(known.mzxid).unwrap_or(0);
-            let lifted = change(known.meta, zxid).ok_or_else(|| exhausted(op))?;
+            let lifted = change(known.meta, zxid).ok_or_else(|| ERRORS.exhausted(op))?;
             if lifted == known.meta {
                 return Ok(lifted);
             }
@@ -163,6 +163,6 @@ impl Store {
                 Err(failure) => return Err(failure.into_error(op)),
             }
         }
-        Err(busy(op))
+        Err(ERRORS.busy(op))
     }
 }

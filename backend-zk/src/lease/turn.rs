@@ -10,7 +10,7 @@ use crate::SCHEME;
 use crate::conn::pool::millis;
 use crate::conn::session::Session;
 use crate::core::{Occupant, Store};
-use crate::error::{Does, Failure, OrError, busy, refused, session_over};
+use crate::error::{Does, ERRORS, Failure, OrError, session_over};
 use crate::keys::Place;
 use crate::lease::acquire::{OP, Tried, around, granted};
 use crate::lease::decide::{Decision, Line};
@@ -38,7 +38,7 @@ impl Store {
                  acquire it again with {:?}",
                 session.granted, request.store_ttl
             );
-            return Err(refused(OP, ErrorKind::Unsupported, message));
+            return Err(ERRORS.refused(OP, ErrorKind::Unsupported, message));
         }
         match session.beat(&self.link, &self.keys, OP, give_up).await {
             Ok(beat) if beat.paths.contains(&entry.path) => {
@@ -109,7 +109,7 @@ impl Store {
             }
             Decision::Granted if line.foreign.is_some() => {
                 let failed = self.occupant(session, OP, name, &line, give_up).await.err();
-                Err(failed.map_or_else(|| busy(OP), |failure| failure.into_error(OP)))
+                Err(failed.map_or_else(|| ERRORS.busy(OP), |failure| failure.into_error(OP)))
             }
             Decision::Granted
                 if !is_current || self.link.now().since(anchor) < session.granted / RECENT_DIVISOR =>
@@ -180,12 +180,12 @@ impl Store {
         if stat.is_none_or(|stat| stat.mzxid != entry.meta_zxid) {
             self.tokens.doubt();
             self.table.end_now(place, self.link.now());
-            return Err(busy(OP));
+            return Err(ERRORS.busy(OP));
         }
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
             self.table.end_now(place, self.link.now());
             self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
-            return Err(busy(OP));
+            return Err(ERRORS.busy(OP));
         }
         let grant = granted(request, entry, anchor);
         if !self.table.hold(place, entry.token, grant.anchor + grant.ttl) {

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use zookeeper_client::{AddWatchMode, EventType, PersistentWatcher};
 
 use crate::core::Store;
-use crate::error::{Does, OrError, stopped};
+use crate::error::{Does, ERRORS, OrError};
 use crate::keys::KEPT;
 
 const OP: &str = "watch";
@@ -58,7 +58,7 @@ impl ZkWatcher {
             drop(watch);
         }));
         // An error means that the I/O runtime is gone.
-        replied.await.map_err(|_| stopped(OP, Does::Read))??;
+        replied.await.map_err(|_| ERRORS.stopped(OP, Does::Read))??;
         Ok(deleted)
     }
 }
