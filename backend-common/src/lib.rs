@@ -58,6 +58,7 @@ mod cluster;
 #[doc(hidden)]
 pub mod combine;
 mod contended;
+mod debug;
 #[doc(hidden)]
 pub mod dialect;
 mod error;
@@ -85,6 +86,8 @@ pub mod reconnect;
 pub mod records;
 #[doc(hidden)]
 pub mod renewals;
+#[doc(hidden)]
+pub mod room;
 mod secret;
 mod server_clock;
 mod stamp;

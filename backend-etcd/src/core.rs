@@ -9,7 +9,6 @@
 //! itself is compared, with the owner in it ([`Found::is_same`]).
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -265,8 +264,4 @@ impl Drop for Asking<'_> {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("link", &self.link).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, link = link);

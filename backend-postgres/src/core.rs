@@ -19,7 +19,6 @@
 //! * Somebody else was faster (a serialisation failure): the statement is sent again, a few times; behind a pooler in a
 //!   transaction of its own.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
@@ -318,8 +317,4 @@ impl Store {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("config", &self.config).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, config = config);

@@ -21,7 +21,6 @@
 //! * A failover would forget what was just answered: [`Store::replicated`] waits for replicas where that is asked for,
 //!   and [`Store::confirmed`] asks the Sentinels.
 
-use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -584,11 +583,7 @@ impl Request {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("config", &self.config).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, config = config);
 
 #[cfg(test)]
 mod tests {

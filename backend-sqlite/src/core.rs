@@ -19,7 +19,6 @@
 //! * A connection breaks: its slot is emptied, and the next call makes it anew ([`crate::conn::line`]).
 //! * The path changes between the look at it and the opening: looked at again after the opening.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -321,11 +320,7 @@ impl File {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("path", &self.place.database).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, path = place.database);
 
 async fn open_on_io(
     op: &'static str,

@@ -5,7 +5,6 @@
 //! asks or releases for that owner looks for its nodes first, and for a while the session's own list of nodes is
 //! searched for what nobody knows ([`crate::lease::sweep`]), which is deleted (I7).
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -228,8 +227,4 @@ impl Drop for Store {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("link", &self.link).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, link = link);

@@ -27,7 +27,6 @@ pub(crate) mod backlog;
 mod batch;
 mod combine;
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -469,11 +468,7 @@ impl Drop for Copies<'_> {
     }
 }
 
-impl fmt::Debug for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("config", &self.config).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Link, config = config);
 
 /// Closes a keep-alive stream in order. Dropping it would reset it, and HTTP/2 peers end a connection with many resets.
 pub(crate) fn finish(link: &Link, keeper: LeaseKeeper, mut answers: LeaseKeepAliveStream) {

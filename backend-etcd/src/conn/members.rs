@@ -15,7 +15,6 @@
 //! * An endpoint is silent at connect: it is queried in the background until it answers ([`Members::verify_later`]).
 //! * An endpoint is given to another cluster later: [`Members::check`], with every answer.
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -494,11 +493,7 @@ fn tls(config: &EtcdConfig) -> Result<TlsOptions, BackendError> {
     Ok(tls)
 }
 
-impl fmt::Debug for Members {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Members").field("config", &self.config).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Members, config = config);
 
 /// Whether a proxy made this member list: it answers that request itself, without the header of a cluster.
 pub(crate) fn is_author(members: &MemberListResponse) -> bool {

@@ -23,7 +23,6 @@
 //!   and the next wait stands in line again.
 //! * The servers are away: after a pause the caller asks, and is told.
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -293,8 +292,4 @@ impl Drop for EtcdWaiter {
     }
 }
 
-impl fmt::Debug for EtcdWaiter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EtcdWaiter").field("name", &self.request.name).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(EtcdWaiter, name = request.name);

@@ -270,8 +270,4 @@ fn judge(op: &'static str, conn: &Connector, rows: &[PgRow], mark: &str) -> Resu
     Ok(server)
 }
 
-impl std::fmt::Debug for Session {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Session").field("pooler", &self.pooler).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Session, pooler = pooler);

@@ -2,7 +2,6 @@
 //!
 //! A commit does not say what it changed, so a watcher checks with one statement whether the grants that it saw still stand.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,9 +133,5 @@ impl Watcher for SqliteWatcher {
     }
 }
 
-/// Without the grants, which contain owner IDs.
-impl fmt::Debug for SqliteWatcher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SqliteWatcher").field("names", &self.names.len()).finish_non_exhaustive()
-    }
-}
+// Without the grants, which contain owner IDs.
+leasehold_backend_common::debug_one_field!(SqliteWatcher, names = names.len());

@@ -8,7 +8,6 @@
 //! Looks are spaced: a file that is written to all the time costs a waiter 60 looks a second, not one for each
 //! commit. Wake-up and watch are latching, and the spacing only delays a look, so that no wake-up is lost.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -147,8 +146,4 @@ impl Watcher {
     }
 }
 
-impl fmt::Debug for Watcher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watcher").field("name", &self.claim.name).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Watcher, name = claim.name);

@@ -21,7 +21,6 @@
 //!   whoever gets no answer has all sessions looked at ([`crate::lease::sweep::mend`]).
 //! * The watchdog has stopped: its sleeps end at once, and calls say so.
 
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -439,8 +438,4 @@ async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: 
     }
 }
 
-impl fmt::Debug for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("config", &self.config).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Link, config = config);

@@ -14,7 +14,6 @@
 //! * The servers are away: after a pause the caller asks, and is told.
 //! * The watch never comes (a frozen server): nobody waits longer than what the holder that it saw had left (I9).
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -257,8 +256,4 @@ impl Drop for ZkWaiter {
     }
 }
 
-impl fmt::Debug for ZkWaiter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZkWaiter").field("name", &self.request.name).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(ZkWaiter, name = request.name);

@@ -4,7 +4,6 @@
 //! because the servers replay no event that it missed. That signals the watcher, whose next `inspect` sets a new one.
 
 use std::collections::{HashMap, HashSet};
-use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,8 +126,4 @@ impl Watcher for ZkWatcher {
     }
 }
 
-impl fmt::Debug for ZkWatcher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ZkWatcher").field("names", &self.names.len()).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(ZkWatcher, names = names.len());
