@@ -75,6 +75,11 @@ fn a_full_disk_is_told_as_a_lease_that_was_not_released() {
     assert_eq!(ran.code, 4, "{said}");
     assert!(said.contains("\"release\":\"not_released\""), "{said}");
     assert!(!said.contains("unknown"), "{said}");
+
+    let ran = shell(&bench, &["unshare", "--mount", "--"], &script.replace(" --json", ""));
+    let said = bench.scratch.read("said");
+    assert_eq!(ran.code, 4, "{said}");
+    assert!(said.contains("the first attempt to release") && !said.contains("not released"), "{said}");
 }
 
 #[test]

@@ -101,10 +101,13 @@ impl Wrapper<'_> {
                     ),
                 )
             }
+            // The release continues in the background, so this error tells only of its first attempt.
             Err(e) if e.effect() == Effect::None => (
                 "not_released",
                 Weight::Warning,
-                format!("warning: {name:?} was not released; it ends within its ttl ({e})"),
+                format!(
+                    "warning: the first attempt to release {name:?} failed; unless a retry succeeds, it ends within its ttl ({e})"
+                ),
             ),
             Err(e) => (
                 "unknown",
