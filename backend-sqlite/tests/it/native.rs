@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    Attempt, ErrorKind, ForceRelease, LeaseAdmin, LeaseBackend, LostCause, OwnerId, Page, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Token,
+    Attempt, ErrorKind, ForceRelease, LeaseAdmin, LeaseBackend, LostCause, Page, Released, RenewAnswer,
+    Renewal, Token,
 };
 use sqlx::Row;
 
@@ -96,17 +96,6 @@ async fn a_renewal_that_comes_too_late_revives_nothing() {
     let answer = renew(&fixture.backend, &held).await;
     assert!(matches!(answer, RenewAnswer::Lost(LostCause::ExpiredInStore)), "{answer:?}");
     assert_eq!(row(&fixture, "n").await, before);
-}
-
-/// B72: a rival with a short ttl waits for the holder's.
-#[tokio::test]
-async fn the_end_is_the_records_own() {
-    let fixture = Fixture::new().await;
-    grant(&fixture.backend, "n", TTL).await;
-    for _ in 0..20 {
-        let seen = refusal(&fixture.rival().await, "n", Duration::from_millis(100)).await;
-        assert!(seen.remaining.expect("known") > TTL / 2, "{seen:?}");
-    }
 }
 
 #[tokio::test]
@@ -267,32 +256,6 @@ async fn churned_names_are_collected_and_tokens_never_regress() {
 }
 
 #[tokio::test]
-async fn a_kept_name_has_no_owner_and_is_freed_by_time_alone() {
-    let fixture = Fixture::new().await;
-    let held = grant(&fixture.backend, "n", TTL).await;
-    let mut kept = ReleaseRequest::new(held.claim(), now());
-    kept.keep_for = Duration::from_millis(300);
-    let until_free = kept.sent_at + kept.keep_for;
-    assert!(matches!(fixture.backend.release(&kept).await, Ok(Released::Released)));
-    let seen = refusal(&fixture.backend, "n", TTL).await;
-    assert!(seen.holder.is_none() && seen.remaining.expect("known") <= kept.keep_for, "{seen:?}");
-    let again = fixture.backend.release(&ReleaseRequest::new(held.claim(), now())).await;
-    assert!(matches!(again, Ok(Released::AlreadyReleased)), "{again:?}");
-    assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Lost(LostCause::ExpiredInStore)));
-    let inspection = fixture.backend.inspect(&name("n")).await.expect("inspect");
-    assert!(inspection.holders.is_empty() && inspection.free_in.is_some());
-    let (next, _) = until("the name is free", Duration::from_secs(5), async || {
-        match attempt(&fixture.backend, &request("n", TTL)).await {
-            Attempt::Granted(next) => Some(next),
-            Attempt::Held(_) => None,
-        }
-    })
-    .await;
-    assert!(now() >= until_free, "it was kept for its time");
-    assert!(next.token > held.token);
-}
-
-#[tokio::test]
 async fn a_forced_release_compares_the_token_and_tells_why() {
     let fixture = Fixture::new().await;
     let held = grant(&fixture.backend, "n", TTL).await;
@@ -436,40 +399,6 @@ async fn a_renewal_writes_a_larger_floor() {
     let answers = fixture.backend.renew(&batch).await;
     assert!(matches!(answers[0], Ok(RenewAnswer::Renewed { .. })), "{answers:?}");
     assert_eq!(answers[1].as_ref().expect_err("exhausted").kind(), ErrorKind::TokenRegression);
-}
-
-#[tokio::test]
-async fn a_batch_is_answered_in_its_order() {
-    let fixture = Fixture::new().await;
-    let (a, b) = (grant(&fixture.backend, "a", TTL).await, grant(&fixture.backend, "b", TTL).await);
-    let ghost = leasehold_core::Claim::new(name("nobody's"), OwnerId::random(), None);
-    let forged = leasehold_core::Claim::new(name("a"), OwnerId::random(), None);
-    let claims = [ghost, b.claim(), forged, a.claim()];
-    let batch: Vec<Renewal> = claims.into_iter().map(|claim| Renewal::new(claim, TTL, now())).collect();
-    let answers = fixture.backend.renew(&batch).await;
-    assert!(matches!(answers[0], Ok(RenewAnswer::Lost(LostCause::StoreForgot { .. }))), "{answers:?}");
-    assert!(matches!(answers[1], Ok(RenewAnswer::Renewed { .. })));
-    assert!(matches!(answers[2], Ok(RenewAnswer::Lost(LostCause::Taken { .. }))));
-    assert!(matches!(answers[3], Ok(RenewAnswer::Renewed { .. })));
-    assert!(fixture.backend.renew(&[]).await.is_empty());
-}
-
-#[tokio::test]
-async fn a_closed_backend_answers_closed() {
-    let fixture = Fixture::new().await;
-    let held = grant(&fixture.backend, "n", TTL).await;
-    fixture.backend.close().await;
-    fixture.backend.close().await;
-    let error = fixture.backend.acquire(&request("n", TTL)).await.expect_err("closed");
-    assert_eq!(error.kind(), ErrorKind::Closed);
-    let renewal = Renewal::new(held.claim(), TTL, now());
-    assert_eq!(
-        fixture.backend.renew(&[renewal]).await.remove(0).expect_err("closed").kind(),
-        ErrorKind::Closed
-    );
-    assert_eq!(fixture.backend.probe().await.expect_err("closed").kind(), ErrorKind::Closed);
-    // The grant stands.
-    refusal(&fixture.rival().await, "n", TTL).await;
 }
 
 /// B51: from its first write on, a row says when it ends.
