@@ -113,6 +113,7 @@ impl MysqlConfig {
         options.keys_per_write = 128;
         options.poll_interval = Duration::from_millis(50);
         options.connections = self.connections;
+        options.has_connection_limit = true;
         options.op_timeout = self.op_timeout;
         // The login and the session's settings have their own timeouts, whose errors say more.
         options.connect_timeout = self.connect_timeout + self.op_timeout;

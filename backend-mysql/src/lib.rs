@@ -19,6 +19,7 @@ mod config;
 mod error;
 pub mod examine;
 mod login;
+mod room;
 mod schema;
 mod show;
 mod table;

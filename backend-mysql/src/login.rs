@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use leasehold_backend_common::Pace;
+use leasehold_backend_common::room::Guest;
 use leasehold_core::ErrorKind;
 use leasehold_record::StoreError;
 use sqlx::ConnectOptions;
@@ -10,6 +11,7 @@ use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
 use crate::config::{MysqlConfig, SslMode};
 use crate::error::{of_login, read_only};
+use crate::room::is_crowded;
 use crate::show::variables;
 use crate::table::Table;
 
@@ -55,11 +57,8 @@ pub(crate) async fn log_in(config: &MysqlConfig, pace: &Pace) -> Result<Table, S
         pace.handshake(limit, setting).await.ok_or_else(late)??;
     }
     let number = |name: &str| variables.get(name).and_then(|value| value.parse::<usize>().ok());
-    // Waiters leave half of the connections to holders and to the application.
-    let is_crowded =
-        number("Threads_connected").zip(number("max_connections")).is_some_and(|(used, all)| used > all / 2);
     let packet_bytes_max = number("max_allowed_packet").unwrap_or(usize::MAX);
-    Ok(Table::new(connection, config, packet_bytes_max, is_crowded))
+    Ok(Table::new(connection, config, packet_bytes_max, is_crowded(&variables, Guest::New)))
 }
 
 fn is_read_only(variables: &HashMap<String, String>) -> bool {

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
 use leasehold_backend_common::examine::clock_offset;
+use leasehold_backend_common::room::Guest;
 use leasehold_core::{ErrorKind, Finding};
 use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
 use sqlx::mysql::MySqlRow;
@@ -13,8 +14,9 @@ use sqlx::{AssertSqlSafe, Connection, FromRow, MySqlConnection};
 
 use crate::config::MysqlConfig;
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
+use crate::room::{SHOW_LOAD, is_crowded};
 use crate::schema::{Namespace, fits, schema_sql};
-use crate::show::text;
+use crate::show::{text, variables};
 
 /// The server's time, whether it is read-only, and a record unless none was found.
 type Row = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);
@@ -254,6 +256,11 @@ impl RecordStore for Table {
 
     fn is_crowded(&self) -> bool {
         self.is_crowded
+    }
+
+    async fn is_overcrowded(&mut self) -> Result<bool, StoreError> {
+        let load = variables(&mut self.connection, SHOW_LOAD).await?;
+        Ok(is_crowded(&load, Guest::Admitted))
     }
 
     async fn close(self: Box<Self>) {

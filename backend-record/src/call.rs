@@ -57,13 +57,29 @@ impl Client {
         Call { client: self, lane, reads, op, name, effect, conflicts: 0, first_conflict_at: None }
     }
 
-    /// Closes the idle connections if the server is near its limit and no lease needs them. Returns whether it did.
+    /// Whether the server is near its limit, and no lease needs this client's connections.
+    pub(crate) fn must_leave_room(&self) -> bool {
+        self.pool.is_crowded() && !self.sightings.lock().may_hold(self.context.now())
+    }
+
+    /// Closes the idle connections if the client must leave room. Returns whether it did.
     pub(crate) fn leave_room(&self) -> bool {
-        let leaves = self.pool.is_crowded() && !self.sightings.lock().may_hold(self.context.now());
+        let leaves = self.must_leave_room();
         if leaves {
             self.pool.close_idle();
         }
         leaves
+    }
+
+    /// Finds out whether the server has filled up since the last login.
+    pub(crate) async fn check_room(&self) {
+        if !self.options.has_connection_limit || self.pool.is_crowded() {
+            return;
+        }
+        let answer = self.pool.send(Lane::Calls, Does::Poll, |store| store.is_overcrowded()).await;
+        if matches!(answer, Ok(true)) {
+            self.pool.note_crowded();
+        }
     }
 }
 

@@ -56,6 +56,10 @@ pub struct Options {
     pub poll_interval: Duration,
     /// The most requests at a time for calls, and again for renewals, each on a connection. Watches have their own. Default: 4.
     pub connections: usize,
+    /// Whether the server has few connections, and shares them with others. Waiters then ask
+    /// [`RecordStore::is_overcrowded`](crate::RecordStore::is_overcrowded), and a timeout costs as few connections as it can.
+    /// Default: no.
+    pub has_connection_limit: bool,
 }
 
 impl Options {
@@ -82,6 +86,7 @@ impl Options {
             connect_timeout: Duration::from_secs(2),
             poll_interval: Duration::from_millis(100),
             connections: 4,
+            has_connection_limit: false,
         }
     }
 

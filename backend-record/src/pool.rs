@@ -117,9 +117,13 @@ impl Pool {
         self.turns[0].is_closed()
     }
 
-    /// Whether a recent login found the server near its connection limit.
+    /// Whether the server was recently found near its connection limit.
     pub(crate) fn is_crowded(&self) -> bool {
         self.context.now() < self.state.lock().crowded_until
+    }
+
+    pub(crate) fn note_crowded(&self) {
+        self.state.lock().crowded_until = self.context.now() + CROWDED_FOR;
     }
 
     /// Sends one request. The client's timeouts around the caller start when it does.

@@ -161,6 +161,15 @@ pub trait RecordStore: Send + 'static {
         false
     }
 
+    /// Whether the server has become so full that a waiter must give up a connection for which there was room. Waiters ask every
+    /// ten seconds. Declare it in [`Options::has_connection_limit`](crate::Options::has_connection_limit).
+    ///
+    /// # Errors
+    /// Any failure. The waiter then keeps its connection.
+    async fn is_overcrowded(&mut self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
     /// False if the next request must first open a socket, as in an HTTP client. It then also gets
     /// [`Options::connect_timeout`](crate::Options::connect_timeout).
     fn is_connected(&self) -> bool {

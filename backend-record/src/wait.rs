@@ -18,6 +18,9 @@ const PAUSE_WITH_WATCH: Duration = Duration::from_secs(1);
 const PAUSE_WHEN_CROWDED: Duration = Duration::from_millis(250);
 /// A waiter's pause grows with its position, up to this factor.
 const POSITIONS_MAX: usize = 5;
+/// The same if each read takes a login. The longest pause is then 4 s.
+const POSITIONS_MAX_WHEN_CROWDED: usize = 16;
+const CHECK_ROOM_EVERY: Duration = Duration::from_secs(10);
 
 /// Decides when to read some records again.
 #[derive(Debug)]
@@ -28,12 +31,14 @@ pub(crate) struct Poller {
     changed_at: BootTime,
     /// Outlasts a cancelled wait, so that no wake-up is lost.
     is_due: bool,
+    check_room_at: BootTime,
 }
 
 impl Poller {
     pub(crate) fn new(client: &Arc<Client>, keys: &[String]) -> Self {
         let (subscription, changed_at) = (client.watch.subscribe(keys), client.context.now());
-        Poller { client: Arc::clone(client), subscription, changed_at, is_due: false }
+        let check_room_at = changed_at + CHECK_ROOM_EVERY;
+        Poller { client: Arc::clone(client), subscription, changed_at, is_due: false, check_room_at }
     }
 
     /// Completes when a read is due, and at once until [`Poller::done`] is called. `factor` stretches the pause.
@@ -42,6 +47,10 @@ impl Poller {
             return;
         }
         let Client { context, options, .. } = &*self.client;
+        if context.now() >= self.check_room_at {
+            self.check_room_at = context.now() + CHECK_ROOM_EVERY;
+            self.client.check_room().await;
+        }
         let least = if self.client.leave_room() { PAUSE_WHEN_CROWDED } else { PAUSE_MIN };
         let pause = match trusts_watch && self.subscription.is_live() {
             true => options.poll_interval.max(PAUSE_WITH_WATCH),
@@ -81,8 +90,10 @@ impl Turn {
     async fn come(&mut self, seen: &Contention) {
         let refused_by = seen.holder.as_ref().map(|holder| &holder.fingerprint);
         loop {
+            let is_crowded = self.poller.client.must_leave_room();
+            let most = if is_crowded { POSITIONS_MAX_WHEN_CROWDED } else { POSITIONS_MAX };
             // Only the lease is watched, so a waiter polls while others in the queue block a free name.
-            self.poller.due((self.ahead + 1).min(POSITIONS_MAX), !self.is_free).await;
+            self.poller.due((self.ahead + 1).min(most), !self.is_free).await;
             let name = &self.claim.name;
             let Ok(state) = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await
             else {

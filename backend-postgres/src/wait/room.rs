@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_backend_common::listen::{ALL_KEYS, Subscription};
+use leasehold_backend_common::room::{self, Guest};
 use leasehold_core::{BackendError, ErrorKind, OwnerId};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
@@ -17,11 +18,6 @@ use crate::error::{Does, is_full};
 use crate::lease::record::get;
 use crate::wait::listener::Connection;
 use crate::{Mode, Pooler};
-
-/// Connections that waiters leave free at least: a holder has two, and its job may run `leasehold fence`.
-const FREE_MIN: i64 = 3;
-/// Listeners stay until the server is this much fuller than when they were admitted, in percent.
-const HYSTERESIS: i64 = 15;
 
 impl Store {
     /// Notes a grant or a renewal.
@@ -117,15 +113,13 @@ impl Store {
     pub(crate) fn is_crowded(&self, rows: &[PgRow], is_listening: bool) -> bool {
         // A waiter for an advisory lock opens a second connection for each attempt, and all of them wake at once.
         let doubles = self.config.mode == Mode::Advisory && !self.may_hold();
-        let percent = match (doubles, is_listening) {
-            (true, false) => 40,
-            (false, false) => 70,
-            (_, true) => 70 + HYSTERESIS,
+        let guest = match (doubles, is_listening) {
+            (true, false) => Guest::NewWithTwo,
+            (false, false) => Guest::New,
+            (_, true) => Guest::Admitted,
         };
         rows.iter().any(|row| match (get::<i64>("waiter", row, "used"), get::<i32>("waiter", row, "most")) {
-            (Ok(used), Ok(most)) => {
-                used * 100 > i64::from(most) * percent || i64::from(most) - used < FREE_MIN
-            }
+            (Ok(used), Ok(most)) => room::is_crowded(used, i64::from(most), guest),
             _ => false,
         })
     }

@@ -105,6 +105,11 @@ impl RecordStore for Link {
     fn is_crowded(&self) -> bool {
         self.is_crowded
     }
+
+    async fn is_overcrowded(&mut self) -> Result<bool, StoreError> {
+        self.ask(|server| Ok(server.connections_max.is_some_and(|most| server.connections * 100 > most * 85)))
+            .await
+    }
 }
 
 struct Far {
@@ -358,6 +363,35 @@ async fn waiters_leave_connections_to_others_and_all_get_their_turn() {
         let connections = far.server.lock().connections;
         assert!(connections < LIMIT, "{connections} connections");
     }
+    assert_eq!(lost(&leases).len(), 0);
+    drop(leases);
+    for standby in standbys {
+        standby.await.expect("no panic").expect("its turn");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_give_their_connections_back_when_the_application_fills_the_server() {
+    const LIMIT: usize = 20;
+    const APPLICATION: usize = 11;
+    let mut far = Far::new(NEAR, 1);
+    far.options.has_connection_limit = true;
+    far.server.lock().connections_max = Some(LIMIT);
+    let (leases, mut standbys) = (far.hold(1, TTL).await, Vec::new());
+    for _ in 1..LIMIT - APPLICATION {
+        standbys.push(far.standby().await);
+    }
+    sleep(Duration::from_secs(1)).await;
+    far.server.lock().connections += APPLICATION;
+    assert_eq!(far.server.lock().connections, LIMIT);
+    sleep(Duration::from_secs(11)).await;
+    // A poll briefly takes a connection.
+    let mut fewest = LIMIT;
+    for _ in 0..10 {
+        sleep(Duration::from_millis(70)).await;
+        fewest = fewest.min(far.server.lock().connections);
+    }
+    assert!(fewest <= LIMIT * 85 / 100, "{fewest} connections");
     assert_eq!(lost(&leases).len(), 0);
     drop(leases);
     for standby in standbys {
