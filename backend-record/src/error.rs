@@ -43,7 +43,8 @@ impl StoreError {
     }
 
     /// The store is healthy, but has refused the request for now: a rate limit, or a lock of another session. The request was
-    /// not applied, and its connection is kept. The client sends nothing for `retry_after`, up to 10 s.
+    /// not applied, and its connection is kept. The client sends nothing for `retry_after`, up to 10 s, unless a
+    /// lease reaches the last third of its TTL.
     pub fn throttled(message: impl Into<String>, retry_after: Option<Duration>) -> Self {
         let cause = Some(Cause::Throttled { retry_after });
         StoreError { cause, ..Self::refused(ErrorKind::Unavailable, message) }

@@ -155,6 +155,11 @@ impl Sightings {
         self.names.values().any(|seen| seen.confirmed.is_some() && now < seen.free_at)
     }
 
+    /// Whether the last grant of `name` that this client has seen expires before `at`.
+    pub(crate) fn ends_before(&self, name: &LeaseName, at: BootTime) -> bool {
+        self.names.get(name).is_some_and(|seen| seen.free_at < at)
+    }
+
     /// Notes a write that was sent at or after `at`.
     pub(crate) fn note_written(&mut self, name: &LeaseName, write_id: &str, free_at: BootTime, at: BootTime) {
         self.insert(name, write_id, free_at, at);

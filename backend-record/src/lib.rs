@@ -27,6 +27,7 @@ mod pool;
 mod queue;
 mod renew;
 mod scan;
+mod stalls;
 mod store;
 mod upkeep;
 mod verify;

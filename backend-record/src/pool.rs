@@ -16,16 +16,21 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 use crate::error::StoreError;
 use crate::options::Options;
+use crate::stalls::{PAUSE_TIMEOUTS_MAX, Stalls};
 use crate::store::RecordStore;
 
 pub(crate) type Connection = Box<dyn RecordStore>;
 pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 pub(crate) type Connect = Arc<dyn Fn() -> Reply<'static, Connection> + Send + Sync>;
+/// A request under way, which gives its connection back with the result.
+type Sending<T> = BoxFuture<'static, (Connection, Result<T, StoreError>)>;
 
 /// How long a client spares the server's connections after a login has found few or none left.
 const CROWDED_FOR: Duration = Duration::from_secs(10);
 /// A longer `Retry-After` would cost a lease with the default TTL, whatever the store does meanwhile.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+/// The most requests that keep their connection after their timeout. One answer is enough to renew all leases.
+const OVERDUE_MAX: usize = 2;
 
 /// Whether a request may be sent twice.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +57,10 @@ pub(crate) struct Pool {
     polls: Semaphore,
     /// For renewals that are still running after their caller has left.
     stragglers: Semaphore,
+    /// For requests that are still running after their timeout.
+    overdue: Semaphore,
+    /// Has no permits, and is closed with the pool.
+    closing: Semaphore,
     state: Mutex<State>,
     /// Signals that a connection is no longer in use.
     returned: Notify,
@@ -59,12 +68,15 @@ pub(crate) struct Pool {
 
 struct State {
     idle: Vec<Connection>,
+    /// Those that were idle when another one failed. They are used only if the server has no room for a new one.
+    doubted: Vec<Connection>,
     in_use: usize,
     /// The last success in each [`Lane`].
     answered_at: [BootTime; 2],
     crowded_until: BootTime,
     /// Until when the store wants no requests, and what it said.
     throttled: Option<(BootTime, StoreError)>,
+    stalls: Stalls,
 }
 
 /// Counts a connection as in use.
@@ -87,6 +99,16 @@ struct Request<F> {
     is_sent: AtomicBool,
 }
 
+fn start_sending<T: Send + 'static, F>(request: Arc<Request<F>>, mut connection: Connection) -> Sending<T>
+where
+    F: for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static,
+{
+    Box::pin(async move {
+        let result = (request.send)(&mut connection).await;
+        (connection, result)
+    })
+}
+
 pub(crate) fn closed() -> StoreError {
     StoreError::refused(ErrorKind::Closed, "the store was closed")
 }
@@ -96,10 +118,12 @@ impl Pool {
         let size = options.connections;
         let state = State {
             idle: Vec::new(),
+            doubted: Vec::new(),
             in_use: 0,
             answered_at: [BootTime::ZERO; 2],
             crowded_until: BootTime::ZERO,
             throttled: None,
+            stalls: Stalls::NONE,
         };
         Arc::new(Pool {
             connect,
@@ -108,6 +132,8 @@ impl Pool {
             turns: [Semaphore::new(size), Semaphore::new(size)],
             polls: Semaphore::new(size.div_ceil(2)),
             stragglers: Semaphore::new(size),
+            overdue: Semaphore::new(OVERDUE_MAX),
+            closing: Semaphore::new(0),
             state: Mutex::new(state),
             returned: Notify::new(),
         })
@@ -124,6 +150,11 @@ impl Pool {
 
     pub(crate) fn note_crowded(&self) {
         self.state.lock().crowded_until = self.context.now() + CROWDED_FOR;
+    }
+
+    /// Ends the pause that the store has asked for.
+    pub(crate) fn stop_pausing(&self) {
+        self.state.lock().throttled = None;
     }
 
     /// Sends one request. The client's timeouts around the caller start when it does.
@@ -156,9 +187,9 @@ impl Pool {
         self.state.lock().answered_at[lane as usize]
     }
 
-    async fn run<T: Send>(
-        &self,
-        request: &Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Sync>,
+    async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        request: &Arc<Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static>>,
         mut caller: oneshot::Sender<Result<T, StoreError>>,
     ) {
         let turn = match self.turn(request.lane, request.does).await {
@@ -178,7 +209,7 @@ impl Pool {
             Err(exchange) => {
                 // The watchdog has given up, and its next renewal must not wait behind this one or on a dead connection.
                 if request.is_sent.load(Ordering::Relaxed) {
-                    self.state.lock().idle.clear();
+                    self.doubt_idle();
                 }
                 drop(turn);
                 if let Ok(_straggler) = self.stragglers.try_acquire() {
@@ -205,52 +236,110 @@ impl Pool {
         }
     }
 
-    async fn exchange<T: Send>(
-        &self,
-        request: &Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Sync>,
+    async fn exchange<T: Send + 'static>(
+        self: &Arc<Self>,
+        request: &Arc<Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static>>,
     ) -> Result<T, StoreError> {
         let start = || *request.started_at.lock().insert(self.context.now());
         let mut may_repeat = request.does != Does::Write;
         loop {
-            if let Some((_, error)) =
-                self.state.lock().throttled.as_ref().filter(|it| self.context.now() < it.0)
-            {
-                return Err(error.clone());
-            }
+            self.check_pause(request.lane, request.does)?;
             start();
-            let (mut connection, _in_use, was_idle) =
-                self.connection(request.lane, &request.started_at).await?;
+            let (connection, _in_use, was_idle) = self.connection(request.lane, &request.started_at).await?;
             request.is_sent.store(true, Ordering::Relaxed);
             let opening =
                 if connection.is_connected() { Duration::ZERO } else { self.options.connect_timeout };
-            let deadline = start() + opening + self.options.op_timeout;
-            let result = self.context.timeout_at(deadline, (request.send)(&mut connection)).await;
-            may_repeat &= was_idle && result.is_some();
-            let result = result.unwrap_or_else(|| Err(self.timed_out(deadline)));
+            let sent_at = start();
+            let deadline = sent_at + opening + self.options.op_timeout;
+            let mut sending: Sending<T> = start_sending(Arc::clone(request), connection);
+            let answer = self.context.timeout_at(deadline, &mut sending).await;
+            let Some((connection, result)) = answer else {
+                self.doubt_idle();
+                if self.options.has_connection_limit {
+                    self.outwait(request.does, sent_at, sending);
+                }
+                return Err(self.timed_out(deadline));
+            };
+            may_repeat &= was_idle;
             if result.as_ref().is_err_and(StoreError::ends_connection) {
-                // The other connections have probably ended too.
-                self.state.lock().idle.clear();
+                self.doubt_idle();
                 if std::mem::take(&mut may_repeat) {
                     continue;
                 }
                 return result;
             }
-            let (now, mut state) = (self.context.now(), self.state.lock());
-            match &result {
-                Ok(_) => state.answered_at[request.lane as usize] = now,
-                Err(error) => {
-                    let until = error.retry_after().map(|pause| now + pause.min(RETRY_AFTER_MAX));
-                    state.throttled = until.map(|until| (until, error.clone())).or(state.throttled.take());
-                }
-            }
-            let idle_max = if now < state.crowded_until { 1 } else { self.options.connections * 2 };
-            if state.idle.len() < idle_max && !self.is_closed() {
-                state.idle.push(connection);
-            } else {
-                self.say_goodbye(vec![connection]);
-            }
+            self.note_answer(request.lane, request.does, result.as_ref().err());
+            self.keep(connection);
             return result;
         }
+    }
+
+    /// Fails if the store has asked for a pause, or has stopped answering writes. Renewals cannot wait for the latter.
+    fn check_pause(&self, lane: Lane, does: Does) -> Result<(), StoreError> {
+        let (now, state) = (self.context.now(), self.state.lock());
+        if let Some((_, error)) = state.throttled.as_ref().filter(|it| now < it.0) {
+            return Err(error.clone());
+        }
+        if lane == Lane::Calls && does == Does::Write && state.stalls.is_pausing(now, self.options.op_timeout)
+        {
+            let message = "the store has not answered the last writes, so this one was not sent: check whether it is \
+                           waiting for a replica or a disk";
+            return Err(StoreError::throttled(message, None));
+        }
+        Ok(())
+    }
+
+    fn note_answer(&self, lane: Lane, does: Does, refusal: Option<&StoreError>) {
+        let (now, mut state) = (self.context.now(), self.state.lock());
+        if let Some(error) = refusal {
+            let until = error.retry_after().map(|pause| now + pause.min(RETRY_AFTER_MAX));
+            state.throttled = until.map(|until| (until, error.clone())).or(state.throttled.take());
+            return;
+        }
+        state.answered_at[lane as usize] = now;
+        if does == Does::Write {
+            state.stalls = Stalls::NONE;
+        }
+    }
+
+    /// Makes a connection idle, unless there are enough.
+    fn keep(&self, connection: Connection) {
+        let (now, mut state) = (self.context.now(), self.state.lock());
+        let idle_max = if now < state.crowded_until { 1 } else { self.options.connections * 2 };
+        if state.idle.len() < idle_max && !self.is_closed() {
+            state.idle.push(connection);
+        } else {
+            self.say_goodbye(vec![connection]);
+        }
+    }
+
+    /// After one connection has failed, the others have probably ended too.
+    fn doubt_idle(&self) {
+        let mut state = self.state.lock();
+        let idle = std::mem::take(&mut state.idle);
+        if self.options.has_connection_limit {
+            state.doubted.extend(idle);
+        }
+    }
+
+    /// Lets a request run on after its timeout, because a full server would give its connection to another client.
+    fn outwait<T: Send + 'static>(self: &Arc<Self>, does: Does, sent_at: BootTime, sending: Sending<T>) {
+        if does == Does::Write {
+            self.state.lock().stalls.note(sent_at, self.context.now());
+        }
+        let (pool, limit) = (Arc::clone(self), self.options.op_timeout.saturating_mul(PAUSE_TIMEOUTS_MAX));
+        self.context.io().spawn(async move {
+            let Ok(_permit) = pool.overdue.try_acquire() else { return };
+            let closing = pin!(pool.closing.acquire());
+            let answer = pool.context.timeout(limit, select(sending, closing)).await;
+            let Some(Either::Left(((connection, result), _))) = answer else { return };
+            if does == Does::Write && result.is_ok() {
+                pool.state.lock().stalls = Stalls::NONE;
+            }
+            if !result.as_ref().is_err_and(StoreError::ends_connection) {
+                pool.keep(connection);
+            }
+        });
     }
 
     /// A connection, and whether it has been idle. Near the server's limit, a request waits for one that is in use.
@@ -292,9 +381,16 @@ impl Pool {
                 Ok(connection) => {
                     state.answered_at[lane as usize] = self.context.now();
                     state.in_use += 1;
+                    state.doubted.clear();
                     return Ok((connection, InUse(self), false));
                 }
-                Err(error) => (shares, refusal) = (true, Some(error.of_login())),
+                Err(error) => {
+                    if error.is_connection_limit() {
+                        let doubted = std::mem::take(&mut state.doubted);
+                        state.idle.extend(doubted);
+                    }
+                    (shares, refusal) = (true, Some(error.of_login()));
+                }
             }
         }
     }
@@ -317,8 +413,14 @@ impl Pool {
 
     /// Closes the idle connections. The next request opens another.
     pub(crate) fn close_idle(&self) {
-        let idle = std::mem::take(&mut self.state.lock().idle);
-        self.say_goodbye(idle);
+        self.say_goodbye(self.take_idle());
+    }
+
+    /// Also drops the doubted connections, whose goodbye could hang.
+    fn take_idle(&self) -> Vec<Connection> {
+        let mut state = self.state.lock();
+        state.doubted.clear();
+        std::mem::take(&mut state.idle)
     }
 
     fn say_goodbye(&self, connections: Vec<Connection>) {
@@ -330,7 +432,8 @@ impl Pool {
     /// Refuses further requests. The future closes the idle connections, and must run on the I/O thread.
     pub(crate) fn close(&self) -> impl Future<Output = Vec<()>> + Send + use<> {
         self.turns.iter().for_each(Semaphore::close);
-        join_all(std::mem::take(&mut self.state.lock().idle).into_iter().map(RecordStore::close))
+        self.closing.close();
+        join_all(self.take_idle().into_iter().map(RecordStore::close))
     }
 }
 

@@ -34,6 +34,10 @@ struct Staged {
 
 impl Client {
     pub(crate) async fn renew(&self, renewals: &[Renewal]) -> Vec<Answer> {
+        // A `Retry-After` must not outlast a lease, whichever request it answered.
+        if renewals.iter().any(|renewal| self.is_in_last_third(renewal)) {
+            self.pool.stop_pausing();
+        }
         let mut known: Vec<Option<Answer>> = vec![None; renewals.len()];
         let mut records: Vec<Option<Raw>> = vec![None; renewals.len()];
         if (2..=self.options.keys_per_write).contains(&renewals.len()) {
@@ -52,6 +56,10 @@ impl Client {
             }
         });
         join_all(rest).await
+    }
+
+    fn is_in_last_third(&self, renewal: &Renewal) -> bool {
+        self.sightings.lock().ends_before(&renewal.claim.name, self.context.now() + renewal.store_ttl / 3)
     }
 
     fn note_renewed(&self, key: &str, renewal: &Renewal) {

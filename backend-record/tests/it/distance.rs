@@ -22,6 +22,8 @@ struct Server {
     /// Writes that include these keys wait for a lock, and give up.
     locked: &'static [&'static str],
     forbidden: Option<&'static str>,
+    /// If set, writes are never answered, and counted here.
+    hung_writes: Option<usize>,
     connections_max: Option<usize>,
     connections: usize,
     logins: usize,
@@ -56,6 +58,10 @@ impl Link {
     }
 
     async fn swap(&self, writes: &[(&str, Option<&str>, &Body)]) -> Result<usize, StoreError> {
+        let hangs = self.server.lock().hung_writes.as_mut().map(|count| *count += 1).is_some();
+        if hangs {
+            std::future::pending::<()>().await;
+        }
         let locked = self.server.lock().locked;
         if writes.iter().any(|write| locked.contains(&write.0)) {
             sleep(Duration::from_secs(1)).await;
@@ -397,4 +403,59 @@ async fn waiters_give_their_connections_back_when_the_application_fills_the_serv
     for standby in standbys {
         standby.await.expect("no panic").expect("its turn");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_on_a_full_server_costs_no_lease() {
+    // The only connection answers late, or one of two never does.
+    for (connections, delay) in [(1, Duration::from_secs(3)), (2, Duration::from_secs(3_600))] {
+        let mut far = Far::new(NEAR, 16);
+        far.options.has_connection_limit = true;
+        let (backend, name) = (far.backend().await, name());
+        let client = LeaseClient::new(backend.clone(), far.time.watchdog());
+        let lease = client.lock(&name).ttl(TTL).try_acquire().await.expect("free");
+        try_join_all((0..connections).map(|_| backend.inspect(&name))).await.expect("inspected");
+        {
+            let mut server = far.server.lock();
+            assert_eq!(server.connections, connections);
+            (server.connections_max, server.round_trip) = (Some(0), delay);
+        }
+        assert_eq!(backend.inspect(&name).await.expect_err("too late").kind(), ErrorKind::Timeout);
+        far.server.lock().round_trip = NEAR;
+        sleep(TTL * 2).await;
+        assert!(lease.check().is_ok(), "with {connections} connections");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_are_never_answered_become_rare_and_resume() {
+    let mut far = Far::new(NEAR, 16);
+    far.options.has_connection_limit = true;
+    let (backend, context) = (far.backend().await, far.time.watchdog().context());
+    let request = || AcquireRequest::new(name(), OwnerId::random(), TTL, context.now());
+    far.server.lock().hung_writes = Some(0);
+    let end = context.now() + Duration::from_secs(60);
+    while context.now() < end {
+        let error = backend.acquire(&request()).await.expect_err("no write is answered");
+        assert!(error.is_retryable(), "{error}");
+        sleep(Duration::from_millis(100)).await;
+    }
+    let hung = far.server.lock().hung_writes.take().expect("counted");
+    assert!((4..=9).contains(&hung), "{hung} writes, of the 28 that fit without a pause");
+    sleep(far.options.op_timeout * 8).await;
+    granted(backend.acquire(&request()).await).expect("free");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_after_that_is_longer_than_the_ttl_costs_no_lease() {
+    const SHORT: Duration = Duration::from_secs(9);
+    let far = Far::new(NEAR, 1);
+    let leases = far.hold(1, SHORT).await;
+    far.server.lock().refusal = Some(StoreError::throttled("busy", Some(Duration::from_secs(10))));
+    far.server.lock().requests = 0;
+    sleep(SHORT / 2).await;
+    assert_eq!(far.server.lock().requests, 1, "the first renewal is told to wait");
+    far.server.lock().refusal = None;
+    sleep(SHORT * 2).await;
+    assert_eq!(lost(&leases).len(), 0);
 }
