@@ -1,16 +1,17 @@
-//! Records as rows. Each request is one statement that commits by itself, so a frozen client holds no lock.
+//! Records as rows. Each statement commits by itself, so a frozen client holds no lock.
 //!
 //! Values are hexadecimal literals, because preparing a statement would take a round trip of its own.
 
 use std::collections::HashMap;
 use std::time::{Duration, SystemTime};
 
+use futures_util::TryStreamExt;
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_backend_common::room::Guest;
 use leasehold_core::{ErrorKind, Finding};
 use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
 use sqlx::mysql::MySqlRow;
-use sqlx::{AssertSqlSafe, Connection, FromRow, MySqlConnection};
+use sqlx::{AssertSqlSafe, Connection, Either, FromRow, MySqlConnection};
 
 use crate::config::MysqlConfig;
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
@@ -42,6 +43,26 @@ fn literal(bytes: impl AsRef<[u8]>) -> String {
     let digits: String =
         bytes.as_ref().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
     format!("X'{digits}'")
+}
+
+fn is_conflict(error: &sqlx::Error) -> bool {
+    number(error).is_some_and(|number| CONFLICTS.contains(&number))
+}
+
+/// One reading per key, from the rows of [`Table::select_sql`].
+fn readings(rows: Vec<Row>, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+    let now_us = match rows.first() {
+        Some(&(now_us, 0, ..)) => u64::try_from(now_us)?,
+        Some(_) => return Err(read_only()),
+        None => return Err(StoreError::unknown(ErrorKind::Other, "the server did not return its time")),
+    };
+    let found: HashMap<_, _> = rows
+        .into_iter()
+        .filter_map(|(_, _, name, version, body)| {
+            Some((name?, (String::from_utf8_lossy(&version?).into_owned(), body?)))
+        })
+        .collect();
+    Ok(keys.iter().map(|key| Reading::new(found.get(key.as_bytes()).cloned(), now_us)).collect())
 }
 
 impl Table {
@@ -107,16 +128,26 @@ impl Table {
         rows.and_then(|rows| rows.iter().map(T::from_row).collect()).map_err(of_statement)
     }
 
-    async fn select(&mut self, keys: &[String]) -> Result<Vec<Row>, StoreError> {
+    fn select_sql(&self, keys: &[String]) -> String {
         // Every read checks `read_only`, because a failover or a proxy can turn the primary into a replica.
-        let sql = format!(
+        format!(
             "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), \
              CAST(CONCAT(@@global.read_only, @@global.innodb_read_only) NOT IN ('00', 'OFF0', 'OFFOFF') AS SIGNED), \
              r.name, r.version, r.body FROM (SELECT 1) one LEFT JOIN `{}` r ON r.name IN ({})",
             self.name,
             keys.iter().map(literal).collect::<Vec<_>>().join(", ")
-        );
-        self.rows(sql).await
+        )
+    }
+
+    /// `bytes` is the body's literal, or a placeholder.
+    fn write_sql(&self, key: &str, expected: Option<&str>, body: &Body, bytes: &str) -> String {
+        let (table, version, key) = (&self.name, literal(&body.id), literal(key));
+        match expected.map(literal) {
+            Some(expected) => format!(
+                "UPDATE `{table}` SET version = {version}, body = {bytes} WHERE name = {key} AND version = {expected}"
+            ),
+            None => format!("INSERT INTO `{table}` (version, body, name) VALUES ({version}, {bytes}, {key})"),
+        }
     }
 
     /// Runs a statement with its parameter, if it has one, and returns how many rows it changed.
@@ -143,7 +174,7 @@ impl Table {
         };
         match done {
             Ok(done) => Ok(usize::try_from(done.rows_affected())?),
-            Err(error) if number(&error).is_some_and(|number| CONFLICTS.contains(&number)) => Ok(0),
+            Err(error) if is_conflict(&error) => Ok(0),
             Err(error) => Err(of_statement(error)),
         }
     }
@@ -163,37 +194,56 @@ impl RecordStore for Table {
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
-        let rows = self.select(keys).await?;
-        let now_us = match rows.first() {
-            Some(&(now_us, 0, ..)) => u64::try_from(now_us)?,
-            Some(_) => return Err(read_only()),
-            None => return Err(StoreError::unknown(ErrorKind::Other, "the server did not return its time")),
-        };
-        let found: HashMap<_, _> = rows
-            .into_iter()
-            .filter_map(|(_, _, name, version, body)| {
-                Some((name?, (String::from_utf8_lossy(&version?).into_owned(), body?)))
-            })
-            .collect();
-        Ok(keys.iter().map(|key| Reading::new(found.get(key.as_bytes()).cloned(), now_us)).collect())
+        let sql = self.select_sql(keys);
+        readings(self.rows(sql).await?, keys)
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
         // A literal has twice the size of its value.
         let parameter = (!self.fit([(key, body)].into_iter())).then_some(&body.bytes[..]);
         let bytes = if parameter.is_some() { "?".to_owned() } else { literal(&body.bytes) };
-        let (table, version, key) = (&self.name, literal(&body.id), literal(key));
-        let sql = match expected.map(literal) {
-            Some(expected) => format!(
-                "UPDATE `{table}` SET version = {version}, body = {bytes} WHERE name = {key} AND version = {expected}"
-            ),
-            None => format!("INSERT INTO `{table}` (version, body, name) VALUES ({version}, {bytes}, {key})"),
-        };
+        let sql = self.write_sql(key, expected, body, &bytes);
         Ok(if self.change(sql, parameter).await? > 0 {
             Written::Done(body.id.clone())
         } else {
             Written::Conflict
         })
+    }
+
+    async fn write_then_read(
+        &mut self,
+        key: &str,
+        expected: Option<&str>,
+        body: &Body,
+        then: &str,
+    ) -> Result<(Written, Option<Reading>), StoreError> {
+        // The write has committed before the read takes its snapshot.
+        let (write, keys) = (self.write_sql(key, expected, body, &literal(&body.bytes)), [then.to_owned()]);
+        let sql = format!("{write}; {}", self.select_sql(&keys));
+        if PACKET_OVERHEAD + sql.len() > self.packet_bytes_max.min(TEXT_MAX) {
+            return Ok((self.write(key, expected, body).await?, None));
+        }
+        let mut results = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_many(&mut self.connection);
+        let written = match results.try_next().await {
+            Ok(Some(Either::Left(done))) if done.rows_affected() > 0 => Written::Done(body.id.clone()),
+            Ok(Some(Either::Left(_))) => Written::Conflict,
+            Ok(_) => {
+                return Err(StoreError::unknown(ErrorKind::Other, "the server did not report the write"));
+            }
+            Err(error) if is_conflict(&error) => return Ok((Written::Conflict, None)),
+            Err(error) => return Err(of_statement(error)),
+        };
+        let mut rows = Vec::new();
+        loop {
+            match results.try_next().await {
+                Ok(Some(Either::Right(row))) => rows.push(<Row as FromRow<'_, MySqlRow>>::from_row(&row)?),
+                Ok(Some(Either::Left(_))) => {}
+                Ok(None) => return Ok((written, readings(rows, &keys).ok().and_then(|mut all| all.pop()))),
+                // A refusal of the read must not pass for one of the write.
+                Err(error) if number(&error).is_some() => return Ok((written, None)),
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {

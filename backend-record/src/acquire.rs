@@ -72,12 +72,10 @@ impl Call<'_> {
             let is_repeated = own == Some(grant.token);
             seen.slot.data.is_pending = request.is_joint && !(is_confirmed && is_repeated);
             seen.slot.data.guessed_by = (was_blind && fresh.is_none() && own.is_none()).then_some(client.id);
-            if !self.apply(&mut seen, write).await? {
-                continue;
-            }
+            let (true, after) = self.apply_then(&mut seen, write, Some(META)).await? else { continue };
 
             was_written = true;
-            let after = self.read_meta().await?;
+            let after = self.meta_from(after).await?;
             let is_overtaken = match is_repeated || request.is_joint {
                 true => after.floor != meta.floor && after.may_have_missed(grant.token, was_blind),
                 false => Some(grant.token) <= after.floor(),

@@ -275,6 +275,15 @@ impl Call<'_> {
 
     /// Writes `slot.data` if the record is unchanged, and returns whether it did. The slot then has the new version.
     pub(crate) async fn swap<T: Data>(&mut self, slot: &mut Slot<T>) -> Result<bool, BackendError> {
+        Ok(self.swap_then(slot, None).await?.0)
+    }
+
+    /// As [`Call::swap`]. Also returns the record `then` as it is after the write, if the store reads it in the same request.
+    pub(crate) async fn swap_then<T: Data>(
+        &mut self,
+        slot: &mut Slot<T>,
+        then: Option<&'static str>,
+    ) -> Result<(bool, Option<Raw>), BackendError> {
         let (body, most) = (format::encode(&slot.key, &slot.data), self.client.options.record_bytes_max);
         if body.bytes.len() > most {
             let message = format!(
@@ -289,11 +298,21 @@ impl Call<'_> {
         let write = Arc::new((slot.key.clone(), slot.version.clone(), body));
         let written = self.send(Does::Write, move |store| {
             let write = Arc::clone(&write);
-            Box::pin(async move { store.write(&write.0, write.1.as_deref(), &write.2).await })
+            Box::pin(async move {
+                let (key, expected, body) = (write.0.as_str(), write.1.as_deref(), &write.2);
+                match then {
+                    Some(then) => store.write_then_read(key, expected, body, then).await,
+                    None => store.write(key, expected, body).await.map(|written| (written, None)),
+                }
+            })
         });
-        if let Written::Done(version) = written.await? {
+        if let (Written::Done(version), reading) = written.await? {
             (slot.version, slot.write_id) = (Some(version), write_id);
-            return Ok(true);
+            let raw = then.zip(reading).map(|(key, reading)| {
+                let timing = Timing { sent, replied: context.now(), store_us: reading.now_us };
+                Raw { key: key.to_owned(), found: reading.found, timing, foreign: reading.foreign }
+            });
+            return Ok((true, raw));
         }
         self.effect = effect;
         self.note_conflict()?;
@@ -302,7 +321,7 @@ impl Call<'_> {
         if !pause.is_zero() {
             context.sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
         }
-        Ok(false)
+        Ok((false, None))
     }
 
     /// Applies `change` to the current record until the write succeeds. `change` also returns whether to write.
@@ -322,9 +341,15 @@ impl Call<'_> {
     }
 
     pub(crate) async fn read_meta(&mut self) -> Result<Meta, BackendError> {
-        let meta = self.read(META.to_owned()).await?.data;
-        *self.client.meta.lock() = meta;
-        Ok(meta)
+        self.meta_from(None).await
+    }
+
+    /// Reads `meta`, unless `raw` has just been read.
+    pub(crate) async fn meta_from(&mut self, raw: Option<Raw>) -> Result<Meta, BackendError> {
+        let slot: Slot<Meta> =
+            if raw.is_some() { self.decode(raw)? } else { self.read(META.to_owned()).await? };
+        *self.client.meta.lock() = slot.data;
+        Ok(slot.data)
     }
 
     /// Returns the changed record.

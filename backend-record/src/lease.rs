@@ -121,13 +121,23 @@ impl Call<'_> {
 
     /// Applies `write` if the record is unchanged, and returns whether it did.
     pub(crate) async fn apply(&mut self, seen: &mut Seen, write: Write) -> Result<bool, BackendError> {
+        Ok(self.apply_then(seen, write, None).await?.0)
+    }
+
+    /// As [`Call::apply`], with the reading of [`Call::swap_then`].
+    pub(crate) async fn apply_then(
+        &mut self,
+        seen: &mut Seen,
+        write: Write,
+        then: Option<&'static str>,
+    ) -> Result<(bool, Option<Raw>), BackendError> {
         let record = match write {
-            Write::Nothing => return Ok(true),
-            Write::Remove(_) => return self.vacate(seen).await,
+            Write::Nothing => return Ok((true, None)),
+            Write::Remove(_) => return Ok((self.vacate(seen).await?, None)),
             Write::Put(record) => record,
         };
         seen.put(&record);
-        let is_written = self.swap(&mut seen.slot).await?;
+        let (is_written, raw) = self.swap_then(&mut seen.slot, then).await?;
         if is_written {
             self.client.sightings.lock().note_written(
                 &seen.name,
@@ -136,7 +146,7 @@ impl Call<'_> {
                 seen.now,
             );
         }
-        Ok(is_written)
+        Ok((is_written, raw))
     }
 
     /// Writes the record of a free name, with its last token, if the record is unchanged.

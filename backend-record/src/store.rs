@@ -48,6 +48,22 @@ pub trait RecordStore: Send + 'static {
     /// Any failure. A conflict is not one.
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError>;
 
+    /// As [`write`](Self::write), and reads the record `then` once that write is visible to all other clients. Implement it if one
+    /// request can do both: an acquire then takes two. Without a reading, the backend reads that record by itself.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write). If only the read fails, return no reading, or an error whose effect is unknown.
+    async fn write_then_read(
+        &mut self,
+        key: &str,
+        expected: Option<&str>,
+        body: &Body,
+        then: &str,
+    ) -> Result<(Written, Option<Reading>), StoreError> {
+        let _ = then;
+        Ok((self.write(key, expected, body).await?, None))
+    }
+
     /// Reads up to [`Options::keys_per_read`](crate::Options::keys_per_read) records, either from one snapshot or in the order
     /// of `keys`. Returns one reading per key, in that order. Implement it, and raise that option, if one request can do that.
     ///

@@ -131,6 +131,39 @@ async fn a_statement_stops_waiting_for_a_lock_before_the_client_gives_up() {
 }
 
 #[tokio::test]
+async fn an_acquire_takes_two_requests_and_still_sees_a_floor_that_is_raised_between_them() {
+    let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
+    let mut config = config(&SERVER, "twice");
+    let other = connect(&config).await.expect("connected");
+    (config.port, config.ssl_mode) = (link.port(), Some(SslMode::Disable));
+    let backend = connect(&config).await.expect("connected");
+    let requests = link.always(When::request().containing("twice_records"), Action::Watch);
+    // The first one inserts the row, and the second one updates it.
+    for _ in 0..2 {
+        let (request, before) = (request(), requests.hits());
+        assert!(matches!(backend.acquire(&request).await, Ok(Attempt::Granted(_))));
+        assert_eq!(requests.hits() - before, 2);
+        backend.release(&ReleaseRequest::new(request.claim(), request.sent_at)).await.expect("released");
+    }
+
+    let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
+    config.port = link.port();
+    let backend = connect(&config).await.expect("connected");
+    let write = link.once(When::request().containing("UPDATE `twice_records`"), Action::Hold);
+    let (request, floor) = (request(), Token::from_parts(1, 1).expect("a token"));
+    let raise = async {
+        while write.hits() == 0 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        other.facets().admin.expect("offered").raise_floor(None, floor).await.expect("raised");
+        write.release();
+    };
+    let both = async { tokio::join!(backend.acquire(&request), raise).0 };
+    let attempt = tokio::time::timeout(Duration::from_secs(60), both).await.expect("the write is held");
+    assert!(matches!(&attempt, Ok(Attempt::Granted(grant)) if grant.token > floor), "{attempt:?}");
+}
+
+#[tokio::test]
 async fn a_batch_takes_two_statements_and_a_locked_row_fails_only_its_own_renewal() {
     let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
     let mut config = config(&SERVER, "batch");
