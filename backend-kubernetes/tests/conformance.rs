@@ -152,16 +152,25 @@ async fn permit(is_permitted: bool) {
 #[async_trait]
 impl ServerControl for Kubernetes {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
-        if condition == Condition::Denial { Ok(()) } else { Err("the harness can only deny requests") }
+        match condition {
+            Condition::Denial | Condition::Restart => Ok(()),
+            _ => Err("the harness can only deny requests or restart the server"),
+        }
     }
 
-    async fn begin(&self, _: Condition) -> Result<(), String> {
-        permit(false).await;
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        match condition {
+            Condition::Restart => SERVER.stop(),
+            _ => permit(false).await,
+        }
         Ok(())
     }
 
-    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
-        permit(true).await;
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        match condition {
+            Condition::Restart => SERVER.restart().map_err(|error| error.to_string())?,
+            _ => permit(true).await,
+        }
         Ok(Misconduct::default())
     }
 

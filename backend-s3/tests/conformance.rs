@@ -108,17 +108,23 @@ impl FaultInjector for S3 {
 impl ServerControl for S3 {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
-            Condition::Denial | Condition::Throttling => Ok(()),
-            _ => Err("the harness can only deny or throttle requests"),
+            Condition::Denial | Condition::Throttling | Condition::Restart => Ok(()),
+            _ => Err("the harness can only deny requests, throttle them or restart the server"),
         }
     }
 
     async fn begin(&self, condition: Condition) -> Result<(), String> {
-        FRONT.begin(condition);
+        match condition {
+            Condition::Restart => SERVER.stop(),
+            _ => FRONT.begin(condition),
+        }
         Ok(())
     }
 
-    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        if condition == Condition::Restart {
+            SERVER.restart().map_err(|error| error.to_string())?;
+        }
         Ok(FRONT.end())
     }
 }

@@ -21,5 +21,5 @@ fn no_two_jobs_of_one_name_overlap_whatever_is_done_to_server_and_link() {
         .expect("own directory");
     server.kubectl(&["create", "namespace", "jobs"]);
     let url = format!("k8s://jobs?kubeconfig={}&skew=0", kubeconfig.display());
-    Campaign::new(&Silenced { url, link: &link, server: server.proc() }).with_few_contenders().run();
+    Campaign::new(&Silenced { url, link: &link, server: &server.proc() }).with_few_contenders().run();
 }

@@ -15,5 +15,5 @@ fn no_two_jobs_of_one_name_overlap_whatever_is_done_to_server_and_link() {
     let server = MinioServer::start().expect("a server");
     let link = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
     let url = format!("s3://{KEY_ID}:{SECRET}@{BUCKET}/app?endpoint=http://{}&skew=0", link.addr());
-    Campaign::new(&Silenced { url, link: &link, server: server.proc() }).run();
+    Campaign::new(&Silenced { url, link: &link, server: &server.proc() }).run();
 }

@@ -5,10 +5,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use crate::etcd::EtcdServer;
-use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::launch::{Restartable, check_port, poll_ready, spawn_logged};
 use crate::redis::StartError;
 use crate::tls::Pki;
 use crate::{Port, Proc, Scratch};
@@ -34,9 +35,10 @@ rules: [{level: Metadata, namespaces: [audited], resources: [{group: coordinatio
 #[derive(Debug)]
 pub struct KubeServer {
     /// First, so that it ends before its directory is removed.
-    proc: Proc,
+    proc: Restartable,
     _etcd: EtcdServer,
     programs: PathBuf,
+    args: Vec<String>,
     pki: Pki,
     dir: Scratch,
     port: Port,
@@ -48,7 +50,6 @@ impl KubeServer {
     /// # Errors
     /// [`StartError`].
     pub fn start(options: &[&str]) -> Result<Self, StartError> {
-        let failed = |source| StartError::Program { program: "kube-apiserver".into(), source };
         let programs = crate::installed::path_of(KUBERNETES, "kubernetes", "1.34.3").map_err(failed)?;
         let (etcd, pki) = (EtcdServer::plain()?, Pki::new().map_err(failed)?);
         let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
@@ -67,26 +68,20 @@ impl KubeServer {
             ("audit-policy-file", dir.join("audit.yaml")),
             ("audit-log-path", dir.join("audit.log")),
         ];
-        let mut proc = spawn_logged(programs.join("kube-apiserver"), &dir.join("log"), |command| {
-            command
-                .args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"])
-                .args(["--endpoint-reconciler-type=none", "--service-cluster-ip-range=127.1.0.0/24"])
-                .args(["--authorization-mode=RBAC", "--service-account-issuer=https://localhost"])
-                .args([
-                    format!("--etcd-servers=http://{}", etcd.addr()),
-                    format!("--secure-port={}", port.number()),
-                ])
-                .args(options)
-                .args(paths.iter().map(|(flag, path)| format!("--{flag}={}", path.display())));
-        })
-        .map_err(failed)?;
-        let pid = proc.pid();
-        let ready = || {
-            check_port(pid, port.number()).map_err(io::Error::other)?;
-            kubectl(&programs, &dir, &["get", "--raw", "/readyz"])
-        };
-        poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
-        Ok(KubeServer { proc, _etcd: etcd, programs, pki, dir, port })
+        let fixed = [
+            "--bind-address=127.0.0.1",
+            "--advertise-address=127.0.0.1",
+            "--endpoint-reconciler-type=none",
+            "--service-cluster-ip-range=127.1.0.0/24",
+            "--authorization-mode=RBAC",
+            "--service-account-issuer=https://localhost",
+        ];
+        let mut args: Vec<String> = fixed.iter().chain(options).map(|arg| (*arg).to_owned()).collect();
+        args.push(format!("--etcd-servers=http://{}", etcd.addr()));
+        args.push(format!("--secure-port={}", port.number()));
+        args.extend(paths.iter().map(|(flag, path)| format!("--{flag}={}", path.display())));
+        let proc = Restartable::new(launch(&programs, &dir, &port, &args)?);
+        Ok(KubeServer { proc, _etcd: etcd, programs, args, pki, dir, port })
     }
 
     /// Its address.
@@ -94,9 +89,24 @@ impl KubeServer {
         self.port.addr()
     }
 
-    /// Its process.
-    pub fn proc(&self) -> &Proc {
-        &self.proc
+    /// Its process. [`Self::stop`] and [`Self::restart`] wait for the guard.
+    pub fn proc(&self) -> MutexGuard<'_, Proc> {
+        self.proc.get()
+    }
+
+    /// Kills the server. Its data stays.
+    pub fn stop(&self) {
+        self.proc.stop();
+    }
+
+    /// Starts a stopped server on the same port, and waits until it is ready.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn restart(&self) -> Result<(), StartError> {
+        let proc = launch(&self.programs, &self.dir, &self.port, &self.args)?;
+        *self.proc.get() = proc;
+        Ok(())
     }
 
     /// The administrator's kubeconfig.
@@ -128,15 +138,63 @@ impl KubeServer {
     /// # Errors
     /// If it cannot be started.
     pub fn scheduler(&self, namespace: &str, name: &str, log: &Path) -> io::Result<Proc> {
+        let times = [
+            "--leader-elect-retry-period=200ms",
+            "--leader-elect-lease-duration=6s",
+            "--leader-elect-renew-deadline=4s",
+        ];
+        self.candidate(&self.admin(), namespace, name, log, &times)
+    }
+
+    /// As [`KubeServer::scheduler`], with the default times: a Lease of 15 s, which it renews within 10 s.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub fn stock_scheduler(
+        &self,
+        kubeconfig: &Path,
+        namespace: &str,
+        name: &str,
+        log: &Path,
+    ) -> io::Result<Proc> {
+        self.candidate(kubeconfig, namespace, name, log, &[])
+    }
+
+    fn candidate(
+        &self,
+        kubeconfig: &Path,
+        namespace: &str,
+        name: &str,
+        log: &Path,
+        times: &[&str],
+    ) -> io::Result<Proc> {
         spawn_logged(self.programs.join("kube-scheduler"), log, |command| {
             command
-                .args(["--secure-port=0", "--leader-elect-retry-period=200ms"])
-                .args(["--leader-elect-lease-duration=6s", "--leader-elect-renew-deadline=4s"])
-                .arg(format!("--kubeconfig={}", self.admin().display()))
+                .arg("--secure-port=0")
+                .args(times)
+                .arg(format!("--kubeconfig={}", kubeconfig.display()))
                 .arg(format!("--leader-elect-resource-namespace={namespace}"))
                 .arg(format!("--leader-elect-resource-name={name}"));
         })
     }
+}
+
+fn failed(source: io::Error) -> StartError {
+    StartError::Program { program: "kube-apiserver".into(), source }
+}
+
+fn launch(programs: &Path, dir: &Scratch, port: &Port, args: &[String]) -> Result<Proc, StartError> {
+    let mut proc = spawn_logged(programs.join("kube-apiserver"), &dir.join("log"), |command| {
+        command.args(args);
+    })
+    .map_err(failed)?;
+    let pid = proc.pid();
+    let ready = || {
+        check_port(pid, port.number()).map_err(io::Error::other)?;
+        kubectl(programs, dir, &["get", "--raw", "/readyz"])
+    };
+    poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
+    Ok(proc)
 }
 
 fn kubeconfig(pki: &Pki, addr: SocketAddr, user: &str) -> String {

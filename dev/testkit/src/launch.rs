@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::redis::StartError;
@@ -12,6 +13,29 @@ use crate::{Proc, listeners, listens};
 
 /// How much of the log an error shows.
 const LOG_LINES_SHOWN: usize = 15;
+
+/// A killed process ends at once, unless the machine is overloaded.
+const KILLED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The process of a server that tests share, and that one of them may restart.
+#[derive(Debug)]
+pub(crate) struct Restartable(Mutex<Proc>);
+
+impl Restartable {
+    pub(crate) fn new(proc: Proc) -> Self {
+        Restartable(Mutex::new(proc))
+    }
+
+    pub(crate) fn get(&self) -> MutexGuard<'_, Proc> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn stop(&self) {
+        let mut proc = self.get();
+        proc.kill();
+        proc.wait(KILLED_WITHIN, "it was killed");
+    }
+}
 
 /// Starts a program that dies with the test process and appends its output to `log`.
 pub(crate) fn spawn_logged(

@@ -4,9 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::MutexGuard;
 use std::time::Duration;
 
-use crate::launch::{check_port, poll_ready, spawn_logged};
+use crate::launch::{Restartable, check_port, poll_ready, spawn_logged};
 use crate::redis::StartError;
 use crate::{Port, Proc, Scratch};
 
@@ -27,8 +28,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct MinioServer {
     /// First, so that it ends before its directory is removed.
-    proc: Proc,
-    _dir: Scratch,
+    proc: Restartable,
+    program: PathBuf,
+    dir: Scratch,
     port: Port,
     ca: Option<PathBuf>,
 }
@@ -51,28 +53,15 @@ impl MinioServer {
     }
 
     fn launch(tls: Option<[&Path; 3]>) -> Result<Self, StartError> {
-        let failed = |source| StartError::Program { program: "minio".into(), source };
         let program = crate::installed::path_of(MINIO, "minio", VERSION).map_err(failed)?;
         let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
         if let Some([_, cert, key]) = tls {
             std::fs::copy(cert, dir.join("public.crt")).map_err(failed)?;
             std::fs::copy(key, dir.join("private.key")).map_err(failed)?;
         }
-        let mut proc = spawn_logged(program, &dir.join("log"), |command| {
-            command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
-            command
-                .envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
-            command.env("HOME", dir.path()).arg("server").arg(dir.join("data"));
-            command.args(["--address", &port.addr().to_string(), "--certs-dir"]).arg(dir.path());
-        })
-        .map_err(failed)?;
-        let (pid, ca) = (proc.pid(), tls.map(|[ca, ..]| ca.to_owned()));
-        let ready = || {
-            check_port(pid, port.number()).map_err(|error| io::Error::other(error.to_string()))?;
-            curl(port.addr(), ca.as_deref(), "s3", &format!("/{BUCKET}"), &["-X", "PUT", "-H", UNSIGNED])
-        };
-        poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
-        Ok(MinioServer { proc, _dir: dir, port, ca })
+        let ca = tls.map(|[ca, ..]| ca.to_owned());
+        let proc = serve(&program, &dir, &port, ca.as_deref(), &["-X", "PUT", "-H", UNSIGNED])?;
+        Ok(MinioServer { proc: Restartable::new(proc), program, dir, port, ca })
     }
 
     /// Its address.
@@ -85,9 +74,25 @@ impl MinioServer {
         endpoint(self.addr(), self.ca.as_deref())
     }
 
-    /// Its process.
-    pub fn proc(&self) -> &Proc {
-        &self.proc
+    /// Its process. [`Self::stop`] and [`Self::restart`] wait for the guard.
+    pub fn proc(&self) -> MutexGuard<'_, Proc> {
+        self.proc.get()
+    }
+
+    /// Kills the server. Its data stays.
+    pub fn stop(&self) {
+        self.proc.stop();
+    }
+
+    /// Starts a stopped server on the same port, and waits until it is ready.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn restart(&self) -> Result<(), StartError> {
+        let proc =
+            serve(&self.program, &self.dir, &self.port, self.ca.as_deref(), &["--head", "-H", UNSIGNED])?;
+        *self.proc.get() = proc;
+        Ok(())
     }
 
     /// Sends a request as the root user, and returns the response's body. A query parameter needs its `=`.
@@ -120,6 +125,34 @@ impl MinioServer {
 }
 
 const UNSIGNED: &str = "x-amz-content-sha256: UNSIGNED-PAYLOAD";
+
+fn failed(source: io::Error) -> StartError {
+    StartError::Program { program: "minio".into(), source }
+}
+
+/// Starts the server, and waits until a request for the bucket succeeds. `request` has its arguments for curl.
+fn serve(
+    program: &Path,
+    dir: &Scratch,
+    port: &Port,
+    ca: Option<&Path>,
+    request: &[&str],
+) -> Result<Proc, StartError> {
+    let mut proc = spawn_logged(program, &dir.join("log"), |command| {
+        command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
+        command.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+        command.env("HOME", dir.path()).arg("server").arg(dir.join("data"));
+        command.args(["--address", &port.addr().to_string(), "--certs-dir"]).arg(dir.path());
+    })
+    .map_err(failed)?;
+    let pid = proc.pid();
+    let ready = || {
+        check_port(pid, port.number()).map_err(|error| io::Error::other(error.to_string()))?;
+        curl(port.addr(), ca, "s3", &format!("/{BUCKET}"), request)
+    };
+    poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
+    Ok(proc)
+}
 
 fn endpoint(addr: SocketAddr, ca: Option<&Path>) -> String {
     format!("{}://{addr}", if ca.is_some() { "https" } else { "http" })
