@@ -1,37 +1,35 @@
 //! Requests to the API server, in raw JSON: typed ones would hide `Date` and drop unknown fields.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
-use http::{HeaderValue, Method, Request, Response};
+use http::{Method, Request, Response};
 use http_body_util::BodyExt;
 use kube_client::Client;
 use kube_client::client::Body;
-use leasehold_core::BootTime;
 use leasehold_record::StoreError;
 use serde_json::Value;
 
 use crate::credentials::Access;
+use crate::error::of_transport;
+use crate::login::Login;
 use crate::reply::Reply;
-
-/// The kubelet replaces a token long before it expires.
-const REREAD_TOKEN_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) struct Api {
     pub(crate) access: Arc<Access>,
     /// The client opens its socket within the first request.
     pub(crate) has_answered: bool,
     client: Client,
-    token: Option<HeaderValue>,
-    token_read_at: BootTime,
+    /// What `client` was made from.
+    login: Arc<Login>,
 }
 
 impl Api {
     pub(crate) async fn open(access: Arc<Access>) -> Result<Self, StoreError> {
-        let (client, token) = (access.client().await?, access.token().await?);
-        Ok(Api { client, token, token_read_at: access.context.now(), has_answered: false, access })
+        let login = access.login();
+        let client = access.client(Arc::clone(&login)).await?;
+        Ok(Api { access, has_answered: false, client, login })
     }
 
     async fn send(
@@ -40,25 +38,25 @@ impl Api {
         path: &str,
         json: Option<&Value>,
     ) -> Result<Response<Body>, StoreError> {
-        let mut rereads = self.access.context.now().since(self.token_read_at) >= REREAD_TOKEN_AFTER;
+        let (mut login, mut may_repeat) = (self.access.login(), true);
         loop {
-            if rereads {
-                // The old token may outlast a file that is being replaced.
-                self.token = self.access.token().await.unwrap_or(self.token.clone());
-                self.token_read_at = self.access.context.now();
+            if !login.fits_clients_of(&self.login) {
+                self.client = self.access.client(Arc::clone(&login)).await?;
+                self.login = Arc::clone(&login);
             }
             let request = Request::builder().method(method.clone()).uri(path).header(USER_AGENT, "leasehold");
             let request = request.header(ACCEPT, "application/json").header(CONTENT_TYPE, "application/json");
             let body = json.map(serde_json::to_vec).transpose()?.unwrap_or_default();
             let mut request = request.body(Body::from(body))?;
-            request.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
-            let response = Arc::clone(&self.access).send(self.client.clone(), request).await?;
+            request.headers_mut().extend(login.token.clone().map(|token| (AUTHORIZATION, token)));
+            let response = self.client.send(request).await.map_err(of_transport)?;
             self.has_answered = true;
-            // A request with a rejected token was not applied, so even a write may be sent again.
-            if response.status() != 401 || rereads || self.token.is_none() {
+            // A request with rejected credentials was not applied, so even a write may be sent again.
+            if response.status() != 401 || !std::mem::take(&mut may_repeat) {
                 return Ok(response);
             }
-            rereads = true;
+            let Some(other) = self.access.replace(&login).await? else { return Ok(response) };
+            login = other;
         }
     }
 

@@ -1,35 +1,51 @@
-//! The server and the credentials: from a kubeconfig, or from the pod's service account. There is no default address.
+//! The current credentials of a backend, and their renewal. One renewal runs at a time, and outlasts the request that started
+//! it: otherwise a plugin that is slower than `op_timeout` would never succeed.
 
-use std::io;
-use std::path::PathBuf;
+use std::io::IsTerminal;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use http::{HeaderValue, Method, Request, Response};
-use kube_client::client::Body;
-use kube_client::config::{Kubeconfig, KubeconfigError};
-use kube_client::{Client, Config, Error};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use kube_client::{Client, Config};
 use leasehold_backend_common::net::install_crypto_provider;
 use leasehold_backend_common::{Errors, timeout};
-use leasehold_core::{BackendContext, BackendError, ErrorKind};
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 use leasehold_record::StoreError;
+use parking_lot::Mutex;
 
 use crate::config::{KubernetesConfig, PARAMS, STORE};
-use crate::error::of_transport;
+use crate::kubeconfig::Source;
+use crate::login::Login;
 
 /// The server ends a watch after this time, so a connection that is silent for longer is dead.
 pub(crate) const WATCH_FOR: Duration = Duration::from_secs(300);
+/// The shortest time between two renewals that no rejection has caused.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+
+type Renewal = Shared<BoxFuture<'static, Result<Arc<Login>, String>>>;
 
 /// What the connections of a backend share.
 pub(crate) struct Access {
     pub(crate) settings: KubernetesConfig,
+    /// As it was at the start. Only its user is ever replaced.
     pub(crate) config: Config,
-    pub(crate) context: BackendContext,
-    token_file: Option<PathBuf>,
-    /// A credential plugin runs for each new client, which takes too long for a call. So all connections then use one.
-    shared: Option<Client>,
-    has_detached_read: AtomicBool,
+    context: BackendContext,
+    source: Source,
+    state: Mutex<State>,
+}
+
+struct State {
+    login: Arc<Login>,
+    renew_at: BootTime,
+    renewal: Option<Renewal>,
+}
+
+impl State {
+    fn of(login: Arc<Login>, now: BootTime) -> Self {
+        let renew_at = login.renew_in.map_or(BootTime::MAX, |time| now + time.max(PAUSE_MIN));
+        State { login, renew_at, renewal: None }
+    }
 }
 
 impl Access {
@@ -51,137 +67,74 @@ impl Access {
     }
 
     fn load_blocking(settings: KubernetesConfig, context: BackendContext) -> Result<Self, String> {
-        let mut config = find(&settings)?;
+        let (source, mut config) = Source::find(&settings)?;
         // A write that is sent again can report its own success as a conflict.
         config.default_retry = false;
         config.connect_timeout = Some(settings.connect_timeout);
         config.read_timeout = Some(WATCH_FOR + timeout::MAX);
-        // kube-client neither trims this file, nor reads it again when its token is rejected.
-        let (auth, mut shared) = (&mut config.auth_info, None);
-        let token_file = auth.token_file.take().map(PathBuf::from);
-        if token_file.is_some() {
-            (auth.token, auth.exec) = (None, None);
-        }
-        if auth.exec.is_some() || auth.auth_provider.is_some() {
-            shared = Some(client(config.clone())?);
-        }
-        Ok(Access {
-            settings,
-            config,
-            context,
-            token_file,
-            shared,
-            has_detached_read: AtomicBool::new(false),
-        })
+        // Any other input is a job's, and later a terminal is too.
+        let login = Login::load(config.clone(), std::io::stdin().is_terminal(), &context)?;
+        let state = Mutex::new(State::of(Arc::new(login), context.now()));
+        Ok(Access { settings, config, context, source, state })
     }
 
-    /// A client with connections of its own, if possible.
-    pub(crate) async fn client(&self) -> Result<Client, StoreError> {
-        let config = self.config.clone();
-        match &self.shared {
-            Some(client) => Ok(client.clone()),
-            None => self.context.io().spawn_blocking(|| client(config)).await?.map_err(invalid),
+    /// The current credentials. If they are due, they stay in use while a renewal runs.
+    pub(crate) fn login(self: &Arc<Self>) -> Arc<Login> {
+        let mut state = self.state.lock();
+        if self.context.now() >= state.renew_at {
+            drop(self.renew(&mut state));
         }
+        Arc::clone(&state.login)
     }
 
-    /// A plugin renews its token inside a request, and the token is lost if that request is dropped. So one read at a time
-    /// outlasts its call: otherwise a plugin that is slower than `op_timeout` would never succeed.
-    pub(crate) async fn send(
-        self: Arc<Self>,
-        client: Client,
-        request: Request<Body>,
-    ) -> Result<Response<Body>, StoreError> {
-        let may_detach = self.shared.is_some() && *request.method() == Method::GET;
-        if !may_detach || self.has_detached_read.swap(true, Ordering::Relaxed) {
-            return client.send(request).await.map_err(of_transport);
-        }
-        let access = Arc::clone(&self);
-        let reading = self.context.io().spawn(async move {
-            let response = access.context.timeout(timeout::MAX, client.send(request)).await;
-            access.has_detached_read.store(false, Ordering::Relaxed);
-            response
-        });
-        match reading.await? {
-            Some(response) => response.map_err(of_transport),
-            None => Err(StoreError::unknown(ErrorKind::Timeout, "the API server did not answer in time")),
-        }
-    }
-
-    /// The `Authorization` header with the current contents of the token file, if there is one.
-    pub(crate) async fn token(&self) -> Result<Option<HeaderValue>, StoreError> {
-        let Some(path) = self.token_file.clone() else { return Ok(None) };
-        let read = move || {
-            let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
-            let header = |text: String| format!("Bearer {}", text.trim()).parse::<HeaderValue>();
-            text.and_then(|text| header(text).map_err(|_| "it is not one line".to_owned()))
-                .map_err(|why| invalid(format!("cannot use the token file {}: {why}", path.display())))
+    /// Other credentials than those that the server has rejected, if there are any.
+    pub(crate) async fn replace(
+        self: &Arc<Self>,
+        rejected: &Login,
+    ) -> Result<Option<Arc<Login>>, StoreError> {
+        let renewal = {
+            let mut state = self.state.lock();
+            if !state.login.is_same_as(rejected) {
+                return Ok(Some(Arc::clone(&state.login)));
+            }
+            self.renew(&mut state)
         };
-        let mut header = self.context.io().spawn_blocking(read).await??;
-        header.set_sensitive(true);
-        Ok(Some(header))
+        match renewal.await {
+            Ok(login) => Ok(Some(login).filter(|login| !login.is_same_as(rejected))),
+            // A plugin asks a service of its own, which can be down.
+            Err(why) if rejected.is_from_plugin => Err(StoreError::refused(ErrorKind::Unavailable, why)),
+            Err(_) => Ok(None),
+        }
     }
-}
 
-fn invalid(message: String) -> StoreError {
-    StoreError::refused(ErrorKind::ConfigInvalid, message)
-}
+    pub(crate) async fn client(&self, login: Arc<Login>) -> Result<Client, StoreError> {
+        let client = self.context.io().spawn_blocking(move || login.client()).await?;
+        client.map_err(|message| StoreError::refused(ErrorKind::ConfigInvalid, message))
+    }
 
-/// Looks where kubectl does, in the same order.
-fn find(settings: &KubernetesConfig) -> Result<Config, String> {
-    let is_named = settings.kubeconfig.is_some()
-        || settings.context.is_some()
-        || std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
-    let is_absent = |error: &KubeconfigError| match error {
-        KubeconfigError::ReadConfig(error, _) => error.kind() == io::ErrorKind::NotFound,
-        error => matches!(error, KubeconfigError::FindPath),
-    };
-    let mut file = match settings.kubeconfig.as_ref().map_or_else(read_default, Kubeconfig::read_from) {
-        Err(error) if !is_named && is_absent(&error) => {
-            return Config::incluster_env().map_err(|error| {
-                format!(
-                    "there is no kubeconfig, and no service account of a pod ({error}): set KUBECONFIG, or write \
-                     k8s://NAMESPACE?kubeconfig=PATH"
-                )
-            });
+    /// Starts a renewal, unless one is running.
+    fn renew(self: &Arc<Self>, state: &mut State) -> Renewal {
+        let start = || {
+            let access = Arc::clone(self);
+            let task = self.context.io().spawn_blocking(move || access.renew_blocking());
+            task.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string()))).boxed().shared()
+        };
+        state.renewal.get_or_insert_with(start).clone()
+    }
+
+    fn renew_blocking(&self) -> Result<Arc<Login>, String> {
+        let mut config = self.config.clone();
+        // The credentials of another server must not be sent to this one.
+        if let Some(current) = self.source.reread().filter(|it| it.cluster_url == config.cluster_url) {
+            config.auth_info = current.auth_info;
         }
-        file => file.map_err(of_kubeconfig)?,
-    };
-    file.current_context = settings.context.clone().or(file.current_context);
-    let proxies: Vec<_> =
-        file.clusters.iter().filter_map(|it| it.cluster.as_ref()?.proxy_url.clone()).collect();
-    let mut config = Config::try_from(file).map_err(of_kubeconfig)?;
-    // Proxies are not supported. One from HTTPS_PROXY is usually meant for other hosts, and kube-client would fail on it.
-    config
-        .proxy_url
-        .take_if(|url| !proxies.iter().any(|own| own.parse().is_ok_and(|own: http::Uri| own == *url)));
-    Ok(config)
-}
-
-/// kubectl skips the missing files of `KUBECONFIG`, whereas kube-client fails on them.
-fn read_default() -> Result<Kubeconfig, KubeconfigError> {
-    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    let present = std::env::split_paths(&paths).filter(|path| !matches!(path.try_exists(), Ok(false)));
-    let merged = present.map(Kubeconfig::read_from).reduce(|merged, next| merged?.merge(next?));
-    merged.unwrap_or_else(Kubeconfig::read)
-}
-
-fn of_kubeconfig(error: KubeconfigError) -> String {
-    let cause = match error {
-        // The parser quotes the file, which has secrets.
-        KubeconfigError::Parse(_) => "the kubeconfig is not valid".to_owned(),
-        KubeconfigError::LoadContext(_) => "the kubeconfig has no such context".to_owned(),
-        error => error.to_string(),
-    };
-    format!("{cause}: check it with `kubectl config view`, or set the URL's kubeconfig and context")
-}
-
-fn client(config: Config) -> Result<Client, String> {
-    Client::try_from(config).map_err(|error| match error {
-        Error::Auth(_) => crate::error::PLUGIN_FAILED.to_owned(),
-        Error::ProxyProtocolDisabled { .. } | Error::ProxyProtocolUnsupported { .. } => {
-            "the kubeconfig's proxy-url is not supported: remove it, or connect through `kubectl proxy`"
-                .to_owned()
+        let loaded = Login::load(config, false, &self.context).map(Arc::new);
+        let (now, mut state) = (self.context.now(), self.state.lock());
+        match &loaded {
+            Ok(login) => *state = State::of(Arc::clone(login), now),
+            // The old credentials may outlast a file that is being replaced, or a plugin's outage.
+            Err(_) => (state.renew_at, state.renewal) = (now + PAUSE_MIN, None),
         }
-        error => format!("the kubeconfig's certificates or key cannot be used ({error}): replace them"),
-    })
+        loaded
+    }
 }

@@ -26,8 +26,11 @@ mod config;
 mod credentials;
 mod error;
 pub mod examine;
+mod kubeconfig;
 mod lease;
+mod login;
 mod name;
+mod plugin;
 mod reply;
 mod store;
 

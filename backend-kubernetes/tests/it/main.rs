@@ -1,6 +1,7 @@
 //! URLs, object names, credentials and the mapping to and from a Lease, without an API server.
 
 mod mock;
+mod renewal;
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -278,6 +279,8 @@ async fn unusable_credentials_are_explained_without_their_secrets() {
         (Some(kubeconfig(&mock, "", "token: hunter2")), "prod", "no such context"),
         (Some(kubeconfig(&mock, "", "tokenFile: absent")), "mock", "token file"),
         (Some(plugin("echo hunter2; exit 1")), "mock", "log in again"),
+        (Some(kubeconfig(&mock, "", "exec: {command: ./absent, args: [hunter2]}")), "mock", "install it"),
+        (Some(kubeconfig(&mock, "", "exec: {command: ./absent, installHint: Ask Kim}")), "mock", "Ask Kim"),
         (Some(proxied), "mock", "proxy-url"),
     ] {
         let error = connect_with(text.as_deref(), context).await.expect_err(advice);

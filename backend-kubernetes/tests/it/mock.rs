@@ -24,6 +24,10 @@ pub(crate) struct State {
     pub(crate) delays: Vec<Duration>,
     /// How many pages of lists were requested.
     pub(crate) lists: usize,
+    /// The only token that is accepted. `None` accepts everybody.
+    pub(crate) token: Option<String>,
+    /// That of the last request.
+    pub(crate) last_token: String,
 }
 
 pub(crate) struct Mock {
@@ -60,7 +64,11 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
     let (method, path) = head.first()?.strip_suffix(" HTTP/1.1")?.split_once(' ')?;
     let (name, mut state) = (path.rsplit('/').next()?.to_owned(), state.lock().ok()?);
     state.puts += usize::from(method == "PUT");
+    let token = head.iter().find_map(|line| line.strip_prefix("authorization: Bearer ")).unwrap_or("");
+    state.last_token = token.to_owned();
+    let is_rejected = state.token.as_deref().is_some_and(|accepted| accepted != token);
     let (status, reply) = match (method, state.failure, state.leases.get(&name).cloned()) {
+        _ if is_rejected => (401, json!({"message": "Unauthorized"})),
         ("PUT", Some(status), _) => (status, json!({"message": "planted"})),
         ("PUT", ..) => {
             let mut lease: Value = serde_json::from_slice(&body).ok()?;
