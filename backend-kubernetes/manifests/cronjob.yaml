@@ -23,12 +23,9 @@ spec:
               image: registry.example.com/app:1.0
               command: [leasehold, run, --once-per, day, --tz, UTC, --wait, 2h, --max-hold, 1h, report, --, /opt/app/report.sh]
               env:
-                - name: POD_NAMESPACE
-                  valueFrom:
-                    fieldRef:
-                      fieldPath: metadata.namespace
+                # The pod's own namespace.
                 - name: LEASEHOLD_STORE
-                  value: k8s://$(POD_NAMESPACE)
+                  value: "k8s://"
               # Add what your command needs.
               resources:
                 requests:

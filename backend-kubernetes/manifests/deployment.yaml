@@ -38,12 +38,9 @@ spec:
           image: registry.example.com/app:1.0
           command: [leasehold, elect, --metrics-listen, "0.0.0.0:9187", scheduler, --, /opt/app/scheduler]
           env:
-            - name: POD_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
+            # The pod's own namespace.
             - name: LEASEHOLD_STORE
-              value: k8s://$(POD_NAMESPACE)
+              value: "k8s://"
           ports:
             # Your command's port.
             - name: http

@@ -11,6 +11,7 @@ use crate::name::is_label;
 
 pub(crate) const STORE: &str = "k8s";
 pub(crate) const PARAMS: Params = Params::new(STORE, KubernetesConfig::PARAMS);
+const POD_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
 
 /// The settings of a client. Start with [`KubernetesConfig::new`] or [`KubernetesConfig::from_params`].
 #[derive(Clone, Debug)]
@@ -58,7 +59,8 @@ impl KubernetesConfig {
         }
     }
 
-    /// Reads the parts of a URL, whose host is the namespace. `docs/stores/kubernetes.md` lists the parameters.
+    /// Reads the parts of a URL, whose host is the namespace. Without a host it reads this pod's namespace from its service
+    /// account. `docs/stores/kubernetes.md` lists the parameters.
     ///
     /// # Errors
     /// [`ConfigError`].
@@ -68,13 +70,16 @@ impl KubernetesConfig {
         login: Option<(String, Option<String>)>,
         params: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, ConfigError> {
-        let ([(namespace, None)], "" | "/", None) = (hosts, path, login) else {
-            return Err(PARAMS.place(
-                "write k8s://NAMESPACE, without a user, port or path: the server and the credentials come from the kubeconfig \
-                 or the pod",
-            ));
-        };
-        let mut config = Self::new(namespace);
+        let mut config = Self::new(match (hosts, path, login) {
+            ([(namespace, None)], "" | "/", None) => namespace.clone(),
+            ([], "" | "/", None) => pod_namespace()?,
+            _ => {
+                return Err(PARAMS.place(
+                    "write k8s://NAMESPACE, without a user, port or path: the server and the credentials come from the \
+                     kubeconfig or the pod",
+                ));
+            }
+        });
         for param in PARAMS.read(params) {
             let param = param?;
             match param.name() {
@@ -127,4 +132,11 @@ impl KubernetesConfig {
         }
         PARAMS.check_timeouts(self.connect_timeout, self.op_timeout)
     }
+}
+
+/// Never a kubeconfig's namespace or `default`: clients with the same URL would silently stop excluding each other.
+fn pod_namespace() -> Result<String, ConfigError> {
+    let advice = "write k8s://NAMESPACE: only a pod with a service account may leave the namespace out";
+    let text = std::fs::read_to_string(POD_NAMESPACE).map_err(|_| PARAMS.place(advice))?;
+    Ok(text.trim().to_owned())
 }

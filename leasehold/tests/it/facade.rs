@@ -126,7 +126,7 @@ async fn a_scheme_whose_feature_is_off_names_the_feature() {
 #[tokio::test]
 async fn mistakes_in_a_namespace_or_bucket_url_say_what_to_write() {
     for (wrong, advice) in [
-        ("k8s://", "k8s://NAMESPACE"),
+        ("k8s://jobs:1", "k8s://NAMESPACE"),
         ("k8s://me:hunter2@jobs", "k8s://NAMESPACE"),
         ("k8s://jobs/a,b/c", "k8s://NAMESPACE"),
         ("k8s://jobs?kubconfig=x", "did you mean \"kubeconfig\"?"),
