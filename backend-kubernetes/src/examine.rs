@@ -51,9 +51,17 @@ pub const NO_SKEW: Diagnosis = Diagnosis::new(
     "Remove skew=0 from the URL, unless there is one API server.",
 );
 
+/// The client's Role has `resourceNames`.
+pub const NAMED_ONLY: Diagnosis = Diagnosis::new(
+    "LH806",
+    Severity::Note,
+    "The client may use only the Leases that its Role names, so `doctor` cannot try a lease of its own.",
+    "Check that resourceNames has every Lease that your jobs use. A denial names the missing one.",
+);
+
 /// All diagnoses of this store.
 pub const DIAGNOSES: &[&Diagnosis] =
-    &[&CANNOT_WRITE, &CANNOT_WATCH, &CANNOT_ADMINISTER, &NOT_VERIFIED, &NO_SKEW];
+    &[&CANNOT_WRITE, &CANNOT_WATCH, &CANNOT_ADMINISTER, &NOT_VERIFIED, &NO_SKEW, &NAMED_ONLY];
 
 const NEEDS: [(&Diagnosis, &[&str]); 3] = [
     (&CANNOT_WRITE, &["create", "update"]),
@@ -76,21 +84,30 @@ pub(crate) async fn findings(
         for &verb in verbs {
             // A Role with `resourceNames` must have this name too.
             let name = if verb == "list" { "" } else { META };
-            let review = json!({"spec": {"resourceAttributes": {
-                "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "name": name, "verb": verb,
-            }}});
-            let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-            let answer = api.call(Method::POST, path, Some(&review)).await?.ok()?;
-            denied.extend((answer["status"]["allowed"] != true).then_some(verb));
+            denied.extend((!may(api, verb, name).await?).then_some(verb));
         }
         if !denied.is_empty() {
             findings.push(diagnosis.found(format!("denied in {namespace}: {}", denied.join(", "))));
         }
     }
+    // The client has just read `META`.
+    let is_named_only = !may(api, "get", "").await?;
     let access = &api.access;
     findings.extend(
         access.config.accept_invalid_certs.then(|| NOT_VERIFIED.found("insecure-skip-tls-verify is set")),
     );
     findings.extend(access.settings.skew.is_zero().then(|| NO_SKEW.found("skew is 0")));
+    findings
+        .extend(is_named_only.then(|| NAMED_ONLY.found(format!("other names are denied in {namespace}"))));
     Ok(findings)
+}
+
+/// Whether the client may do this to the Lease `name`, or with an empty name to all of them.
+async fn may(api: &mut Api, verb: &str, name: &str) -> Result<bool, StoreError> {
+    let namespace = api.access.settings.namespace.clone();
+    let review = json!({"spec": {"resourceAttributes": {
+        "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "name": name, "verb": verb,
+    }}});
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    Ok(api.call(Method::POST, path, Some(&review)).await?.ok()?["status"]["allowed"] == true)
 }

@@ -19,6 +19,8 @@ const KEY: &str = "leasehold/key";
 const RECORD: &str = "leasehold/record";
 /// `TRANSITIONS/IDENTITY`.
 const HOLDER: &str = "leasehold/holder";
+/// Marks an object that existed before leasehold first wrote it.
+const ADOPTED: &str = "leasehold/adopted";
 
 fn annotation<'a>(lease: &'a Value, name: &str) -> Option<&'a str> {
     lease["metadata"]["annotations"][name].as_str()
@@ -26,6 +28,12 @@ fn annotation<'a>(lease: &'a Value, name: &str) -> Option<&'a str> {
 
 pub(crate) fn key_of(lease: &Value) -> Option<&str> {
     annotation(lease, KEY)
+}
+
+/// Whether a chart or another program owns the object. Earlier releases set no mark, but Helm sets its label.
+pub(crate) fn is_adopted(lease: &Value) -> bool {
+    let is_managed = lease["metadata"]["labels"]["app.kubernetes.io/managed-by"].is_string();
+    is_managed || key_of(lease).is_none() || annotation(lease, ADOPTED).is_some()
 }
 
 /// The transitions and the identity in the spec.
@@ -104,7 +112,12 @@ pub(crate) fn split(mut lease: Value) -> Result<(String, Vec<u8>), StoreError> {
 }
 
 pub(crate) fn reading(key: &str, lease: Value, now_us: u64) -> Result<Reading, StoreError> {
-    let foreign = if kind_of(key) == "lease" { foreign(&lease)? } else { None };
+    // As a chart creates it. Like a Lease that another program has released, it has a version and no record.
+    let is_blank = key_of(&lease).is_none() && shown(&lease).1.is_empty();
+    let foreign = match kind_of(key) {
+        "lease" => foreign(&lease)?,
+        _ => is_blank.then(|| Foreign::new("", Duration::ZERO)),
+    };
     let mut reading = Reading::new(Some(split(lease)?), now_us);
     reading.foreign = foreign;
     Ok(reading)
@@ -123,6 +136,9 @@ pub(crate) fn object(
             json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": object_name(key)}})
         }
     };
+    if version.is_some() && key_of(&lease).is_none() {
+        lease["metadata"]["annotations"][ADOPTED] = "true".into();
+    }
     if kind_of(key) == "lease" {
         show(&mut lease, body.holder.as_ref(), skew);
     }

@@ -51,9 +51,11 @@ impl Reply {
 
     /// A PUT without a version creates, and is invalid if the object exists.
     pub(crate) fn is_conflict(&self) -> bool {
-        let mut causes = self.json["details"]["causes"].as_array().into_iter().flatten();
-        self.status == 409
-            || (self.status == 422 && causes.any(|cause| cause["field"] == "metadata.resourceVersion"))
+        self.status == 409 || (self.status == 422 && self.has_cause("field", "metadata.resourceVersion"))
+    }
+
+    fn has_cause(&self, key: &str, value: &str) -> bool {
+        self.json["details"]["causes"].as_array().into_iter().flatten().any(|cause| cause[key] == value)
     }
 
     pub(crate) fn error(&self) -> StoreError {
@@ -63,6 +65,9 @@ impl Reply {
             .map_or_else(|| format!("HTTP {status}"), |said| one_line(said, 300));
         let (kind, advice) = match status {
             401 => (ErrorKind::PermissionDenied, "the API server rejected the credentials; renew them"),
+            403 if self.has_cause("reason", "NamespaceTerminating") => {
+                (ErrorKind::PermissionDenied, "the namespace is being deleted; use another one")
+            }
             403 => (
                 ErrorKind::PermissionDenied,
                 "check the namespace, and bind a Role with get, create, update and watch on leases.coordination.k8s.io; \

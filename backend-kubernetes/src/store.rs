@@ -71,7 +71,11 @@ impl RecordStore for Leases {
     }
 
     async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
-        let seen = &serde_json::from_str::<Value>(expected)?["metadata"];
+        let object: Value = serde_json::from_str(expected)?;
+        if lease::is_adopted(&object) {
+            return Ok(false);
+        }
+        let seen = &object["metadata"];
         let options =
             json!({"preconditions": {"uid": seen["uid"], "resourceVersion": seen["resourceVersion"]}});
         let reply = self.api.call(Method::DELETE, &self.path_of(key), Some(&options)).await?;

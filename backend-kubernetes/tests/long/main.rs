@@ -1,5 +1,6 @@
 //! Permissions, credentials, manifests and client-go, on a real API server.
 
+mod beside_scheduler;
 mod client_go;
 mod credentials;
 #[path = "../support/mod.rs"]
@@ -113,7 +114,8 @@ async fn the_minimal_role_suffices_and_a_missing_permission_is_explained() {
     set_rule("role", &store, &["get"], &[], &["LH801", "LH802", "LH803", "LH805"]).await;
     denied(acquire(&store, "job", TTL).await.expect_err("read-only"), "cannot update");
     let names = ["named", "leasehold-meta"];
-    set_rule("role", &store, &["get", "create", "update"], &names, &["LH802", "LH803", "LH805"]).await;
+    set_rule("role", &store, &["get", "create", "update"], &names, &["LH802", "LH803", "LH805", "LH806"])
+        .await;
     renew(&store, &acquire(&store, "named", TTL).await.expect("allowed").expect("free")).await;
     denied(acquire(&store, "job", TTL).await.expect_err("not named"), "cannot get");
     let verified = store.facets().examine.expect("offered").verify_rules(Thoroughness::Quick).await;
@@ -144,6 +146,46 @@ async fn a_missing_namespace_is_noticed_whichever_connection_opens_first() {
         let error = connect(config("mistyped", &format!("token: {ADMIN_TOKEN}"))).await.expect_err("missing");
         assert!(error.message().contains("create the namespace"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_namespace_that_is_being_deleted_is_explained() {
+    let store = admin("ending").await;
+    // No controller finishes the deletion.
+    assert_eq!(request("DELETE", "/api/v1/namespaces/ending", Value::Null).await.0, 200);
+    let create = async || acquire(&store, &OwnerId::random().to_hex(), TTL).await.err();
+    let error = until("new Leases are refused", create).await;
+    assert!(error.message().contains("is being deleted; use another"), "{error}");
+}
+
+#[tokio::test]
+async fn the_empty_leases_of_a_chart_work_and_are_not_collected() {
+    create_namespace("chart").await;
+    let mut objects = ["meta", "lease/job", "values/job"].map(leasehold_kubernetes::object_name);
+    for name in &objects {
+        let path = "/apis/coordination.k8s.io/v1/namespaces/chart/leases";
+        assert_eq!(request("POST", path, json!({"metadata": {"name": name}})).await.0, 201);
+    }
+    let store = admin("chart").await;
+    let (fenced, name) = (store.facets().fenced.expect("offered"), "job".parse().expect("a name"));
+    let first = acquire(&store, "job", TTL).await.expect("an answer").expect("free");
+    fenced.put(&name, "key", b"value", first.token).await.expect("written");
+    assert_eq!(fenced.list(&name, "").await.expect("listed"), ["key"]);
+    release(&store, &first).await;
+    release(&store, &acquire(&store, "own", TTL).await.expect("an answer").expect("free")).await;
+
+    assert_eq!(store.facets().admin.expect("offered").collect_garbage().await.expect("collected"), 1);
+    let left = SERVER.kubectl(&[
+        "get",
+        "leases",
+        "--namespace",
+        "chart",
+        "-o",
+        "jsonpath={.items[*].metadata.name}",
+    ]);
+    objects.sort();
+    assert_eq!(left, objects.join(" "));
+    assert!(acquire(&store, "job", TTL).await.expect("an answer").expect("free").token > first.token);
 }
 
 #[tokio::test]

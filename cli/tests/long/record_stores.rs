@@ -78,6 +78,14 @@ fn kubernetes() {
     let reader = ran(&bench, worker, &["run", "--shared", "read", "--", PROGRAM, "inspect", "read"]);
     assert!(reader.stdout.contains("readers   1\n"), "readers are found without a listing: {reader:?}");
 
+    let names = r#"[{"op": "add", "path": "/rules/0/resourceNames", "value": ["first", "leasehold-meta"]}]"#;
+    server.kubectl(&["patch", "role", "worker", "--namespace", "123", "--type=json", "-p", names]);
+    let limited =
+        leasehold_testkit::eventually(std::time::Duration::from_secs(60), "the Role applies", || {
+            Some(ran(&bench, worker, &["doctor"])).filter(|doctor| doctor.stdout.contains("LH806"))
+        });
+    assert!(limited.code < 2, "a Role with resourceNames is fit: {limited:?}");
+
     let url = format!("k8s://123?kubeconfig={}&skew=0", server.admin().display());
     let findings = commands_work(&bench, &url, "k8s");
     assert!(findings.contains("LH805") && !findings.contains("LH803"), "{findings}");

@@ -142,6 +142,10 @@ impl Examination {
                 self.trips = Some(trips);
                 self.findings.extend(growth::accumulated(client).await);
             }
+            // A Kubernetes Role that is limited to its jobs' names excludes the doctor's, as that note says.
+            Err(e)
+                if e.kind() == ErrorKind::PermissionDenied
+                    && self.findings.iter().any(|finding| finding.diagnosis.id == "LH806") => {}
             Err(e) => self.findings.push(failed(&e)),
         }
         if let Some(examine) = facets.examine {
