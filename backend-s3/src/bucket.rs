@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use leasehold_backend_common::ConfigError;
 use leasehold_backend_common::rustls::ClientConfig;
-use leasehold_core::ErrorKind;
+use leasehold_core::{BackendContext, ErrorKind};
 use leasehold_record::{StoreError, Written};
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, PutMode, UpdateVersion};
@@ -29,9 +29,9 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(config: S3Config) -> Result<Self, ConfigError> {
+    pub(crate) fn new(config: S3Config, context: &BackendContext) -> Result<Self, ConfigError> {
         config.validate()?;
-        let (url, signer) = (config.bucket_url()?, Signer::new(&config)?);
+        let (url, signer) = (config.bucket_url()?, Signer::new(&config, context)?);
         Ok(Shared { tls: tls_for(&url, config.tls_ca.clone())?, url, signer, config })
     }
 }
@@ -46,7 +46,17 @@ pub(crate) struct Bucket {
 impl Bucket {
     pub(crate) fn new(shared: Arc<Shared>) -> Result<Self, StoreError> {
         let transport = Transport::new(shared.tls.clone(), shared.config.connect_timeout);
-        let builder = transport.builder(&shared.config).with_credentials(Arc::clone(&shared.signer.provider));
+        let config = &shared.config;
+        let mut builder = transport.builder(config).with_credentials(Arc::clone(&shared.signer.provider));
+        for (key, value) in [("server_side_encryption", &config.sse), ("sse_kms_key_id", &config.sse_kms_key)]
+        {
+            if let Some(value) = value {
+                builder = builder.with_config(key.parse()?, value);
+            }
+        }
+        if config.has_checksum {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         // In this style the endpoint is used as it is.
         let client = builder.with_endpoint(&shared.url).with_virtual_hosted_style_request(true).build()?;
         Ok(Bucket { shared, transport, client })

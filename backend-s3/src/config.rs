@@ -71,6 +71,12 @@ pub struct S3Config {
     pub credentials: Option<Credentials>,
     /// A PEM file with the CAs to trust instead of the system's.
     pub tls_ca: Option<PathBuf>,
+    /// The encryption that each write asks for: `AES256`, `aws:kms` or `aws:kms:dsse`. `None` means the bucket's default.
+    pub sse: Option<String>,
+    /// The ID or ARN of the KMS key for `sse`.
+    pub sse_kms_key: Option<String>,
+    /// Whether each write has a SHA-256 checksum header, as Object Lock requires. Default: no.
+    pub has_checksum: bool,
     /// How far apart the clocks of all servers and proxies that set `Date` may be. **If they differ by more, a client that
     /// has just started can take a lease that is still held.** Default: 1 s.
     pub skew: Duration,
@@ -101,6 +107,9 @@ impl S3Config {
         "op_timeout",
         "password_file",
         "tls_ca",
+        "sse",
+        "sse_kms_key",
+        "checksum",
     ];
 
     /// The defaults, without credentials. It reads no environment variable.
@@ -112,6 +121,9 @@ impl S3Config {
             region: "us-east-1".to_owned(),
             credentials: None,
             tls_ca: None,
+            sse: None,
+            sse_kms_key: None,
+            has_checksum: false,
             skew: Duration::from_secs(1),
             poll_interval: Duration::from_millis(500),
             connections: 8,
@@ -177,6 +189,17 @@ impl S3Config {
         }
         if self.bucket_url()?.starts_with("http:") && self.tls_ca.is_some() {
             return Err(PARAMS.contradiction("tls_ca needs TLS: write https:// in endpoint, or remove it"));
+        }
+        if !matches!(self.sse.as_deref(), None | Some("AES256" | "aws:kms" | "aws:kms:dsse")) {
+            return Err(PARAMS.bad_value("sse", "AES256, aws:kms or aws:kms:dsse"));
+        }
+        if let Some(key) = &self.sse_kms_key {
+            if !is_word(key, ":/_-") {
+                return Err(PARAMS.bad_value("sse_kms_key", "the ID or ARN of a KMS key"));
+            }
+            if matches!(self.sse.as_deref(), None | Some("AES256")) {
+                return Err(PARAMS.contradiction("sse_kms_key needs KMS: write sse=aws:kms, or remove it"));
+            }
         }
         if self.skew > SKEW_MAX {
             return Err(PARAMS.bad_value("skew", "a time from 0 to 15m"));

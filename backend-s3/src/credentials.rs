@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use leasehold_backend_common::ConfigError;
-use leasehold_core::ErrorKind;
+use leasehold_core::{BackendContext, ErrorKind};
 use leasehold_record::StoreError;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
 
 use crate::config::{Credentials, PARAMS, S3Config, http_url, origin};
+use crate::role::Role;
 use crate::transport::{Transport, tls_for};
 
 /// The keys that all connections of a backend share.
@@ -20,7 +21,7 @@ pub(crate) struct Signer {
 
 impl Signer {
     /// Contacts nothing.
-    pub(crate) fn new(config: &S3Config) -> Result<Self, ConfigError> {
+    pub(crate) fn new(config: &S3Config, context: &BackendContext) -> Result<Self, ConfigError> {
         let credentials = config.credentials.as_ref().ok_or(PARAMS.contradiction(
             "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, write s3://KEY_ID:SECRET@BUCKET/PREFIX, or add \
              credentials=instance, container or web-identity. AWS profiles are not read",
@@ -70,7 +71,8 @@ impl Signer {
         let builder =
             settings.into_iter().fold(issuer.builder(config), |it, (key, value)| it.with_config(key, value));
         let client = builder.build().map_err(|_| bad_url())?;
-        Ok(Signer { provider: Arc::clone(client.credentials()), issuer: Some(issuer) })
+        let role = Role::new(Arc::clone(client.credentials()), context.clone());
+        Ok(Signer { provider: Arc::new(role), issuer: Some(issuer) })
     }
 
     /// Why a request could not be signed. The service's response is not shown, because it can contain keys (I12).

@@ -27,6 +27,7 @@ mod error;
 pub mod examine;
 mod key;
 mod probe;
+mod role;
 mod store;
 mod transport;
 mod url;
@@ -51,7 +52,7 @@ pub const SCHEMES: &[&str] = &["s3"];
 /// If the future is dropped, that object may have been written.
 pub async fn connect(config: S3Config, context: BackendContext) -> Result<RecordBackend, BackendError> {
     let options = config.options();
-    let shared = Arc::new(bucket::Shared::new(config)?);
+    let shared = Arc::new(bucket::Shared::new(config, &context)?);
     let probe = Arc::new(tokio::sync::Mutex::new(probe::Probe::new(context.may_create())));
     RecordBackend::connect(options, context, move || {
         let (shared, probe) = (Arc::clone(&shared), Arc::clone(&probe));

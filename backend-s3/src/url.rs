@@ -65,6 +65,9 @@ impl S3Config {
                 "op_timeout" => config.op_timeout = param.time()?,
                 "password_file" => secret = Some(param.password_file()?),
                 "tls_ca" => config.tls_ca = Some(param.value().into()),
+                "sse" => config.sse = Some(param.value().to_owned()),
+                "sse_kms_key" => config.sse_kms_key = Some(param.value().to_owned()),
+                "checksum" => config.has_checksum = param.flag()?,
                 _ => return Err(param.unknown()),
             }
         }

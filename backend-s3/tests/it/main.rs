@@ -85,6 +85,9 @@ fn a_bad_url_is_refused_with_advice() {
         ("leases?endpoint=http://id:hidden@host", "without a login or a path"),
         ("leases?endpoint=http://host&tls_ca=ca.pem", "write https://"),
         ("leases?region=a/b", "eu-west-1"),
+        ("leases?sse=kms", "aws:kms"),
+        ("leases?sse=AES256&sse_kms_key=1234", "write sse=aws:kms"),
+        ("leases?sse=aws:kms&sse_kms_key=a*b", "ID or ARN"),
         ("leases?skew=1h", "15m"),
         ("leases?poll_interval=0", "10ms"),
         ("leases?connections=0", "1 to 1000"),
@@ -176,6 +179,51 @@ async fn a_role_is_used_on_request_and_its_keys_are_kept() {
         assert!((1..=2).contains(&mock.count(method, path)), "the refused connect may have one in flight");
         let (.., headers) = mock.state().requests.pop().expect("a request");
         assert!(headers["authorization"].contains(ROLE_KEY_ID), "{source}: {headers:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_roles_keys_stay_in_use_until_the_next_ones_arrive() {
+    let (mock, dir) = (Mock::start(Fault::None), Scratch::new());
+    // They are due for renewal from the start.
+    mock.state().role = Some(("OLDKEY", "2001-01-01T00:00:00Z"));
+    let config = parse("leases?credentials=web-identity", &roles(&mock, &dir)).expect("valid");
+    let (backend, name) = (connect(&config).await.expect("connected"), request("job").name);
+    let read_until = async |is_done: &dyn Fn() -> bool| {
+        let began = std::time::Instant::now();
+        while !is_done() {
+            backend.inspect(&name).await.expect("no call fails");
+            assert!(began.elapsed() < Duration::from_secs(60), "the keys are not fetched again");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    mock.state().fault = Fault::Answers("POST", 500, "InternalFailure");
+    let fetches = mock.count("POST", "AssumeRole");
+    read_until(&|| mock.count("POST", "AssumeRole") >= fetches + 2).await;
+    mock.state().role = None;
+    mock.state().fault = Fault::None;
+    let is_new = |header: &String| header.contains(ROLE_KEY_ID);
+    read_until(&|| mock.state().requests.iter().any(|it| it.2.get("authorization").is_some_and(is_new)))
+        .await;
+}
+
+#[tokio::test]
+async fn writes_ask_for_encryption_and_have_a_checksum_only_on_request() {
+    const HEADERS: [&str; 3] = [
+        "x-amz-server-side-encryption",
+        "x-amz-server-side-encryption-aws-kms-key-id",
+        "x-amz-checksum-sha256",
+    ];
+    for (query, expected) in [("", 0), ("&sse=aws:kms&sse_kms_key=arn:aws:kms:r:1:key/a-b&checksum=1", 3)] {
+        let mock = Mock::start(Fault::None);
+        let config =
+            parse(&format!("id:secret@leases?endpoint={}{query}", mock.endpoint), "").expect("valid");
+        hold(&connect(&config).await.expect("connected"), "job").await;
+        let requests = mock.state().requests.clone();
+        for (method, path, headers) in requests {
+            let sent = HEADERS.iter().filter(|name| headers.contains_key(**name)).count();
+            assert_eq!(sent, if method == "PUT" { expected } else { 0 }, "{method} {path}");
+        }
     }
 }
 

@@ -50,6 +50,8 @@ pub(crate) struct State {
     pub(crate) clock_ahead: Duration,
     /// How long each response takes.
     pub(crate) delay: Duration,
+    /// The key ID and expiry of a role's keys, instead of [`ROLE_KEY_ID`] and a distant one.
+    pub(crate) role: Option<(&'static str, &'static str)>,
     written_at: Option<Instant>,
 }
 
@@ -156,7 +158,7 @@ impl State {
             return text(200, self.list(query));
         }
         if !path.starts_with("/leases/") {
-            return text(200, role(method, path));
+            return text(200, role(method, path, self.role.unwrap_or((ROLE_KEY_ID, "2200-01-01T00:00:00Z"))));
         }
         let found = self.objects.get(path).cloned();
         if method == "GET" {
@@ -202,18 +204,15 @@ impl State {
 }
 
 /// The responses of the services that issue a role's keys.
-fn role(method: &str, path: &str) -> String {
-    const UNTIL: &str = "2200-01-01T00:00:00Z";
+fn role(method: &str, path: &str, (id, until): (&str, &str)) -> String {
     match method {
         "POST" => format!(
-            "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{ROLE_KEY_ID}</AccessKeyId>\
-             <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>{UNTIL}</Expiration>\
+            "<Response><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>{id}</AccessKeyId>\
+             <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>{until}</Expiration>\
              </Credentials></AssumeRoleWithWebIdentityResult></Response>"
         ),
         _ if path.ends_with("/worker") => {
-            format!(
-                r#"{{"AccessKeyId":"{ROLE_KEY_ID}","SecretAccessKey":"s","Token":"t","Expiration":"{UNTIL}"}}"#
-            )
+            format!(r#"{{"AccessKeyId":"{id}","SecretAccessKey":"s","Token":"t","Expiration":"{until}"}}"#)
         }
         _ => "worker".to_owned(),
     }

@@ -225,6 +225,15 @@ const PARAMS: &[Param] = &[
         "file whose first line is the secret key; keeps it out of the URL",
     ),
     param("S3", "tls_ca", FILE, "`AWS_CA_BUNDLE`, or the system's", "CA certificates that verify the server"),
+    param(
+        "S3",
+        "sse",
+        "`AES256`, `aws:kms`, `aws:kms:dsse`",
+        "the bucket's",
+        "the encryption that writes ask for",
+    ),
+    param("S3", "sse_kms_key", "an ID or ARN", "", "the KMS key for `sse`"),
+    param("S3", "checksum", FLAG, "`0`", "adds a SHA-256 checksum header to writes"),
 ];
 
 /// What is known of a parameter of a store: in its own way, or as everywhere.
