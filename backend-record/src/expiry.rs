@@ -1,13 +1,14 @@
 //! When a grant expires, by this client's boot clock. `DESIGN.md` has the safety argument.
 //!
 //! The first sighting of a version fixes its expiry. Forgetting a sighting is safe while the store's clocks agree and
-//! nobody deletes its records, because the next one is judged afresh.
+//! nobody deletes its records, because the next one is judged afresh. A waiter relies on neither, so its names are never forgotten.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, OwnerId, Token};
 
+/// Besides those of the names that are waited for.
 const SIGHTINGS_MAX: usize = 16_384;
 /// The store's clock may gain one part in this many on the boot clock before that counts as a jump.
 const DRIFT_PARTS: u32 = 1_000;
@@ -51,6 +52,8 @@ pub(crate) struct Vanished {
 pub(crate) struct Sightings {
     tolerance: Duration,
     names: HashMap<LeaseName, Sighting>,
+    /// The number of waiters and watchers of each name that has any.
+    awaited: HashMap<LeaseName, usize>,
     last_read: Option<Timing>,
     /// When this client last noticed that the store's clock had jumped forward.
     jumped_at: Option<BootTime>,
@@ -63,6 +66,7 @@ impl Sightings {
         Sightings {
             tolerance,
             names: HashMap::new(),
+            awaited: HashMap::new(),
             last_read: None,
             jumped_at: None,
             jumped_by: Duration::ZERO,
@@ -172,10 +176,11 @@ impl Sightings {
         free_at: BootTime,
         now: BootTime,
     ) -> &mut Sighting {
-        if self.names.len() >= SIGHTINGS_MAX {
-            self.names.retain(|_, seen| now < seen.free_at);
-            if self.names.len() > SIGHTINGS_MAX / 2 {
-                self.names.clear();
+        let awaited = &self.awaited;
+        if self.names.len() >= SIGHTINGS_MAX + awaited.len() {
+            self.names.retain(|name, seen| now < seen.free_at || awaited.contains_key(name));
+            if self.names.len() > SIGHTINGS_MAX / 2 + awaited.len() {
+                self.names.retain(|name, _| awaited.contains_key(name));
             }
         }
         let seen = Sighting {
@@ -188,6 +193,17 @@ impl Sightings {
             was_locked: false,
         };
         self.names.entry(name.clone()).insert_entry(seen).into_mut()
+    }
+
+    pub(crate) fn begin_wait(&mut self, name: &LeaseName) {
+        *self.awaited.entry(name.clone()).or_default() += 1;
+    }
+
+    pub(crate) fn end_wait(&mut self, name: &LeaseName) {
+        match self.awaited.get_mut(name) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = self.awaited.remove(name),
+        }
     }
 
     pub(crate) fn forget(&mut self, name: &LeaseName) {

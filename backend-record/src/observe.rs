@@ -51,8 +51,7 @@ pub(crate) struct RecordWatcher {
 
 impl RecordWatcher {
     pub(crate) fn new(client: &Arc<Client>, names: &[LeaseName]) -> Self {
-        let keys: Vec<_> = names.iter().map(Lease::key).collect();
-        RecordWatcher { poller: Poller::new(client, &keys), names: names.to_vec(), held: Vec::new() }
+        RecordWatcher { poller: Poller::new(client, names), names: names.to_vec(), held: Vec::new() }
     }
 
     /// The positions in `held` of the grants that have ended.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, QueueEntry, WaitQueue, Waiter, async_trait,
+    AcquireRequest, BootTime, Claim, Contention, LeaseName, QueueEntry, WaitQueue, Waiter, async_trait,
 };
 
 use crate::call::Client;
@@ -26,6 +26,7 @@ const CHECK_ROOM_EVERY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Poller {
     pub(crate) client: Arc<Client>,
+    names: Vec<LeaseName>,
     subscription: Subscription,
     /// Pauses are short after this, because a name that has just changed hands often does so again.
     changed_at: BootTime,
@@ -35,10 +36,18 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    pub(crate) fn new(client: &Arc<Client>, keys: &[String]) -> Self {
-        let (subscription, changed_at) = (client.watch.subscribe(keys), client.context.now());
-        let check_room_at = changed_at + CHECK_ROOM_EVERY;
-        Poller { client: Arc::clone(client), subscription, changed_at, is_due: false, check_room_at }
+    pub(crate) fn new(client: &Arc<Client>, names: &[LeaseName]) -> Self {
+        let keys: Vec<_> = names.iter().map(Lease::key).collect();
+        let (subscription, changed_at) = (client.watch.subscribe(&keys), client.context.now());
+        names.iter().for_each(|name| client.sightings.lock().begin_wait(name));
+        Poller {
+            client: Arc::clone(client),
+            names: names.to_vec(),
+            subscription,
+            changed_at,
+            is_due: false,
+            check_room_at: changed_at + CHECK_ROOM_EVERY,
+        }
     }
 
     /// Completes when a read is due, and at once until [`Poller::done`] is called. `factor` stretches the pause.
@@ -70,6 +79,12 @@ impl Poller {
         if has_changed {
             self.changed_at = self.client.context.now();
         }
+    }
+}
+
+impl Drop for Poller {
+    fn drop(&mut self) {
+        self.names.iter().for_each(|name| self.client.sightings.lock().end_wait(name));
     }
 }
 
@@ -121,7 +136,7 @@ pub(crate) struct RecordWaiter {
 
 impl RecordWaiter {
     pub(crate) async fn new(client: &Arc<Client>, request: &AcquireRequest) -> Self {
-        let poller = Poller::new(client, &[Lease::key(&request.name)]);
+        let poller = Poller::new(client, std::slice::from_ref(&request.name));
         let turn = Turn { poller, claim: request.claim(), ahead: 0, is_free: false, reported: None };
         let mut entry = None;
         if client.options.has_queue {

@@ -81,3 +81,29 @@ async fn a_grant_that_was_released_and_collected_is_not_waited_out() {
         assert!(!world.is_refused(&standby).await);
     }
 }
+
+#[tokio::test]
+async fn a_waiter_remembers_its_grant_however_many_other_names_its_client_sees() {
+    const OTHERS: usize = 16_400;
+    let mut store = Memory::exact();
+    (store.options.has_queue, store.options.keys_per_read) = (false, 1_024);
+    let world = World::of(store);
+    let standby = world.client().await;
+    world.try_once().await.expect("free");
+    assert!(world.is_refused(&standby).await);
+    let _waiter = standby.waiter(&world.request()).await.expect("a waiter");
+
+    let times = format!(r#""ttl_ns":{},"stamp_us":{}"#, TTL.as_nanos(), world.clock.unix_micros());
+    let held = format!(r#"{{"token":"1",{times},"acquired_unix_ms":0,"info":""}}"#);
+    let others: Vec<LeaseName> = (0..OTHERS).map(|at| at.to_string().parse().expect("a name")).collect();
+    for other in &others {
+        put(&mut world.store.contents.lock(), &format!("lease/{}", other.as_str()), &held);
+    }
+    let seen = standby.facets().observe.expect("offered").inspect_many(&others).await.expect("readable");
+    assert!(seen.iter().all(|seen| seen.free_in.is_some()));
+
+    world.store.contents.lock().records.remove("lease/job");
+    assert!(world.is_refused(&standby).await, "taken early");
+    world.clock.advance(TTL);
+    assert!(!world.is_refused(&standby).await, "kept too long");
+}
