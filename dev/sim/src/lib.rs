@@ -26,6 +26,9 @@ mod work;
 // The store of `records` and `waiting-records`, which are `leases` and `waiting` through the record layer.
 mod records;
 
+// The scenario `standby`, on that store.
+mod standby;
+
 // The scenario `waiting`.
 mod waiting;
 

@@ -7,8 +7,8 @@ use std::time::Instant;
 use leasehold_sim::{Counts, Scenario, search};
 
 const USAGE: &str = "usage: cargo xtask sim [OPTION...]
-  --scenario NAME             only leases, waiting, records or waiting-records (default: all)
-  --seeds N                   search N seeds (default: 2000, 300 of records, 200 of waiting-records)
+  --scenario NAME             only leases, waiting, records, waiting-records or standby (default: all)
+  --seeds N                   search N seeds (default: 2000, 300 of records, 200 of waiting-records and standby)
   --from SEED                 start the search at this seed (default: 0)
   --jobs N                    use N threads (default: one per core)
   --keep-going                continue after a violation, and print one line for each
@@ -84,7 +84,7 @@ fn run_search(scenario: Scenario, options: &Options) -> bool {
         Scenario::Leases | Scenario::Waiting => 2_000,
         // Waiters poll, so a run takes several times as long.
         Scenario::Records => 300,
-        Scenario::WaitingRecords => 200,
+        Scenario::WaitingRecords | Scenario::Standby => 200,
     });
     let (began, done, broken) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
     let counts = search(scenario, from..from.saturating_add(seeds), jobs, |outcome| {

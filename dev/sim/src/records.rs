@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::{BackendContext, Clock, Effect};
@@ -65,6 +65,8 @@ type Log = Arc<dyn Fn(fmt::Arguments<'_>) + Send + Sync>;
 pub(crate) struct Records {
     contents: Arc<Mutex<Contents>>,
     clock: Arc<MachineClock>,
+    /// A process whose server has a slow clock, and by how many microseconds.
+    slow: Arc<OnceLock<(usize, u64)>>,
     net: Net,
     pub(crate) options: Options,
     pub(crate) defect: Option<StoreDefect>,
@@ -87,7 +89,15 @@ impl Records {
         let queue = if options.has_queue { "store with a queue" } else { "store without a queue" };
         Counts::add_for(queue, if options.keys_per_read > 1 { "batch reads" } else { "single reads" });
         let (clock, net) = (Arc::clone(&cluster.store_clock), cluster.net.clone());
-        Records { contents: Arc::default(), clock, net, options, defect: None, log: None }
+        Records {
+            contents: Arc::default(),
+            clock,
+            slow: Arc::default(),
+            net,
+            options,
+            defect: None,
+            log: None,
+        }
     }
 
     pub(crate) fn backend(&self, process: usize, context: BackendContext) -> RecordBackend {
@@ -107,6 +117,19 @@ impl Records {
         })
     }
 
+    pub(crate) fn move_to_slow_server(&self, process: usize, behind_us: u64) {
+        self.slow.set((process, behind_us)).expect("one move per run");
+    }
+
+    /// Deletes a record behind the clients' backs, and returns whether there was one.
+    pub(crate) fn delete(&self, key: &str) -> bool {
+        self.lock().remove(key).is_some()
+    }
+
+    fn behind_us(&self, process: usize) -> u64 {
+        self.slow.get().filter(|(slow, _)| *slow == process).map_or(0, |(_, behind_us)| *behind_us)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Contents> {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,12 +139,12 @@ impl Records {
     }
 
     /// One of two servers answers, and the second one's clock is ahead.
-    fn read(&self, key: &str) -> Reading {
+    fn read(&self, process: usize, key: &str) -> Reading {
         let [resolution, skew] =
             [self.options.clock_resolution, self.options.clock_skew].map(|it| it.as_micros() as u64);
         let skew = skew + if self.has(StoreDefect::UndeclaredSkew) { UNDECLARED_SKEW_US } else { 0 };
         let (true_us, is_second) = (self.clock.unix_micros(), fastrand::bool());
-        let now_us = true_us + if is_second { skew } else { 0 };
+        let now_us = true_us - self.behind_us(process) + if is_second { skew } else { 0 };
         let lag = if is_second && self.has(StoreDefect::StaleReads) { REPLICA_LAG_US } else { 0 };
         let contents = self.lock();
         let found = contents.get(key).and_then(|writes| writes.iter().rfind(|(at, _)| at + lag <= true_us));
@@ -189,7 +212,7 @@ impl RecordStore for Connection {
             if let Some(log) = &records.log {
                 log(format_args!("p{process} read {keys:?}"));
             }
-            keys.iter().map(|key| records.read(key)).collect::<Vec<_>>()
+            keys.iter().map(|key| records.read(process, key)).collect::<Vec<_>>()
         };
         self.ask("read", read).await
     }
@@ -199,6 +222,9 @@ impl RecordStore for Connection {
         let expected = expected.map(str::to_owned);
         let swap = move |records: &Records| {
             let written = records.swap(&key, expected.as_ref(), &body);
+            if written != Written::Conflict && records.behind_us(process) > 0 {
+                Counts::add("write through a slow server");
+            }
             if let Some(log) = &records.log {
                 let verb = if written == Written::Conflict { "conflicts with" } else { "writes" };
                 log(format_args!("p{process} {verb} {}", String::from_utf8_lossy(&body.bytes)));

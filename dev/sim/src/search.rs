@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::counts::Counts;
 use crate::plan::Kind;
-use crate::{judge, records, run, waiting};
+use crate::{judge, records, run, standby, waiting};
 
 /// What the simulated processes do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,12 +18,14 @@ pub enum Scenario {
     Records,
     /// As `Waiting`, on the store of `Records`.
     WaitingRecords,
+    /// Standbys wait on the store of `Records`, which misdates or loses their leader's record.
+    Standby,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Scenario; 4] =
-        [Scenario::Leases, Scenario::Waiting, Scenario::Records, Scenario::WaitingRecords];
+    pub const ALL: [Scenario; 5] =
+        [Scenario::Leases, Scenario::Waiting, Scenario::Records, Scenario::WaitingRecords, Scenario::Standby];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -32,6 +34,7 @@ impl Scenario {
             Scenario::Waiting => "waiting",
             Scenario::Records => "records",
             Scenario::WaitingRecords => "waiting-records",
+            Scenario::Standby => "standby",
         }
     }
 
@@ -45,6 +48,7 @@ impl Scenario {
             Scenario::Records => run::simulate(seed, Some(Kind::Records)),
             Scenario::Waiting => waiting::simulate_behind(seed, |backend| backend),
             Scenario::WaitingRecords => waiting::simulate_on_records(seed, None),
+            Scenario::Standby => standby::simulate(seed),
         }
     }
 
@@ -55,6 +59,7 @@ impl Scenario {
             Scenario::Waiting => &[waiting::REQUIRED, waiting::REQUIRED_OF_MEMORY],
             Scenario::Records => &[records::REQUIRED],
             Scenario::WaitingRecords => &[waiting::REQUIRED, waiting::REQUIRED_OF_RECORDS],
+            Scenario::Standby => &[standby::REQUIRED],
         };
         required.concat().into_iter().filter(|event| counts.of(event) == 0).collect()
     }

@@ -83,3 +83,10 @@ fn a_short_search_serves_waiters_through_the_record_layer() {
 fn a_reader_that_loses_its_gate_during_a_request_outlasts_the_outage() {
     passes(Scenario::Waiting, 573..574);
 }
+
+#[test]
+fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
+    repeats(Scenario::Standby, 0..3);
+    let counts = passes(Scenario::Standby, 0..40);
+    assert_eq!(Scenario::Standby.missing(&counts), [""; 0]);
+}
