@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, LazyLock, Mutex, RwLock};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
@@ -12,11 +12,19 @@ use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
 use leasehold_testkit::mysql::{MYSQL, MysqlServer};
 use leasehold_testkit::{Deployments, Tier};
 
-static SERVER: LazyLock<MysqlServer> = LazyLock::new(|| {
+static SERVER: LazyLock<RwLock<MysqlServer>> = LazyLock::new(|| {
     let stock_limit = endurance::is_requested().then(|| "--max-connections=151".to_owned());
-    MysqlServer::start(stock_limit.as_slice())
-        .unwrap_or_else(|error| panic!("cannot start the server: {error}"))
+    let started = MysqlServer::start(stock_limit.as_slice());
+    RwLock::new(started.unwrap_or_else(|error| panic!("cannot start the server: {error}")))
 });
+
+fn sql(statements: &str) -> String {
+    SERVER.read().expect("no panic").sql(statements)
+}
+
+fn address() -> SocketAddr {
+    SERVER.read().expect("no panic").addr()
+}
 
 /// While a table is created, statements on other tables can wait for most of a second, which ends the suite's short leases.
 /// So the cases share a table, and this many for isolated cases are created before the first one runs.
@@ -26,7 +34,7 @@ const TABLES: usize = 96;
 const USER: &str = "worker";
 
 fn grant(namespace: &str) {
-    SERVER.sql(&format!("GRANT ALL ON `{namespace}_records` TO {USER}@localhost"));
+    sql(&format!("GRANT ALL ON `{namespace}_records` TO {USER}@localhost"));
 }
 
 /// The namespace that stands for the one that the suite asks for.
@@ -47,8 +55,8 @@ fn main() -> ExitCode {
     Deployments::default()
         .with("mysql", Tier::Default, || {
             let create = |at| schema_sql(&Namespace::new(&format!("suite{at}")).expect("legal"));
-            SERVER.sql(&(0..TABLES).map(create).collect::<String>());
-            SERVER.sql(&format!("CREATE USER {USER}@localhost"));
+            sql(&(0..TABLES).map(create).collect::<String>());
+            sql(&format!("CREATE USER {USER}@localhost"));
             suite(|| Box::new(Mysql { namespace: table_for("") }))
         })
         .run()
@@ -65,7 +73,7 @@ impl Harness for Mysql {
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        self.connect_at(context, SERVER.addr()).await
+        self.connect_at(context, address()).await
     }
 
     fn cases_at_once(&self) -> usize {
@@ -93,7 +101,7 @@ impl Harness for Mysql {
 #[async_trait]
 impl OverTcp for Mysql {
     fn server(&self) -> SocketAddr {
-        SERVER.addr()
+        address()
     }
 
     async fn connect_at(
@@ -126,7 +134,7 @@ impl FaultInjector for Mysql {
         let key: String =
             format!("lease/{}", name.as_str()).bytes().map(|byte| format!("{byte:02x}")).collect();
         let table = format!("`{}_records`", self.namespace);
-        SERVER.sql(&match fault {
+        sql(&match fault {
             Fault::CorruptRecord => format!("REPLACE INTO {table} VALUES (x'{key}', 'foreign', '{{}}')"),
             _ => format!("DELETE FROM {table} WHERE name = x'{key}'"),
         });
@@ -138,7 +146,7 @@ impl FaultInjector for Mysql {
 async fn until_backup(is_running: bool) {
     let sessions = "SELECT count(*) FROM information_schema.processlist WHERE info LIKE 'DO SLEEP%'";
     let began = std::time::Instant::now();
-    while (SERVER.sql(sessions) != "0") != is_running {
+    while (sql(sessions) != "0") != is_running {
         assert!(began.elapsed() < Duration::from_secs(30), "the backup did not begin or end");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -148,19 +156,23 @@ async fn until_backup(is_running: bool) {
 impl ServerControl for Mysql {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
-            Condition::Denial | Condition::BlockedWrites => Ok(()),
-            _ => Err("the harness can only deny requests or block writes"),
+            Condition::Denial | Condition::BlockedWrites | Condition::Restart => Ok(()),
+            _ => Err("the harness can only deny requests, block writes or restart the server"),
         }
     }
 
     async fn begin(&self, condition: Condition) -> Result<(), String> {
+        if condition == Condition::Restart {
+            SERVER.write().expect("no panic").crash();
+            return Ok(());
+        }
         if condition == Condition::Denial {
-            SERVER.sql(&format!("REVOKE ALL ON `{}_records` FROM {USER}@localhost", self.namespace));
+            sql(&format!("REVOKE ALL ON `{}_records` FROM {USER}@localhost", self.namespace));
             return Ok(());
         }
         // The lock lasts as long as its session.
         let backup = format!("FLUSH TABLES WITH READ LOCK; DO SLEEP({})", endurance::OUTAGE.as_secs());
-        std::thread::spawn(move || SERVER.sql(&backup));
+        std::thread::spawn(move || sql(&backup));
         until_backup(true).await;
         Ok(())
     }
@@ -168,6 +180,9 @@ impl ServerControl for Mysql {
     async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
         match condition {
             Condition::Denial => grant(&self.namespace),
+            Condition::Restart => {
+                SERVER.write().expect("no panic").start_again().map_err(|error| error.to_string())?;
+            }
             _ => until_backup(false).await,
         }
         Ok(Misconduct::default())
@@ -178,7 +193,7 @@ impl ServerControl for Mysql {
     }
 
     async fn size(&self) -> Result<u64, String> {
-        let said = SERVER.sql(&format!("SELECT count(*) FROM `{}_records`", self.namespace));
+        let said = sql(&format!("SELECT count(*) FROM `{}_records`", self.namespace));
         said.parse().map_err(|_| said)
     }
 }

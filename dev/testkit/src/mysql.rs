@@ -31,6 +31,8 @@ pub struct MysqlServer {
     proc: Proc,
     dir: Scratch,
     port: Port,
+    program: PathBuf,
+    arguments: Vec<String>,
 }
 
 impl MysqlServer {
@@ -69,20 +71,31 @@ impl MysqlServer {
             own.retain(|option| !option.starts_with("--user"));
         }
         run(install.args(&own).arg(&data).args(initialize)).map_err(failed)?;
-        let mut proc = spawn_logged(&program, &dir.join("log"), |command| {
-            command
-                .args(&own)
-                .args([&data, "--bind-address=127.0.0.1", "--max-connections=300"])
-                .args(options);
-            command
-                .arg(format!("--port={}", port.number()))
-                .arg(format!("--socket={}", dir.join("socket").display()));
-        })
-        .map_err(failed)?;
-        let ready = || sql(&dir, "CREATE DATABASE IF NOT EXISTS app");
-        poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
-        check_port(proc.pid(), port.number())?;
-        Ok(MysqlServer { proc, dir, port })
+        let mut arguments: Vec<String> = own.into_iter().map(String::from).collect();
+        arguments.extend([data, "--bind-address=127.0.0.1".to_owned(), "--max-connections=300".to_owned()]);
+        arguments.extend_from_slice(options);
+        arguments.push(format!("--port={}", port.number()));
+        arguments.push(format!("--socket={}", dir.join("socket").display()));
+        let proc = launch(&program, &arguments, &dir, &port)?;
+        Ok(MysqlServer { proc, dir, port, program, arguments })
+    }
+
+    /// Kills the server. Its data stays.
+    ///
+    /// # Panics
+    /// If it does not end.
+    pub fn crash(&mut self) {
+        self.proc.kill();
+        self.proc.wait(START_WITHIN, "it was killed");
+    }
+
+    /// Starts it again after [`MysqlServer::crash`], at the same address.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_again(&mut self) -> Result<(), StartError> {
+        self.proc = launch(&self.program, &self.arguments, &self.dir, &self.port)?;
+        Ok(())
     }
 
     /// Its address.
@@ -108,6 +121,17 @@ impl MysqlServer {
         sql(&self.dir, &format!("USE app;\n{statements}"))
             .unwrap_or_else(|error| panic!("{statements}: {error}"))
     }
+}
+
+fn launch(program: &Path, arguments: &[String], dir: &Scratch, port: &Port) -> Result<Proc, StartError> {
+    let mut proc = spawn_logged(program, &dir.join("log"), |command| {
+        command.args(arguments);
+    })
+    .map_err(|source| StartError::Program { program: program.to_owned(), source })?;
+    let ready = || sql(dir, "CREATE DATABASE IF NOT EXISTS app");
+    poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
+    check_port(proc.pid(), port.number())?;
+    Ok(proc)
 }
 
 fn sql(dir: &Scratch, statements: &str) -> io::Result<String> {
