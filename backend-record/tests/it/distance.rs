@@ -206,6 +206,21 @@ async fn only_the_leases_that_the_store_cannot_renew_are_lost_and_they_say_why()
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_overload_does_not_spend_every_renewal_on_a_lease_that_is_about_to_expire() {
+    let far = Far::new(NEAR, 1);
+    let (client, mut leases) = (far.client().await, Vec::new());
+    // One after the other, so that their deadlines pass about as fast as the queue of renewals moves.
+    for name in 0..1_000 {
+        leases.push(client.lock(name.to_string()).ttl(TTL).try_acquire().await.expect("free"));
+    }
+    // Four connections now renew 240 leases per TTL.
+    far.server.lock().round_trip = Duration::from_millis(250);
+    sleep(TTL * 3).await;
+    let kept = leases.len() - lost(&leases).len();
+    assert!((40..=240).contains(&kept), "{kept} were kept");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_holder_stays_when_every_request_takes_most_of_its_timeout() {
     let far = Far::new(Duration::from_millis(1_900), 1);
     let leases = far.hold(1, TTL).await;

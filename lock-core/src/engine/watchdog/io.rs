@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -49,6 +49,8 @@ pub(crate) struct Lanes {
     cleanups: Semaphore,
     /// How long calls that were answered took.
     pub(crate) trips: Measured,
+    /// How long the last answered renewal took. `trips` is only exact to a factor of two.
+    last_trip_ms: AtomicU64,
     /// How long a call that was given up may still be on its way to the store.
     pub(crate) late_max: Duration,
     /// Whether it was told that a renewal that fails leaves no time for another one.
@@ -63,6 +65,7 @@ impl Lanes {
             renewals: Semaphore::new(RENEWALS_IN_FLIGHT_MAX),
             cleanups: Semaphore::new(CLEANUPS_IN_FLIGHT_MAX),
             trips: Measured::default(),
+            last_trip_ms: AtomicU64::new(0),
             late_max,
             is_slow: AtomicBool::new(false),
             meters: None,
@@ -263,7 +266,14 @@ pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::Unbound
                     Some(permit) => permit,
                     None => {
                         note_overload(&batch);
-                        turn.await
+                        let permit = turn.await;
+                        // In strict order, every turn would go to leases that expire before their answer.
+                        if is_too_late(&batch, timing.now()) {
+                            drop(permit);
+                            lanes.renewals.acquire().await
+                        } else {
+                            permit
+                        }
                     }
                 };
                 renew(&shared, batch).await;
@@ -301,6 +311,13 @@ pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::Unbound
 fn patience(batch: &Batch, now: BootTime) -> Duration {
     let earliest = batch.items.iter().filter_map(|(_, cell)| cell.deadline()).min();
     earliest.map_or(Duration::ZERO, |deadline| deadline.since(now) / 4)
+}
+
+/// Whether all leases of the batch expire before a renewal that is a little slower than the last one is answered.
+fn is_too_late(batch: &Batch, now: BootTime) -> bool {
+    let latest = batch.items.iter().filter_map(|(_, cell)| cell.deadline()).max();
+    let trip = Duration::from_millis(batch.lanes.last_trip_ms.load(Ordering::Relaxed));
+    latest.is_some_and(|deadline| deadline < now + trip + trip / 8)
 }
 
 /// Records why these leases are lost if they expire before their renewal is answered. An earlier error says more.
@@ -391,7 +408,9 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
         meters.requested("renew", outcome, answered_at.since(sent_at));
     }
     if answers.len() > 0 {
-        batch.lanes.trips.add(answered_at.since(sent_at));
+        let trip = answered_at.since(sent_at);
+        batch.lanes.trips.add(trip);
+        batch.lanes.last_trip_ms.store(trip.as_millis() as u64, Ordering::Relaxed);
     }
     let mut told = Vec::new();
     let events = live.into_iter().map(|(key, from, cell)| {
