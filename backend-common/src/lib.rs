@@ -54,13 +54,17 @@
 //! * Two crypto providers in one program: [`net::crypto_provider`] selects one, and installs no process-wide default.
 
 mod answer;
+mod cluster;
 #[doc(hidden)]
 pub mod combine;
 mod contended;
+mod debug;
 #[doc(hidden)]
 pub mod dialect;
 mod error;
 pub mod examine;
+#[doc(hidden)]
+pub mod fence;
 mod file;
 mod flag;
 #[cfg(feature = "net-no-provider")]
@@ -82,6 +86,8 @@ pub mod reconnect;
 pub mod records;
 #[doc(hidden)]
 pub mod renewals;
+#[doc(hidden)]
+pub mod room;
 mod secret;
 mod server_clock;
 mod stamp;

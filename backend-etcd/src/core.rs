@@ -9,7 +9,6 @@
 //! itself is compared, with the owner in it ([`Found::is_same`]).
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::SCHEME;
 use crate::conn::link::Link;
-use crate::error::{Does, OrError, exhausted};
+use crate::error::{Does, ERRORS, OrError};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
 use crate::lease::recent::RecentLease;
@@ -232,7 +231,7 @@ impl Found {
 pub(crate) fn found(op: &'static str, kv: &KeyValue) -> Result<Found, BackendError> {
     let record = KeyRecord::from_text(kv.value())
         .ok_or_else(|| corrupt(op, "key of the lease (PREFIX/lease/NAME)"))?;
-    let token = record.token(kv.create_revision()).map_err(|_| exhausted(op))?;
+    let token = record.token(kv.create_revision()).map_err(|_| ERRORS.exhausted(op))?;
     let (created, modified, lease) = (kv.create_revision(), kv.mod_revision(), kv.lease());
     Ok(Found { record, token, value: kv.value().to_vec(), created, modified, lease })
 }
@@ -265,8 +264,4 @@ impl Drop for Asking<'_> {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("link", &self.link).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, link = link);

@@ -48,6 +48,22 @@ pub trait RecordStore: Send + 'static {
     /// Any failure. A conflict is not one.
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError>;
 
+    /// As [`write`](Self::write), and reads the record `then` once that write is visible to all other clients. Implement it if one
+    /// request can do both: an acquire then takes two. Without a reading, the backend reads that record by itself.
+    ///
+    /// # Errors
+    /// As [`write`](Self::write). If only the read fails, return no reading, or an error whose effect is unknown.
+    async fn write_then_read(
+        &mut self,
+        key: &str,
+        expected: Option<&str>,
+        body: &Body,
+        then: &str,
+    ) -> Result<(Written, Option<Reading>), StoreError> {
+        let _ = then;
+        Ok((self.write(key, expected, body).await?, None))
+    }
+
     /// Reads up to [`Options::keys_per_read`](crate::Options::keys_per_read) records, either from one snapshot or in the order
     /// of `keys`. Returns one reading per key, in that order. Implement it, and raise that option, if one request can do that.
     ///
@@ -159,6 +175,15 @@ pub trait RecordStore: Send + 'static {
     /// keeps no connection while it waits.
     fn is_crowded(&self) -> bool {
         false
+    }
+
+    /// Whether the server has become so full that a waiter must give up a connection for which there was room. Waiters ask every
+    /// ten seconds. Declare it in [`Options::has_connection_limit`](crate::Options::has_connection_limit).
+    ///
+    /// # Errors
+    /// Any failure. The waiter then keeps its connection.
+    async fn is_overcrowded(&mut self) -> Result<bool, StoreError> {
+        Ok(false)
     }
 
     /// False if the next request must first open a socket, as in an HTTP client. It then also gets

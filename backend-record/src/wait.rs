@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, QueueEntry, WaitQueue, Waiter, async_trait,
+    AcquireRequest, BootTime, Claim, Contention, LeaseName, QueueEntry, WaitQueue, Waiter, async_trait,
 };
 
 use crate::call::Client;
@@ -18,22 +18,36 @@ const PAUSE_WITH_WATCH: Duration = Duration::from_secs(1);
 const PAUSE_WHEN_CROWDED: Duration = Duration::from_millis(250);
 /// A waiter's pause grows with its position, up to this factor.
 const POSITIONS_MAX: usize = 5;
+/// The same if each read takes a login. The longest pause is then 4 s.
+const POSITIONS_MAX_WHEN_CROWDED: usize = 16;
+const CHECK_ROOM_EVERY: Duration = Duration::from_secs(10);
 
 /// Decides when to read some records again.
 #[derive(Debug)]
 pub(crate) struct Poller {
     pub(crate) client: Arc<Client>,
+    names: Vec<LeaseName>,
     subscription: Subscription,
     /// Pauses are short after this, because a name that has just changed hands often does so again.
     changed_at: BootTime,
     /// Outlasts a cancelled wait, so that no wake-up is lost.
     is_due: bool,
+    check_room_at: BootTime,
 }
 
 impl Poller {
-    pub(crate) fn new(client: &Arc<Client>, keys: &[String]) -> Self {
-        let (subscription, changed_at) = (client.watch.subscribe(keys), client.context.now());
-        Poller { client: Arc::clone(client), subscription, changed_at, is_due: false }
+    pub(crate) fn new(client: &Arc<Client>, names: &[LeaseName]) -> Self {
+        let keys: Vec<_> = names.iter().map(Lease::key).collect();
+        let (subscription, changed_at) = (client.watch.subscribe(&keys), client.context.now());
+        names.iter().for_each(|name| client.sightings.lock().begin_wait(name));
+        Poller {
+            client: Arc::clone(client),
+            names: names.to_vec(),
+            subscription,
+            changed_at,
+            is_due: false,
+            check_room_at: changed_at + CHECK_ROOM_EVERY,
+        }
     }
 
     /// Completes when a read is due, and at once until [`Poller::done`] is called. `factor` stretches the pause.
@@ -42,6 +56,10 @@ impl Poller {
             return;
         }
         let Client { context, options, .. } = &*self.client;
+        if context.now() >= self.check_room_at {
+            self.check_room_at = context.now() + CHECK_ROOM_EVERY;
+            self.client.check_room().await;
+        }
         let least = if self.client.leave_room() { PAUSE_WHEN_CROWDED } else { PAUSE_MIN };
         let pause = match trusts_watch && self.subscription.is_live() {
             true => options.poll_interval.max(PAUSE_WITH_WATCH),
@@ -64,6 +82,12 @@ impl Poller {
     }
 }
 
+impl Drop for Poller {
+    fn drop(&mut self) {
+        self.names.iter().for_each(|name| self.client.sightings.lock().end_wait(name));
+    }
+}
+
 /// One waiter's view of its name.
 #[derive(Debug)]
 struct Turn {
@@ -81,8 +105,10 @@ impl Turn {
     async fn come(&mut self, seen: &Contention) {
         let refused_by = seen.holder.as_ref().map(|holder| &holder.fingerprint);
         loop {
+            let is_crowded = self.poller.client.must_leave_room();
+            let most = if is_crowded { POSITIONS_MAX_WHEN_CROWDED } else { POSITIONS_MAX };
             // Only the lease is watched, so a waiter polls while others in the queue block a free name.
-            self.poller.due((self.ahead + 1).min(POSITIONS_MAX), !self.is_free).await;
+            self.poller.due((self.ahead + 1).min(most), !self.is_free).await;
             let name = &self.claim.name;
             let Ok(state) = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await
             else {
@@ -110,7 +136,7 @@ pub(crate) struct RecordWaiter {
 
 impl RecordWaiter {
     pub(crate) async fn new(client: &Arc<Client>, request: &AcquireRequest) -> Self {
-        let poller = Poller::new(client, &[Lease::key(&request.name)]);
+        let poller = Poller::new(client, std::slice::from_ref(&request.name));
         let turn = Turn { poller, claim: request.claim(), ahead: 0, is_free: false, reported: None };
         let mut entry = None;
         if client.options.has_queue {

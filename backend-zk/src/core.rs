@@ -5,7 +5,6 @@
 //! asks or releases for that owner looks for its nodes first, and for a while the session's own list of nodes is
 //! searched for what nobody knows ([`crate::lease::sweep`]), which is deleted (I7).
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +18,7 @@ use crate::conn::link::Link;
 use crate::conn::pool::Pool;
 use crate::conn::reads::Read;
 use crate::conn::session::Session;
-use crate::error::{Failure, exhausted};
+use crate::error::{ERRORS, Failure};
 use crate::keys::{KEPT, Keys, NOTE, Place, Tag};
 use crate::lease::decide::Line;
 use crate::lease::known::Tokens;
@@ -67,7 +66,7 @@ impl Found {
     pub(crate) fn parse(op: &'static str, place: Place, text: &[u8], stat: &Stat) -> Result<Self, Failure> {
         let record = NodeRecord::from_text(text).ok_or_else(|| corrupt(op, "node of the holder"))?;
         let zxid = record.granted.unwrap_or(stat.czxid);
-        let token = record.meta.token(zxid).map_err(|_| exhausted(op))?;
+        let token = record.meta.token(zxid).map_err(|_| ERRORS.exhausted(op))?;
         Ok(Found { place, record, zxid, token, version: stat.version })
     }
 
@@ -228,8 +227,4 @@ impl Drop for Store {
     }
 }
 
-impl fmt::Debug for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Store").field("link", &self.link).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Store, link = link);

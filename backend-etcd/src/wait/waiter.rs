@@ -23,7 +23,6 @@
 //!   and the next wait stands in line again.
 //! * The servers are away: after a pause the caller asks, and is told.
 
-use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +39,7 @@ use tokio::task::JoinHandle;
 use crate::conn::members::Members;
 use crate::conn::watch::{ends_record, open_watch};
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{OrError, refused};
+use crate::error::{ERRORS, OrError};
 use crate::wait::places::{Before, Place, Position};
 
 const OP: &str = "waiter";
@@ -137,7 +136,7 @@ impl EtcdWaiter {
                 return Ok(false);
             }
         }
-        Err(refused(
+        Err(ERRORS.refused(
             OP,
             ErrorKind::Unavailable,
             "the servers did not set up the watch on the preceding queue entry",
@@ -293,8 +292,4 @@ impl Drop for EtcdWaiter {
     }
 }
 
-impl fmt::Debug for EtcdWaiter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("EtcdWaiter").field("name", &self.request.name).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(EtcdWaiter, name = request.name);

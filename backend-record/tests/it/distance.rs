@@ -22,6 +22,8 @@ struct Server {
     /// Writes that include these keys wait for a lock, and give up.
     locked: &'static [&'static str],
     forbidden: Option<&'static str>,
+    /// If set, writes are never answered, and counted here.
+    hung_writes: Option<usize>,
     connections_max: Option<usize>,
     connections: usize,
     logins: usize,
@@ -56,6 +58,10 @@ impl Link {
     }
 
     async fn swap(&self, writes: &[(&str, Option<&str>, &Body)]) -> Result<usize, StoreError> {
+        let hangs = self.server.lock().hung_writes.as_mut().map(|count| *count += 1).is_some();
+        if hangs {
+            std::future::pending::<()>().await;
+        }
         let locked = self.server.lock().locked;
         if writes.iter().any(|write| locked.contains(&write.0)) {
             sleep(Duration::from_secs(1)).await;
@@ -104,6 +110,11 @@ impl RecordStore for Link {
 
     fn is_crowded(&self) -> bool {
         self.is_crowded
+    }
+
+    async fn is_overcrowded(&mut self) -> Result<bool, StoreError> {
+        self.ask(|server| Ok(server.connections_max.is_some_and(|most| server.connections * 100 > most * 85)))
+            .await
     }
 }
 
@@ -192,6 +203,21 @@ async fn only_the_leases_that_the_store_cannot_renew_are_lost_and_they_say_why()
         let why = lease.renewal_error().map(|error| error.to_string()).unwrap_or_default();
         assert!(why.contains("more leases than the store can renew"), "{why:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overload_does_not_spend_every_renewal_on_a_lease_that_is_about_to_expire() {
+    let far = Far::new(NEAR, 1);
+    let (client, mut leases) = (far.client().await, Vec::new());
+    // One after the other, so that their deadlines pass about as fast as the queue of renewals moves.
+    for name in 0..1_000 {
+        leases.push(client.lock(name.to_string()).ttl(TTL).try_acquire().await.expect("free"));
+    }
+    // Four connections now renew 240 leases per TTL.
+    far.server.lock().round_trip = Duration::from_millis(250);
+    sleep(TTL * 3).await;
+    let kept = leases.len() - lost(&leases).len();
+    assert!((40..=240).contains(&kept), "{kept} were kept");
 }
 
 #[tokio::test(start_paused = true)]
@@ -363,4 +389,88 @@ async fn waiters_leave_connections_to_others_and_all_get_their_turn() {
     for standby in standbys {
         standby.await.expect("no panic").expect("its turn");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_give_their_connections_back_when_the_application_fills_the_server() {
+    const LIMIT: usize = 20;
+    const APPLICATION: usize = 11;
+    let mut far = Far::new(NEAR, 1);
+    far.options.has_connection_limit = true;
+    far.server.lock().connections_max = Some(LIMIT);
+    let (leases, mut standbys) = (far.hold(1, TTL).await, Vec::new());
+    for _ in 1..LIMIT - APPLICATION {
+        standbys.push(far.standby().await);
+    }
+    sleep(Duration::from_secs(1)).await;
+    far.server.lock().connections += APPLICATION;
+    assert_eq!(far.server.lock().connections, LIMIT);
+    sleep(Duration::from_secs(11)).await;
+    // A poll briefly takes a connection.
+    let mut fewest = LIMIT;
+    for _ in 0..10 {
+        sleep(Duration::from_millis(70)).await;
+        fewest = fewest.min(far.server.lock().connections);
+    }
+    assert!(fewest <= LIMIT * 85 / 100, "{fewest} connections");
+    assert_eq!(lost(&leases).len(), 0);
+    drop(leases);
+    for standby in standbys {
+        standby.await.expect("no panic").expect("its turn");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_timeout_on_a_full_server_costs_no_lease() {
+    // The only connection answers late, or one of two never does.
+    for (connections, delay) in [(1, Duration::from_secs(3)), (2, Duration::from_secs(3_600))] {
+        let mut far = Far::new(NEAR, 16);
+        far.options.has_connection_limit = true;
+        let (backend, name) = (far.backend().await, name());
+        let client = LeaseClient::new(backend.clone(), far.time.watchdog());
+        let lease = client.lock(&name).ttl(TTL).try_acquire().await.expect("free");
+        try_join_all((0..connections).map(|_| backend.inspect(&name))).await.expect("inspected");
+        {
+            let mut server = far.server.lock();
+            assert_eq!(server.connections, connections);
+            (server.connections_max, server.round_trip) = (Some(0), delay);
+        }
+        assert_eq!(backend.inspect(&name).await.expect_err("too late").kind(), ErrorKind::Timeout);
+        far.server.lock().round_trip = NEAR;
+        sleep(TTL * 2).await;
+        assert!(lease.check().is_ok(), "with {connections} connections");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_are_never_answered_become_rare_and_resume() {
+    let mut far = Far::new(NEAR, 16);
+    far.options.has_connection_limit = true;
+    let (backend, context) = (far.backend().await, far.time.watchdog().context());
+    let request = || AcquireRequest::new(name(), OwnerId::random(), TTL, context.now());
+    far.server.lock().hung_writes = Some(0);
+    let end = context.now() + Duration::from_secs(60);
+    while context.now() < end {
+        let error = backend.acquire(&request()).await.expect_err("no write is answered");
+        assert!(error.is_retryable(), "{error}");
+        sleep(Duration::from_millis(100)).await;
+    }
+    let hung = far.server.lock().hung_writes.take().expect("counted");
+    assert!((4..=9).contains(&hung), "{hung} writes, of the 28 that fit without a pause");
+    sleep(far.options.op_timeout * 8).await;
+    granted(backend.acquire(&request()).await).expect("free");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_after_that_is_longer_than_the_ttl_costs_no_lease() {
+    const SHORT: Duration = Duration::from_secs(9);
+    let far = Far::new(NEAR, 1);
+    let leases = far.hold(1, SHORT).await;
+    far.server.lock().refusal = Some(StoreError::throttled("busy", Some(Duration::from_secs(10))));
+    far.server.lock().requests = 0;
+    sleep(SHORT / 2).await;
+    assert_eq!(far.server.lock().requests, 1, "the first renewal is told to wait");
+    far.server.lock().refusal = None;
+    sleep(SHORT * 2).await;
+    assert_eq!(lost(&leases).len(), 0);
 }

@@ -21,7 +21,6 @@
 //!   whoever gets no answer has all sessions looked at ([`crate::lease::sweep::mend`]).
 //! * The watchdog has stopped: its sleeps end at once, and calls say so.
 
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,17 +29,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select};
-use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_backend_common::{Pace, WithoutSecret};
-use leasehold_core::{BackendContext, BackendError, BootTime, events};
+use leasehold_core::{BackendContext, BackendError, Backoff, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 
 use crate::conn::login::logins;
 use crate::conn::relay::Relay;
 use crate::conn::servers::{Health, Whose, full, health_of, is_near_limit, refusal};
-use crate::error::{Does, Failure, closed, login_refused, native, stopped, timed_out, unreadable};
+use crate::error::{Does, ERRORS, Failure, login_refused, native, unreadable};
 use crate::{SCHEME, ZkConfig};
 
 /// What errors call the making of a store.
@@ -124,7 +122,7 @@ impl Link {
     }
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
-        if self.is_closed() { Err(closed(op)) } else { Ok(()) }
+        if self.is_closed() { Err(ERRORS.closed(op)) } else { Ok(()) }
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -203,12 +201,12 @@ impl Link {
                 let now = self.now();
                 // Sleeps end early only when the watchdog has stopped.
                 let error = if now < give_up {
-                    stopped(op, does)
+                    ERRORS.stopped(op, does)
                 } else if op == CONNECT {
                     // Its steps have one limit, which the user set. No lease depends on what they write.
-                    timed_out(op, Does::Read, self.config.connect_timeout)
+                    ERRORS.timed_out(op, Does::Read, self.config.connect_timeout)
                 } else {
-                    timed_out(op, does, now.since(started))
+                    ERRORS.timed_out(op, does, now.since(started))
                 };
                 Err(error.into())
             }
@@ -233,13 +231,13 @@ impl Link {
         self.refuse_closed(op)?;
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
         let (mut last, mut tries, mut health) = (None, 0, None);
-        let mut full_pause = None;
+        let mut full_backoff: Option<Backoff> = None;
         // The client makes two round trips: the session, and a ping.
         let give_up = give_up.max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
         loop {
             if self.now() >= give_up {
-                let late = || timed_out(op, Does::Read, self.config.connect_timeout);
-                return Err(full_pause.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
+                let late = || ERRORS.timed_out(op, Does::Read, self.config.connect_timeout);
+                return Err(full_backoff.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
             let began = self.now();
             let opening = select(Box::pin(self.open(wanted)), Box::pin(self.measure(give_up)));
@@ -268,7 +266,7 @@ impl Link {
                 Some(Some(Err(error))) => error,
                 None if self.now() >= give_up => continue,
                 // The watchdog has stopped, or its I/O runtime is gone.
-                None | Some(None) => return Err(stopped(op, Does::Read)),
+                None | Some(None) => return Err(ERRORS.stopped(op, Does::Read)),
             };
             if matches!(error, zookeeper_client::Error::AuthFailed)
                 && self.config.user.is_some()
@@ -282,11 +280,10 @@ impl Link {
             let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
             let is_refused = has_failed && !is_slow;
             if is_refused
-                && (full_pause.is_some() || is_near_limit(&self.config, &self.context, Whose::All).await)
+                && (full_backoff.is_some() || is_near_limit(&self.config, &self.context, Whose::All).await)
             {
-                let pause = full_pause.map_or(PAUSE, |pause: Duration| (pause * 2).min(FULL_PAUSE_MAX));
-                full_pause = Some(pause);
-                self.context.sleep_until((self.now() + jittered(pause)).min(give_up)).await;
+                let pause = full_backoff.get_or_insert(Backoff::new(PAUSE, FULL_PAUSE_MAX)).next_jittered();
+                self.context.sleep_until((self.now() + pause).min(give_up)).await;
                 self.refuse_closed(op)?;
                 continue;
             }
@@ -298,7 +295,7 @@ impl Link {
             tries += 1;
             let at_once = self.logs_in_at_once.load(Ordering::Acquire);
             let is_unsure =
-                self.counters().1 > 0 || full_pause.is_some() || at_once && tries < LOGIN_TRIES_MAX;
+                self.counters().1 > 0 || full_backoff.is_some() || at_once && tries < LOGIN_TRIES_MAX;
             let refusal = health.as_deref().filter(|_| is_refused).and_then(|health| refusal(op, health));
             let is_frozen =
                 is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);
@@ -441,8 +438,4 @@ async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: 
     }
 }
 
-impl fmt::Debug for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("config", &self.config).finish_non_exhaustive()
-    }
-}
+leasehold_backend_common::debug_one_field!(Link, config = config);
