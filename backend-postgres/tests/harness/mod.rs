@@ -311,6 +311,14 @@ impl ServerControl for Postgres {
         said.parse().map_err(|_| said)
     }
 
+    /// Rows stay for five minutes after their grant.
+    async fn age(&self) -> Result<(), String> {
+        let namespace = self.schema();
+        let updates = ["leases", "locks"]
+            .map(|it| format!("UPDATE {namespace}.{it} SET token_at = token_at - interval '1 hour'"));
+        self.place()?.server.try_sql(&updates.join("; ")).map(drop).map_err(|e| e.to_string())
+    }
+
     /// The harness is a superuser, for whom connections are reserved. So it counts those that are left for others.
     async fn log_in(&self) -> Result<(), String> {
         let left = "SELECT current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \

@@ -85,6 +85,15 @@ pub trait ServerControl: Send + Sync {
         Err(NO_HOOK.to_owned())
     }
 
+    /// Makes the records of this harness's namespace an hour older, for a store whose clean-up spares recent ones. No request
+    /// is under way. The default does nothing.
+    ///
+    /// # Errors
+    /// What went wrong. The case then fails.
+    async fn age(&self) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Checks that the application that shares the server can log in. A case also connects a new leasehold client, so
     /// the default adds nothing.
     ///

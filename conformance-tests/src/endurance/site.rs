@@ -55,7 +55,8 @@ impl Site {
         let sizes = match given {
             Some(sizes) => sizes,
             None => {
-                let backend = harness.connect(watchdog.context()).await?;
+                let context = watchdog.context();
+                let backend = patiently(&context, async || harness.connect(context.clone()).await).await?;
                 backend.close().await;
                 Sizes::of(backend.profile())
             }
@@ -153,6 +154,18 @@ impl Site {
     }
 }
 
+async fn patiently<T>(
+    context: &BackendContext,
+    connect: impl AsyncFn() -> Result<T, BackendError>,
+) -> Result<T, BackendError> {
+    loop {
+        match connect().await {
+            Err(error) if error.is_outage() => context.sleep(Duration::from_secs(1)).await,
+            connected => return connected,
+        }
+    }
+}
+
 fn delay(by: Duration) -> Condition {
     Condition::Delay { by, one_in: 1 }
 }
@@ -195,15 +208,10 @@ impl Link<'_> {
         Ok(self.connect(&self.site.new_watchdog()?).await?)
     }
 
-    /// As [`Link::client`], but tries again while the server is full, as the CLI does.
+    /// As [`Link::client`], but tries again while the server is full or busy, as the CLI does.
     pub(crate) async fn patient_client(&self) -> Result<LeaseClient, Failed> {
         let watchdog = self.site.new_watchdog()?;
-        loop {
-            match self.connect(&watchdog).await {
-                Err(error) if error.is_outage() => self.site.sleep(Duration::from_secs(1)).await,
-                connected => return Ok(connected?),
-            }
-        }
+        Ok(patiently(&self.site.context(), async || self.connect(&watchdog).await).await?)
     }
 
     async fn connect(&self, watchdog: &Watchdog) -> Result<LeaseClient, BackendError> {

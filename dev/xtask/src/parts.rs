@@ -342,7 +342,7 @@ fn endurance(turn: &Turn<'_>) -> Result<Done, String> {
         rest.command.args(["--skip", JITTER]).args(turn.filter);
         rest.command.env("LEASEHOLD_TEST_LOAD_LOCK", target_dir().join("endurance.lock"));
         // The filter may match only cases that this store skips.
-        rest.must_pass_a_test = turn.filter.is_none();
+        (rest.must_pass_a_test, rest.takes_turns) = (turn.filter.is_none(), true);
         sleeping.push(rest);
         // No proxy can stand in front of a file.
         if name != "sqlite" && turn.filter.is_none_or(|filter| format!("{name}/{JITTER}").contains(filter)) {

@@ -22,6 +22,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Programs that took longer than this are listed.
 const LONG: Duration = Duration::from_secs(10);
 
+/// Between the starts of jobs that [take turns](Job::takes_turns): enough for a server to come up.
+const STAGGER: Duration = Duration::from_secs(15);
+
 /// One program to run.
 #[derive(Debug)]
 pub(crate) struct Job {
@@ -33,11 +36,13 @@ pub(crate) struct Job {
     /// Where its result is recorded. It does not run if one is there.
     pub(crate) entry: Option<Entry>,
     pub(crate) is_in_background: bool,
+    /// It takes turns with the others by itself, so it does not wait long for an idle processor.
+    pub(crate) takes_turns: bool,
 }
 
 impl Job {
     pub(crate) fn new(name: String, command: Command) -> Self {
-        Job { name, command, must_pass_a_test: true, entry: None, is_in_background: false }
+        Job { name, command, must_pass_a_test: true, entry: None, is_in_background: false, takes_turns: false }
     }
 
     /// For a job that only computes. It runs beside the others, one such job at a time, while a processor is idle.
@@ -135,7 +140,7 @@ fn run_in(
             None => waiting.push_back(job),
         }
     }
-    let mut load = Load::default();
+    let (mut load, mut started) = (Load::default(), Instant::now());
     loop {
         load.sample();
         if !running.iter().any(|one| one.is_in_background)
@@ -146,11 +151,15 @@ fn run_in(
         let in_background = running.iter().filter(|one| one.is_in_background).count();
         // Two keep a run within its limit. More only use processors that are idle: tests have deadlines.
         while running.len() - in_background < at_once.max(1)
-            && (running.len() - in_background < 2 || shown == Shown::Line || load.has_room())
+            && (running.len() - in_background < 2
+                || shown == Shown::Line
+                || load.has_room()
+                || (waiting.front().is_some_and(|job| job.takes_turns) && started.elapsed() > STAGGER))
             && let Some(job) = waiting.pop_front()
         {
             running.push(start(job, folder, mark)?);
             load.expect_more();
+            started = Instant::now();
         }
         if running.is_empty() {
             break;

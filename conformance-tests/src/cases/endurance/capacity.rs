@@ -29,7 +29,7 @@ pub(crate) async fn many_leases_are_kept(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let turn = turn::take().await?;
         let link = site.link(site.sizes.round_trip).await?;
-        let client = link.client().await?;
+        let client = link.patient_client().await?;
         let acquires =
             stream::iter(0..site.sizes.leases).map(async |_| client.lock(site.name()).acquire().await);
         let acquires = async { Ok(acquires.buffer_unordered(TASKS).try_collect::<Vec<_>>().await?) };
@@ -46,7 +46,7 @@ pub(crate) async fn many_readers_are_kept(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let turn = turn::take().await?;
         let link = site.link(site.sizes.round_trip).await?;
-        let client = link.client().await?;
+        let client = link.patient_client().await?;
         let lock = client.lock(site.name()).shared();
         let acquires = stream::iter(0..site.sizes.readers).map(|_| lock.acquire());
         let acquires = async { Ok(acquires.buffer_unordered(TASKS).try_collect::<Vec<_>>().await?) };
@@ -62,7 +62,7 @@ pub(crate) async fn many_permits_are_kept(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let turn = turn::take().await?;
         let link = site.link(site.sizes.round_trip).await?;
-        let (client, permits) = (link.client().await?, site.sizes.permits);
+        let (client, permits) = (link.patient_client().await?, site.sizes.permits);
         let all = client.lock(site.name()).limit(permits).permits(permits).wait(HOLD).acquire().await?;
         drop(turn);
         keep(site, &client, "sets of permits", vec![all]).await
@@ -84,7 +84,7 @@ async fn keep(site: &Site, client: &LeaseClient, what: &str, leases: Vec<Lease>)
 pub(crate) async fn overload_costs_only_the_excess(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(Duration::ZERO).await?;
-        let client = link.client().await?;
+        let client = link.patient_client().await?;
         let sample = sample(site, &client).await?;
         link.set_round_trip(FAR).await?;
         let capacity = capacity(site, &client, sample).await?;

@@ -33,12 +33,12 @@ struct Used(Primitive, String, Token);
 pub(crate) async fn tokens_rise_after_a_clean_up(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(Duration::ZERO).await?;
-        let client = link.client().await?;
+        let client = link.patient_client().await?;
         let used = use_names(site, &client, site.sizes.names / 4 + 1).await?;
-        client.collect_garbage().await?;
+        clean_up(site, &client).await?;
         retire(&client).await;
         // A new client remembers no token.
-        let client = link.client().await?;
+        let client = link.patient_client().await?;
         for Used(primitive, name, before) in used {
             let after = use_name(&client, primitive, &name).await?;
             check!(
@@ -56,17 +56,17 @@ pub(crate) async fn tokens_rise_after_a_clean_up(bench: Bench) -> Result<(), Fai
 pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(Duration::ZERO).await?;
-        let client = link.client().await?;
+        let client = link.patient_client().await?;
         let size = async || site.hook(async |control| control.size().await).await;
         // The first use creates what a namespace has once.
         use_names(site, &client, 1).await?;
-        client.collect_garbage().await?;
+        clean_up(site, &client).await?;
         let before = size().await?;
 
         let used = use_names(site, &client, site.sizes.names).await?.len();
         let give_up = site.context().now() + CLEAN_WITHIN;
         let after = loop {
-            client.collect_garbage().await?;
+            clean_up(site, &client).await?;
             let after = size().await?;
             if after <= before || site.context().now() >= give_up {
                 break after;
@@ -86,6 +86,12 @@ pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), F
         Ok(())
     })
     .await
+}
+
+async fn clean_up(site: &Site, client: &LeaseClient) -> Result<(), Failed> {
+    site.hook(async |control| control.age().await).await?;
+    client.collect_garbage().await?;
+    Ok(())
 }
 
 /// Uses `count` names for each primitive that the store supports. Every other name is random, and the rest rise.
