@@ -16,7 +16,7 @@ use leasehold_core::{
 
 use leasehold_fault_proxy::{Framing, Proxy};
 
-use crate::checker::{Bounds, Property, judge};
+use crate::checker::{Bounds, Property, judge, judge_shared};
 use crate::faulty::yield_times;
 use crate::history::{Action, Recorder};
 use crate::retry::CallRetries;
@@ -321,6 +321,11 @@ impl Bench {
             ..Bounds::default()
         };
         let excused = self.0.excused.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (shared, readers) = self.0.recorder.shared_history().map_err(|e| Failed::new(e.to_string()))?;
+        let overlaps = judge_shared(&shared, |name, owner| readers[name].contains(owner), bounds);
+        if let Some(found) = overlaps.iter().find(|found| !excused.contains(&found.property)) {
+            return Err(Failed::violation(found, &shared, result.err()));
+        }
         let verdict = judge(&history, bounds);
         match verdict.violations.iter().find(|found| !excused.contains(&found.property)) {
             None => result.map_err(|failed| failed.judged_by_clocks(&history).with_history(&history)),

@@ -32,6 +32,11 @@ const HEAVY: &[(&str, Connections)] = &[
     ("link/terminated_connection_is_made_anew", [12, 12]),
     ("wait/waiters_of_two_processes_are_all_granted", [10, 12]),
     ("renew/full_batch_is_answered", [10, 8]),
+    // Not measured: a connection for each waiter, beside those of the clients.
+    ("shared/waiters_are_served_in_arrival_order", [14, 14]),
+    ("shared/leaving_writer_wakes_the_readers_behind_it", [12, 12]),
+    ("shared/mixed_contention_leaves_a_writer_alone", [16, 16]),
+    ("semaphore/mixed_contention_keeps_the_limit", [16, 16]),
     // Three stalled clients and their rival.
     ("atomic/stalled_acquire_displaces_no_rival", [12, 16]),
     ("atomic/stalled_acquire_gets_no_older_token", [12, 16]),

@@ -71,6 +71,13 @@ impl Need {
     pub const CONVERT: Need = Need::Fault(Fault::Convert);
     /// Waiters are served [in order](leasehold_core::Order::Fifo).
     pub const FIFO: Need = Need::Fault(Fault::Fifo);
+    /// The store [grants permits](leasehold_core::Facets::grants_permits).
+    pub const PERMITS: Need = Need::Fault(Fault::Permits);
+    /// [`Profile::shared`], with the order and the TTLs that it implies today. Earlier releases promised less, so a third
+    /// party's store is held to this only once it also [grants permits](Need::PERMITS).
+    pub const NATIVE_READERS: Need = Need::Fault(Fault::NativeReaders);
+    /// [`Need::NATIVE_READERS`] and [`Profile::joint_renewal`]: the store follows [`leasehold_core::ReaderList`].
+    pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
 
     // Of the endurance group.
     pub(crate) const READERS: Need = Need::Fault(Fault::Readers);
@@ -144,6 +151,19 @@ impl Need {
             Need::FIFO => declared(profile.order == Order::Fifo, "the store has no queue of waiters"),
             Need::EXAMINE => {
                 declared(backend.facets().examine.is_some(), "the store offers no examine facet")
+            }
+            Need::PERMITS => {
+                declared(backend.facets().grants_permits, "the store does not grant permits itself")
+            }
+            Need::NATIVE_READERS => {
+                declared(profile.shared == Declared::Yes, "the store has no native shared mode")?;
+                let is_built_in = crate::shipped::LEAST.iter().any(|least| least.name == profile.name);
+                let why = "the store's shared mode may predate this rule, since it grants no permits";
+                declared(is_built_in || backend.facets().grants_permits, why)
+            }
+            Need::READER_LIST => {
+                Need::NATIVE_READERS.met(harness, backend)?;
+                declared(profile.joint_renewal == Declared::Yes, "the store's readers share no record")
             }
             Need::READERS => declared(has_readers(backend), "the store has no shared locks"),
             Need::JITTER if harness.control().offers(jittery::JITTER).is_ok() => Ok(()),

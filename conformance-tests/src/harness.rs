@@ -200,6 +200,12 @@ pub enum Fault {
     BlockedWrites,
     #[doc(hidden)]
     Restart,
+    #[doc(hidden)]
+    NativeReaders,
+    #[doc(hidden)]
+    ReaderList,
+    #[doc(hidden)]
+    Permits,
 }
 
 /// Injects faults into a store.

@@ -8,6 +8,7 @@ mod case;
 mod cases;
 pub mod checker;
 mod declared;
+mod earlier;
 pub mod endurance;
 mod failure;
 mod faulty;

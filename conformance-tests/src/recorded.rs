@@ -9,11 +9,14 @@ use std::sync::Arc;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Effect, ErrorKind, Facets,
     Fenced, FencedStore, FencedValue, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseBackend,
-    LeaseName, Mode, Page, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
+    LeaseName, Mode, Page, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore, Token, Waiter,
     async_trait,
 };
 
 use crate::history::{Action, Event, Open, Recorder};
+
+/// A request is recorded once for each permit that it may get, so larger semaphores are left out of the history.
+const RECORDED_SPAN_MAX: usize = 64;
 
 /// Any backend, with its calls recorded. Clones share everything.
 #[derive(Clone, Debug)]
@@ -42,6 +45,58 @@ impl Recorded {
         self.recorder.begin_with(&self.context, action, name, &owner, |invoke| {
             (invoke.until_ns, invoke.token) = (Some(until), floor.map(Token::get));
         })
+    }
+
+    /// The permits that `request` may be granted, if it asks this store for any.
+    fn permits_of(&self, request: &AcquireRequest) -> Option<Vec<LeaseName>> {
+        let Mode::Permits(permits) = request.mode else { return None };
+        // Its waiters sleep while the queue's own lease is free.
+        self.recorder.mark_not_exclusive(&request.name);
+        Some(Semaphore::of(&request.name)?.permits(permits.span))
+    }
+
+    /// Records an attempt on each of `names`. Those that the store does not choose count as refused.
+    async fn acquire_permits(
+        &self,
+        request: &AcquireRequest,
+        names: Vec<LeaseName>,
+    ) -> Result<Attempt, BackendError> {
+        let (until, is_recorded) =
+            ((request.sent_at + request.store_ttl).as_nanos(), names.len() <= RECORDED_SPAN_MAX);
+        let begin = |name: LeaseName| {
+            let mut claim = request.claim();
+            claim.name = name;
+            self.recorder.claim(claim.clone());
+            if !is_recorded {
+                self.recorder.mark_not_exclusive(&claim.name);
+            }
+            (is_recorded.then(|| self.asks(Action::Acquire, &claim, until, None)), claim)
+        };
+        let attempts: Vec<_> = names.into_iter().map(begin).collect();
+        let answer = self.inner.acquire(request).await;
+        for (open, claim) in attempts {
+            let granted = match &answer {
+                Ok(Attempt::Granted(grant)) => {
+                    let further =
+                        grant.further.iter().find(|it| it.name == claim.name).and_then(|it| it.token);
+                    let token = if grant.name == claim.name { Some(grant.token) } else { further };
+                    token.map(|token| (token.get(), (grant.anchor + grant.ttl).as_nanos()))
+                }
+                _ => None,
+            };
+            if answer.is_ok() && granted.is_none() {
+                self.recorder.unclaim(&claim);
+            }
+            match (open, &answer, granted) {
+                (None, ..) => {}
+                (Some(open), Err(error), _) => failed(open, error),
+                (Some(open), _, None) => open.fail(|_| {}),
+                (Some(open), _, Some((token, until))) => {
+                    open.ok(|end| (end.token, end.until_ns) = (Some(token), Some(until)));
+                }
+            }
+        }
+        answer
     }
 
     fn admin(&self) -> Result<&dyn LeaseAdmin, BackendError> {
@@ -107,11 +162,17 @@ impl LeaseBackend for Recorded {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        if let Some(names) = self.permits_of(request) {
+            return self.acquire_permits(request, names).await;
+        }
         let until = (request.sent_at + request.store_ttl).as_nanos();
         let open = self.asks(Action::Acquire, &request.claim(), until, None);
         self.recorder.claim(request.claim());
         if request.mode != Mode::Exclusive && self.inner.profile().refuse(request).is_ok() {
             self.recorder.mark_not_exclusive(&request.name);
+            if request.mode == Mode::Shared {
+                self.recorder.mark_reader(&request.name, &request.owner);
+            }
         }
         let answer = self.inner.acquire(request).await;
         match &answer {

@@ -7,7 +7,8 @@ use crate::case::cases;
 use crate::cases::{
     admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, expiry,
     facet, fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name,
-    observe, order, prefix, release, renew, revoke, semaphore, shared, skew, store_rules, wait,
+    observe, order, permits, prefix, reader_list, readers, release, renew, revoke, semaphore, shared, skew,
+    store_rules, versions, wait,
 };
 use crate::{Case, Fault, Need};
 
@@ -445,12 +446,30 @@ pub const CASES: &[Case] = cases! {
         => semaphore::limit_changes_only_while_idle;
     "semaphore/later_caller_does_not_pass_a_waiter" needs [Fenced] proven_by [PermitPassesWaiters]
         => semaphore::later_caller_does_not_pass_a_waiter;
-    "semaphore/several_permits_are_all_or_nothing" needs [Fenced] proven_by [BundleIsPartial]
+    "semaphore/several_permits_are_all_or_nothing" needs [Fenced] proven_by [BundleIsPartial, PermitsArePartial]
         => semaphore::several_permits_are_all_or_nothing;
     "semaphore/set_limit_stops_no_holder" needs [Fenced] proven_by [LoweredLimitForgetsHolders]
         => semaphore::set_limit_stops_no_holder;
     "semaphore/waiter_outlasts_limit_changes" needs [Fenced] proven_by [PauseAdmitsOne, OversizedWaiterBlocks]
         => semaphore::waiter_outlasts_limit_changes;
+    "semaphore/paused_waiter_rejoins" needs [Fenced] proven_by [PausedWaiterNeverRejoins]
+        => semaphore::paused_waiter_rejoins;
+    "semaphore/retried_request_gets_the_same_permits" needs [Need::PERMITS] proven_by [RetryIsAnotherHolder, PermitsArePartial]
+        => permits::retried_request_gets_the_same_permits;
+    "semaphore/outdated_request_is_granted_nothing" needs [Fenced, Need::PERMITS] proven_by [LimitIsNotCompared]
+        => permits::outdated_request_is_granted_nothing;
+    "semaphore/probe_reports_waiters_and_writes_nothing" needs [Need::PERMITS, Need::FIFO] proven_by [QueueForgetsModes]
+        => permits::probe_reports_waiters_and_writes_nothing;
+    "semaphore/sealed_store_grants_no_permit" needs [Need::PERMITS, Need::MOVABLE, Admin, Need::ISOLATED] proven_by [RaisedFloorIgnored]
+        => permits::sealed_store_grants_no_permit;
+    "semaphore/release_wakes_every_waiter_that_fits" needs [Fenced, Need::PERMITS, Need::FIFO] proven_by [WakeLost]
+        => permits::release_wakes_every_waiter_that_fits;
+    "semaphore/lone_permit_costs_two_calls" needs [Fenced, Need::PERMITS] proven_by [ModesAreEmulated]
+        => permits::lone_permit_costs_two_calls;
+    "semaphore/earlier_callers_share_limit_and_queue" needs [Fenced, Need::PERMITS, Need::FIFO] proven_by [PermitsIgnoreTheGate, PermitsIgnoreHolders]
+        => versions::earlier_callers_share_limit_and_queue;
+    "semaphore/mixed_contention_keeps_the_limit" needs [Fenced, Need::PERMITS] proven_by [PermitsIgnoreHolders]
+        => versions::mixed_contention_keeps_the_limit;
     "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderKeepsItsLongerTtl]
         => shared::readers_and_writers_exclude_each_other;
     "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]
@@ -465,6 +484,34 @@ pub const CASES: &[Case] = cases! {
         => shared::downgrade_admits_readers_and_no_writer;
     "shared/collection_removes_only_ended_groups" needs [Fenced, Admin, Need::MOVABLE, Need::ISOLATED] proven_by [LiveGroupIsForgotten]
         => shared::collection_removes_only_ended_groups;
+    "shared/waiters_are_served_in_arrival_order" needs [Need::NATIVE_READERS, Need::FIFO] proven_by [ReaderPassesQueuedWriter, QueueForgetsModes]
+        => readers::waiters_are_served_in_arrival_order;
+    "shared/leaving_writer_wakes_the_readers_behind_it" needs [Need::READER_LIST, Need::FIFO] proven_by [QueueForgetsModes, ReaderPassesQueuedWriter]
+        => readers::leaving_writer_wakes_the_readers_behind_it;
+    "shared/reader_keeps_its_ttl" needs [Need::NATIVE_READERS] proven_by [ReaderGetsAnothersTtl]
+        => readers::reader_keeps_its_ttl;
+    "shared/dead_reader_blocks_for_its_own_ttl" needs [Need::NATIVE_READERS] proven_by [LeavingReaderLeavesItsExpiry]
+        => readers::dead_reader_blocks_for_its_own_ttl;
+    "shared/lone_reader_costs_two_calls" needs [Need::READER_LIST] proven_by [ModesAreEmulated]
+        => readers::lone_reader_costs_two_calls;
+    "shared/retried_reader_is_one_reader" needs [Need::READER_LIST] proven_by [RetryIsAnotherHolder]
+        => reader_list::retried_reader_is_one_reader;
+    "shared/mode_of_a_claim_is_only_a_hint" needs [Need::READER_LIST] proven_by [HintIsTrusted]
+        => reader_list::mode_of_a_claim_is_only_a_hint;
+    "shared/batch_renews_each_reader" needs [Need::READER_LIST, TtlChange] proven_by [RenewUsesFirstTtl]
+        => reader_list::batch_renews_each_reader;
+    "shared/reader_joins_only_above_its_floor" needs [Need::READER_LIST] proven_by [TokenFloorIgnored]
+        => reader_list::reader_joins_only_above_its_floor;
+    "shared/sealed_store_admits_no_reader" needs [Need::READER_LIST, Need::MOVABLE, Admin, Need::ISOLATED] proven_by [RaisedFloorIgnored]
+        => reader_list::sealed_store_admits_no_reader;
+    "shared/forced_release_ends_the_named_reader" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForceIgnoresFingerprint, ForceReleaseSilent]
+        => reader_list::forced_release_ends_the_named_reader;
+    "shared/earlier_clients_take_turns_with_readers" needs [Fenced, Need::READER_LIST] proven_by [WriterIgnoresReaders]
+        => versions::earlier_clients_take_turns_with_readers;
+    "shared/reader_joins_an_earlier_group" needs [Fenced, Need::READER_LIST] proven_by [RefusalTellsNothing]
+        => versions::reader_joins_an_earlier_group;
+    "shared/mixed_contention_leaves_a_writer_alone" needs [Fenced, Need::READER_LIST] proven_by [WriterIgnoresReaders]
+        => versions::mixed_contention_leaves_a_writer_alone;
 
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]
         => model::random_calls_agree_with_the_model;

@@ -63,20 +63,47 @@ mod prove {
     /// Defects in what a store refuses: found on one that declares as little as it may.
     const PLAIN: &[Mutant] = &[Mutant::KeepForNotRefused];
 
+    /// Defects in the emulation of readers and permits: found on a store with only exclusive leases.
+    const EMULATED: &[Mutant] = &[
+        Mutant::BundleIsPartial,
+        Mutant::ConversionKeepsTheOwner,
+        Mutant::ForcedReaderEndsGroup,
+        Mutant::GroupClosesWithoutRecheck,
+        Mutant::LimitNotConfirmed,
+        Mutant::LiveGroupIsForgotten,
+        Mutant::ReaderCarriedAsWriter,
+        Mutant::ReaderIgnoresOtherReaders,
+        Mutant::ReaderIgnoresTheQueue,
+        Mutant::ReaderJoinsClosedGroup,
+        Mutant::ReaderKeepsItsLongerTtl,
+        Mutant::ReaderRenewsOnlyItsSlot,
+        Mutant::ReadersShownAsOne,
+        Mutant::RevokeReachesEveryReader,
+        Mutant::WatchOnlyPolls,
+        Mutant::WriterStarves,
+    ];
+
     pub(super) fn main() -> ExitCode {
         // A planted defect may well panic somewhere: the failure that it causes is what counts.
         std::panic::set_hook(Box::new(|_| {}));
         let started = Instant::now();
         let factory: Factory = Arc::new(|| Box::new(Memory::default()));
         let plain: Factory = Arc::new(|| Box::new(Plain::default()));
+        let exclusive: Factory = Arc::new(|| Box::new(Memory::exclusive()));
+        let special = [(PLAIN, &plain), (EMULATED, &exclusive)];
         let mut errors = misnamed();
 
         let ours = |case: &&Case| case.proven_by.iter().any(|name| !name.starts_with(STRANGER));
         let runnable: Vec<&'static Case> = CASES.iter().filter(ours).collect();
         plant(None);
-        let claims_plain = |case: &&Case| PLAIN.iter().any(|mutant| case.proven_by.contains(&mutant.name()));
-        let on_plain: Vec<&'static Case> = runnable.iter().copied().filter(claims_plain).collect();
-        for (case, result) in run_all(&runnable, &factory).into_iter().chain(run_all(&on_plain, &plain)) {
+        let mut controls = run_all(&runnable, &factory);
+        for (mutants, factory) in special {
+            let claims_one =
+                |case: &&Case| mutants.iter().any(|mutant| case.proven_by.contains(&mutant.name()));
+            let cases: Vec<&'static Case> = runnable.iter().copied().filter(claims_one).collect();
+            controls.extend(run_all(&cases, factory));
+        }
+        for (case, result) in controls {
             match result {
                 Ok(None) => {}
                 Ok(Some(why)) => println!("FLAKY memory/{}: {why}", case.name),
@@ -97,7 +124,8 @@ mod prove {
                 errors.push(format!("no case claims {mutant:?}: {}", mutant.sentence()));
             }
             plant(Some(mutant));
-            let factory = if PLAIN.contains(&mutant) { &plain } else { &factory };
+            let own = special.iter().find(|(mutants, _)| mutants.contains(&mutant));
+            let factory = own.map_or(&factory, |(_, factory)| *factory);
             let mut results = run_all(&claimed, factory);
             for (case, result) in &mut results {
                 let mut runs = 1;

@@ -248,6 +248,36 @@ mutants! {
     /// A closed backend goes on.
     CloseForgotten,
 
+    // Readers and permits that the store grants itself.
+    /// A reader is admitted although a writer precedes it in the queue.
+    ReaderPassesQueuedWriter,
+    /// Every entry of a queue is stored as a writer's.
+    QueueForgetsModes,
+    /// A reader gets the time that the first reader has left.
+    ReaderGetsAnothersTtl,
+    /// The name stays taken until the expiry of a reader that has left.
+    LeavingReaderLeavesItsExpiry,
+    /// A writer is granted a name that readers hold.
+    WriterIgnoresReaders,
+    /// A release finds a reader only if its claim has the mode.
+    HintIsTrusted,
+    /// A forced release of one reader ends them all.
+    ForceIgnoresFingerprint,
+    /// A repeated request of a reader or for permits is granted as a new one.
+    RetryIsAnotherHolder,
+    /// A request for several permits gets one if the others are taken.
+    PermitsArePartial,
+    /// Permits are granted whoever holds them.
+    PermitsIgnoreHolders,
+    /// Permits are granted past the waiter that holds the queue's lease.
+    PermitsIgnoreTheGate,
+    /// Permits are granted whatever the stored limit is.
+    LimitIsNotCompared,
+    /// A waiter whose entry has expired in a pause sleeps for ever.
+    PausedWaiterNeverRejoins,
+    /// A client emulates the modes that its store has.
+    ModesAreEmulated,
+
     // The holder's side, in client, guard and watchdog.
     /// The deadline is counted from the reply.
     DeadlineFromReply,

@@ -27,7 +27,10 @@ pub(crate) mod mutex;
 pub(crate) mod name;
 pub(crate) mod observe;
 pub(crate) mod order;
+pub(crate) mod permits;
 pub(crate) mod prefix;
+pub(crate) mod reader_list;
+pub(crate) mod readers;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod revoke;
@@ -35,6 +38,7 @@ pub(crate) mod semaphore;
 pub(crate) mod shared;
 pub(crate) mod skew;
 pub(crate) mod store_rules;
+pub(crate) mod versions;
 pub(crate) mod wait;
 
 use std::time::Duration;

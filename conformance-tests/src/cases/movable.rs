@@ -27,7 +27,7 @@ pub(super) fn last_of(epoch: u64) -> Result<Token, Failed> {
 }
 
 /// Checks that `request` fails because no token is left.
-async fn has_no_token(node: &Node, request: &AcquireRequest, why: &str) -> Result<(), Failed> {
+pub(super) async fn has_no_token(node: &Node, request: &AcquireRequest, why: &str) -> Result<(), Failed> {
     let got = match node.store.acquire(request).await {
         Err(error) if error.kind() == ErrorKind::TokenRegression => return Ok(()),
         Err(error) if error.is_retryable() => return Err(error.into()),

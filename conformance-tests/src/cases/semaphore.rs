@@ -1,6 +1,7 @@
 //! Semaphores.
 
-use leasehold_core::{Error, InvalidLock, Lease, LeaseName, Lock};
+use futures_util::FutureExt;
+use leasehold_core::{Error, InvalidLock, Lease, LeaseBackend, LeaseName, Lock, Semaphore, WaitMode};
 
 use super::SOON;
 use super::lock::{joined, lock};
@@ -9,6 +10,23 @@ use crate::case::{check, in_time};
 use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
+
+/// Whether the store grants permits. Otherwise the client takes them one by one.
+fn is_native(node: &Node) -> bool {
+    node.store.facets().grants_permits
+}
+
+pub(super) fn semaphore(name: &LeaseName) -> Result<Semaphore, Failed> {
+    Semaphore::named(name).ok_or_else(|| Failed::new(format!("{name} is too long for a semaphore")))
+}
+
+/// Whether a waiter has a place in the store: an entry of the queue, or else the queue's lease, which is the gate.
+pub(super) async fn has_waiter(node: &Node, name: &LeaseName) -> Result<bool, Failed> {
+    if is_native(node) {
+        return Ok(node.client.permits_needed_first(name).await? > 0);
+    }
+    Ok(node.store_inspect(&semaphore(name)?.queue()).await?.holder().is_some())
+}
 
 /// A semaphore never has more holders than its limit, and a release admits a waiter.
 pub(crate) async fn limit_is_never_exceeded(bench: Bench) -> Result<(), Failed> {
@@ -24,14 +42,15 @@ pub(crate) async fn limit_is_never_exceeded(bench: Bench) -> Result<(), Failed> 
 
     let before = b.store.count(Op::Acquire);
     let waiting = tokio::spawn(async move { of_b.acquire().await });
-    // One for a random permit, and one for the gate.
+    // One for a random permit and one for the gate, or one on each side of the subscription.
     let asked = before + 2;
-    bench.until_true("the waiter has the gate", SOON * 2, || b.store.count(Op::Acquire) >= asked).await?;
+    bench.until_true("the waiter has its place", SOON * 2, || b.store.count(Op::Acquire) >= asked).await?;
     bench.pass(SOON / 4).await;
     let waiting = still_waiting(waiting, "while both permits are held").await?;
     let attempts = b.store.count(Op::Acquire) - asked;
+    let may_poll = is_native(&b) && b.profile().wait != WaitMode::Notify;
     in_time!(
-        attempts == 0,
+        attempts == 0 || may_poll,
         "expected a waiter not to try permits that are held, but it made {attempts} attempts"
     );
     let (freed, token) = (first.name().clone(), first.token());
@@ -101,8 +120,7 @@ pub(crate) async fn later_caller_does_not_pass_a_waiter(bench: Bench) -> Result<
     let (one, both) = (lock(&a, &name).limit(2), lock(&b, &name).limit(2).permits(2));
     let held = one.try_acquire().await?;
     let waiting = tokio::spawn(async move { both.acquire().await });
-    let gate = format!("{}permit-gate/{name}", LeaseName::RESERVED).parse()?;
-    let is_first = async || Ok(a.store_inspect(&gate).await?.holder().map(drop));
+    let is_first = async || Ok(has_waiter(&a, &name).await?.then_some(()));
     bench.until("the waiter is the first in the queue", SOON * 2, is_first).await?;
     // A caller begins with a random permit.
     for _ in 0..12 {
@@ -133,8 +151,12 @@ pub(crate) async fn several_permits_are_all_or_nothing(bench: Bench) -> Result<(
     all.release().await?;
     check!(count == 2, "expected both permits to be renewed, but {count} are taken");
 
-    let asked = b.store.count(Op::Acquire) + 2;
-    b.store.set_times(Op::Acquire, Fate::Pass, 1);
+    // The rival comes before the last request.
+    let mut asked = b.store.count(Op::Acquire) + 1;
+    if !is_native(&b) {
+        b.store.set_times(Op::Acquire, Fate::Pass, 1);
+        asked += 1;
+    }
     b.store.then(Op::Acquire, Fate::HoldRequest);
     let racing = tokio::spawn(async move { both.try_acquire().await });
     bench.until_true("the second permit is requested", SOON, || b.store.count(Op::Acquire) >= asked).await?;
@@ -195,13 +217,12 @@ pub(crate) async fn waiter_outlasts_limit_changes(bench: Bench) -> Result<(), Fa
     check!(matches!(paused, Err(Error::Held { .. })), "expected `Held` in a pause, got {paused:?}");
 
     let waiting = tokio::spawn(async move { two.acquire().await });
-    let gate = format!("{}permit-gate/{name}", LeaseName::RESERVED).parse()?;
-    let is_first = async || Ok(a.store_inspect(&gate).await?.holder().map(drop));
+    let is_first = async || Ok(has_waiter(&a, &name).await?.then_some(()));
     bench.until("the waiter is the first in the queue", SOON * 2, is_first).await?;
     a.client.set_limit(&name, 1).await?;
     let passing = answered(one.try_acquire().await)?;
     check!(passing.is_ok(), "expected a permit beside a waiter that is above the limit, got {passing:?}");
-    let has_left = async || Ok(a.store_inspect(&gate).await?.holder().is_none().then_some(()));
+    let has_left = async || Ok((!has_waiter(&a, &name).await?).then_some(()));
     bench.until("the waiter leaves the queue", NOTICED, has_left).await?;
     let waiting = still_waiting(waiting, "while the limit is too low").await?;
 
@@ -209,4 +230,39 @@ pub(crate) async fn waiter_outlasts_limit_changes(bench: Bench) -> Result<(), Fa
     bench.until_true("the waiter is served after the reset", NOTICED, || waiting.is_finished()).await?;
     waiting.await??.complete().await?;
     Ok(passing?.complete().await?)
+}
+
+/// A waiter for several permits that has lost its place in a pause of its process rejoins, and is served.
+pub(crate) async fn paused_waiter_rejoins(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let (one, both) = (lock(&a, &name).limit(2), lock(&b, &name).ttl(b.ttl() * 2).limit(2).permits(2));
+    let held = one.try_acquire().await?;
+    let (pause, mut is_paused) = tokio::sync::watch::channel(false);
+    let waiting = tokio::spawn(async move {
+        let mut acquire = std::pin::pin!(both.acquire());
+        loop {
+            tokio::select! {
+                lease = &mut acquire => return lease,
+                true = is_paused.wait_for(|it| *it).map(|paused| paused.is_ok()) => {}
+            }
+            let _ = is_paused.wait_for(|it| !*it).await;
+        }
+    });
+    let is_queued = async |expected| Ok((has_waiter(&a, &name).await? == expected).then_some(()));
+    bench.until("the waiter is in the queue", SOON * 2, async || is_queued(true).await).await?;
+    bench.pass(SOON / 4).await;
+    bench.until_true("the waiter sleeps", SOON, || b.store.is_idle()).await?;
+    // Neither its task nor its renewals run.
+    pause.send_replace(true);
+    b.store.set(Op::Renew, Fate::Refuse);
+    let lapse = b.ttl() * 2 + b.profile().expiry_lag + SOON * 10;
+    bench.until("the paused waiter loses its place", lapse, async || is_queued(false).await).await?;
+    b.store.set(Op::Renew, Fate::Pass);
+    pause.send_replace(false);
+    bench.until("the waiter rejoins", SOON * 5, async || is_queued(true).await).await?;
+    let waiting = still_waiting(waiting, "while a permit is held").await?;
+    held.complete().await?;
+    bench.until_true("the waiter gets both permits", SOON * 5, || waiting.is_finished()).await?;
+    Ok(waiting.await??.complete().await?)
 }

@@ -193,7 +193,7 @@ pub(crate) async fn reader_that_joins_during_a_leave_admits_others(bench: Bench)
 }
 
 /// Starts a waiter, and returns once the store shows `waiting` waiters.
-async fn queue_up(
+pub(super) async fn queue_up(
     bench: &Bench,
     node: &Node,
     (name, is_shared): (&LeaseName, bool),

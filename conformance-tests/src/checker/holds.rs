@@ -53,6 +53,35 @@ pub(super) fn disjoint(log: &Log<'_>, bounds: Bounds, report: &mut impl FnMut(Pr
     }
 }
 
+/// As [`disjoint`], for a name whose readers may overlap each other.
+pub(super) fn only_readers_overlap(
+    log: &Log<'_>,
+    is_reader: impl Fn(&str) -> bool,
+    bounds: Bounds,
+    report: &mut impl FnMut(Property, String),
+) {
+    // The writer and the reader whose holds end last. Grants are in the order of their answers.
+    let mut last: [Option<(At, &Held<'_>)>; 2] = [None, None];
+    for one in &log.held {
+        let (from, until, reads) = (one.grant.at(), certain_end(one, log, bounds), is_reader(one.owner()));
+        if from >= until {
+            continue;
+        }
+        let mut rivals = last[..if reads { 1 } else { 2 }].iter().flatten();
+        if let Some((end, other)) = rivals.find(|(end, other)| from < *end && other.owner() != one.owner()) {
+            let (other, one) = (other.label(), one.label());
+            report(
+                Property::H17,
+                format!("{other} held it until {} ns, and from {} ns {one} did", end.ns, from.ns),
+            );
+        }
+        let own = &mut last[usize::from(reads)];
+        if own.is_none_or(|(end, _)| end < until) {
+            *own = Some((until, one));
+        }
+    }
+}
+
 /// The earliest moment at which the store may have let a grant end.
 fn certain_end(one: &Held<'_>, log: &Log<'_>, bounds: Bounds) -> At {
     let slack = nanos(bounds.store_slack);

@@ -254,6 +254,21 @@ pub fn judge(history: &History, bounds: Bounds) -> Verdict {
     verdict
 }
 
+/// Checks H17 for names with readers. `is_reader` takes a name and an owner.
+pub(crate) fn judge_shared(
+    history: &History,
+    is_reader: impl Fn(&str, &str) -> bool,
+    bounds: Bounds,
+) -> Vec<Violation> {
+    let mut violations = Vec::new();
+    for (name, log) in names::of(history) {
+        holds::only_readers_overlap(&log, |owner| is_reader(name, owner), bounds, &mut |property, what| {
+            violations.push(Violation { property, name: name.to_owned(), what });
+        });
+    }
+    violations
+}
+
 /// Whether the grant before the last one of `name` had expired by its holder's deadline, or its kept time was over, when
 /// the last one was answered. A grant that was simply released or revoked has not expired.
 pub(crate) fn previous_grant_had_expired(history: &History, name: &str) -> bool {

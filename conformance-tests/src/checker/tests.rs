@@ -153,6 +153,21 @@ fn shared_token_is_found() {
 }
 
 #[test]
+fn only_readers_may_overlap() {
+    let overlaps = |first: &str, second: &str, at: u64| {
+        let story = Story::default().grant(first, (0, 10), 1, 100).grant("reader 0", (11, 12), 1, 13);
+        let events = story.grant(second, (at, at + 1), 1, 200).0;
+        let events = events.into_iter().zip(1..).map(|(event, seq)| Event { seq, ..event });
+        let history = History::of(events.collect::<Vec<_>>()).expect("a history");
+        judge_shared(&history, |_, owner| owner.starts_with("reader"), Bounds::default()).len()
+    };
+    assert_eq!(overlaps("reader 1", "reader 2", 50), 0);
+    assert_eq!(overlaps("reader 1", "writer", 50), 1);
+    assert_eq!(overlaps("reader 1", "writer", 100), 0);
+    assert_eq!(overlaps("writer", "reader 2", 50), 2);
+}
+
+#[test]
 fn regressed_token_is_found() {
     let story = Story::default().grant("a", (0, 10), 5, 40).release("a", (20, 21), true);
     story.grant("b", (30, 35), 4, 60).bad(Property::H2);

@@ -26,7 +26,11 @@ struct Log {
     claims: HashMap<(LeaseName, OwnerId), Claim>,
     /// Names that were requested in a mode other than exclusive. The checker's model has one holder per name.
     not_exclusive: HashSet<String>,
+    readers: Readers,
 }
+
+/// For each name, the fingerprints of the owners that asked for it in the shared mode.
+type Readers = HashMap<String, HashSet<String>>;
 
 impl Recorder {
     /// The maximum number of events in a recording: on the order of 100 MB.
@@ -102,6 +106,18 @@ impl Recorder {
             exclusive.zip(1..).map(|(event, seq)| Event { seq, ..event.clone() }).collect::<Vec<_>>();
         drop(log);
         History::of(events).map(Some)
+    }
+
+    /// The history of the names that had readers, which [`Recorder::history`] leaves out, and those readers.
+    pub(crate) fn shared_history(&self) -> Result<(History, Readers), HistoryError> {
+        let log = self.log();
+        let shared = log.events.iter().filter(|event| log.readers.contains_key(&event.name));
+        let events = shared.zip(1..).map(|(event, seq)| Event { seq, ..event.clone() }).collect::<Vec<_>>();
+        Ok((History::of(events)?, log.readers.clone()))
+    }
+
+    pub(crate) fn mark_reader(&self, name: &LeaseName, owner: &OwnerId) {
+        self.log().readers.entry(name.to_string()).or_default().insert(owner.fingerprint());
     }
 
     /// Leaves a name with several holders out of the history. Its case checks it.

@@ -68,7 +68,8 @@ const fn deployment(
 
 #[rustfmt::skip]
 const DEPLOYMENTS: &[Deployment] = &[
-    deployment("memory", &[Movable, Member, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL, NO_REPLY]),
+    deployment("memory", &[Movable, Member, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
+    deployment("memory-exclusive", &[Movable, Member, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL, NO_REPLY]),
     deployment("quorum", &[Examine, Movable], COMPOSED),
     deployment("migrating-", &[Examine, SharedLocks], COMPOSED),
     deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL]),

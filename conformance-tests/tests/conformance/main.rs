@@ -19,6 +19,7 @@ fn main() -> ExitCode {
     let stranger = || stranger::store::of(None);
     Deployments::default()
         .with("memory", Tier::Default, || suite(|| Box::new(memory::Memory::default())))
+        .with("memory-exclusive", Tier::Default, || suite(|| Box::new(memory::Memory::exclusive())))
         // Declares as little as a store may, so the suite checks that the rest is refused.
         .with("memory-plain", Tier::Default, || suite(|| Box::new(plain::Plain::default())))
         .with("quorum", Tier::Default, || suite(|| Box::new(quorum::Quorum::default())))

@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
-use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, async_trait};
+use leasehold_core::{
+    BackendContext, BackendError, Declared, LeaseBackend, LeaseName, MemoryBackend, async_trait,
+};
 
 use crate::faults::{Breakable, Faults};
 
@@ -11,9 +13,15 @@ use crate::faults::{Breakable, Faults};
 pub(crate) struct Memory {
     store: Mutex<Option<MemoryBackend>>,
     faults: Faults,
+    is_exclusive: bool,
 }
 
 impl Memory {
+    /// A store with only exclusive leases, so that the client emulates readers and permits.
+    pub(crate) fn exclusive() -> Self {
+        Memory { is_exclusive: true, ..Memory::default() }
+    }
+
     /// A client that reaches each store through `wrap`.
     async fn connect_through(
         &self,
@@ -21,7 +29,9 @@ impl Memory {
         wrap: impl Fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let mut store = self.store.lock().expect("no case panics in here");
-        let store = store.get_or_insert_with(|| MemoryBackend::new(context.clone()));
+        let shared = if self.is_exclusive { Declared::No } else { Declared::Yes };
+        let profile = MemoryBackend::PROFILE.with_shared(shared);
+        let store = store.get_or_insert_with(|| MemoryBackend::declaring(profile, context.clone()));
         let store = store.shared_with(context.clone());
         let front = wrap(Arc::new(Breakable { store: store.clone(), faults: self.faults.clone() }));
         #[cfg(leasehold_mutants)]
@@ -33,7 +43,7 @@ impl Memory {
 #[async_trait]
 impl Harness for Memory {
     fn name(&self) -> &'static str {
-        "memory"
+        if self.is_exclusive { "memory-exclusive" } else { "memory" }
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
@@ -53,7 +63,7 @@ impl Harness for Memory {
     }
 
     fn isolated(&self, _: &str) -> Result<Box<dyn Harness>, &'static str> {
-        Ok(Box::new(Memory::default()))
+        Ok(Box::new(Memory { is_exclusive: self.is_exclusive, ..Memory::default() }))
     }
 }
 

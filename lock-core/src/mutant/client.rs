@@ -39,6 +39,7 @@ pub(crate) fn misled(store: Arc<dyn LeaseBackend>, timeout: Duration) -> (Arc<dy
     let mut profile = store.profile().clone();
     match planted() {
         Some(Mutant::BatchMaxIgnored) => profile.batch_max = usize::MAX,
+        Some(Mutant::ModesAreEmulated) => profile.shared = Declared::No,
         Some(Mutant::MinHoldNotRefused) => profile.keep_for = Declared::Yes,
         Some(Mutant::LockDelayNotRefused) => profile.expiry = Expiry::Ttl,
         Some(Mutant::FixedTtlIsChanged) => profile.ttl_change = TtlChange::InPlace,
@@ -200,7 +201,9 @@ impl LeaseBackend for Misled {
     }
 
     fn facets(&self) -> Facets<'_> {
-        self.store.facets()
+        let mut facets = self.store.facets();
+        facets.grants_permits &= planted() != Some(Mutant::ModesAreEmulated);
+        facets
     }
 
     async fn close(&self) {

@@ -5,6 +5,7 @@
 //! should be.
 
 mod facets;
+mod modes;
 mod observe;
 mod races;
 
@@ -341,7 +342,7 @@ impl LeaseBackend for Defective {
         }
         let mut asked = request.clone();
         let before = self.before_acquire(&mut asked);
-        let attempt = match self.front.acquire(&asked).await {
+        let attempt = match self.acquire_in_mode(&asked).await {
             Err(e) if is_corrupt(&e) && planted() == Some(Mutant::CorruptIsGranted) => {
                 self.store.lose_record(&asked.name);
                 self.store.acquire(&asked).await
@@ -406,7 +407,7 @@ impl LeaseBackend for Defective {
         {
             asked.keep_for = Duration::ZERO;
         }
-        match self.front.release(&asked).await {
+        match self.release_in_mode(&asked).await {
             Ok(Released::AlreadyReleased) if planted() == Some(Mutant::ReleaseAlwaysReleased) => {
                 Ok(Released::Released)
             }
@@ -432,6 +433,7 @@ impl LeaseBackend for Defective {
         let mut asked = request.clone();
         match planted() {
             Some(Mutant::WaiterLeaks) => std::mem::forget(self.front.waiter(request).await?),
+            Some(Mutant::QueueForgetsModes) => asked.mode = Mode::Exclusive,
             Some(Mutant::UndeclaredIsGranted) => {
                 (asked.mode, asked.admission) = (Mode::Exclusive, Admission::Try);
                 asked.store_ttl = asked.store_ttl.clamp(self.profile.ttl_min, self.profile.ttl_max);
@@ -453,6 +455,7 @@ impl LeaseBackend for Defective {
             observe: Some(self),
             convert: Some(self),
             audit: self.front.facets().audit.map(|_| self as _),
+            grants_permits: self.front.facets().grants_permits,
             ..Facets::default()
         }
     }
@@ -486,7 +489,13 @@ impl Waiter for DefectiveWaiter {
             let end = self.context.now() + seen.remaining.unwrap_or(LATE);
             return self.context.sleep_until(end).await;
         }
+        let began = self.context.now();
         self.waiter.wait(seen).await;
+        // A waiter for permits that runs returns much sooner.
+        let was_paused = self.context.now().since(began) > crate::QueueEntry::TTL_MAX / 2;
+        if was_paused && planted() == Some(Mutant::PausedWaiterNeverRejoins) {
+            std::future::pending::<()>().await;
+        }
         while planted() == Some(Mutant::WaiterSleepsThroughExpiry) && self.waiter.lag().is_none() {
             self.waiter.wait(seen).await;
         }
@@ -518,6 +527,7 @@ impl LeaseAdmin for Defective {
             Some(Mutant::ForceReleaseBlind) => {
                 asked.token = self.edit(&request.name, |record| record.map_or(request.token, |r| r.token));
             }
+            Some(Mutant::ForceIgnoresFingerprint) => asked.fingerprint = None,
             Some(Mutant::ReleaseIgnoresKeepFor) => asked.keep_for = Duration::ZERO,
             Some(Mutant::KeepForNotRefused) if self.profile.keep_for == Declared::No => {
                 asked.keep_for = Duration::ZERO;
