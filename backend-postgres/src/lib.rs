@@ -12,6 +12,7 @@ mod core;
 mod error;
 pub mod examine;
 mod fence;
+mod fragments;
 mod from_sqlx;
 mod lease;
 mod lifecycle;

@@ -9,15 +9,8 @@ use sqlx::AssertSqlSafe;
 use sqlx::postgres::{PgArguments, Postgres};
 use sqlx::query::Query;
 
+use crate::fragments::expand;
 use crate::{Mode, Namespace};
-
-/// No queue entry lives this long. One that expires later was written before the server's clock stepped back.
-const ENTRY_MS_MAX: &str = "10000";
-/// The waiters of a name take this lock before they lock its row, so the holder competes with one of them at most.
-/// Row locks are not granted in order.
-const GATE: &str =
-    "(SELECT pg_advisory_xact_lock('leasehold.meta'::regclass::oid::int, hashtext($1))) AS gate";
-const ROW: &str = include_str!("sql/row.sql");
 
 /// A statement, ready to be bound and sent.
 pub(crate) type PgQuery = Query<'static, Postgres, PgArguments>;
@@ -87,40 +80,6 @@ pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
         .replace('\u{0}', ".")
 }
 
-/// Expands the placeholders of statements. Without a queue, the lines that end in `-- queue` are dropped and the
-/// column reads as NULL.
-fn with_queue(sql: &str, has_queue: bool) -> String {
-    let is_next = |row: &str| {
-        format!(
-            "coalesce(right({row}.queue[1], 8) = {{ticket}} OR {{now_ms}}::text > ALL ({row}.queue) \
-             OR ({{now_ms}} + {{entry_ms_max}})::text < ANY ({row}.queue), true)"
-        )
-    };
-    let lines: Vec<&str> = sql.lines().filter(|line| has_queue || !line.ends_with("-- queue")).collect();
-    let text = lines
-        .join("\n")
-        .replace("{row l}", ROW.trim_end())
-        .replace("{row s}", &ROW.trim_end().replace("l.", "s."))
-        .replace("{is_next l}", &is_next("l"))
-        .replace("{is_next s}", &is_next("s"))
-        .replace("{is_live e}", "e BETWEEN {now_ms}::text AND ({now_ms} + {entry_ms_max})::text")
-        .replace("{entry_ms_max}", ENTRY_MS_MAX)
-        .replace("{gate}", GATE)
-        .replace("{ticket}", "left(encode($2, 'hex'), 8)")
-        .replace("{now_ms}", "(date_part('epoch', clock_timestamp()) * 1000)::bigint");
-    if has_queue {
-        text
-    } else {
-        text.replace("l.queue", "(NULL::text[])").replace("s.queue", "(NULL::text[])")
-    }
-}
-
-/// Keeps the lines that end in `-- waiting` or those that end in `-- skipping`.
-fn with_lock_wait(sql: &str, waits: bool) -> String {
-    let other = if waits { "-- skipping" } else { "-- waiting" };
-    sql.lines().filter(|line| !line.ends_with(other)).collect::<Vec<_>>().join("\n")
-}
-
 /// The statements for the tables that a client found.
 #[derive(Debug)]
 pub(crate) struct Dialect {
@@ -175,7 +134,7 @@ macro_rules! statements {
                 let text = |name, text: &str| {
                     #[cfg(leasehold_mutants)]
                     let text = &crate::lease::planted::instead_of(name, text);
-                    let text = with_lock_wait(&with_queue(text, has_queue), name == "renew_waiting");
+                    let text = expand(name, text, has_queue);
                     match mode {
                         Mode::Advisory if SHARED.contains(&name) => text.replace("leasehold.leases", "leasehold.locks"),
                         _ => text,

@@ -1,0 +1,100 @@
+//! The expressions that several statements share, and the lines that only some variants of a statement have.
+
+/// Placeholders and their texts. A text may use those that follow it. One that ends in ` l}` is about the row `l`, and has a twin
+/// for the row `s`. In all of them, `$1` is the name and `$2` the owner.
+const FRAGMENTS: &[(&str, &str)] = &[
+    ("{row l}", include_str!("sql/row.sql").trim_ascii_end()),
+    (
+        "{is_next l}",
+        "coalesce(right(l.queue[1], 8) = {ticket} OR {now_ms}::text > ALL (l.queue) \
+         OR ({now_ms} + {entry_ms_max})::text < ANY (l.queue), true)",
+    ),
+    // Whom a notification addresses: the first ticket, or as many entries of leading readers as fit its payload.
+    (
+        "{next l}",
+        r"CASE WHEN substr(l.queue[1], 14, 1) = 'r'
+               THEN substring(array_to_string(l.queue[:300], ',') FROM '^\d{13}r\w{8}(?:,\d{13}r\w{8})*')
+               ELSE right(l.queue[1], 8) END",
+    ),
+    (
+        "{other_entries l}",
+        "nullif(ARRAY(SELECT e FROM unnest(l.queue) AS e WHERE right(e, 8) <> {ticket} AND {is_live e}), '{}')",
+    ),
+    // `$4` is the request's token floor.
+    (
+        "{admits_reader l}",
+        "(l.format = 1 AND CASE WHEN l.expires_at <= clock_timestamp() THEN {writer_ahead l} IS NULL \
+         ELSE {is_group l} AND l.token > $4 AND ({writer_ahead l} IS NULL OR {is_reader l}) END)",
+    ),
+    // The first live entry before the owner's that is not a reader's.
+    (
+        "{writer_ahead l}",
+        "(SELECT CASE WHEN right(e, 8) <> {ticket} THEN e END FROM unnest(l.queue) AS e \
+         WHERE right(e, 8) = {ticket} OR (substr(e, 14, 1) <> 'r' AND {is_live e}) LIMIT 1)",
+    ),
+    (
+        "{is_reader l}",
+        "CASE WHEN {is_group l} \
+         THEN coalesce((l.info::jsonb -> 'readers' -> encode($2, 'hex') ->> 0)::bigint > {now_us}, false) ELSE false END",
+    ),
+    // As the server prints `{group_info}`. A holder's own information has no spaces there.
+    ("{is_group l}", r#"starts_with(l.info, '{"label": "readers", "readers": ')"#),
+    // Aggregates the readers `r` into the columns of their row.
+    (
+        "{group}",
+        "{group_info}jsonb_object_agg(r.key, r.value))::text AS info, \
+         timestamptz 'epoch' + max((r.value ->> 0)::bigint) * interval '1 microsecond' AS expires_at",
+    ),
+    // The statement adds the readers, and the closing parenthesis.
+    ("{group_info}", "jsonb_build_object('label', 'readers', 'readers', "),
+    // The token after `h.high`, as in `acquire.sql`.
+    (
+        "{next_token}",
+        "CASE WHEN h.high & 4503599627370495 <> 4503599627370495 THEN GREATEST(h.high + 1, (h.high & ~4503599627370495) \
+         | CASE WHEN extract(epoch FROM now()) BETWEEN 0 AND 4503599627 \
+         THEN (extract(epoch FROM now()) * 1000000)::bigint ELSE 0 END) END",
+    ),
+    ("{limit}", "SELECT v.value FROM leasehold.fence_values AS v WHERE v.name = $12 AND v.key = 'limit'"),
+    ("{is_live e}", "e BETWEEN {now_ms}::text AND ({now_ms} + {entry_ms_max})::text"),
+    // No queue entry lives this long. One that expires later was written before the server's clock stepped back.
+    ("{entry_ms_max}", "10000"),
+    // The waiters of a name take this lock before they lock its row, so the holder competes with one of them at most.
+    // Row locks are not granted in order.
+    ("{gate}", "(SELECT pg_advisory_xact_lock('leasehold.meta'::regclass::oid::int, hashtext($1))) AS gate"),
+    ("{ticket}", "left(encode($2, 'hex'), 8)"),
+    ("{now_ms}", "(date_part('epoch', clock_timestamp()) * 1000)::bigint"),
+    ("{now_us}", "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"),
+];
+
+/// A line that ends in one of these comments belongs only to the statements that are listed with it.
+const VARIANTS: &[(&str, &[&str])] = &[
+    ("-- waiting", &["renew_waiting", "renew_readers_waiting"]),
+    ("-- skipping", &["renew", "renew_readers"]),
+    ("-- forced", &["force_readers"]),
+    ("-- unforced", &["release_reader"]),
+    ("-- permit", &["release_permit"]),
+    ("-- reader", &["join_reader"]),
+];
+
+/// The text of the statement `name`. Without a queue, the lines that end in `-- queue` are dropped and the column reads as NULL.
+pub(crate) fn expand(name: &str, sql: &str, has_queue: bool) -> String {
+    let belongs = |line: &&str| {
+        (has_queue || !line.ends_with("-- queue"))
+            && VARIANTS.iter().all(|(tag, names)| !line.ends_with(tag) || names.contains(&name))
+    };
+    let mut text = sql.lines().filter(belongs).collect::<Vec<_>>().join("\n");
+    let twin = |text: &str| text.replace("l.", "s.").replace(" l}", " s}");
+    for (placeholder, fragment) in FRAGMENTS {
+        for (placeholder, is_twin) in [((*placeholder).to_owned(), false), (twin(placeholder), true)] {
+            if text.contains(&placeholder) {
+                text = text
+                    .replace(&placeholder, &if is_twin { twin(fragment) } else { (*fragment).to_owned() });
+            }
+        }
+    }
+    if has_queue {
+        text
+    } else {
+        text.replace("l.queue", "(NULL::text[])").replace("s.queue", "(NULL::text[])")
+    }
+}
