@@ -86,6 +86,21 @@ impl LeaseAdmin for PostgresBackend {
         }
         let mut looks = store.look(OP, &[&request.name]).await.map_err(|e| e.with_name(&request.name))?;
         let look = looks.pop().ok_or_else(|| strange(OP, Does::Read))??;
+        let group = look.row.as_ref().filter(|row| row.token == request.token && !row.readers.is_empty());
+        let meant = group.and_then(|group| match &request.fingerprint {
+            Some(meant) => group.readers.iter().find(|(_, it)| it.fingerprint == *meant).map(|it| Some(it.0)),
+            None => Some(None),
+        });
+        if let Some(reader) = meant {
+            let query = || {
+                let query = store.statements.force_readers.query().bind(request.name.as_str().to_owned());
+                let query = query.bind(reader.map(|reader| reader.as_bytes().to_vec()));
+                let query = query.bind(keep_micros(request.keep_for)).bind(store.channel.clone());
+                query.bind(request.token.as_i64()).bind(text(&request.by)).bind(text(&request.reason))
+            };
+            let ended = store.call(OP, Does::Write, query).await.map_err(|e| e.with_name(&request.name))?;
+            return Ok(if ended.is_empty() { Released::AlreadyReleased } else { Released::Released });
+        }
         // With another token; or nobody holds it, and it is kept after another one.
         Ok(match look.contention() {
             Some(seen) => Released::NotHeld { by: seen.holder },

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Durability, Facets, Inspection,
+    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, Facets, Inspection,
     LeaseBackend, LeaseName, Order, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    WaitMode, WaitQueue as _, Waiter, async_trait,
+    Semaphore, WaitMode, WaitQueue as _, Waiter, async_trait,
 };
 
 use crate::core::Store;
@@ -24,7 +24,8 @@ pub struct PostgresBackend {
 impl PostgresBackend {
     /// The profile of a backend with leases in rows, unless it is behind a pooler ([`POOLED`](Self::POOLED)).
     pub const PROFILE: Profile = Profile::new(SCHEME)
-        .with_joint_renewal(leasehold_core::Declared::Yes)
+        .with_joint_renewal(Declared::Yes)
+        .with_shared(Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),
             Duration::from_secs(366 * 24 * 3600),
@@ -40,7 +41,8 @@ impl PostgresBackend {
     /// the holder also loses the lease when its connection ends.
     pub const ADVISORY: Profile = {
         let mut profile = Self::PROFILE
-            .with_joint_renewal(leasehold_core::Declared::No)
+            .with_joint_renewal(Declared::No)
+            .with_shared(Declared::No)
             .with_ttl_range(
                 // A connection may have to be opened first.
                 Duration::from_secs(1),
@@ -59,6 +61,7 @@ impl PostgresBackend {
     pub const POOLED: Profile = {
         let mut profile = Self::PROFILE
             .with_ttl_range(Duration::from_millis(500), Self::PROFILE.ttl_max, Self::PROFILE.ttl_granularity)
+            .with_shared(Declared::No)
             .with_wait(WaitMode::Poll)
             .with_order(Order::Unordered);
         profile.name = "postgres-pooler";
@@ -90,7 +93,7 @@ impl PostgresBackend {
     }
 
     fn profile_of(mode: Mode, pooler: Pooler, has_queue: bool) -> &'static Profile {
-        const ROWS: Profile = PostgresBackend::PROFILE.with_order(Order::Unordered);
+        const ROWS: Profile = PostgresBackend::PROFILE.with_order(Order::Unordered).with_shared(Declared::No);
         const LOCKS: Profile = PostgresBackend::ADVISORY.with_order(Order::Unordered);
         match (mode, pooler, has_queue) {
             (Mode::Rows, _, true) => &Self::PROFILE,
@@ -101,6 +104,15 @@ impl PostgresBackend {
             (Mode::Advisory, Pooler::Session, false) => const { &LOCKS.with_wait(WaitMode::Poll) },
             (Mode::Advisory, _, false) => &LOCKS,
         }
+    }
+
+    /// Rejects what this store does not offer.
+    fn refuse(&self, request: &AcquireRequest) -> Result<(), BackendError> {
+        let is_permits = matches!(request.mode, leasehold_core::Mode::Permits(_)) && self.store.has_modes();
+        if is_permits && Semaphore::of(&request.name).is_some() {
+            return self.profile().refuse_ttl(request.store_ttl).map_err(|e| e.with_name(&request.name));
+        }
+        self.profile().refuse(request)
     }
 
     /// The request and connection counters.
@@ -137,7 +149,7 @@ impl LeaseBackend for PostgresBackend {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        self.profile().refuse(request)?;
+        self.refuse(request)?;
         self.store.attempt(request).await.map_err(|e| e.with_name(&request.name))
     }
 
@@ -164,7 +176,7 @@ impl LeaseBackend for PostgresBackend {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        self.profile().refuse(request)?;
+        self.refuse(request)?;
         let store = &self.store;
         store.conn.refuse_closed("waiter")?;
         if store.is_multiplexed() {
@@ -180,6 +192,7 @@ impl LeaseBackend for PostgresBackend {
         facets.convert = (self.store.config.mode == Mode::Rows).then_some(self);
         facets.fenced = Some(self);
         facets.examine = Some(self);
+        facets.grants_permits = self.store.has_modes();
         facets.member = Some(self);
         facets.movable = Some(self);
         facets.observe = Some(self);

@@ -1,7 +1,8 @@
-//! The downgrade of a writer's grant to a joint one.
+//! The downgrade of a writer's grant to a reader's, or to a joint one.
 
 use leasehold_core::{
-    AcquireRequest, BackendError, Claim, Convert, ErrorKind, Grant, LeaseBackend as _, Token, async_trait,
+    AcquireRequest, BackendError, Claim, Convert, ErrorKind, Grant, LeaseBackend as _, OwnerId, RenewAnswer,
+    Renewal, Token, async_trait,
 };
 
 use crate::Mode;
@@ -22,16 +23,28 @@ impl Convert for PostgresBackend {
         }
         self.profile().refuse(to)?;
         store.overdue.forget(name, from.owner);
+        let reader = (to.mode == leasehold_core::Mode::Shared).then_some(to.owner);
+        let owner = reader.map_or(to.owner, |_| OwnerId::random());
         let query = || {
             let query = store.statements.convert.query().bind(name.as_str().to_owned());
-            let query = query.bind(from.owner.as_bytes().to_vec()).bind(to.owner.as_bytes().to_vec());
-            query.bind(micros(to.store_ttl)).bind(to.holder_info.to_json()).bind(store.channel.clone())
+            let query = query.bind(from.owner.as_bytes().to_vec()).bind(owner.as_bytes().to_vec());
+            let query = query.bind(micros(to.store_ttl)).bind(to.holder_info.to_json());
+            query.bind(store.channel.clone()).bind(reader.map(|reader| reader.as_bytes().to_vec()))
         };
         let give_up = store.now() + store.config.op_timeout.min(to.store_ttl);
         let rows = store.run(OP, Does::Write, Purpose::Calls, give_up, query).await;
         let Some(row) = rows.map_err(|e| e.with_name(name))?.pop() else {
             // A corrupt row is an error, as it is for an acquire.
-            return store.look_all(OP, std::slice::from_ref(name)).await.map(|_| None);
+            let row = store.look_all(OP, std::slice::from_ref(name)).await?.pop().and_then(|look| look.row);
+            let Some(row) = row.filter(|row| reader.is_some_and(|reader| row.has_reader(reader))) else {
+                return Ok(None);
+            };
+            // A repeated call.
+            let answer = store.renew_all(&[Renewal::new(to.claim(), to.store_ttl, to.sent_at)]).await.pop();
+            let Some(RenewAnswer::Renewed { anchor, .. }) = answer.transpose()? else { return Ok(None) };
+            let mut grant = Grant::of(to, row.token);
+            grant.anchor = anchor;
+            return Ok(Some(grant));
         };
         let token = Token::try_from(get::<i64>(OP, &row, "token")?).map_err(|_| strange(OP, Does::Write))?;
         store.holds_for(to.store_ttl);

@@ -39,7 +39,7 @@ use crate::lease::released::ReleasedNames;
 use crate::lease::sessions::Sessions;
 use crate::statements::{Dialect, Literal, PgQuery, Statement};
 use crate::wait::calls::ListenerCalls;
-use crate::{Pooler, PostgresConfig};
+use crate::{Mode, Pooler, PostgresConfig};
 
 /// How often a statement is sent that others were faster than.
 const TRIES_MAX: u32 = 5;
@@ -137,6 +137,11 @@ impl Store {
 
     pub(crate) fn now(&self) -> BootTime {
         self.context.now()
+    }
+
+    /// Whether it grants readers and permits itself. Their order needs the queue.
+    pub(crate) fn has_modes(&self) -> bool {
+        self.config.mode == Mode::Rows && self.statements.has_queue()
     }
 
     /// When a call that begins now is given up.

@@ -248,7 +248,7 @@ impl Store {
             }
         }
         let query =
-            waiting_query(&self.statements.renew_waiting, &renewal, self.lock_wait(renewal.store_ttl));
+            waiting_query(&self.statements.renew_waiting, &[&renewal], self.lock_wait(renewal.store_ttl));
         match self.ask(op, &seat, &mut session, end, query).await {
             Ok(Some(rows)) => {
                 let answer = Renewed::first(op, &renewal, &rows).answer(op)?;
@@ -285,7 +285,7 @@ impl Store {
             return self.ended(op, renewal).await;
         }
         let query =
-            || waiting_query(&self.statements.renew_waiting, renewal, self.lock_wait(renewal.store_ttl));
+            || waiting_query(&self.statements.renew_waiting, &[renewal], self.lock_wait(renewal.store_ttl));
         let rows = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?;
         let answer = Renewed::first(op, renewal, &rows).answer(op)?;
         // A renewal that failed moved no end. If the server's clock stepped, only the lock still protects the holder.
@@ -302,7 +302,7 @@ impl Store {
         renewal: &Renewal,
     ) -> Result<RenewAnswer, BackendError> {
         let looked = self.look(op, &[&renewal.claim.name]).await;
-        let cause = looked.ok().and_then(|mut looks| looks.pop()?.ok()?.lost(renewal.claim.owner));
+        let cause = looked.ok().and_then(|mut looks| looks.pop()?.ok()?.lost(&renewal.claim));
         Ok(RenewAnswer::Lost(match cause {
             Some(
                 cause @ (LostCause::Revoked { .. } | LostCause::Taken { .. } | LostCause::StoreForgot { .. }),

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, QueueEntry,
-    ReleaseRequest, Released, Token,
+    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, Mode as Hold,
+    QueueEntry, ReleaseRequest, Released, Semaphore, Token,
 };
 use sqlx::postgres::PgRow;
 
@@ -13,7 +13,7 @@ use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, bad_floor, strange};
-use crate::lease::record::{Look, get, micros, or_zero};
+use crate::lease::record::{Look, get, has_outlasted, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
@@ -56,9 +56,17 @@ pub(crate) fn release_query(statement: &Statement, request: &ReleaseRequest, cha
         .bind(channel.to_owned())
 }
 
+pub(crate) fn granted_token(op: &'static str, token: i64) -> Result<Token, BackendError> {
+    Token::try_from(token).map_err(|_| {
+        let message = format!("the store granted an invalid token ({token})");
+        ERRORS.unanswered(op, Does::Write, ErrorKind::TokenRegression, message)
+    })
+}
+
 /// What the statement answered to one attempt.
 pub(crate) enum Tried {
     Granted(Token),
+    Permits(Grant),
     Held(Contention),
     /// It came after its last moment.
     Late,
@@ -78,13 +86,8 @@ impl Store {
             // On a slow link, a login or the statement's preparation may have used up the first date.
             let give_up = self.conn.pace.deadline(began + limit).min(began + request.store_ttl);
             match self.attempt_once(OP, request, give_up).await? {
-                Tried::Granted(token) => {
-                    self.entries.take(&request.owner);
-                    self.holds_for(request.store_ttl);
-                    self.warm_up();
-                    after_grant(self);
-                    return Ok(Attempt::Granted(Grant::of(request, token)));
-                }
+                Tried::Granted(token) => return Ok(self.granted(Grant::of(request, token))),
+                Tried::Permits(grant) => return Ok(self.granted(grant)),
                 Tried::Held(seen) => {
                     self.released.refused(&request.name, self.now());
                     return Ok(Attempt::Held(seen));
@@ -114,6 +117,14 @@ impl Store {
         }
     }
 
+    fn granted(self: &Arc<Self>, grant: Grant) -> Attempt {
+        self.entries.take(&grant.owner);
+        self.holds_for(grant.ttl);
+        self.warm_up();
+        after_grant(self);
+        Attempt::Granted(grant)
+    }
+
     async fn attempt_once(
         self: &Arc<Self>,
         op: &'static str,
@@ -121,8 +132,15 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
         let not_after = i64::try_from(self.conn.clock.at(give_up)).unwrap_or(i64::MAX);
-        match self.config.mode {
-            Mode::Rows => {
+        // Boxed, so that they do not enlarge the future of an exclusive attempt.
+        match (self.config.mode, request.mode) {
+            (Mode::Rows, Hold::Shared) => {
+                Box::pin(self.attempt_reader(op, request, not_after, give_up)).await
+            }
+            (Mode::Rows, Hold::Permits(permits)) => {
+                Box::pin(self.attempt_permits(op, request, permits, not_after, give_up)).await
+            }
+            (Mode::Rows, _) => {
                 if let Some(hint) = self.released.take(&request.name, self.now()) {
                     let statement = match hint {
                         Hint::OwnRelease => &self.statements.reacquire,
@@ -138,7 +156,7 @@ impl Store {
                 let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
                 self.tried(op, request, not_after, &rows)
             }
-            Mode::Advisory => self.attempt_lock(op, request, not_after, give_up).await,
+            (Mode::Advisory, _) => self.attempt_lock(op, request, not_after, give_up).await,
         }
     }
 
@@ -151,15 +169,9 @@ impl Store {
         rows: &[PgRow],
     ) -> Result<Tried, BackendError> {
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
-        let server_us = u64::try_from(get::<i64>(op, row, "server_us")?).unwrap_or(0);
-        self.conn.clock.learn(server_us, self.now());
-        leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
-        if let Some(token) = get::<Option<i64>>(op, row, "granted")? {
-            let token = Token::try_from(token).map_err(|_| {
-                let message = format!("the store granted an invalid token ({token})");
-                ERRORS.unanswered(op, Does::Write, ErrorKind::TokenRegression, message)
-            })?;
-            return Ok(Tried::Granted(token));
+        let missed = self.late_or_raced(op, row, not_after)?;
+        if let Some(token) = get(op, row, "granted")? {
+            return granted_token(op, token).map(Tried::Granted);
         }
         let look = Look::read(op, row)?;
         if let Some(seen) = look.contention()
@@ -170,6 +182,19 @@ impl Store {
         if get::<bool>(op, row, "queued")? && look.row.is_some_and(|row| row.owner != Some(request.owner)) {
             return Ok(Tried::Held(Contention::new(None, Some(QueueEntry::TTL_MAX))));
         }
+        Ok(missed)
+    }
+
+    /// Learns the server's time from an answer, and says why the attempt has failed if it was neither granted nor refused.
+    pub(super) fn late_or_raced(
+        &self,
+        op: &'static str,
+        row: &PgRow,
+        not_after: i64,
+    ) -> Result<Tried, BackendError> {
+        let server_us = u64::try_from(get::<i64>(op, row, "server_us")?).unwrap_or(0);
+        self.conn.clock.learn(server_us, self.now());
+        leasehold_core::metrics::store_clock(crate::SCHEME, server_us, &self.context);
         let is_late = i64::try_from(server_us).unwrap_or(i64::MAX) > not_after;
         Ok(if is_late { Tried::Late } else { Tried::Raced })
     }
@@ -192,6 +217,9 @@ impl Store {
                 Ok(None) | Err(_) => {}
             }
         }
+        if self.release_as(OP, request.claim.mode, request, give_up).await? {
+            return Ok(Released::Released);
+        }
         let query = |text: &Statement| release_query(text, request, &self.channel);
         let rows =
             self.run(OP, Does::Write, Purpose::Calls, give_up, || query(&self.statements.release)).await?;
@@ -207,15 +235,44 @@ impl Store {
             self.evict(OP, &request.claim.name, None).await;
             return Ok(Released::Released);
         }
+        // The claim's mode is only a hint, and `settle` may have waited for a reader's grant.
+        if self.release_as(OP, Hold::Shared, request, give_up).await? {
+            return Ok(Released::Released);
+        }
         // The release on the session may be what ended the grant.
         if let Some(error) = timed_out {
             return Err(error);
         }
         let seen = Look::read(OP, row)?.contention().and_then(|seen| seen.holder);
         Ok(match seen {
-            Some(by) => Released::NotHeld { by: Some(by) },
+            Some(by) => Released::NotHeld { by: Some(by).filter(|by| !has_outlasted(by, &request.claim)) },
             None => Released::AlreadyReleased,
         })
+    }
+
+    /// Whether it has released the grant as a reader's or as a permit.
+    async fn release_as(
+        self: &Arc<Self>,
+        op: &'static str,
+        mode: Hold,
+        request: &ReleaseRequest,
+        give_up: BootTime,
+    ) -> Result<bool, BackendError> {
+        let name = &request.claim.name;
+        let queue = match mode {
+            _ if !self.has_modes() => return Ok(false),
+            Hold::Shared => None,
+            Hold::Permits(_) => Some(Semaphore::of(name).map_or_else(|| name.clone(), |it| it.queue())),
+            _ => return Ok(false),
+        };
+        let (statements, release) = (&self.statements, |text| release_query(text, request, &self.channel));
+        let query = || match &queue {
+            None => release(&statements.release_reader),
+            Some(queue) if queue == name => statements.await_permits.query().bind(name.as_str().to_owned()),
+            Some(queue) => release(&statements.release_permit).bind(queue.as_str().to_owned()),
+        };
+        let rows = Box::pin(self.run(op, Does::Write, Purpose::Calls, give_up, query)).await?;
+        Ok(!rows.is_empty() && queue.as_ref() != Some(name))
     }
 
     /// Remembers a name that is free now.

@@ -4,8 +4,10 @@ pub(crate) mod advisory;
 pub(crate) mod calls;
 pub(crate) mod lookout;
 pub(crate) mod overdue;
+pub(crate) mod permits;
 #[cfg(leasehold_mutants)]
 pub(crate) mod planted;
+pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod released;
 pub(crate) mod renew;

@@ -3,11 +3,15 @@
 //! Whether a row still stands, and how long, is said by the server's clock in the statement that reads it. Nothing in
 //! a row is trusted: what leasehold did not write is [`ErrorKind::Corrupt`](leasehold_core::ErrorKind::Corrupt) and
 //! stays as it is.
+//!
+//! The `info` of a row that readers hold is `{"label": "readers", "readers": {OWNER: [EXPIRY_US, ACQUIRED_US, INFO]}}`. Every
+//! release of leasehold overwrites that column when it ends or replaces a grant, so the list ends with its group.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendError, Contention, HolderInfo, HolderView, Inspection, LeaseName, LostCause, OwnerId, Token,
+    BackendError, Claim, Contention, HolderInfo, HolderView, Inspection, LeaseName, LostCause, OwnerId, Token,
 };
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
@@ -52,7 +56,15 @@ pub(crate) struct RowRecord {
     remaining: Duration,
     acquired_ms: Option<u64>,
     info: HolderInfo,
-    revoked: Option<(OwnerId, String, String)>,
+    /// Operator and reason of forced releases, by owner in hexadecimal.
+    revoked: HashMap<String, (String, String)>,
+    /// The unexpired readers, in the order of their grants.
+    pub(crate) readers: Vec<(OwnerId, HolderView)>,
+}
+
+#[derive(serde::Deserialize)]
+struct Group {
+    readers: HashMap<String, (u64, u64, String)>,
 }
 
 impl Look {
@@ -102,26 +114,25 @@ impl Look {
             inspection.token_floor = self.floor.max(Some(row.token));
             if row.live {
                 inspection.holders.extend(row.view());
+                inspection.holders.extend(row.readers.iter().skip(1).map(|(_, view)| view.clone()));
                 inspection.free_in = Some(row.remaining);
             }
         }
         inspection
     }
 
-    /// Why a grant of `owner` was not renewed; none when it stands after all.
-    pub(crate) fn lost(&self, owner: OwnerId) -> Option<LostCause> {
+    /// Why a grant was not renewed; none when it stands after all.
+    pub(crate) fn lost(&self, claim: &Claim) -> Option<LostCause> {
         let Some(row) = &self.row else {
             let detail = "its row is gone: deleted externally, or cleaned up after it expired".to_owned();
             return Some(LostCause::StoreForgot { detail });
         };
-        if let Some((revoked, by, reason)) = &row.revoked
-            && *revoked == owner
-        {
+        if let Some((by, reason)) = row.revoked.get(&claim.owner.to_hex()) {
             return Some(LostCause::Revoked { by: by.clone(), reason: reason.clone() });
         }
         match row.view() {
-            Some(_) if row.live && row.owner == Some(owner) => None,
-            Some(view) if row.live => Some(LostCause::taken(&view)),
+            Some(_) if row.live && (row.owner == Some(claim.owner) || row.has_reader(claim.owner)) => None,
+            Some(view) if row.live && !has_outlasted(&view, claim) => Some(LostCause::taken(&view)),
             _ => Some(LostCause::ExpiredInStore),
         }
     }
@@ -153,13 +164,19 @@ impl RowRecord {
         };
         let token: i64 = get(op, found, "token")?;
         // A note for people: garbage is none.
-        let revoked = owner("revoked_owner").unwrap_or_default().map(|owner| {
-            let note = |column| get::<Option<String>>(op, found, column).ok().flatten().unwrap_or_default();
-            (owner, note("revoked_by"), note("revoked_reason"))
-        });
+        let note = |column| get::<Option<String>>(op, found, column).ok().flatten().unwrap_or_default();
+        let revoked = match owner("revoked_owner") {
+            Ok(owner) => owner
+                .map(|it| (it.to_hex(), (note("revoked_by"), note("revoked_reason"))))
+                .into_iter()
+                .collect(),
+            // Of readers: see `sql/release_reader.sql`.
+            Err(_) => serde_json::from_str(&note("revoked_reason")).unwrap_or_default(),
+        };
+        let info: String = get(op, found, "info")?;
         let remaining: Option<i64> = get(op, found, "remaining_us")?;
         let acquired: Option<i64> = get(op, found, "acquired_ms")?;
-        Ok(RowRecord {
+        let mut row = RowRecord {
             name,
             owner: owner("owner")?,
             token: Token::try_from(token).map_err(|_| corrupt(op, &format!("its token is {token}")))?,
@@ -168,19 +185,52 @@ impl RowRecord {
                 .map_or(Duration::MAX, |us| Duration::from_micros(u64::try_from(us).unwrap_or(0))),
             acquired_ms: acquired.and_then(|ms| u64::try_from(ms).ok()),
             // For people only; garbage is nothing.
-            info: HolderInfo::from_json(&get::<String>(op, found, "info")?),
+            info: HolderInfo::from_json(&info),
             revoked,
-        })
+            readers: Vec::new(),
+        };
+        if let Some(group) = row.live.then(|| serde_json::from_str(&info).ok()).flatten() {
+            row.readers = row.readers_of(group);
+        }
+        Ok(row)
     }
 
-    /// The holder as others see it; none when nobody holds the name.
+    fn readers_of(&self, group: Group) -> Vec<(OwnerId, HolderView)> {
+        let mut readers: Vec<_> = group.readers.into_iter().collect();
+        readers.sort_by_key(|(_, (_, acquired_us, _))| *acquired_us);
+        // The row expires with its last reader.
+        let last_us = readers.iter().map(|(_, (expiry_us, ..))| *expiry_us).max().unwrap_or(0);
+        let views = readers.into_iter().filter_map(|(owner, (expiry_us, acquired_us, info))| {
+            let owner = OwnerId::from_hex(&owner)?;
+            let mut view = HolderView::new(&owner, self.token);
+            view.remaining = Some(self.remaining.checked_sub(Duration::from_micros(last_us - expiry_us))?);
+            (view.info, view.acquired_unix_ms) = (HolderInfo::from_json(&info), Some(acquired_us / 1_000));
+            view.is_shared = true;
+            Some((owner, view))
+        });
+        views.collect()
+    }
+
+    pub(crate) fn has_reader(&self, owner: OwnerId) -> bool {
+        self.readers.iter().any(|(reader, _)| *reader == owner)
+    }
+
+    /// The holder, or the first reader, as others see it; none when nobody holds the name.
     fn view(&self) -> Option<HolderView> {
+        if let Some((_, first)) = self.readers.first() {
+            return Some(first.clone());
+        }
         let mut view = HolderView::new(&self.owner?, self.token);
         view.info = self.info.clone();
         view.acquired_unix_ms = self.acquired_ms;
         view.remaining = Some(self.remaining);
         Some(view)
     }
+}
+
+/// Whether `holder` is a reader that shared the name with `claim`, and so has not taken it from that.
+pub(crate) fn has_outlasted(holder: &HolderView, claim: &Claim) -> bool {
+    holder.is_shared && Some(holder.token) == claim.token
 }
 
 /// One column, whose type is checked: somebody may have altered the table.

@@ -1,6 +1,5 @@
 //! Renewals: a call that races the overdue ones, and the statements for leases in rows.
 
-use std::collections::VecDeque;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,9 +33,9 @@ pub(crate) fn renew_query(statement: &Statement, renewals: &[&Renewal]) -> PgQue
     statement.query().bind(names).bind(owners).bind(ttls).bind(floors)
 }
 
-/// The statement for one renewal that waits for the lock of its row.
-pub(crate) fn waiting_query(statement: &Statement, renewal: &Renewal, wait: Duration) -> PgQuery {
-    renew_query(statement, &[renewal]).bind(wait.max(LOCK_WAIT_MIN).as_millis().to_string())
+/// The statement for the renewals of one row that waits for its lock.
+pub(crate) fn waiting_query(statement: &Statement, renewals: &[&Renewal], wait: Duration) -> PgQuery {
+    renew_query(statement, renewals).bind(wait.max(LOCK_WAIT_MIN).as_millis().to_string())
 }
 
 /// A call that its caller drives. If it is dropped after it was sent, it becomes overdue.
@@ -123,23 +122,47 @@ impl Store {
     /// Renews the rows that are not locked in one statement, and then waits for each of the others.
     async fn renew_rows(self: &Arc<Self>, call: &Call) -> Vec<Result<RenewAnswer, BackendError>> {
         let renewals: Vec<&Renewal> = call.renewals.iter().collect();
-        let mut answers = self.renew_some(&renewals, call).await;
+        let pick = |chosen: &[usize]| chosen.iter().map(|&i| renewals[i]).collect::<Vec<_>>();
+        // A wrong hint looks like a locked row, with the right kind for the next statement.
+        let hint =
+            |it: &Renewal| it.claim.mode == leasehold_core::Mode::Shared && !it.is_joint && self.has_modes();
+        let mut answers: Vec<_> = renewals.iter().map(|it| Renewed::Locked { is_reader: hint(it) }).collect();
+        let (readers, others): (Vec<_>, Vec<_>) = (0..renewals.len()).partition(|&i| hint(renewals[i]));
+        for (statement, chosen) in
+            [(&self.statements.renew, others), (&self.statements.renew_readers, readers)]
+        {
+            if !chosen.is_empty() {
+                let renewed = self.renew_some(statement, &pick(&chosen), call).await;
+                chosen.into_iter().zip(renewed).for_each(|(i, renewed)| answers[i] = renewed);
+            }
+        }
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
         let end = call.give_up.min(self.now() + self.lock_wait(shortest));
-        let mut locked: VecDeque<usize> =
-            (0..answers.len()).filter(|&i| matches!(answers[i], Renewed::Locked)).collect();
-        while let Some(i) = locked.pop_front().filter(|_| self.now() < end) {
+        let mut locked: Vec<usize> = (0..answers.len()).filter(|&i| answers[i].is_locked()).collect();
+        while let Some(&first) = locked.first().filter(|_| self.now() < end) {
+            let is_reader = |i: usize| matches!(answers[i], Renewed::Locked { is_reader: true });
+            let statements = &self.statements;
+            let statement =
+                if is_reader(first) { &statements.renew_readers_waiting } else { &statements.renew_waiting };
+            // The readers of one name wait for its row together.
+            let is_with_first = |i: usize| {
+                is_reader(first) && is_reader(i) && renewals[i].claim.name == renewals[first].claim.name
+            };
+            let chosen: Vec<usize> = locked.extract_if(.., |i| *i == first || is_with_first(*i)).collect();
             // A row that stays locked must leave time for the others.
             let share = end.since(self.now()) / (locked.len() as u32 + 1);
-            let query = || waiting_query(&self.statements.renew_waiting, renewals[i], share);
-            answers[i] = match self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await {
-                Ok(rows) => Renewed::first(OP, renewals[i], &rows),
-                Err(e) if is_lock_timeout(&e) => continue,
-                Err(e) => Renewed::Answer(Err(e)),
-            };
-            // The grant ended during the wait, which only a new statement sees.
-            if matches!(answers[i], Renewed::Locked) {
-                locked.push_back(i);
+            let query = || waiting_query(statement, &pick(&chosen), share);
+            let rows = self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await;
+            for (at, i) in chosen.into_iter().enumerate() {
+                answers[i] = match &rows {
+                    Ok(rows) => Renewed::first(OP, renewals[i], rows.get(at..).unwrap_or_default()),
+                    Err(e) if is_lock_timeout(e) => continue,
+                    Err(e) => Renewed::Answer(Err(e.clone())),
+                };
+                // The grant ended during the wait, which only a new statement sees.
+                if answers[i].is_locked() {
+                    locked.push(i);
+                }
             }
         }
         let answer = |(renewal, renewed): (&Renewal, Renewed)| {
@@ -148,10 +171,15 @@ impl Store {
         renewals.into_iter().zip(answers).map(answer).collect()
     }
 
-    async fn renew_some(self: &Arc<Self>, renewals: &[&Renewal], call: &Call) -> Vec<Renewed> {
+    async fn renew_some(
+        self: &Arc<Self>,
+        statement: &Statement,
+        renewals: &[&Renewal],
+        call: &Call,
+    ) -> Vec<Renewed> {
         let query = || {
             call.is_sent.store(true, Ordering::Relaxed);
-            renew_query(&self.statements.renew, renewals)
+            renew_query(statement, renewals)
         };
         let rows = self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await;
         match rows {
@@ -165,7 +193,7 @@ impl Store {
                     && renewals.len() > 1
                     && self.now() < call.give_up =>
             {
-                Box::pin(self.renew_halves(renewals, call)).await
+                Box::pin(self.renew_halves(statement, renewals, call)).await
             }
             // One statement carried them all: nobody knows of any.
             Err(e) => renewals.iter().map(|_| Renewed::Answer(Err(e.clone()))).collect(),
@@ -177,10 +205,15 @@ impl Store {
     /// A page has room for new versions of some of its rows, and the server reclaims the old versions after each commit.
     /// So smaller batches fit into a table that cannot grow. Neighbours in a batch tend to share a page, which is why each
     /// half takes every second renewal.
-    async fn renew_halves(self: &Arc<Self>, renewals: &[&Renewal], call: &Call) -> Vec<Renewed> {
+    async fn renew_halves(
+        self: &Arc<Self>,
+        statement: &Statement,
+        renewals: &[&Renewal],
+        call: &Call,
+    ) -> Vec<Renewed> {
         let half = |first| renewals.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
-        let even = self.renew_some(&half(0), call).await;
-        let mut odd = self.renew_some(&half(1), call).await.into_iter();
+        let even = self.renew_some(statement, &half(0), call).await;
+        let mut odd = self.renew_some(statement, &half(1), call).await.into_iter();
         even.into_iter().flat_map(|answer| std::iter::once(answer).chain(odd.next())).collect()
     }
 }
@@ -189,10 +222,16 @@ impl Store {
 pub(crate) enum Renewed {
     Answer(Result<RenewAnswer, BackendError>),
     /// Skipped: somebody has locked the row.
-    Locked,
+    Locked {
+        is_reader: bool,
+    },
 }
 
 impl Renewed {
+    fn is_locked(&self) -> bool {
+        matches!(self, Renewed::Locked { .. })
+    }
+
     /// Reads the response to a statement with one renewal.
     pub(crate) fn first(op: &'static str, renewal: &Renewal, rows: &[PgRow]) -> Self {
         match rows.first() {
@@ -204,7 +243,7 @@ impl Renewed {
     pub(crate) fn answer(self, op: &'static str) -> Result<RenewAnswer, BackendError> {
         match self {
             Renewed::Answer(answer) => answer,
-            Renewed::Locked => {
+            Renewed::Locked { .. } => {
                 let message = "the name's row is locked by another transaction: the renewal is retried. Look \
                      for a long transaction on the tables of leasehold";
                 Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Unavailable, message))
@@ -219,9 +258,11 @@ impl Renewed {
             Err(e) => return Renewed::Answer(Err(e)),
         }
         match Look::read(op, row) {
-            Ok(look) => match look.lost(renewal.claim.owner) {
+            Ok(look) => match look.lost(&renewal.claim) {
                 Some(cause) => Renewed::Answer(Ok(RenewAnswer::Lost(cause))),
-                None => Renewed::Locked,
+                None => Renewed::Locked {
+                    is_reader: look.row.is_some_and(|row| row.has_reader(renewal.claim.owner)),
+                },
             },
             Err(e) => Renewed::Answer(Err(e)),
         }

@@ -5,7 +5,7 @@
 WITH w AS MATERIALIZED (
     SELECT {now_ms} AS now FROM {gate}
 ), beats AS MATERIALIZED (
-    SELECT b.ticket, (w.now + max(b.left_ms))::text || b.ticket AS entry
+    SELECT b.ticket, (w.now + max(b.left_ms))::text AS expiry
       FROM w, LATERAL (
            SELECT lpad(to_hex((k.classid::bigint # hashtext($1)) & 4294967295), 8, '0') AS ticket,
                   (k.objid::bigint - w.now) & 4294967295 AS left_ms
@@ -15,9 +15,10 @@ WITH w AS MATERIALIZED (
      GROUP BY b.ticket, w.now
 )
 UPDATE leasehold.leases AS l
-   SET queue = nullif(ARRAY(
+   SET token_at = clock_timestamp(),
+       queue = nullif(ARRAY(
            SELECT x.e
-             FROM (SELECT GREATEST(q.entry, b.entry) AS e, q.nr
+             FROM (SELECT GREATEST(q.entry, b.expiry || substr(q.entry, 14)) AS e, q.nr
                      FROM unnest(l.queue) WITH ORDINALITY AS q (entry, nr)
                      LEFT JOIN beats AS b ON b.ticket = right(q.entry, 8)) AS x
             WHERE {is_live e}

@@ -1,7 +1,8 @@
 -- Appends a waiter to the queue or extends its entry, drops expired entries, and marks the row so that a release notifies.
 -- It always writes: the row's lock orders it against grants and releases. It does not wait for the disk.
 --
--- $1 name  $2 owner  $3 ttl of the entry, ms
+-- $1 name  $2 owner  $3 ttl of the entry, ms  $4 its mode
+-- `token_at` keeps the row of a semaphore's queue, which is free, from being collected.
 -- Returns how long the holder or an earlier waiter blocks the name, in ms. No row, or zero: it is this waiter's turn.
 UPDATE leasehold.leases AS l
    SET
@@ -11,10 +12,13 @@ UPDATE leasehold.leases AS l
                                        FROM unnest(l.queue) AS e -- queue
                                       WHERE right(e, 8) = {ticket} -- queue
                                          OR e BETWEEN w.now::text AND (w.now + {entry_ms_max})::text) AS live) AS q), -- queue
-       waited = true
-  FROM (SELECT n.now, (n.now + $3)::text || {ticket} AS entry FROM (SELECT {now_ms} AS now FROM {gate}) AS n) AS w
+       waited = true, token_at = clock_timestamp()
+  FROM (SELECT n.now, (n.now + $3)::text || $4 || {ticket} AS entry FROM (SELECT {now_ms} AS now FROM {gate}) AS n) AS w
  WHERE l.name = $1 AND l.format = 1 AND l.owner IS DISTINCT FROM $2
-RETURNING CASE WHEN l.expires_at > clock_timestamp()
+RETURNING CASE
+               WHEN l.expires_at <= clock_timestamp() OR {is_group l} -- reader
+               THEN coalesce(left({writer_ahead l}, 13)::bigint - w.now + 1, 0) -- reader
+               WHEN l.expires_at > clock_timestamp()
                THEN ceil(1000 * extract(epoch FROM LEAST(l.expires_at, now() + interval '1 hour') - clock_timestamp()))::bigint
                WHEN right(l.queue[1], 8) <> {ticket} THEN left(l.queue[1], 13)::bigint - w.now + 1
                ELSE 0 END AS blocked_ms,

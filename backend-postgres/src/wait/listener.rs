@@ -23,7 +23,7 @@ use crate::error::{Does, ERRORS, Spoiled, connecting, native, spoils};
 use crate::statements::PgQuery;
 use crate::wait::calls::{Call, Request, Requests};
 use crate::wait::heartbeats::{Heartbeat, Heartbeats};
-use crate::wait::queue::query;
+use crate::wait::queue::{mode_note, query};
 use crate::{Host, SCHEME};
 
 pub(crate) struct Connection {
@@ -88,6 +88,7 @@ impl Connection {
         let Some(obsolete) = self.heartbeats.make_room(&claim, store.now()) else { return Ok(()) };
         let query =
             query(&store.statements.heartbeat, &claim).bind(ttl.as_millis() as i64).bind(obsolete.clone());
+        let query = query.bind(mode_note(claim.mode));
         match self.run(store, OP, Does::Read, store.give_up(), query).await {
             Ok(mut rows) => {
                 if let Some(row) = rows.pop()
@@ -170,7 +171,10 @@ impl Listener for Connection {
             let (ticket, name) = told.payload().split_once('\n').unwrap_or(("", told.payload()));
             let is_echo = self.addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
             if !is_echo {
-                wakeups.wake_ticket(name, ticket);
+                // A run of readers comes as whole entries.
+                for entry in ticket.split(',') {
+                    wakeups.wake_ticket(name, entry.split_once('r').map_or(entry, |(_, ticket)| ticket));
+                }
             }
             if ticket.is_empty() {
                 return Ok(None);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold_backend_common::listen::OP;
-use leasehold_core::{BackendError, BootTime, Claim, WaitQueue, async_trait};
+use leasehold_core::{BackendError, BootTime, Claim, Mode as Hold, WaitQueue, async_trait};
 use parking_lot::Mutex;
 use sqlx::Row as _;
 use sqlx::postgres::PgRow;
@@ -34,6 +34,15 @@ pub(crate) struct Queue {
 
 pub(super) fn query(statement: &Statement, claim: &Claim) -> PgQuery {
     statement.query().bind(claim.name.as_str().to_owned()).bind(claim.owner.as_bytes().to_vec())
+}
+
+/// What an entry has between its expiry and its ticket. Earlier releases read only those two.
+pub(super) fn mode_note(mode: Hold) -> String {
+    match mode {
+        Hold::Shared => "r".to_owned(),
+        Hold::Permits(permits) => format!("p{}", permits.count),
+        _ => String::new(),
+    }
 }
 
 impl Store {
@@ -85,23 +94,38 @@ impl Queue {
         }
         left_ms.map(|_| row)
     }
+
+    /// Writes the entry. None if the name has no row, or the owner holds it.
+    async fn write(&self, claim: &Claim, ttl: Duration) -> Result<Option<PgRow>, BackendError> {
+        let (store, statements) = (&self.store, &self.store.statements);
+        let join = if claim.mode == Hold::Shared { &statements.join_reader } else { &statements.join };
+        let join = || query(join, claim).bind(ttl.as_millis() as i64).bind(mode_note(claim.mode));
+        let row = store.call(OP, Does::Write, join).await?.pop();
+        if row.is_some() || !matches!(claim.mode, Hold::Permits(_)) {
+            return Ok(row);
+        }
+        // Nobody needs to hold a semaphore's queue, so its first waiter creates the row.
+        store.create_rows(OP, std::slice::from_ref(&claim.name), store.give_up()).await?;
+        Ok(store.call(OP, Does::Write, join).await?.pop())
+    }
 }
 
 #[async_trait]
 impl WaitQueue for Queue {
     async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
-        let (store, ttl_ms) = (&self.store, ttl.as_millis() as i64);
+        let store = &self.store;
         let row = match self.beat(claim, ttl).await {
             Some(row) => Some(row),
-            None => {
-                store.call(OP, Does::Write, || query(&store.statements.join, claim).bind(ttl_ms)).await?.pop()
-            }
+            None => self.write(claim, ttl).await?,
         };
         let Some(row) = row else { return Ok(Duration::ZERO) };
         // In advisory mode, operators expect only leases in `pg_locks`.
         let is_long = store.config.mode == Mode::Rows
             && row.try_get("waiting").is_ok_and(|waiting: i32| waiting >= LONG);
         self.is_long.store(is_long, Ordering::Relaxed);
+        if let Hold::Permits(permits) = claim.mode {
+            return store.permits_blocked_for(OP, claim, permits).await;
+        }
         let blocked_ms: i64 = get(OP, &row, "blocked_ms")?;
         Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))
     }

@@ -9,7 +9,9 @@
 use std::sync::Arc;
 
 use leasehold_backend_common::queue_waiter::{self, Place, Policy};
-use leasehold_core::{AcquireRequest, BackendError, Contention, Waiter, async_trait};
+use leasehold_core::{
+    AcquireRequest, BackendError, Contention, Mode, QueueEntry, WaitQueue as _, Waiter, async_trait,
+};
 
 use crate::core::Store;
 use crate::lease::released::Hint;
@@ -62,12 +64,19 @@ impl Policy for Waiting {
     }
 
     async fn poll(&mut self, seen: &Contention) {
+        // Overlapping readers stop only for an entry. This one outlasts the pause, and expires if the waiter gives up.
+        if self.request.mode == Mode::Exclusive
+            && self.store.has_modes()
+            && seen.holder.as_ref().is_some_and(|holder| holder.is_shared)
+        {
+            let _ = Queue::new(&self.store).join(&self.request.claim(), QueueEntry::TTL_MAX).await;
+        }
         let pause = self.polls.next_pause(&self.store, seen);
         self.store.context.sleep(pause).await;
     }
 
     fn notified(&self) {
-        if self.store.statements.has_queue() {
+        if self.store.statements.has_queue() && self.request.mode == Mode::Exclusive {
             self.store.released.add(&self.request.name, Hint::Notified);
         }
     }

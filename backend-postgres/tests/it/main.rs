@@ -11,6 +11,7 @@ mod fence;
 mod forget;
 mod from_sqlx;
 mod golden;
+mod modes;
 mod observe;
 mod queue;
 mod reacquire;

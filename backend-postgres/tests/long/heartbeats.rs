@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{LeaseBackend, queue_ticket};
+use leasehold_core::{Contention, LeaseBackend, Permits, queue_ticket};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend};
 use leasehold_testkit::postgres::PostgresOptions;
 use leasehold_testkit::proxy::{Action, When};
@@ -121,6 +121,40 @@ async fn a_silent_waiter_is_dropped_from_the_middle_with_or_without_heartbeats()
             .await;
         let locks = number(&fixture, "SELECT count(*) FROM pg_locks WHERE objsubid = 1");
         assert!(locks <= 22, "{locks} locks for 21 waiters");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_keep_the_modes_of_entries() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let (backend, queue) = (&fixture.backend, "leasehold:permit-gate/s");
+    grant(backend, "n", LONG_TTL).await;
+    grant(backend, "s#permit-0", LONG_TTL).await;
+    let mut tasks = JoinSet::new();
+    let modes =
+        [("n", leasehold_core::Mode::Shared), (queue, leasehold_core::Mode::Permits(Permits::new(2, 2)))];
+    for (text, mode) in modes.into_iter().cycle().take(12) {
+        let mut wanted = request(text, TTL);
+        wanted.mode = mode;
+        let mut waiter = backend.waiter(&wanted).await.expect("queued");
+        tasks.spawn(async move {
+            loop {
+                waiter.wait(&Contention::new(None, Some(LONG_TTL))).await;
+            }
+        });
+    }
+    let notes = "ARRAY(SELECT left(substr(e, 14), -8) FROM unnest(queue) AS e)";
+    // The first time, the modes stay. Then they are dropped, as by 0.1.3, and come back.
+    for _ in 0..2 {
+        for (text, expected) in [("n", "{r,r,r,r,r,r}"), (queue, "{p2,p2,p2,p2,p2,p2}")] {
+            until_refreshed(&fixture, text).await;
+            assert_eq!(fixture.field(text, notes), expected);
+        }
+        assert!(number(&fixture, "SELECT count(*) FROM pg_locks WHERE objsubid = 1") >= 10, "no heartbeats");
+        fixture.server.sql(
+            "UPDATE leasehold.leases SET queue = ARRAY(SELECT left(e, 13) || right(e, 8) FROM unnest(queue) AS e)
+              WHERE queue IS NOT NULL",
+        );
     }
 }
 

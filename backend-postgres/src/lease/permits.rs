@@ -1,0 +1,98 @@
+//! Several permits of a semaphore in one statement (`sql/acquire_permits.sql`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{
+    AcquireRequest, BackendError, BootTime, Claim, Grant, LeaseName, Permits, QueueEntry, Semaphore,
+};
+
+use crate::conn::login::Purpose;
+use crate::core::Store;
+use crate::error::{Does, strange};
+use crate::lease::calls::{Tried, acquire_query, granted_token};
+use crate::lease::record::{Look, get};
+
+/// Rows are created for this many times the permits in demand, so that a crowd of callers needs few rounds.
+const GROWTH: u32 = 4;
+
+fn texts(names: &[LeaseName]) -> Vec<String> {
+    names.iter().map(|name| name.as_str().to_owned()).collect()
+}
+
+impl Store {
+    /// With a `not_after` of zero it only decides, and an admitted request is [late](Tried::Late).
+    pub(crate) async fn attempt_permits(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        permits: Permits,
+        not_after: i64,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        let semaphore = Semaphore::of(&request.name).ok_or_else(|| strange(op, Does::Read))?;
+        let names = semaphore.permits(permits.span);
+        let query = || {
+            let query =
+                acquire_query(&self.statements.acquire_permits, request, not_after).bind(texts(&names));
+            // Far above any limit, and small enough for the statement to add them up.
+            let numbers =
+                [permits.count, permits.capacity, permits.usable, permits.spared].map(|n| n.min(1 << 24));
+            let query = numbers.into_iter().fold(query, |query, number| query.bind(number as i32));
+            let limit = request.limit_record.as_deref().map(<[u8]>::to_vec);
+            query.bind(semaphore.limit().as_str().to_owned()).bind(limit).bind(self.channel.clone())
+        };
+        let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+        let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
+        let missed = self.late_or_raced(op, row, not_after)?;
+        if let Some(granted) = get::<Option<Vec<String>>>(op, row, "names")? {
+            let mut claims = granted.iter().zip(get::<Vec<i64>>(op, row, "tokens")?).map(|(name, token)| {
+                let mut grant = Grant::of(request, granted_token(op, token)?);
+                grant.name = LeaseName::new(name).map_err(|_| strange(op, Does::Write))?;
+                Ok::<_, BackendError>(grant)
+            });
+            let mut first = claims.next().ok_or_else(|| strange(op, Does::Write))??;
+            first.further = claims.map(|grant| grant.map(|grant| grant.claim())).collect::<Result<_, _>>()?;
+            return Ok(Tried::Permits(first));
+        }
+        let mut seen = Look::read(op, row)?.contention().unwrap_or_default();
+        if get(op, row, "is_admitted")? {
+            if let (Tried::Raced, Some(needed)) = (&missed, get::<Option<i32>>(op, row, "rows_needed")?) {
+                let count = ((needed.unsigned_abs() - 1) * GROWTH + 1).min(permits.span);
+                self.create_rows(op, &names[..count as usize], give_up).await?;
+            }
+            return Ok(missed);
+        }
+        let ahead = get::<Option<i64>>(op, row, "ahead_ms")?
+            .map(|ms| Duration::from_millis(ms.max(1).unsigned_abs()));
+        seen.remaining = seen.remaining.into_iter().chain(ahead).min();
+        seen.largest_ahead = get::<i32>(op, row, "largest_ahead")?.unsigned_abs();
+        seen.is_outdated = get(op, row, "is_outdated")?;
+        Ok(Tried::Held(seen))
+    }
+
+    /// [`WaitQueue::join`](leasehold_core::WaitQueue::join)'s answer for a waiter whose entry is stored. The statement that
+    /// stores it cannot tell: its snapshot may precede a release that did not see the entry.
+    pub(crate) async fn permits_blocked_for(
+        self: &Arc<Self>,
+        op: &'static str,
+        claim: &Claim,
+        permits: Permits,
+    ) -> Result<Duration, BackendError> {
+        let request = AcquireRequest::new(claim.name.clone(), claim.owner, Duration::ZERO, self.now());
+        Ok(match self.attempt_permits(op, &request, permits, 0, self.give_up()).await? {
+            Tried::Held(seen) => seen.remaining.unwrap_or(QueueEntry::TTL_MAX).max(Duration::from_millis(1)),
+            _ => Duration::ZERO,
+        })
+    }
+
+    pub(crate) async fn create_rows(
+        self: &Arc<Self>,
+        op: &'static str,
+        names: &[LeaseName],
+        give_up: BootTime,
+    ) -> Result<(), BackendError> {
+        let query = || self.statements.create_rows.query().bind(texts(names));
+        self.run(op, Does::Write, Purpose::Calls, give_up, query).await.map(drop)
+    }
+}

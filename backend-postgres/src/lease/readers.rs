@@ -1,0 +1,44 @@
+//! Readers. They hold their name's row together, and its `info` lists them ([`crate::lease::record`]).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{AcquireRequest, BackendError, BootTime, OwnerId};
+
+use crate::conn::login::Purpose;
+use crate::core::Store;
+use crate::error::{Does, strange};
+use crate::lease::calls::{Tried, acquire_query, granted_token};
+use crate::lease::record::{Look, get};
+
+impl Store {
+    pub(super) async fn attempt_reader(
+        self: &Arc<Self>,
+        op: &'static str,
+        request: &AcquireRequest,
+        not_after: i64,
+        give_up: BootTime,
+    ) -> Result<Tried, BackendError> {
+        let query = || {
+            let query = acquire_query(&self.statements.acquire_reader, request, not_after);
+            query.bind(OwnerId::random().as_bytes().to_vec()).bind(self.channel.clone())
+        };
+        let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+        let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
+        let missed = self.late_or_raced(op, row, not_after)?;
+        if let Some(token) = get(op, row, "granted")? {
+            return granted_token(op, token).map(Tried::Granted);
+        }
+        let mut seen = Look::read(op, row)?.contention().unwrap_or_default();
+        if !get::<bool>(op, row, "refused")? {
+            return Ok(missed);
+        }
+        if let Some(left_ms) = get::<Option<i64>>(op, row, "writer_ms")? {
+            seen.is_behind_writer = true;
+            if seen.remaining.is_none() || seen.holder.as_ref().is_some_and(|holder| holder.is_shared) {
+                seen.remaining = Some(Duration::from_millis(left_ms.max(1).unsigned_abs()));
+            }
+        }
+        Ok(Tried::Held(seen))
+    }
+}

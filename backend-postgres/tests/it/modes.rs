@@ -1,0 +1,139 @@
+//! Readers and permits against transactions that commit while their statement waits for a lock.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_core::{
+    AcquireRequest, Attempt, Contention, Declared, HolderInfo, LeaseBackend, Mode as Hold, Permits,
+    RenewAnswer, Renewal, Semaphore,
+};
+use leasehold_postgres::Mode;
+
+use crate::support::*;
+
+const LIMIT: &[u8] = b"as the caller knows it";
+
+fn semaphore() -> Semaphore {
+    Semaphore::named(&name("s")).expect("short enough")
+}
+
+fn wants(permits: Permits) -> AcquireRequest {
+    let mut request = request(semaphore().queue().as_str(), TTL);
+    (request.mode, request.limit_record) = (Hold::Permits(permits), Some(LIMIT.into()));
+    request
+}
+
+fn reader() -> AcquireRequest {
+    let mut request = request("n", TTL);
+    request.mode = Hold::Shared;
+    request
+}
+
+async fn with_limit() -> Fixture {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let values = fixture.backend.facets().fenced.expect("fenced values");
+    values.put(&semaphore().limit(), Semaphore::LIMIT_KEY, LIMIT, token(1)).await.expect("answered");
+    fixture
+}
+
+/// The refusal of a request whose snapshot precedes `change`.
+async fn refused_after(fixture: &Fixture, change: &str, request: &AcquireRequest) -> Contention {
+    let mut user = fixture.user().await;
+    run(&mut user, &format!("BEGIN; {change}")).await;
+    let commit = async {
+        until_blocked(&fixture.server, Duration::ZERO).await;
+        run(&mut user, "COMMIT").await;
+    };
+    let (Attempt::Held(seen), ()) = tokio::join!(attempt(&fixture.backend, request), commit) else {
+        panic!("granted in spite of {change}");
+    };
+    let taken =
+        format!("SELECT count(*) FROM leasehold.leases WHERE owner = '\\x{}'", request.owner.to_hex());
+    assert_eq!(fixture.server.sql(&taken), "0", "{change}");
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn permits_rest_on_nothing_that_changed_during_their_statement() {
+    let fixture = with_limit().await;
+    // As a client that takes permits one by one.
+    let take = |index: u32| {
+        format!(
+            "INSERT INTO leasehold.leases (name, owner, token, token_at, expires_at, acquired_at)
+             VALUES ('s#permit-{index}', decode(md5(''), 'hex'), 5, now(), now() + '1h', now())
+             ON CONFLICT (name) DO UPDATE SET owner = excluded.owner, expires_at = excluded.expires_at"
+        )
+    };
+    let mut lowered = Permits::new(1, 1);
+    lowered.span = 3;
+    // The first time, the rows are missing.
+    for (index, permits) in [(1, Permits::new(2, 2)), (1, Permits::new(2, 2)), (2, lowered), (2, lowered)] {
+        let seen = refused_after(&fixture, &take(index), &wants(permits)).await;
+        assert_eq!(seen.holder.map(|holder| holder.token), Some(token(5)), "{permits:?}");
+        fixture.server.sql("UPDATE leasehold.leases SET owner = NULL, expires_at = 'epoch'");
+    }
+    for change in ["UPDATE leasehold.fence_values SET value = 'new'", "DELETE FROM leasehold.fence_values"] {
+        assert!(refused_after(&fixture, change, &wants(Permits::new(1, 2))).await.is_outdated, "{change}");
+        fixture.server.sql("UPDATE leasehold.fence_values SET value = 'as the caller knows it'");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crowd_gets_exactly_the_permits_that_there_are() {
+    let fixture = with_limit().await;
+    let requests: Vec<_> = (0..40).map(|_| wants(Permits::new(2, 61))).collect();
+    let attempts = join_all(requests.iter().map(|request| attempt(&fixture.backend, request))).await;
+    assert_eq!(attempts.iter().filter(|attempt| matches!(attempt, Attempt::Granted(_))).count(), 30);
+    let held = "SELECT count(*), count(DISTINCT owner) FROM leasehold.leases WHERE expires_at > now()";
+    assert_eq!(fixture.server.sql(held), "60|30");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_readers_keep_each_other_and_look_like_a_writer_to_earlier_releases() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let backend = &fixture.backend;
+    let requests: Vec<_> = (0..16).map(|_| reader()).collect();
+    let grants = join_all(requests.iter().map(|request| granted(backend, request))).await;
+    assert!(grants.iter().all(|grant| grant.token == grants[0].token));
+    let (leaving, staying) = grants.split_at(8);
+    let renewals: Vec<_> = staying.iter().map(|grant| Renewal::new(grant.claim(), TTL, now())).collect();
+    let releases = join_all(leaving.iter().map(|grant| release(backend, grant)));
+    let (answers, _) = tokio::join!(backend.renew(&renewals), releases);
+    assert!(answers.iter().all(|answer| matches!(answer, Ok(RenewAnswer::Renewed { .. }))), "{answers:?}");
+    assert_eq!(backend.inspect(&name("n")).await.expect("answered").holders.len(), 8);
+
+    assert_eq!(HolderInfo::from_json(&fixture.field("n", "info")), leasehold_core::ReaderList::group_info());
+    let owner = fixture.field("n", "encode(owner, 'hex')");
+    assert!(owner.len() == 32 && grants.iter().all(|grant| grant.owner.to_hex() != owner));
+    // Their forced release, and a grant after it.
+    let replace = "UPDATE leasehold.leases SET owner = decode(md5(''), 'hex'), info = '', token = token + 1";
+    assert!(refused_after(&fixture, replace, &reader()).await.holder.is_some_and(|holder| !holder.is_shared));
+    assert!(matches!(renew(backend, &staying[0]).await, RenewAnswer::Lost(_)));
+}
+
+#[tokio::test]
+async fn a_reader_and_a_permit_take_one_statement_each_way() {
+    let fixture = with_limit().await;
+    let backend = &fixture.backend;
+    release(backend, &granted(backend, &wants(Permits::new(1, 4))).await).await;
+    for request in [reader(), wants(Permits::new(1, 4))] {
+        let before = backend.counters().statements;
+        let held = granted(backend, &request).await;
+        renew(backend, &held).await;
+        release(backend, &held).await;
+        assert_eq!(backend.counters().statements - before, 3, "{:?}", request.mode);
+    }
+}
+
+#[tokio::test]
+async fn tables_without_a_queue_leave_modes_to_the_client() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    granted(&fixture.backend, &reader()).await;
+    fixture.server.sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
+    let plain = fixture.rival().await;
+    assert_eq!((plain.profile().shared, plain.facets().grants_permits), (Declared::No, false));
+    let holder = refusal(&plain, "n", TTL).await.holder.expect("the reader");
+    let force = leasehold_core::ForceRelease::new(name("n"), holder.token, "ops", "stuck", now());
+    plain.facets().admin.expect("an admin facet").force_release(&force).await.expect("answered");
+    grant(&plain, "n", TTL).await;
+}
