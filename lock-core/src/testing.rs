@@ -115,7 +115,7 @@ impl TestStore {
     pub fn new() -> Result<Self, WatchdogError> {
         let clock = ManualClock::new();
         let watchdog = Watchdog::with_clock(Arc::new(clock.clone()))?;
-        Ok(Self::with(clock, None, watchdog))
+        Ok(Self::with(clock, None, watchdog, MemoryBackend::PROFILE))
     }
 
     /// An empty store that follows the clock of the current tokio runtime. In a test with `start_paused = true`, leases
@@ -127,11 +127,20 @@ impl TestStore {
         let clock = ManualClock::new();
         let tokio = TokioClock::new(clock.clone());
         let watchdog = tokio.watchdog();
-        Self::with(clock, Some(tokio), watchdog)
+        Self::with(clock, Some(tokio), watchdog, MemoryBackend::PROFILE)
     }
 
-    fn with(clock: ManualClock, tokio: Option<TokioClock>, watchdog: Watchdog) -> Self {
-        let (memory, script) = (MemoryBackend::new(watchdog.context()), Arc::<Script>::default());
+    /// An empty store on the same clock that has only exclusive leases, so that clients emulate readers and permits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exclusive_only(self) -> Self {
+        let profile = MemoryBackend::PROFILE.with_shared(crate::Declared::No);
+        Self::with(self.0.clock.clone(), self.0.tokio.clone(), self.watchdog().clone(), profile)
+    }
+
+    fn with(clock: ManualClock, tokio: Option<TokioClock>, watchdog: Watchdog, profile: Profile) -> Self {
+        let memory = MemoryBackend::declaring(profile, watchdog.context());
+        let script = Arc::<Script>::default();
         let scripted = Scripted {
             memory: memory.clone(),
             clock: clock.clone(),
