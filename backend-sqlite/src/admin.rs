@@ -61,7 +61,7 @@ impl LeaseAdmin for SqliteBackend {
             for row in &rows {
                 match Look::listed(OP, row, Queue::read(row, store.unix_ms()), &store.clock_id, now) {
                     Ok(mut inspection) => {
-                        inspection.waiting.take_if(|_| !file.has_queue);
+                        inspection.waiting.take_if(|_| !file.has_queue());
                         found.push(inspection);
                     }
                     Err(e) => unnamed = Some(e),
@@ -86,6 +86,9 @@ impl LeaseAdmin for SqliteBackend {
         let Some(seen) = look.contention(&store.clock_id, store.now()) else {
             return Ok(Released::AlreadyReleased);
         };
+        if look.is_shared() {
+            return store.force_release_shared(&file, request).await;
+        }
         let keep = request.keep_for;
         let (wanted, clock_id) = (request.clone(), Arc::clone(&store.clock_id));
         let rows = store

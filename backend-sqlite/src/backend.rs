@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use leasehold_core::{
-    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Contention, Durability, Effect,
-    ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, LostCause, Order, Profile, ReleaseRequest,
+    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, Effect,
+    ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, LostCause, Mode, Order, Profile, ReleaseRequest,
     Released, RenewAnswer, Renewal, WaitMode, WaitQueue as _, Waiter, async_trait,
 };
 
 use crate::core::{Counters, Store};
 use crate::lease::upkeep;
+use crate::schema::Layout;
 use crate::wait::queue::Queues;
 use crate::wait::waiter::SqliteWaiter;
 use crate::{SCHEME, SqliteConfig};
@@ -28,18 +29,20 @@ const OWN_LOOK_GOOD_FOR: Duration = Duration::from_millis(20);
 /// Leases in a SQLite file. Clones share its connections.
 ///
 /// # Contract
-/// * An uncontended acquire and a release are one statement each, and so is a batch of renewals.
+/// * An uncontended acquire and a release are one statement each, and so is a batch of renewals. A reader's are one
+///   transaction each.
 /// * A grant is on the disk when it is returned.
-/// * A dropped future leaves at most one statement in flight, and later calls queue behind it.
+/// * A dropped future leaves at most one statement or transaction in flight, and later calls queue behind it.
 #[derive(Clone, Debug)]
 pub struct SqliteBackend {
     pub(crate) store: Arc<Store>,
 }
 
 impl SqliteBackend {
-    /// The profile of every SQLite backend.
+    /// The profile of a SQLite backend. An older file that cannot be extended lacks shared leases, and perhaps the order.
     pub const PROFILE: Profile = Profile::new(SCHEME)
-        .with_joint_renewal(leasehold_core::Declared::Yes)
+        .with_joint_renewal(Declared::Yes)
+        .with_shared(Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),
             Duration::from_secs(366 * 24 * 3600),
@@ -106,15 +109,15 @@ impl SqliteBackend {
 #[async_trait]
 impl LeaseBackend for SqliteBackend {
     fn profile(&self) -> &Profile {
-        if self.store.is_fifo {
-            &Self::PROFILE
-        } else {
-            const { &Self::PROFILE.with_order(Order::Unordered) }
+        match self.store.layout {
+            Layout::Readers => &Self::PROFILE,
+            Layout::Queue => const { &Self::PROFILE.with_shared(Declared::No) },
+            Layout::Leases => const { &Self::PROFILE.with_shared(Declared::No).with_order(Order::Unordered) },
         }
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        Self::PROFILE.refuse(request)?;
+        self.profile().refuse(request)?;
         let store = &self.store;
         let give_up = store.give_up(Some(request.store_ttl));
         // A grant was written, but perhaps not to the file that others use.
@@ -178,11 +181,17 @@ impl LeaseBackend for SqliteBackend {
         }
         // The grant has gone with its file.
         let Ok(file) = store.recent_file("release")? else { return Ok(Released::AlreadyReleased) };
+        if claim.mode == Mode::Shared && file.layout == Layout::Readers {
+            return store.release_shared(&file, request).boxed().await;
+        }
         if store.release(&file, request).await.map_err(|e| e.with_name(&claim.name))? {
             store.wake_first(&file, &claim.name).boxed().await;
             return Ok(Released::Released);
         }
         let look = store.look(&file, "release", &claim.name).boxed().await?;
+        if look.is_shared() {
+            return store.release_shared(&file, request).boxed().await;
+        }
         match look.contention(&store.clock_id, store.now()).and_then(|seen| seen.holder) {
             Some(by) => Ok(Released::NotHeld { by: Some(by) }),
             None => Ok(Released::AlreadyReleased),
@@ -196,7 +205,7 @@ impl LeaseBackend for SqliteBackend {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        Self::PROFILE.refuse(request)?;
+        self.profile().refuse(request)?;
         let file = self.store.file("waiter").await?;
         Ok(Box::new(SqliteWaiter::new(&self.store, file, request).await))
     }

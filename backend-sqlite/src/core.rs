@@ -37,6 +37,7 @@ use crate::conn::index::{self, Index};
 use crate::conn::line::{Checkout, Driver, Query, SerialConnection, Way};
 use crate::error::{closed, is_busy, native, refused};
 use crate::lease::upkeep_state::Upkeep;
+use crate::schema::Layout;
 use crate::sys::files::{Identity, Place};
 use crate::sys::{Handle, clock_id};
 use crate::wait::watch::{Commits, wakeups_of};
@@ -54,7 +55,7 @@ const OPENINGS_MAX: usize = 8;
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counters {
-    /// For calls of the backend's traits.
+    /// For calls of the backend's traits. A reader's transaction counts as one.
     pub calls: u64,
     /// For the cleanup of rows that are not held.
     pub upkeep: u64,
@@ -71,8 +72,8 @@ pub(crate) struct Store {
     closed: AtomicBool,
     pub(crate) calls: AtomicU64,
     pub(crate) entries: Arc<QueueEntries>,
-    /// Whether the file that was opened first had a queue: the profile never changes.
-    pub(crate) is_fifo: bool,
+    /// Of the file that was opened first: the profile never changes.
+    pub(crate) layout: Layout,
     pub(crate) upkeep: Upkeep,
 }
 
@@ -82,7 +83,7 @@ pub(crate) type AtPath = Result<Arc<File>, &'static str>;
 /// An open file.
 pub(crate) struct File {
     pub(crate) identity: Identity,
-    pub(crate) has_queue: bool,
+    pub(crate) layout: Layout,
     /// Until the file is closed.
     handle: RwLock<Option<Handle>>,
     /// When it and its companions were last seen in their places, in ns of the boot clock.
@@ -115,7 +116,7 @@ impl Store {
             clock_id: clock_id_override.unwrap_or_else(clock_id).into(),
             place: Place::new(path),
             entries: Arc::default(),
-            is_fifo: opened.has_queue,
+            layout: opened.layout,
             current: RwLock::new(Arc::new(opened)),
             reopening: Mutex::new(()),
             closed: AtomicBool::new(false),
@@ -139,7 +140,7 @@ impl Store {
         Arc::clone(&self.current.read())
     }
 
-    fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
+    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
         if self.closed.load(Ordering::Acquire) { Err(closed(op)) } else { Ok(()) }
     }
 
@@ -294,6 +295,10 @@ pub(crate) struct Sent {
 }
 
 impl File {
+    pub(crate) fn has_queue(&self) -> bool {
+        self.layout >= Layout::Queue
+    }
+
     /// Whether it is there under one name.
     fn has_one_name(&self) -> bool {
         let handle = self.handle.read();
@@ -346,7 +351,7 @@ async fn open(
     for _ in 0..OPENINGS_MAX {
         let before = Identity::of(&place).map_err(unavailable)?;
         let mut writer = connect(op, &options, &patience).await?;
-        let has_queue = schema::ensure(op, &mut writer, config.schema, false, &patience).await?;
+        let layout = schema::ensure(op, &mut writer, config.schema, false, &patience).await?;
         let renewer = connect(op, &options, &patience).await?;
         let identity = Identity::of(&place).map_err(unavailable)?;
         if identity.database != before.database {
@@ -370,7 +375,7 @@ async fn open(
         let Some(handle) = Handle::of(&place, &identity).map_err(unavailable)? else { continue };
         return Ok(File {
             identity,
-            has_queue,
+            layout,
             handle: RwLock::new(Some(handle)),
             seen: AtomicU64::new(0),
             writer: line(Some(writer), &options, Way::Given(renewals.clone())),

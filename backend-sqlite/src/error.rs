@@ -26,6 +26,8 @@ mod code {
     pub(super) const IOERR_SHMSIZE: i32 = 4874;
 }
 
+const NO_TOKEN: &str = "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. Use the migration's target store. If there was no migration, see `leasehold explain LH017`";
+
 /// The extended result code, where SQLite itself answered.
 pub(crate) fn native_code(error: &sqlx::Error) -> Option<i32> {
     error.as_database_error()?.code()?.parse().ok()
@@ -71,7 +73,7 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
         (Some(code::CONSTRAINT_NOTNULL), _) => (
             ErrorKind::TokenRegression,
             Effect::None, // why: the statement failed as a whole before its commit.
-            "this store was sealed by a migration, or its epoch has no fencing token left; nothing was granted. Use the migration's target store. If there was no migration, see `leasehold explain LH017`",
+            NO_TOKEN,
         ),
         (_, Some(code::BUSY | code::LOCKED | code::PROTOCOL)) => (
             ErrorKind::Unavailable,
@@ -167,6 +169,10 @@ fn translated(op: &'static str, error: sqlx::Error, doing: Doing) -> BackendErro
 pub(crate) fn closed(op: &'static str) -> BackendError {
     // why: the store is not touched any more.
     BackendError::new(ErrorKind::Closed, Effect::None, SCHEME, op, "the store was closed")
+}
+
+pub(crate) fn no_token(op: &'static str) -> BackendError {
+    refused(op, ErrorKind::TokenRegression, NO_TOKEN)
 }
 
 /// The watchdog was stopped while the call was under way.

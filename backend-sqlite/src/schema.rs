@@ -35,10 +35,20 @@ const NOTES: &str = include_str!("sql/schema_notes.sql");
 const SIGHTINGS: &str = include_str!("sql/schema_sightings.sql");
 const WAITERS: &str = include_str!("sql/schema_waiters.sql");
 const QUEUE_INDEX: &str = include_str!("sql/schema_queue.sql");
+const READERS: &str = include_str!("sql/schema_readers.sql");
+const MODES: &str = include_str!("sql/schema_modes.sql");
 const FLOOR: &str = include_str!("sql/schema_floor.sql");
 
+/// How much of what version 2 gained later a file has. Each includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Layout {
+    Leases,
+    Queue,
+    Readers,
+}
+
 /// Makes sure that the tables are there and of this version; a busy file is asked again as long as there is `patience`.
-/// Returns whether the file has the table of waiters. Unless the caller `needs_index`, a missing index is no error.
+/// Unless the caller `needs_all`, it is no error if the queue's index or the readers' columns cannot be added.
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and `mode` forbids to mend that, or newer than
@@ -47,11 +57,11 @@ pub(crate) async fn ensure(
     op: &'static str,
     connection: &mut SqliteConnection,
     mode: SchemaMode,
-    needs_index: bool,
+    needs_all: bool,
     patience: &Patience,
-) -> Result<bool, BackendError> {
+) -> Result<Layout, BackendError> {
     loop {
-        match attempt(op, connection, mode, needs_index).await {
+        match attempt(op, connection, mode, needs_all).await {
             Ok(done) => return done,
             Err(e) if is_busy(&e) && patience.pause().await => {}
             Err(e) => return Err(opening(op, e)),
@@ -92,22 +102,27 @@ async fn attempt(
     op: &'static str,
     connection: &mut SqliteConnection,
     mode: SchemaMode,
-    needs_index: bool,
-) -> Result<Result<bool, BackendError>, sqlx::Error> {
+    needs_all: bool,
+) -> Result<Result<Layout, BackendError>, sqlx::Error> {
     let found = Found::read(connection).await?;
-    match found.judge(op) {
-        Ok(None) if found.waiters && !found.queue_index && mode == SchemaMode::Auto => {
-            // It only saves time, so a connection leaves a busy or full file to the next one.
-            return match sqlx::raw_sql(QUEUE_INDEX).execute(&mut *connection).await {
-                Err(e) if needs_index => Err(e),
-                _ => Ok(Ok(true)),
-            };
-        }
-        Ok(None) if found.waiters || mode == SchemaMode::Refuse => return Ok(Ok(found.waiters)),
+    let is_complete = found.layout() == Layout::Readers && found.queue_index;
+    let is_usable = match found.judge(op) {
+        Ok(None) if is_complete || mode == SchemaMode::Refuse => return Ok(Ok(found.layout())),
         Ok(Some(what)) if mode == SchemaMode::Refuse => return Ok(Err(missing(op, &what))),
-        Ok(_) => {}
+        Ok(lost) => lost.is_none() && found.waiters,
         Err(e) => return Ok(Err(e)),
+    };
+    match complete(op, connection).await {
+        // A connection leaves a busy, full or read-only file to the next one. Another may just have done the work.
+        Err(_) if is_usable && !needs_all => Ok(Ok(Found::read(connection).await?.layout())),
+        done => done,
     }
+}
+
+async fn complete(
+    op: &'static str,
+    connection: &mut SqliteConnection,
+) -> Result<Result<Layout, BackendError>, sqlx::Error> {
     let mut transaction = connection.begin_with("BEGIN IMMEDIATE").await?;
     let found = Found::read(&mut transaction).await?;
     if let Err(e) = found.judge(op) {
@@ -115,7 +130,7 @@ async fn attempt(
     }
     mend(&mut transaction, &found).await?;
     transaction.commit().await?;
-    Ok(Ok(true))
+    Ok(Ok(Layout::Readers))
 }
 
 /// Makes what is missing. Changes nothing where nothing is.
@@ -127,6 +142,8 @@ async fn mend(connection: &mut SqliteConnection, found: &Found) -> Result<(), sq
         (true, SIGHTINGS),
         (true, WAITERS),
         (true, QUEUE_INDEX),
+        (!found.readers, READERS),
+        (!found.modes, MODES),
         (true, FLOOR),
     ];
     for (_, step) in steps.into_iter().filter(|(is_missing, _)| *is_missing) {
@@ -148,6 +165,9 @@ struct Found {
     /// The queue: its table and its triggers.
     waiters: bool,
     queue_index: bool,
+    /// The readers' columns, of the leases and of the waiters.
+    readers: bool,
+    modes: bool,
     version: Value,
     floor: Value,
 }
@@ -172,6 +192,8 @@ impl Found {
             waiters: row.try_get("waiters")?,
             queue_index: row.try_get("queue_index")?,
             notes: row.try_get("notes")?,
+            readers: row.try_get("readers")?,
+            modes: row.try_get("modes")?,
             ..Found::default()
         };
         if found.meta {
@@ -182,6 +204,14 @@ impl Found {
             }
         }
         Ok(found)
+    }
+
+    fn layout(&self) -> Layout {
+        match (self.waiters, self.readers && self.modes) {
+            (false, _) => Layout::Leases,
+            (true, false) => Layout::Queue,
+            (true, true) => Layout::Readers,
+        }
     }
 
     fn is_empty(&self) -> bool {

@@ -23,7 +23,7 @@ use futures_util::FutureExt;
 use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind};
 use parking_lot::Mutex;
 use sqlx::sqlite::{SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteRow};
-use sqlx::{ConnectOptions, Sqlite};
+use sqlx::{ConnectOptions, Connection as _, Sqlite, Transaction};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 
@@ -250,7 +250,7 @@ impl SerialConnection {
         };
         if let Slot::Open(connection) = slot {
             // It has no transaction open, and what it committed is in the log.
-            let _ = sqlx::Connection::close(connection).await;
+            let _ = connection.close().await;
         }
     }
 }
@@ -318,8 +318,14 @@ impl Checkout {
         self.keep_or_drop(answer).map(|done| done.rows_affected())
     }
 
+    /// Takes the write lock. Only a job that [`Driver::Io`] drives may hold it.
+    pub(crate) async fn transaction(&mut self) -> Result<Transaction<'_, Sqlite>, sqlx::Error> {
+        self.line.way.give(&self.line.context).await;
+        self.connection()?.begin_with("BEGIN IMMEDIATE").await
+    }
+
     /// A broken connection is of no more use.
-    fn keep_or_drop<T>(&mut self, answer: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
+    pub(crate) fn keep_or_drop<T>(&mut self, answer: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
         if answer.as_ref().is_err_and(is_broken) {
             *self.slot = Slot::Empty;
         }

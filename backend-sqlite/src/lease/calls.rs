@@ -14,8 +14,8 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, LeaseName, OwnerId,
-    ReleaseRequest, RenewAnswer, Renewal, Token,
+    AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, Grant, LeaseName,
+    Mode, OwnerId, ReleaseRequest, RenewAnswer, Renewal, Token,
 };
 use serde_json::{Value, json};
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
@@ -33,7 +33,8 @@ static ACQUIRE: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../
 static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/release.sql")));
 static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/renew.sql")));
 static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/look.sql"))));
-static LOOK_MANY: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/look_many.sql"))));
+pub(super) static LOOK_MANY: LazyLock<Sql> =
+    LazyLock::new(|| Sql::new(bare(include_str!("../sql/look_many.sql"))));
 const RAISE_FLOOR: &str = include_str!("../sql/raise_floor.sql");
 const SIGHT: &str = include_str!("../sql/sight.sql");
 
@@ -143,7 +144,7 @@ fn proposed_us(request: &AcquireRequest) -> Option<i64> {
 }
 
 /// The wall clock, for people.
-fn wall_ms() -> i64 {
+pub(super) fn wall_ms() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(0)
 }
@@ -181,6 +182,21 @@ impl Store {
         self.look_with(file, op, name, Some(Queue::HEAD)).await
     }
 
+    /// As [`Store::look`], with as much of the queue as it takes to decide on `claim`.
+    pub(crate) async fn look_for(
+        self: &Arc<Self>,
+        file: &File,
+        op: &'static str,
+        claim: &Claim,
+    ) -> Result<Look, BackendError> {
+        let look = self.look(file, op, &claim.name).await?;
+        let is_behind_head = look.queue.before(&claim.owner).count() == Queue::HEAD;
+        if is_behind_head && look.refusal(claim, &self.clock_id, self.now()).is_none() {
+            return self.look_with(file, op, &claim.name, None).await;
+        }
+        Ok(look)
+    }
+
     /// As [`Store::look`], with at most so many `waiters`, or all.
     pub(crate) async fn look_with(
         self: &Arc<Self>,
@@ -211,6 +227,12 @@ impl Store {
         request: &AcquireRequest,
         give_up: BootTime,
     ) -> Result<Result<Grant, Option<Contention>>, BackendError> {
+        if request.mode == Mode::Shared {
+            return Ok(match self.acquire_shared(file, request, give_up).boxed().await? {
+                Attempt::Granted(grant) => Ok(grant),
+                Attempt::Held(seen) => Err(Some(seen)),
+            });
+        }
         let (store, looked, wanted) = (Arc::clone(self), Arc::clone(file), request.clone());
         let tried = file
             .writer
@@ -295,7 +317,9 @@ impl Store {
         // Read after the row was: what the row's writer did lies before this.
         let now = self.now();
         self.sight("acquire", file, std::slice::from_ref(&look), now, give_up).await?;
-        Ok(look.contention(&self.clock_id, now).or_else(|| look.queue.contention(&request.owner)))
+        Ok(look
+            .contention(&self.clock_id, now)
+            .or_else(|| look.refusal(&request.claim(), &self.clock_id, now)))
     }
 
     /// Starts this clock's countdown for rows that another clock dated. `now` was read after the rows.
@@ -366,7 +390,7 @@ impl Store {
         Ok((renewed, at))
     }
 
-    /// Why grants were not renewed, in their order.
+    /// Renews the readers among the grants that the statement left out, and finds out why the others were, in their order.
     async fn not_renewed(
         self: &Arc<Self>,
         file: &File,
@@ -379,8 +403,15 @@ impl Store {
             Err(e) => return renewals.iter().map(|_| Err(e.clone())).collect(),
         };
         let now = self.now();
-        let answer = |(renewal, row): (&&Renewal, _)| {
-            let look = Look::read(OP, row)?;
+        let looks: Vec<_> = rows.iter().map(|row| Look::read(OP, row)).collect();
+        let shared = renewals.iter().zip(&looks).filter(|(_, look)| look.as_ref().is_ok_and(Look::is_shared));
+        let shared: Vec<Renewal> = shared.map(|(renewal, _)| Renewal::clone(renewal)).collect();
+        let mut shared = self.renew_shared(file, shared).boxed().await.into_iter();
+        let mut answer = |renewal: &Renewal, look: Result<Look, BackendError>| {
+            let look = look?;
+            if let Some(answer) = look.is_shared().then(|| shared.next()).flatten() {
+                return answer;
+            }
             match look.lost(renewal.claim.owner, &self.clock_id, now) {
                 Some(cause) => Ok(RenewAnswer::Lost(cause)),
                 None => {
@@ -392,8 +423,8 @@ impl Store {
         };
         renewals
             .iter()
-            .zip(&rows)
-            .map(|pair| answer(pair).map_err(|e| e.with_name(&pair.0.claim.name)))
+            .zip(looks)
+            .map(|(renewal, look)| answer(renewal, look).map_err(|e| e.with_name(&renewal.claim.name)))
             .collect()
     }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use leasehold_core::{
-    AcquireRequest, BackendError, Claim, Convert, Effect, ErrorKind, Grant, Token, async_trait,
+    AcquireRequest, BackendError, Claim, Convert, Effect, ErrorKind, Grant, LeaseBackend as _, Mode, Token,
+    async_trait,
 };
 use sqlx::Row as _;
 
@@ -19,10 +20,13 @@ const CONVERT: &str = include_str!("../sql/convert.sql");
 #[async_trait]
 impl Convert for SqliteBackend {
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
-        Self::PROFILE.refuse(to)?;
+        self.profile().refuse(to)?;
         let store = &self.store;
         // The grant has gone with its file.
         let Ok(file) = store.same_file(OP)? else { return Ok(None) };
+        if to.mode == Mode::Shared {
+            return store.convert_to_shared(&file, from, to).await;
+        }
         let (old, new, clock_id) = (from.owner, to.clone(), Arc::clone(&store.clock_id));
         let query = move |now| {
             sqlx::query(CONVERT)

@@ -2,6 +2,8 @@
 
 pub(crate) mod calls;
 mod convert;
+mod readers;
 pub(crate) mod record;
+mod shared;
 pub(crate) mod upkeep;
 pub(crate) mod upkeep_state;

@@ -16,22 +16,36 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendError, BootTime, Contention, Effect, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName,
-    LostCause, OwnerId, Token,
+    BackendError, BootTime, Claim, Contention, Effect, ErrorKind, HolderInfo, Inspection, LeaseName,
+    LostCause, Mode, OwnerId, ReaderList, Record, Token,
 };
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Decode, Row as _, Sqlite, Type, TypeInfo, ValueRef};
 
 use crate::SCHEME;
+use crate::lease::readers::StoredReaders;
 
 /// Layout of a row.
 const FORMAT: i64 = 1;
 /// The time that a live queue entry has left, as in `sql/acquire.sql`.
 const LIVE_MS: std::ops::RangeInclusive<i64> = 1..=10_000;
 
-/// The live waiters of a name in order, with their entries' ids and the time that those have left.
+/// The live waiters of a name in order.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Queue(Vec<(i64, OwnerId, Duration)>);
+pub(crate) struct Queue(Vec<Entry>);
+
+#[derive(Clone, Debug)]
+struct Entry {
+    id: i64,
+    owner: OwnerId,
+    /// Until it expires.
+    left: Duration,
+    mode: Mode,
+}
+
+fn conflicts(claim: &Claim, other: Mode) -> bool {
+    claim.mode.admit([other], &[]).is_none()
+}
 
 impl Queue {
     /// How many waiters an ordinary look reads.
@@ -43,11 +57,17 @@ impl Queue {
             let mut words = text.split(' ');
             let (id, owner) = (words.next()?.parse::<i64>().ok()?, OwnerId::from_hex(words.next()?)?);
             let left = words.next()?.parse::<i64>().ok()?.saturating_sub(now_ms);
-            LIVE_MS.contains(&left).then(|| (id, owner, Duration::from_millis(left.unsigned_abs())))
+            let mode = if words.next() == Some("1") { Mode::Shared } else { Mode::Exclusive };
+            LIVE_MS.contains(&left).then(|| Entry {
+                id,
+                owner,
+                left: Duration::from_millis(left.unsigned_abs()),
+                mode,
+            })
         };
         let text: Option<&str> = row.try_get("queue").unwrap_or_default();
         let mut entries: Vec<_> = text.unwrap_or_default().split(',').filter_map(entry).collect();
-        entries.sort_unstable_by_key(|(id, ..)| *id);
+        entries.sort_unstable_by_key(|entry| entry.id);
         Queue(entries)
     }
 
@@ -55,30 +75,43 @@ impl Queue {
         self.0.len() as u64
     }
 
-    pub(crate) fn first(&self) -> Option<&OwnerId> {
-        self.0.first().map(|(_, owner, _)| owner)
+    pub(crate) fn contains(&self, owner: &OwnerId) -> bool {
+        self.0.iter().any(|entry| entry.owner == *owner)
     }
 
-    /// The ids of the entries before `owner`'s: all, if it has none.
+    /// The first waiter, and the readers that directly follow a reader.
+    pub(crate) fn turn(&self) -> impl Iterator<Item = &OwnerId> {
+        let readers = self.0.iter().take_while(|entry| entry.mode == Mode::Shared).count();
+        self.0.iter().take(readers.max(1)).map(|entry| &entry.owner)
+    }
+
+    /// The entries before `owner`'s: all, if it has none.
+    fn earlier(&self, owner: &OwnerId) -> &[Entry] {
+        &self.0[..self.0.iter().take_while(|entry| entry.owner != *owner).count()]
+    }
+
+    /// The ids of [`Queue::earlier`].
     pub(crate) fn before(&self, owner: &OwnerId) -> impl Iterator<Item = i64> {
-        self.0.iter().take_while(move |(_, other, _)| other != owner).map(|(id, ..)| *id)
+        self.earlier(owner).iter().map(|entry| entry.id)
+    }
+
+    /// How many are served before the claim's turn. Readers that enter together with it do not count.
+    pub(crate) fn served_before(&self, claim: &Claim) -> usize {
+        self.earlier(&claim.owner)
+            .iter()
+            .rposition(|entry| conflicts(claim, entry.mode))
+            .map_or(0, |at| at + 1)
     }
 
     /// How many wait before `owner`, if this is the head of the queue. Behind the head, the `earlier` result of
     /// [`Queue::before`] stands in, so those who have left from there still count.
     pub(crate) fn ahead_of(&self, owner: &OwnerId, earlier: &[i64]) -> usize {
         match (self.before(owner).count(), self.0.last()) {
-            (Self::HEAD, Some((last, ..))) => {
-                Self::HEAD + earlier.len() - earlier.partition_point(|id| id <= last)
+            (Self::HEAD, Some(last)) => {
+                Self::HEAD + earlier.len() - earlier.partition_point(|id| *id <= last.id)
             }
             (ahead, _) => ahead,
         }
-    }
-
-    /// The refusal of a free name, if another waiter is next.
-    pub(crate) fn contention(&self, owner: &OwnerId) -> Option<Contention> {
-        let (_, first, left) = self.0.first()?;
-        (first != owner).then(|| Contention::new(None, Some(*left)))
     }
 }
 
@@ -105,6 +138,7 @@ pub(crate) struct Row {
     acquired_ms: u64,
     info: HolderInfo,
     revoked: Option<(OwnerId, String, String)>,
+    pub(crate) readers: StoredReaders,
     sighted_until_us: Option<u64>,
 }
 
@@ -148,7 +182,7 @@ impl Look {
         match Row::read(op, found) {
             Ok(row) => {
                 let name = row.name.clone();
-                Ok(Look { floor, row: Some(row), queue }.inspection(name, clock_id, now))
+                Ok(Look { floor, row: Some(row), queue }.inspection(&name, clock_id, now))
             }
             Err(e) => {
                 let mut unreadable = Inspection::free(e.name().cloned().ok_or(e)?);
@@ -158,30 +192,59 @@ impl Look {
         }
     }
 
-    /// What keeps an asker from the name, if anything does.
+    /// The row and its readers, dated by the clock `clock_id`.
+    pub(crate) fn holders(&self, clock_id: &str, now: BootTime) -> (Option<Record>, ReaderList) {
+        let Some(row) = &self.row else { return (None, ReaderList::default()) };
+        let found = row.record(clock_id, now);
+        let readers = row.readers.list(&found, clock_id, now);
+        (Some(found), readers)
+    }
+
+    /// Whether the row belongs to readers, which may have expired.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.row.as_ref().is_some_and(|row| row.owner.is_some_and(|owner| row.readers.is_group(owner)))
+    }
+
+    /// What keeps a writer from the name, apart from the queue.
     pub(crate) fn contention(&self, clock_id: &str, now: BootTime) -> Option<Contention> {
-        let row = self.row.as_ref()?;
-        match row.standing(clock_id, now) {
-            Standing::Free => None,
-            Standing::Taken { remaining, .. } => {
-                Some(Contention::new(row.view(clock_id, now), Some(remaining)))
-            }
+        let (found, readers) = self.holders(clock_id, now);
+        found.filter(|record| record.is_live(now)).map(|record| readers.contention(&record, now))
+    }
+
+    /// Why the claim has to wait, if it conflicts with a holder or an earlier waiter.
+    pub(crate) fn refusal(&self, claim: &Claim, clock_id: &str, now: BootTime) -> Option<Contention> {
+        let (found, readers) = self.holders(clock_id, now);
+        let held = found.as_ref().filter(|record| record.is_live(now));
+        if held.is_some_and(|record| readers.is_held_by(record, claim.owner)) {
+            return None;
         }
+        let waiter = self.queue.earlier(&claim.owner).iter().find(|entry| conflicts(claim, entry.mode));
+        let mut seen = held.map(|record| readers.contention(record, now)).unwrap_or_default();
+        if !readers.held_against(held, claim.owner, now).is_some_and(|mode| conflicts(claim, mode)) {
+            seen.remaining = Some(waiter?.left);
+        }
+        seen.is_behind_writer = waiter.is_some() && claim.mode == Mode::Shared;
+        Some(seen)
     }
 
     /// The name for a person.
-    pub(crate) fn inspection(&self, name: LeaseName, clock_id: &str, now: BootTime) -> Inspection {
-        let mut inspection = Inspection::free(name);
-        inspection.token_floor = self.floor;
+    pub(crate) fn inspection(&self, name: &LeaseName, clock_id: &str, now: BootTime) -> Inspection {
+        let (found, readers) = self.holders(clock_id, now);
+        let mut inspection = readers.inspect(found.as_ref(), name, now, self.floor);
         inspection.waiting = Some(self.queue.waiting());
-        if let Some(row) = &self.row {
-            inspection.token_floor = self.floor.max(Some(row.token));
-            if let Standing::Taken { remaining, .. } = row.standing(clock_id, now) {
-                inspection.holders.extend(row.view(clock_id, now));
-                inspection.free_in = Some(remaining);
-            }
-        }
         inspection
+    }
+
+    /// The forced release that ended `owner`'s grant, if one is noted.
+    pub(crate) fn revocation(&self, owner: OwnerId) -> Option<LostCause> {
+        let row = self.row.as_ref()?;
+        match &row.revoked {
+            // A client that knows no readers notes their group.
+            Some((revoked, by, reason)) if *revoked == owner || row.readers.had(*revoked, owner) => {
+                Some(LostCause::Revoked { by: by.clone(), reason: reason.clone() })
+            }
+            _ => row.readers.revocation(owner),
+        }
     }
 
     /// Why a grant of `owner` was not renewed; none when it stands after all.
@@ -190,17 +253,11 @@ impl Look {
             let detail = "its row is gone: deleted externally, or cleaned up after it expired".to_owned();
             return Some(LostCause::StoreForgot { detail });
         };
-        if let Some((revoked, by, reason)) = &row.revoked
-            && *revoked == owner
-        {
-            return Some(LostCause::Revoked { by: by.clone(), reason: reason.clone() });
-        }
-        let is_taken = matches!(row.standing(clock_id, now), Standing::Taken { .. });
-        match row.view(clock_id, now) {
-            Some(_) if is_taken && row.owner == Some(owner) => None,
-            Some(view) if is_taken => Some(LostCause::taken(&view)),
-            _ => Some(LostCause::ExpiredInStore),
-        }
+        self.revocation(owner).or_else(|| match self.contention(clock_id, now).and_then(|seen| seen.holder) {
+            Some(_) if row.owner == Some(owner) => None,
+            Some(view) => Some(LostCause::taken(&view)),
+            None => Some(LostCause::ExpiredInStore),
+        })
     }
 }
 
@@ -235,6 +292,8 @@ impl Row {
             let note = |column| maybe::<String>(found, column).ok().flatten().unwrap_or_default();
             (owner, note("revoked_by"), note("revoked_reason"))
         });
+        // If this is unreadable, the row counts as a writer's until it expires.
+        let readers = maybe::<&str>(found, "readers").ok().flatten();
         Ok(Row {
             name,
             owner: owner("owner")?,
@@ -247,6 +306,7 @@ impl Row {
             // For people only; garbage is nothing.
             info: HolderInfo::from_json(&get::<String>(found, "info")?),
             revoked,
+            readers: readers.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default(),
             sighted_until_us: maybe::<i64>(found, "sighted_until_us")?
                 .map(|us| u64::try_from(us).unwrap_or(u64::MAX)),
         })
@@ -274,16 +334,14 @@ impl Row {
         }
     }
 
-    /// The holder as others see it; none when nobody holds the name.
-    pub(crate) fn view(&self, clock_id: &str, now: BootTime) -> Option<HolderView> {
-        let mut view = HolderView::new(&self.owner?, self.token);
-        view.info = self.info.clone();
-        view.acquired_unix_ms = Some(self.acquired_ms);
-        view.remaining = match self.standing(clock_id, now) {
-            Standing::Free => Some(Duration::ZERO),
-            Standing::Taken { remaining, .. } => Some(remaining),
+    /// The row, dated by the clock `clock_id`.
+    fn record(&self, clock_id: &str, now: BootTime) -> Record {
+        let expires = match self.standing(clock_id, now) {
+            Standing::Free => BootTime::ZERO,
+            Standing::Taken { remaining, .. } => now + remaining,
         };
-        Some(view)
+        let (owner, token, info) = (self.owner, self.token, self.info.clone());
+        Record { owner, token, expires, acquired_unix_ms: self.acquired_ms, info }
     }
 }
 
@@ -355,6 +413,7 @@ mod tests {
             acquired_ms: 0,
             info: HolderInfo::default(),
             revoked: None,
+            readers: StoredReaders::default(),
             sighted_until_us,
         }
     }
@@ -362,8 +421,10 @@ mod tests {
     #[test]
     fn a_position_behind_the_head_follows_from_the_earlier_ids() {
         // Other names have the ids in between.
-        let all: Vec<_> = (0..40).map(|n| (n * 7, OwnerId::random(), Duration::ZERO)).collect();
-        let own = all[30].1;
+        let entry =
+            |n| Entry { id: n * 7, owner: OwnerId::random(), left: Duration::ZERO, mode: Mode::Exclusive };
+        let all: Vec<_> = (0..40).map(entry).collect();
+        let own = all[30].owner;
         let earlier: Vec<i64> = Queue(all.clone()).before(&own).collect();
         for served in 0..=30 {
             let head = Queue(all[served..served + Queue::HEAD].to_vec());

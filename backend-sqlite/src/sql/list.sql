@@ -6,8 +6,9 @@
 SELECT (SELECT value FROM leasehold_meta WHERE key = 'floor') AS floor,
        1 AS present,
        l.name, l.format, l.owner, l.token, l.seq, l.expires_us, l.ttl_us, l.clock_id, l.acquired_ms, l.info,
-       l.revoked_owner, l.revoked_by, l.revoked_reason,
-       (SELECT group_concat(id || ' ' || owner || ' ' || expires_ms) FROM leasehold_waiters WHERE name = l.name) AS queue,
+       l.revoked_owner, l.revoked_by, l.revoked_reason, l.readers,
+       (SELECT group_concat(id || ' ' || owner || ' ' || expires_ms || ' ' || is_shared)
+          FROM leasehold_waiters WHERE name = l.name) AS queue,
        s.expires_us AS sighted_until_us
   FROM leasehold_leases AS l
   LEFT JOIN leasehold_sightings AS s

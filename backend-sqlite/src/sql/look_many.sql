@@ -5,8 +5,9 @@
 SELECT (SELECT value FROM leasehold_meta WHERE key = 'floor') AS floor,
        l.name IS NOT NULL AS present,
        l.name, l.format, l.owner, l.token, l.seq, l.expires_us, l.ttl_us, l.clock_id, l.acquired_ms, l.info,
-       l.revoked_owner, l.revoked_by, l.revoked_reason,
-       (SELECT group_concat(id || ' ' || owner || ' ' || expires_ms) FROM leasehold_waiters WHERE name = wanted.value) AS queue,
+       l.revoked_owner, l.revoked_by, l.revoked_reason, l.readers,
+       (SELECT group_concat(id || ' ' || owner || ' ' || expires_ms || ' ' || is_shared)
+          FROM leasehold_waiters WHERE name = wanted.value) AS queue,
        s.expires_us AS sighted_until_us
   FROM json_each(?1) AS wanted
   LEFT JOIN leasehold_leases AS l ON l.name = wanted.value

@@ -53,8 +53,8 @@ impl Store {
 
     /// What `inspect` reports of a look.
     pub(crate) fn inspection(&self, file: &File, name: &LeaseName, look: &Look) -> Inspection {
-        let mut inspection = look.inspection(name.clone(), &self.clock_id, self.now());
-        inspection.waiting.take_if(|_| !file.has_queue);
+        let mut inspection = look.inspection(name, &self.clock_id, self.now());
+        inspection.waiting.take_if(|_| !file.has_queue());
         inspection
     }
 }

@@ -1,12 +1,12 @@
 //! The queue of each name: rows of `leasehold_waiters`.
 //!
 //! A file of an earlier release lacks that table where `schema=refuse` forbids creating it. Statements then read an empty
-//! one, and waiters are granted in any order.
+//! one, and waiters are granted in any order. A file that lacks the readers' columns reads as one without readers.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_core::{BackendError, Claim, WaitQueue, async_trait};
+use leasehold_core::{BackendError, Claim, LeaseName, Mode, WaitQueue, async_trait, queue_ticket};
 
 use crate::core::{File, Store, Want};
 use crate::lease::record::Queue;
@@ -14,25 +14,37 @@ use crate::lease::record::Queue;
 const OP: &str = "waiter";
 const JOIN: &str = "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALUES (?1, ?2, ?3)
                     ON CONFLICT (name, owner) DO UPDATE SET expires_ms = excluded.expires_ms";
-const LEAVE: &str = "DELETE FROM leasehold_waiters WHERE name = ?1 AND owner = ?2";
+const JOIN_SHARED: &str =
+    "INSERT INTO leasehold_waiters (name, owner, expires_ms, is_shared) VALUES (?1, ?2, ?3, 1)
+                           ON CONFLICT (name, owner) DO UPDATE SET expires_ms = excluded.expires_ms";
+pub(crate) const LEAVE: &str = "DELETE FROM leasehold_waiters WHERE name = ?1 AND owner = ?2";
 const EMPTY: &str = "(SELECT 0 AS id, '' AS name, '' AS owner, 0 AS expires_ms WHERE false)";
 /// How long a change of the queue waits for other writers. A waiter can do without it.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
 
-/// A statement that reads the queue, for files with and without one.
-pub(crate) struct Sql {
-    with_queue: String,
-    without: String,
-}
+/// A statement that reads the queue, for each [`Layout`](crate::schema::Layout).
+pub(crate) struct Sql([String; 3]);
 
 impl Sql {
     pub(crate) fn new(text: impl Into<String>) -> Self {
-        let with_queue = text.into();
-        Sql { without: with_queue.replace("leasehold_waiters", EMPTY), with_queue }
+        let readers = text.into();
+        let queue = readers.replace("l.readers", "NULL AS readers").replace("is_shared", "0");
+        Sql([queue.replace("leasehold_waiters", EMPTY), queue, readers])
     }
 
     pub(crate) fn of(&'static self, file: &File) -> &'static str {
-        if file.has_queue { &self.with_queue } else { &self.without }
+        &self.0[file.layout as usize]
+    }
+}
+
+impl File {
+    /// Wakes the watchers in this process, and the waiters whose turn it is: all, if `queue` is empty. Other processes see the
+    /// commit.
+    pub(crate) fn wake_turn(&self, name: &LeaseName, queue: &Queue) {
+        queue.turn().for_each(|owner| self.wakeups.wake_ticket(name.as_str(), &queue_ticket(owner)));
+        if queue.waiting() == 0 {
+            self.wakeups.wake(name);
+        }
     }
 }
 
@@ -42,12 +54,10 @@ impl Store {
         i64::try_from(self.context.clock().unix_micros() / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// Wakes the watchers, and the first waiter, in this process. Other processes see the commit.
-    pub(crate) async fn wake_first(self: &Arc<Self>, file: &File, name: &leasehold_core::LeaseName) {
+    /// [`File::wake_turn`] for the head of the queue. The first reader to be granted wakes the rest of a longer run.
+    pub(crate) async fn wake_first(self: &Arc<Self>, file: &File, name: &LeaseName) {
         if file.wakeups.waiting(name) > 0 {
-            let look = self.look(file, OP, name).await.ok();
-            let first = look.as_ref().and_then(|look| look.queue.first()).map(leasehold_core::queue_ticket);
-            file.wakeups.wake_ticket(name.as_str(), &first.unwrap_or_default());
+            file.wake_turn(name, &self.look(file, OP, name).await.unwrap_or_default().queue);
         } else {
             file.wakeups.wake(name);
         }
@@ -79,7 +89,7 @@ impl Queues {
         ttl: Option<Duration>,
     ) -> Result<Arc<File>, BackendError> {
         let (store, file) = (&self.store, self.store.file(OP).await?);
-        if file.has_queue {
+        if file.has_queue() {
             let (name, owner) = (Arc::<str>::from(&claim.name), claim.owner.to_hex());
             let expires_ms = ttl.map(|ttl| store.unix_ms().saturating_add(ttl.as_millis() as i64));
             let query = move |_| {
@@ -95,11 +105,14 @@ impl Queues {
 #[async_trait]
 impl WaitQueue for Queues {
     async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
-        let (store, file) = (&self.store, self.change(JOIN, claim, Some(ttl)).await?);
-        let look = store.look_with(&file, OP, &claim.name, self.earlier.get().map(|_| Queue::HEAD)).await?;
+        let join = if claim.mode == Mode::Shared { JOIN_SHARED } else { JOIN };
+        let (store, file) = (&self.store, self.change(join, claim, Some(ttl)).await?);
+        let look = match self.earlier.get() {
+            Some(_) => store.look_for(&file, OP, claim).await?,
+            None => store.look_with(&file, OP, &claim.name, None).await?,
+        };
         self.earlier.get_or_init(|| look.queue.before(&claim.owner).collect());
-        let seen =
-            look.contention(&store.clock_id, store.now()).or_else(|| look.queue.contention(&claim.owner));
+        let seen = look.refusal(claim, &store.clock_id, store.now());
         Ok(seen.and_then(|seen| seen.remaining).unwrap_or_default())
     }
 

@@ -1,8 +1,8 @@
 //! Waiting for a name, with an entry in its queue ([`crate::wait::queue`]).
 //!
-//! 1. A release in this process wakes the first waiter.
+//! 1. A release in this process wakes the first waiter, or the first run of readers.
 //! 2. After any commit, or a pause ([`Signals`]), the waiters near the head check with a cheap read that waits for no
-//!    writer. The first returns when the name is free.
+//!    writer. Each returns when the name admits it.
 //! 3. The others ignore commits. They check when their turn may be near ([`Pace`]), so they depend on nobody to wake them.
 //!
 //! Looks are spaced: a file that is written to all the time costs a waiter 60 looks a second, not one for each
@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, HolderInfo, HolderView, PollWaiter, QueueEntry, Waiter,
+    AcquireRequest, BootTime, Claim, Contention, HolderInfo, Mode, PollWaiter, QueueEntry, Waiter,
     async_trait,
 };
 
 use crate::core::{File, Store};
-use crate::lease::record::{Row, Standing};
+use crate::lease::record::{Look, Queue, Standing};
 use crate::wait::pace::Pace;
 use crate::wait::queue::Queues;
 use crate::wait::signals::{LOOK_EVERY_MAX, Signals};
@@ -103,25 +103,33 @@ impl Watcher {
     }
 
     /// Whether trying again before `end` makes sense, or the read fails.
-    async fn has_changed(&mut self, seen: Option<&HolderView>, end: BootTime) -> bool {
-        let Ok(look) = self.store.look(&self.file, "wait", &self.claim.name).await else { return true };
+    async fn has_changed(&mut self, seen: &Contention, end: BootTime) -> bool {
+        let Ok(look) = self.store.look_for(&self.file, "wait", &self.claim).await else { return true };
         let ahead = look.queue.ahead_of(&self.claim.owner, self.queues.earlier());
-        self.plan(ahead);
-        ahead == 0 && look.row.as_ref().is_none_or(|row| self.is_worth_an_attempt(row, seen, end))
+        let served_before = look.queue.served_before(&self.claim);
+        // Only the head of a long run of readers reacts to commits, so that the number of looks stays bounded.
+        self.plan(if ahead < Queue::HEAD { served_before } else { ahead });
+        served_before == 0 && self.is_worth_an_attempt(&look, seen, end)
     }
 
-    /// For the first waiter. Most new holders are not: the attempt would only compete with their release for the write lock.
-    fn is_worth_an_attempt(&self, row: &Row, seen: Option<&HolderView>, end: BootTime) -> bool {
+    /// For a waiter whose turn it is. Most new holders are not: the attempt would only compete with their release for the write
+    /// lock.
+    fn is_worth_an_attempt(&self, look: &Look, seen: &Contention, end: BootTime) -> bool {
         let (clock_id, now) = (&self.store.clock_id, self.store.now());
+        let Some(row) = &look.row else { return true };
         let Standing::Taken { remaining, unsighted } = row.standing(clock_id, now) else { return true };
-        let holder = row.view(clock_id, now);
+        let holder = look.contention(clock_id, now).and_then(|seen| seen.holder);
         // A conversion keeps the token.
         let is_new = holder.as_ref().map(|it| (it.token, &it.fingerprint))
-            != seen.map(|it| (it.token, &it.fingerprint));
-        // A reader can join them, and a writer has to stop more from joining.
-        let is_readers =
-            holder.is_some_and(|it| it.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY));
-        is_new && (is_readers || unsighted || now + remaining < end || row.owner == Some(self.claim.owner))
+            != seen.holder.as_ref().map(|it| (it.token, &it.fingerprint));
+        // A reader can join a group of an earlier release, and a writer has to stop more from joining.
+        let is_group = holder.is_some_and(|it| it.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY));
+        let is_joinable = is_group || (look.is_shared() && self.claim.mode == Mode::Shared);
+        // Also without a new holder, when the longest reader has left.
+        let ends_sooner = now + remaining < end;
+        (is_joinable && (is_new || seen.is_behind_writer))
+            || (unsighted && ends_sooner)
+            || (is_new && (unsighted || ends_sooner || row.owner == Some(self.claim.owner)))
     }
 
     /// Completes when trying again makes sense.
@@ -131,7 +139,7 @@ impl Watcher {
         while self.is_look_due(seen, end).await {
             // A removed file has no commits any more: the attempt opens its successor.
             let is_over = self.store.now() >= end || !matches!(self.store.same_file("wait"), Ok(Ok(_)));
-            if is_over || self.has_changed(seen.holder.as_ref(), end).await {
+            if is_over || self.has_changed(seen, end).await {
                 return;
             }
         }

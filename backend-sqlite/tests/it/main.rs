@@ -13,4 +13,5 @@ mod native;
 mod observe;
 mod operators;
 mod queue;
+mod readers;
 mod waiting;

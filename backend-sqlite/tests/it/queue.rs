@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, SystemTime};
 
-use leasehold_core::{Attempt, LeaseBackend, LeaseClient, Order, OwnerId};
+use leasehold_core::{Attempt, LeaseAdmin as _, LeaseBackend, LeaseClient, Order, OwnerId};
 use leasehold_sqlite::{SchemaMode, SqliteBackend, SqliteConfig};
 use sqlx::{Row as _, SqliteConnection};
 
@@ -66,7 +66,10 @@ async fn the_first_waiter_retries_for_a_new_holder_only_if_that_helps() {
         ("info = (SELECT info FROM leasehold_leases WHERE name = 'read')", true),
     ] {
         let (fixture, ttl) = (Fixture::new().await, Duration::from_secs(600));
-        let client = LeaseClient::new(fixture.rival().await, &fixture.watchdog);
+        // Its readers start a group, as those of an earlier release do.
+        fixture.drop_readers().await;
+        let client = LeaseClient::new(fixture.refusing().await, &fixture.watchdog);
+        fixture.backend.prepare().await.expect("extended");
         let _reader = client.lock("read").shared().acquire().await.expect("shared");
         grant(&fixture.backend, "n", ttl).await;
         let mut waiter = fixture.backend.waiter(&request("n", ttl)).await.expect("a waiter");
@@ -93,7 +96,8 @@ async fn steps_of_a_look(fixture: &Fixture, waiters: i64) -> usize {
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as i64;
     let mut raw = fixture.raw().await;
     let fill = "WITH RECURSIVE n(id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < ?1)
-                REPLACE INTO leasehold_waiters SELECT id, 'n', lower(hex(randomblob(16))), ?2 + 5000 FROM n";
+                REPLACE INTO leasehold_waiters (id, name, owner, expires_ms)
+                SELECT id, 'n', lower(hex(randomblob(16))), ?2 + 5000 FROM n";
     sqlx::query(fill).bind(waiters).bind(now_ms).execute(&mut raw).await.expect("filled");
     let look = || sqlx::query(include_str!("../../src/sql/look.sql")).bind("n").bind("").bind(now_ms).bind(8);
     // Prepares it.
