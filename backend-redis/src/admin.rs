@@ -28,8 +28,8 @@ use crate::backend::RedisBackend;
 use crate::core::Request;
 use crate::error::{Does, strange};
 use crate::keys::What;
-use crate::lease::calls::{bad_floor, floor_millis, keep_millis, released};
-use crate::lease::record::{self, KEPT, NO_FLOOR, Note, millis};
+use crate::lease::calls::{bad_floor, released};
+use crate::lease::record::{self, KEPT, NO_FLOOR, Note, floor_millis, keep_millis, millis};
 use crate::lease::scripts::{self, FLOOR_TTL};
 use crate::listing::Listing;
 
@@ -86,16 +86,21 @@ impl LeaseAdmin for RedisBackend {
         validate::force_release(SCHEME, request)?;
         let keys = self.store.keys.of(&request.name);
         let note = Note { by: request.by.clone(), reason: request.reason.clone() };
-        let mut run = Request::new(&scripts::FORCE_RELEASE, 3, 9, 512);
+        let mut run = Request::new(&scripts::FORCE_RELEASE, 4, 12, 512);
         run.arg(keys.key(What::Lease))
             .arg(keys.key(What::Floor))
             .arg(keys.key(What::Note))
+            .arg(keys.key(What::Readers))
             .arg(record::digits(request.token))
             .arg(keep_millis(request.keep_for))
             .arg(KEPT)
             .arg(floor_millis(request.keep_for))
             .arg(note.to_json())
-            .arg(millis(NOTE_LIFE_MIN));
+            .arg(millis(NOTE_LIFE_MIN))
+            .arg(request.fingerprint.as_ref().map_or_else(String::new, |reader| format!(" {reader}")));
+        if let Some(semaphore) = self.store.semaphore_of_permit(&request.name) {
+            run.arg(self.store.keys.of(&semaphore.queue()).key(What::Lease));
+        }
         let answer = self.run(OP, self.slot(&request.name), &run).await;
         answer.and_then(|answer| released(OP, answer)).map_err(|e| e.with_name(&request.name))
     }

@@ -12,7 +12,7 @@ use crate::cluster::{All, Cluster};
 use crate::conn::connector::Purpose;
 use crate::core::{Counters, Request, Store};
 use crate::error::Does;
-use crate::lease::calls::Mark;
+use crate::lease::calls::Reading;
 use crate::lease::record::Snapshot;
 use crate::{RedisConfig, SCHEME};
 
@@ -72,6 +72,7 @@ impl RedisBackend {
     /// The profile of every Redis backend.
     pub const PROFILE: Profile = Profile::new(SCHEME)
         .with_joint_renewal(leasehold_core::Declared::Yes)
+        .with_shared(leasehold_core::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),
             Duration::from_secs(366 * 24 * 3600),
@@ -195,6 +196,6 @@ impl RedisBackend {
         names: &[&LeaseName],
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
-        at!(self, op, slot, server => server.look(op, Purpose::Calls, names, Mark::No, server.give_up()))
+        at!(self, op, slot, server => server.look(op, Purpose::Calls, names, Reading::Holders, server.give_up()))
     }
 }

@@ -86,6 +86,8 @@ pub(crate) struct Store {
     shared: Arc<Link>,
     /// Whether neither a restart nor a failover forgets what was told.
     is_replicated: AtomicBool,
+    /// Whether the server refuses a script the keys that it has not declared, as some providers do.
+    pub(crate) needs_declared_keys: AtomicBool,
     /// Until when a lease that was granted or renewed here may last, on the boot clock in µs.
     holds_until: AtomicU64,
     /// When idle connections may be dropped again, in the same unit.
@@ -135,6 +137,7 @@ impl Store {
             calls: PerRuntime::default(),
             shared: Arc::default(),
             is_replicated: AtomicBool::new(false),
+            needs_declared_keys: AtomicBool::new(false),
             holds_until: AtomicU64::new(0),
             next_drop: AtomicU64::new(0),
             requests: AtomicU64::new(0),
@@ -170,6 +173,11 @@ impl Store {
 
     pub(crate) fn now(&self) -> BootTime {
         self.context.now()
+    }
+
+    /// Whether one script can reach all permits of a semaphore. In a cluster they are in different slots.
+    pub(crate) fn grants_permits(&self) -> bool {
+        !self.config.in_cluster() && !self.needs_declared_keys.load(Ordering::Relaxed)
     }
 
     /// When a call that begins now times out.

@@ -10,7 +10,7 @@
 use std::ops::Range;
 use std::sync::LazyLock;
 
-use leasehold_core::LeaseName;
+use leasehold_core::{LeaseName, Permits, Semaphore};
 
 /// How many slots a cluster has.
 pub(crate) const SLOTS: u16 = 16_384;
@@ -51,6 +51,8 @@ pub(crate) enum What {
     Note,
     /// The waiters in order; expires.
     Queue,
+    /// The readers that hold the lease together; expires with it.
+    Readers,
     /// The channel of releases.
     Channel,
     /// The highest token that a resource has seen.
@@ -66,6 +68,7 @@ impl What {
             What::Floor => 'f',
             What::Note => 'n',
             What::Queue => 'q',
+            What::Readers => 'r',
             What::Channel => 'c',
             What::Mark => 'h',
             What::Values => 'v',
@@ -132,10 +135,10 @@ impl Keys {
         format!("{}{{?{client}}}:c", self.prefix)
     }
 
-    /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with four keys and some arguments each.
+    /// How many of these names fit into one request of [`REQUEST_BYTES_MAX`], with five keys and some arguments each.
     pub(crate) fn names_per_request<'a>(&self, names: impl Iterator<Item = &'a LeaseName>) -> usize {
         let longest = names.map(|name| name.percent_encoded().len()).max().unwrap_or(0);
-        REQUEST_BYTES_MAX / (4 * (self.prefix.len() + longest + 16) + 160)
+        REQUEST_BYTES_MAX / (5 * (self.prefix.len() + longest + 16) + 160)
     }
 
     pub(crate) fn of(&self, name: &LeaseName) -> NameKeys {
@@ -146,6 +149,14 @@ impl Keys {
         text.push_str(&encoded);
         text.push_str("}:");
         NameKeys(text)
+    }
+
+    /// A request for permits as `permits.lua` reads it: its numbers, and what precedes the index in the permits' keys.
+    pub(crate) fn terms(&self, semaphore: &Semaphore, permits: Permits) -> String {
+        let Permits { count, capacity, usable, span, spared, .. } = permits;
+        let first = self.of(&semaphore.permit(0));
+        let prefix = first.prefix().strip_suffix("0}:").unwrap_or_default();
+        format!("{count} {capacity} {usable} {span} {spared} {prefix}")
     }
 
     /// A glob pattern of all keys of one kind whose names start with `prefix`.
@@ -198,8 +209,16 @@ mod tests {
         })
     }
 
-    const EVERY: [What; 7] =
-        [What::Lease, What::Floor, What::Note, What::Queue, What::Channel, What::Mark, What::Values];
+    const EVERY: [What; 8] = [
+        What::Lease,
+        What::Floor,
+        What::Note,
+        What::Queue,
+        What::Readers,
+        What::Channel,
+        What::Mark,
+        What::Values,
+    ];
 
     /// B80: whatever the name, its keys are in one slot.
     #[test]

@@ -19,6 +19,7 @@ mod keys;
 mod lease;
 mod listing;
 mod rights;
+mod tickets;
 mod wait;
 
 pub use crate::core::Counters;

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use redis::{Cmd, Value};
@@ -44,6 +45,9 @@ impl Store {
         if let Some(answer) =
             self.asked(wire, &run("EVAL", &script.text), "+eval", &mut missing, give_up).await?
         {
+            let last = answer.as_sequence().and_then(<[Value]>::last);
+            let is_strict = matches!(last, Some(Value::BulkString(line)) if line == b"UNDECLARED");
+            self.needs_declared_keys.store(is_strict, Ordering::Relaxed);
             missing.extend(failed_calls(answer));
         }
         self.asked(wire, &run("EVALSHA", &script.hash), "+evalsha", &mut missing, give_up).await?;

@@ -410,10 +410,11 @@ pub(crate) fn ring(wakeups: &Wakeups, message: &Msg) {
     let channel = message.get_channel_name();
     let text = std::str::from_utf8(message.get_payload_bytes()).unwrap_or_default();
     if !crate::keys::is_inbox(channel) {
-        wakeups.wake_ticket(channel, text);
-        wakeups.wake_ticket(channel.strip_suffix('c').unwrap_or_default(), text);
+        let ticket = crate::tickets::unmarked(text);
+        wakeups.wake_ticket(channel, &ticket);
+        wakeups.wake_ticket(channel.strip_suffix('c').unwrap_or_default(), &ticket);
     } else if let Some((ticket, prefix)) = text.split_at_checked(8) {
-        wakeups.wake_ticket(prefix, ticket);
+        wakeups.wake_ticket(prefix, &crate::tickets::unmarked(ticket));
     }
 }
 

@@ -7,13 +7,15 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, LeaseName, Profile,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
+    AcquireRequest, Attempt, BackendError, Facets, Inspection, LeaseBackend, LeaseName, LostCause, Mode,
+    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore, Waiter, async_trait,
 };
+use redis::Value;
 
 use crate::backend::{MOVES_MAX, RedisBackend, at};
 use crate::cluster::{Cluster, Pending};
 use crate::error::{Does, strange, timed_out};
+use crate::keys::What;
 use crate::lease::resharding::is_migrating;
 use crate::wait::{queue, waiter};
 
@@ -22,10 +24,35 @@ use crate::wait::{queue, waiter};
 const OTHERS_AWAITED: u32 = 9;
 
 impl RedisBackend {
-    /// Renews a lease whose slot is being migrated, on the node that has its key.
+    /// Rejects what this store does not offer.
+    fn refuse(&self, request: &AcquireRequest) -> Result<(), BackendError> {
+        let is_permits = matches!(request.mode, Mode::Permits(_)) && self.store.grants_permits();
+        if is_permits && Semaphore::of(&request.name).is_some() {
+            return Self::PROFILE.refuse_ttl(request.store_ttl).map_err(|e| e.with_name(&request.name));
+        }
+        Self::PROFILE.refuse(request)
+    }
+
+    /// Renews a lease whose slot is being migrated, on the node that has its key. A reader extends its place in the list first:
+    /// from then on, no other reader's release makes the record expire earlier.
     async fn renew_migrating(&self, slot: u16, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
-        let answer = at!(self, "renew", slot, server => server.renew_one(renewal));
-        answer.map_err(|e| e.with_name(&renewal.claim.name))
+        const OP: &str = "renew";
+        let mut answer = at!(self, OP, slot, server => server.renew_one(renewal, What::Lease, None))?;
+        if let Value::BulkString(group) = answer.clone() {
+            for what in [What::Readers, What::Lease] {
+                answer =
+                    at!(self, OP, slot, server => server.renew_one(renewal, what, Some(group.as_slice())))
+                        .map_err(BackendError::with_unknown_effect)?;
+                if answer != Value::Int(1) {
+                    break;
+                }
+            }
+        }
+        match answer {
+            Value::Int(1) => Ok(RenewAnswer::renewed(renewal)),
+            Value::Int(0) | Value::BulkString(_) => Ok(RenewAnswer::Lost(LostCause::ExpiredInStore)),
+            _ => Err(strange(OP, Does::Write)),
+        }
     }
 
     /// One script for each slot, all at once.
@@ -44,7 +71,9 @@ impl RedisBackend {
             let answers = renew_in(cluster, slot, &batch).await;
             let answers = batch.iter().zip(answers).map(|(renewal, answer)| async move {
                 match answer {
-                    Err(error) if is_migrating(&error) => Box::pin(self.renew_migrating(slot, renewal)).await,
+                    Err(error) if is_migrating(&error) => Box::pin(self.renew_migrating(slot, renewal))
+                        .await
+                        .map_err(|e| e.with_name(&renewal.claim.name)),
                     answer => answer,
                 }
             });
@@ -102,7 +131,7 @@ impl LeaseBackend for RedisBackend {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        Self::PROFILE.refuse(request)?;
+        self.refuse(request)?;
         // Also for the time that it takes to find the server.
         let (slot, began) = (self.slot(&request.name), self.store.now());
         let attempt = at!(self, "acquire", slot, server => server.attempt(request, began));
@@ -142,7 +171,7 @@ impl LeaseBackend for RedisBackend {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        Self::PROFILE.refuse(request)?;
+        self.refuse(request)?;
         waiter::start(self, request).await.map_err(|e| e.with_name(&request.name))
     }
 
@@ -154,6 +183,7 @@ impl LeaseBackend for RedisBackend {
         facets.movable = Some(self);
         facets.observe = Some(self);
         facets.convert = Some(self);
+        facets.grants_permits = self.store.grants_permits();
         // What a quorum asks of a node is one step of one server.
         if self.cluster.is_none() {
             facets.member = Some(self);

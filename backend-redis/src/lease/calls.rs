@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, Grant, HolderView,
-    LeaseName, LostCause, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenError,
+    LeaseName, LostCause, Mode, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore, Token, TokenError,
 };
 use redis::Value;
 
@@ -16,8 +16,8 @@ use crate::conn::server::not_after;
 use crate::core::{Request, Store};
 use crate::error::{Does, refused, strange, unconfirmed_answer};
 use crate::keys::What;
-use crate::lease::record::{self, KEPT, Note, Snapshot, TextRecord, millis};
-use crate::lease::scripts::{self, FLOOR_TTL};
+use crate::lease::record::{self, Note, Snapshot, TextRecord, floor_millis, millis};
+use crate::lease::scripts;
 
 /// Grants set the life of a floor anew every 10,000 s at most; those of leases that live longer than this always do,
 /// since the last one may have set it for a short lease.
@@ -26,18 +26,6 @@ const LONG_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 const DATINGS_MAX: usize = 2;
 /// Between two tries of a release during a failover.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(100);
-/// Longest `keep_for`: what is longer is for ever.
-const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
-
-/// How long a name stays taken after its release, for the scripts: `0` for not at all.
-pub(crate) fn keep_millis(keep_for: Duration) -> String {
-    if keep_for.is_zero() { "0".to_owned() } else { millis(keep_for.min(KEEP_MAX)) }
-}
-
-/// How long a floor lives whose lease may live for `ttl`: at its half, where it is renewed, it still outlives it.
-pub(crate) fn floor_millis(ttl: Duration) -> String {
-    millis(ttl.min(KEEP_MAX) * 2 + FLOOR_TTL)
-}
 
 impl Store {
     /// One attempt, and one more when it was refused as late by a clock that was not known well. Its time limit is
@@ -57,22 +45,13 @@ impl Store {
                 [Purpose::Attempt, Purpose::Renewals].map(|of| Box::pin(self.wire(OP, of, give_up)));
             futures_util::future::try_join(calls, renewals).await?;
         }
-        let keys = self.keys.of(&request.name);
-        let namespace_key = self.keys.namespace_in(self.keys.slot_of(&request.name));
         let acquired_ms = self.conn.clock.at(request.sent_at) / 1_000;
         let record = record::held(&request.owner, acquired_ms, &request.holder_info);
         for _ in 0..DATINGS_MAX {
             // On a slow link, connecting or loading the script may have used up the first date.
             let give_up = self.conn.pace.deadline(give_up).min(began + request.store_ttl);
-            let mut run =
-                Request::new(&scripts::ACQUIRE, 4, 9, 5 * request.name.as_str().len() + record.len() + 128);
-            run.arg(keys.key(What::Lease))
-                .arg(keys.key(What::Floor))
-                .arg(&namespace_key)
-                .arg(keys.key(What::Queue))
-                .arg(&record)
-                .arg(millis(request.store_ttl))
-                .arg(not_after(&self.conn.clock, give_up));
+            let mut run = self.begin_attempt(request, record.len());
+            run.arg(&record).arg(millis(request.store_ttl)).arg(not_after(&self.conn.clock, give_up));
             // What an ordinary grant does without: every argument costs the server time.
             let epoch = if request.unaided { 0 } else { self.epoch.load(Ordering::Relaxed) };
             let (has_floor, is_long) = (request.token_floor.is_some(), request.store_ttl > LONG_TTL);
@@ -90,7 +69,7 @@ impl Store {
             }
             let answer = self.run(OP, Does::Write, Purpose::Attempt, &run, give_up).await?;
             match Answer::read(OP, answer)? {
-                Answer::Granted { token, server_us, namespace } => {
+                Answer::Granted { token, server_us, namespace, permits } => {
                     self.holds_for(request.store_ttl);
                     // The ordinary answer is a token alone, and that may be ahead of the clock.
                     if !has_time || namespace.is_some() {
@@ -100,14 +79,9 @@ impl Store {
                     if let Some(namespace) = namespace.filter(|floor| floor.epoch() > 0) {
                         self.epoch.store(namespace.epoch() as u32, Ordering::Relaxed);
                     }
-                    return Ok(Attempt::Granted(Grant::of(request, token)));
+                    return Ok(Attempt::Granted(grant(request, token, &permits)));
                 }
-                Answer::Held { record, left, floor } => {
-                    return held(OP, &record, left, floor).map(Attempt::Held);
-                }
-                Answer::Queued { left } => {
-                    return Ok(Attempt::Held(Contention::new(None, Some(record::left(left)))));
-                }
+                Answer::Held(refusal) => return held(OP, request.mode, &refusal).map(Attempt::Held),
                 Answer::Late { server_us } => self.conn.clock.learn(server_us, self.now()),
                 Answer::Exhausted => return Err(exhausted(OP)),
                 Answer::Bad(what) => return Err(bad_floor(OP, what)),
@@ -138,14 +112,14 @@ impl Store {
         self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
         let mut run = Request::new(
             &scripts::RENEW,
-            1 + 2 * renewals.len(),
-            1 + 7 * renewals.len(),
+            1 + 3 * renewals.len(),
+            1 + 8 * renewals.len(),
             256 * renewals.len(),
         );
         run.arg(self.keys.namespace_in(renewals.first().map_or(0, |r| self.keys.slot_of(&r.claim.name))));
         for renewal in renewals {
             let keys = self.keys.of(&renewal.claim.name);
-            run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor));
+            run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor)).arg(keys.key(What::Readers));
         }
         for renewal in renewals {
             let token = |token: Option<Token>| token.map_or_else(String::new, record::digits);
@@ -173,6 +147,9 @@ impl Store {
                 b'g' => causes.next().unwrap_or(Ok(LostCause::ExpiredInStore)).map(RenewAnswer::Lost),
                 b'b' => Err(bad_floor(OP, "floor")),
                 b'x' => Err(exhausted(OP)),
+                b'u' if renewal.claim.mode == Mode::Shared => Err(unreadable_readers(OP)),
+                // No login becomes a reader without the rights to the list.
+                b'u' => Ok(RenewAnswer::Lost(LostCause::ExpiredInStore)),
                 _ => Err(strange(OP, Does::Write)),
             };
             answer.map_err(|e| e.with_name(&renewal.claim.name))
@@ -204,7 +181,7 @@ impl Store {
             return Vec::new();
         }
         let names: Vec<&LeaseName> = gone.iter().map(|claim| &claim.name).collect();
-        match self.look("renew", Purpose::Renewals, &names, Mark::No, give_up).await {
+        match self.look("renew", Purpose::Renewals, &names, Reading::Losses(gone), give_up).await {
             Ok((namespace, seen)) => gone
                 .iter()
                 .zip(seen)
@@ -241,27 +218,17 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Released, BackendError> {
         const OP: &str = "release";
-        let claim = &request.claim;
-        let keys = self.keys.of(&claim.name);
-        // The ordinary one has a script of its own: every argument costs the server time.
-        if request.keep_for.is_zero() {
-            let mut run = Request::new(&scripts::RELEASE, 1, 2, claim.name.as_str().len() + 96);
-            // Forgotten, the name stays taken until the grant's time is over.
-            run.is_forgettable = true;
-            run.arg(keys.key(What::Lease)).arg(record::unwanted(&claim.owner));
-            return match self.run(OP, Does::Write, Purpose::Release, &run, give_up).await? {
-                Value::Int(2) => Box::pin(self.not_released(claim, give_up)).await,
-                answer => released(OP, answer),
-            };
+        let mut is_reader = request.claim.mode == Mode::Shared;
+        // The mode is only a hint. A script answers 3 if the name is held in the other one.
+        for _ in 0..2 {
+            let run = self.release_script(request, is_reader);
+            match self.run(OP, Does::Write, Purpose::Release, &run, give_up).await? {
+                Value::Int(2) => break,
+                Value::Int(3) => is_reader = !is_reader,
+                answer => return released(OP, answer),
+            }
         }
-        let mut run = Request::new(&scripts::RELEASE_KEEPING, 2, 7, 4 * claim.name.as_str().len() + 160);
-        run.arg(keys.key(What::Lease))
-            .arg(keys.key(What::Floor))
-            .arg(record::held_by(&claim.owner))
-            .arg(keep_millis(request.keep_for))
-            .arg(KEPT)
-            .arg(floor_millis(request.keep_for));
-        released(OP, self.run(OP, Does::Write, Purpose::Release, &run, give_up).await?)
+        Box::pin(self.not_released(&request.claim, give_up)).await
     }
 
     /// Who has the name of a grant that was not there. That it was not is known: a look that fails changes the words
@@ -275,12 +242,13 @@ impl Store {
         if self.config.is_importing {
             return Ok(Released::NotHeld { by: None });
         }
-        let looked = self.look("release", Purpose::Release, &[&claim.name], Mark::No, give_up).await;
+        let looked =
+            self.look("release", Purpose::Release, &[&claim.name], Reading::Losses(&[claim]), give_up).await;
         let Some(seen) = looked.ok().and_then(|(_, mut seen)| seen.pop()) else {
             return Ok(Released::NotHeld { by: None });
         };
         Ok(match seen?.view() {
-            Some(by) => Released::NotHeld { by: Some(by) },
+            Some(by) => Released::NotHeld { by: Some(by).filter(|by| !has_outlasted(by, claim)) },
             None => Released::AlreadyReleased,
         })
     }
@@ -291,20 +259,22 @@ impl Store {
         op: &'static str,
         purpose: Purpose,
         names: &[&LeaseName],
-        mark: Mark,
+        reading: Reading<'_>,
         give_up: BootTime,
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let mut run =
-            Request::new(&scripts::LOOK, 1 + 4 * names.len(), 1 + 4 * names.len(), 256 * names.len());
+            Request::new(&scripts::LOOK, 1 + 5 * names.len(), 2 + 5 * names.len(), 320 * names.len());
         run.arg(self.keys.namespace_in(names.first().map_or(0, |name| self.keys.slot_of(name))));
         for name in names {
             let keys = self.keys.of(name);
             run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor)).arg(keys.key(What::Note));
-            run.arg(keys.key(What::Queue));
+            run.arg(keys.key(What::Queue)).arg(keys.key(What::Readers));
         }
-        // Still a read, because it changes no grant: a failover may forget the marks.
-        if mark == Mark::Yes {
-            run.arg("+");
+        match reading {
+            Reading::Holders => {}
+            // Still a read, because it changes no grant: a failover may forget the marks.
+            Reading::Watched => _ = run.arg("+"),
+            Reading::Losses(claims) => claims.iter().for_each(|claim| _ = run.arg(claim.owner.to_hex())),
         }
         let strange = || strange(op, Does::Read);
         let Value::Array(answer) = self.run(op, Does::Read, purpose, &run, give_up).await? else {
@@ -323,11 +293,14 @@ impl Store {
     }
 }
 
-/// Whether a look marks the grants that it finds, so that their releases notify.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mark {
-    Yes,
-    No,
+/// What a look is for.
+#[derive(Clone, Copy)]
+pub(crate) enum Reading<'a> {
+    Holders,
+    /// Also marks the grants that it finds, so that their releases notify.
+    Watched,
+    /// For each name the claim that has lost it. Reads its note, and at most one holder.
+    Losses(&'a [&'a Claim]),
 }
 
 /// What the acquire script answers.
@@ -336,16 +309,11 @@ enum Answer {
         token: Token,
         server_us: u64,
         namespace: Option<Token>,
+        /// The index and token of each.
+        permits: Vec<(u32, Token)>,
     },
-    Held {
-        record: Vec<u8>,
-        left: i64,
-        floor: Option<Token>,
-    },
-    /// The name is free, and an earlier waiter is next.
-    Queued {
-        left: i64,
-    },
+    /// What follows the word.
+    Held(Vec<Value>),
     Late {
         server_us: u64,
     },
@@ -360,7 +328,12 @@ impl Answer {
             // The ordinary grant: a token of the present clock.
             Value::BulkString(text) => {
                 let token = record::token(&text).ok_or_else(strange)?;
-                return Ok(Answer::Granted { token, server_us: token.native(), namespace: None });
+                return Ok(Answer::Granted {
+                    token,
+                    server_us: token.native(),
+                    namespace: None,
+                    permits: Vec::new(),
+                });
             }
             Value::Array(parts) => parts,
             _ => return Err(strange()),
@@ -370,19 +343,21 @@ impl Answer {
             _ => Err(strange()),
         };
         let time = |i: usize| record::number(text(i)?, 16).ok_or_else(strange);
+        let permit = |permit: &Value| match permit.as_sequence()? {
+            [Value::Int(index), Value::BulkString(token)] => {
+                Some((u32::try_from(*index).ok()?, record::token(token)?))
+            }
+            _ => None,
+        };
+        let permits = parts.get(4).and_then(Value::as_sequence).unwrap_or_default();
         Ok(match text(0)? {
             b"granted" => Answer::Granted {
                 token: record::token(text(1)?).ok_or_else(strange)?,
                 server_us: time(2)?,
                 namespace: record::token(text(3)?),
+                permits: permits.iter().map(permit).collect::<Option<_>>().ok_or_else(strange)?,
             },
-            b"held" => match &parts[1..] {
-                [Value::Int(left)] => Answer::Queued { left: *left },
-                [_, Value::Int(left), _] => {
-                    Answer::Held { record: text(1)?.to_vec(), left: *left, floor: record::token(text(3)?) }
-                }
-                _ => return Err(strange()),
-            },
+            b"held" => Answer::Held(parts[1..].to_vec()),
             b"late" => Answer::Late { server_us: time(1)? },
             b"exhausted" => Answer::Exhausted,
             b"bad" if text(1)? == b"namespace" => Answer::Bad("namespace"),
@@ -392,13 +367,43 @@ impl Answer {
     }
 }
 
-fn held(
-    op: &'static str,
-    record: &[u8],
-    left: i64,
-    floor: Option<Token>,
-) -> Result<Contention, BackendError> {
-    Ok(seen(op, record, left, floor, None)?.contention())
+/// The grant of `request`. One of permits is that of the first, with the claims of the others.
+fn grant(request: &AcquireRequest, token: Token, permits: &[(u32, Token)]) -> Grant {
+    let mut grant = Grant::of(request, token);
+    if let Some(((first, _), further)) = permits.split_first()
+        && let Some(semaphore) = Semaphore::of(&request.name)
+    {
+        grant.name = semaphore.permit(*first);
+        for (index, token) in further {
+            let mut claim = Claim::new(semaphore.permit(*index), request.owner, Some(*token));
+            claim.mode = request.mode;
+            grant.further.push(claim);
+        }
+    }
+    grant
+}
+
+fn held(op: &'static str, mode: Mode, refusal: &[Value]) -> Result<Contention, BackendError> {
+    let mut contention = Contention::default();
+    match refusal {
+        [] => contention.is_outdated = true,
+        // The name is free, and an earlier waiter is next.
+        [Value::Int(left)] => contention.remaining = Some(record::left(*left)),
+        [Value::BulkString(record), Value::Int(left), Value::BulkString(floor), queue @ ..] => {
+            if queue.is_empty() || !record.is_empty() {
+                contention = seen(op, record, *left, record::token(floor), None)?.contention();
+            }
+            if let [Value::Int(blocked), Value::Int(ahead)] = queue {
+                contention.remaining = Some(record::left(*blocked));
+                match mode {
+                    Mode::Shared => contention.is_behind_writer = true,
+                    _ => contention.largest_ahead = u32::try_from(*ahead).unwrap_or(u32::MAX),
+                }
+            }
+        }
+        _ => return Err(strange(op, Does::Write)),
+    }
+    Ok(contention)
 }
 
 fn seen(
@@ -417,7 +422,14 @@ fn seen(
         ));
     }
     let left = record::left(left);
-    Ok(Snapshot { record: Some(record), left, floor, note: note.and_then(Note::read), waiting: 0 })
+    Ok(Snapshot {
+        record: Some(record),
+        left,
+        floor,
+        note: note.and_then(Note::read),
+        waiting: 0,
+        readers: Vec::new(),
+    })
 }
 
 /// One name of the look script.
@@ -431,6 +443,7 @@ fn read_seen(op: &'static str, answer: Value) -> Result<Snapshot, BackendError> 
         Value::BulkString(floor),
         Value::BulkString(note),
         Value::Int(waiting),
+        Value::Array(readers),
     ] = &parts[..]
     else {
         return Err(strange());
@@ -440,11 +453,31 @@ fn read_seen(op: &'static str, answer: Value) -> Result<Snapshot, BackendError> 
         text => Some(record::token(text).ok_or_else(|| bad_floor(op, "floor"))?),
     };
     let waiting = waiting.unsigned_abs();
+    let reader = |reader: &Value| match reader.as_sequence()? {
+        [Value::BulkString(record), Value::Int(left)] => {
+            TextRecord::read(record).ok()?.view(floor, record::left(*left))
+        }
+        _ => None,
+    };
+    let mut readers: Vec<HolderView> = readers.iter().filter_map(reader).collect();
+    readers.sort_by_key(|reader| reader.acquired_unix_ms);
     match kind {
-        0 => Ok(Snapshot { record: None, left: Duration::ZERO, floor, note: Note::read(note), waiting }),
-        1 => Ok(Snapshot { waiting, ..seen(op, record, *left, floor, Some(note))? }),
+        0 => Ok(Snapshot {
+            record: None,
+            left: Duration::ZERO,
+            floor,
+            note: Note::read(note),
+            waiting,
+            readers,
+        }),
+        1 => Ok(Snapshot { waiting, readers, ..seen(op, record, *left, floor, Some(note))? }),
         _ => Err(corrupt(op, "it is of another type")),
     }
+}
+
+/// Whether `holder` read beside `claim`, and so has not taken the name from it.
+fn has_outlasted(holder: &HolderView, claim: &Claim) -> bool {
+    holder.is_shared && Some(holder.token) == claim.token
 }
 
 /// Why the grant of `claim` is gone, by what is there now.
@@ -453,7 +486,7 @@ fn cause(claim: &Claim, seen: &Snapshot, namespace: Option<Token>) -> Result<Los
         return Ok(LostCause::Revoked { by: note.by.clone(), reason: note.reason.clone() });
     }
     let by = seen.view().filter(|_| seen.record.as_ref().is_some_and(|r| r.owner != Some(claim.owner)));
-    if let Some(by) = by {
+    if let Some(by) = by.filter(|by| !has_outlasted(by, claim)) {
         return Ok(LostCause::taken(&by));
     }
     // The floor outlives the lease, or is folded into the namespace's: a store without it, or with an older one, is not the one that granted.
@@ -501,6 +534,11 @@ pub(crate) fn bad_floor(op: &'static str, what: &str) -> BackendError {
         "the {what} key holds no token: something altered it, and tokens that were granted before may be larger than any that is known. It was left as it is and nothing was granted. Delete it, and raise the epoch with `leasehold epoch raise`"
     );
     refused(op, ErrorKind::Corrupt, message)
+}
+
+fn unreadable_readers(op: &'static str) -> BackendError {
+    let message = "the list of this name's readers cannot be read: the user lacks +hget, or the key lh:NAMESPACE:{NAME}:r holds another type of value";
+    refused(op, ErrorKind::Other, message)
 }
 
 fn exhausted(op: &'static str) -> BackendError {

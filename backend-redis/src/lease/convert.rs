@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Grant, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Grant, Mode, async_trait};
 use redis::Value;
 
 use crate::backend::{RedisBackend, at};
@@ -10,8 +10,8 @@ use crate::conn::connector::Purpose;
 use crate::core::{Request, Store};
 use crate::error::{Does, strange};
 use crate::keys::What;
-use crate::lease::calls::{bad_floor, floor_millis};
-use crate::lease::record::{self, millis};
+use crate::lease::calls::bad_floor;
+use crate::lease::record::{self, floor_millis, millis};
 use crate::lease::scripts;
 
 const OP: &str = "convert";
@@ -32,13 +32,17 @@ impl Store {
         to: &AcquireRequest,
     ) -> Result<Option<Grant>, BackendError> {
         let keys = self.keys.of(&to.name);
-        let mut run = Request::new(&scripts::CONVERT, 2, 6, 512);
-        run.arg(keys.key(What::Lease))
-            .arg(keys.key(What::Floor))
-            .arg(record::held_by(&from.owner))
+        let is_reader = to.mode == Mode::Shared;
+        let mut run = Request::new(&scripts::CONVERT, 2 + usize::from(is_reader), 8, 512);
+        run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor));
+        if is_reader {
+            run.arg(keys.key(What::Readers));
+        }
+        run.arg(record::held_by(&from.owner))
             .arg(record::held(&to.owner, 0, &to.holder_info))
             .arg(millis(to.store_ttl))
-            .arg(floor_millis(to.store_ttl));
+            .arg(floor_millis(to.store_ttl))
+            .arg(to.owner.fingerprint());
         let give_up = self.now() + self.config.op_timeout.min(to.store_ttl);
         match self.run(OP, Does::Write, Purpose::Calls, &run, give_up).await? {
             Value::BulkString(token) => {

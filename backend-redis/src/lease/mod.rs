@@ -3,6 +3,7 @@
 mod backend;
 pub(crate) mod calls;
 mod convert;
+mod modes;
 #[cfg(leasehold_mutants)]
 pub(crate) mod planted;
 pub(crate) mod record;

@@ -14,7 +14,7 @@
 //! | 34 | `+` when the release has to notify a waiter; else a dash |
 //! | 35–54 | the token, or dashes: then the floor is the token |
 //! | 55–67 | the server's clock at the grant, in ms since 1970 |
-//! | 68– | holder information, as JSON |
+//! | 68– | holder information, as JSON; then a space if readers hold the record (`readers.lua`) |
 //!
 //! Whatever else stands there was written by something else, or by a newer version: a typed error, never a grant.
 
@@ -24,6 +24,8 @@ use leasehold_core::{Contention, HolderInfo, HolderView, Inspection, LeaseName, 
 use redis::Value;
 use serde::{Deserialize, Serialize};
 
+use crate::lease::scripts::FLOOR_TTL;
+
 /// A token that no token is below: no floor.
 pub(crate) const NO_FLOOR: &str = "00000000000000000000";
 /// The start of a record that nobody owns: format, kind, owner.
@@ -32,6 +34,8 @@ pub(crate) const KEPT: &str = "1K--------------------------------";
 const SEE_FLOOR: &str = "--------------------";
 /// Bytes before the holder information.
 const HEAD_BYTES: usize = 68;
+/// Longest `keep_for`: what is longer is for ever.
+const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
 
 /// The 20 digits of a token.
 pub(crate) fn digits(token: Token) -> String {
@@ -94,6 +98,7 @@ pub(crate) struct TextRecord {
     told: Option<Token>,
     acquired_ms: u64,
     info: HolderInfo,
+    is_shared: bool,
 }
 
 impl TextRecord {
@@ -122,7 +127,8 @@ impl TextRecord {
         };
         // For people only: garbage is nothing.
         let info = std::str::from_utf8(&text[HEAD_BYTES..]).map(HolderInfo::from_json).unwrap_or_default();
-        Ok(TextRecord { owner, told, acquired_ms: number(&head[55..], 13).unwrap_or(0), info })
+        let (acquired_ms, is_shared) = (number(&head[55..], 13).unwrap_or(0), text.ends_with(b" "));
+        Ok(TextRecord { owner, told, acquired_ms, info, is_shared })
     }
 
     /// The token of this grant, where `floor` is the name's.
@@ -136,6 +142,7 @@ impl TextRecord {
         view.info = self.info.clone();
         view.acquired_unix_ms = Some(self.acquired_ms).filter(|ms| *ms != 0);
         view.remaining = Some(left);
+        view.is_shared = self.is_shared;
         Some(view)
     }
 }
@@ -162,6 +169,8 @@ pub(crate) struct Snapshot {
     pub(crate) note: Option<(OwnerId, Note)>,
     /// The live entries of its queue.
     pub(crate) waiting: u64,
+    /// The live readers, if the look has listed them. The record is then the longest of them.
+    pub(crate) readers: Vec<HolderView>,
 }
 
 impl Snapshot {
@@ -184,7 +193,8 @@ impl Snapshot {
         inspection.waiting = Some(self.waiting);
         if let Some(record) = &self.record {
             inspection.free_in = Some(self.left);
-            inspection.holders.extend(self.view());
+            inspection.holders =
+                if self.readers.is_empty() { Vec::from_iter(self.view()) } else { self.readers.clone() };
             inspection.token_floor = inspection.token_floor.max(record.token(self.floor));
         }
         inspection
@@ -216,6 +226,16 @@ impl Note {
 pub(crate) fn millis(d: Duration) -> String {
     let ms = d.as_nanos().div_ceil(1_000_000);
     ms.max(1).to_string()
+}
+
+/// How long a name stays taken after its release, for the scripts: `0` for not at all.
+pub(crate) fn keep_millis(keep_for: Duration) -> String {
+    if keep_for.is_zero() { "0".to_owned() } else { millis(keep_for.min(KEEP_MAX)) }
+}
+
+/// How long a floor lives whose lease may live for `ttl`: at its half, where it is renewed, it still outlives it.
+pub(crate) fn floor_millis(ttl: Duration) -> String {
+    millis(ttl.min(KEEP_MAX) * 2 + FLOOR_TTL)
 }
 
 /// Whether this is the acquire script's answer that another owner has the name.

@@ -6,18 +6,18 @@
 //!
 //! The rule: a script goes to the target only after the source has answered `ASK` for each of its keys. Such a key
 //! never returns to the source, so the target then knows all there is. With some keys on the source and others not, the
-//! call is refused, and tried again for a moment. Renewals must not wait for that: they use a script of one key.
+//! call is refused, and tried again for a moment. Renewals must not wait for that: they use scripts of one key.
 
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use leasehold_core::{BackendError, BootTime, ErrorKind, RenewAnswer, Renewal};
+use leasehold_core::{BackendError, BootTime, ErrorKind, Renewal};
 use redis::Value;
 
 use crate::conn::connector::Purpose;
 use crate::conn::wire::Wire;
 use crate::core::{Request, Store, code};
-use crate::error::{Does, code_and_detail, native, refused, strange};
+use crate::error::{Does, code_and_detail, native, refused};
 use crate::keys::What;
 use crate::lease::record::{self, millis};
 use crate::lease::scripts;
@@ -60,8 +60,13 @@ impl Store {
         native(op, Does::Write, "", redis::make_extension_error("TRYAGAIN".to_owned(), detail))
     }
 
-    /// Renews one lease by its lease key alone.
-    pub(crate) async fn renew_one(self: &Arc<Self>, renewal: &Renewal) -> Result<RenewAnswer, BackendError> {
+    /// Renews in one key alone: the lease or its readers. `group` is the start of the record that readers hold.
+    pub(crate) async fn renew_one(
+        self: &Arc<Self>,
+        renewal: &Renewal,
+        what: What,
+        group: Option<&[u8]>,
+    ) -> Result<Value, BackendError> {
         const OP: &str = "renew";
         if renewal.token_floor.is_some() {
             let message = "the token of this name cannot be raised while its slot is being migrated";
@@ -69,14 +74,14 @@ impl Store {
         }
         let give_up = self.now() + self.config.op_timeout.min(renewal.store_ttl);
         self.holds_for(renewal.store_ttl);
-        let mut run = Request::new(&scripts::RENEW_ONE, 1, 3, 256);
-        run.arg(self.keys.of(&renewal.claim.name).key(What::Lease))
+        let script = if what == What::Readers { &scripts::RENEW_READER } else { &scripts::RENEW_ONE };
+        let mut run = Request::new(script, 1, 4, 256);
+        run.arg(self.keys.of(&renewal.claim.name).key(what))
             .arg(record::held_by(&renewal.claim.owner))
             .arg(millis(renewal.store_ttl));
-        match self.run(OP, Does::Write, Purpose::Renewals, &run, give_up).await? {
-            Value::Int(1) => Ok(RenewAnswer::renewed(renewal)),
-            Value::Int(0) => Ok(RenewAnswer::Lost(leasehold_core::LostCause::ExpiredInStore)),
-            _ => Err(strange(OP, Does::Write)),
+        if let Some(group) = group {
+            run.arg(group);
         }
+        self.run(OP, Does::Write, Purpose::Renewals, &run, give_up).await
     }
 }

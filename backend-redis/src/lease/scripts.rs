@@ -4,12 +4,18 @@
 use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
-use leasehold_core::{AcquireRequest, QueueEntry};
+use leasehold_core::{AcquireRequest, QueueEntry, ReaderList};
 
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
-/// functions cost the server time where they are made.
-const COMMON: &str = include_str!("lua/common.lua");
-const QUEUE: &str = include_str!("lua/queue.lua");
+/// functions cost the server time where they are made. Each precedes those that it includes.
+const INCLUDES: [(&str, &str); 6] = [
+    ("--include grant.lua\n", include_str!("lua/grant.lua")),
+    ("--include release.lua\n", include_str!("lua/release.lua")),
+    ("--include readers.lua\n", include_str!("lua/readers.lua")),
+    ("--include permits.lua\n", include_str!("lua/permits.lua")),
+    ("--include common.lua\n", include_str!("lua/common.lua")),
+    ("--include queue.lua\n", include_str!("lua/queue.lua")),
+];
 
 /// How long a floor outlives its lease, unless it is collected. While it is there, tokens rise even if the server's clock
 /// steps back by as much; when it is gone, the clock has passed it.
@@ -30,8 +36,8 @@ pub(crate) struct Script {
 
 impl Script {
     pub(crate) fn new(text: impl Into<String>) -> Self {
-        let text =
-            text.into().replace("--include common.lua\n", COMMON).replace("--include queue.lua\n", QUEUE);
+        let text = INCLUDES.iter().fold(text.into(), |text: String, (line, part)| text.replace(line, part));
+        let text = text.replace("${READERS_INFO}", &ReaderList::group_info().to_json());
         let text = text.replace("${ENTRY_TTL_MS}", &QueueEntry::TTL_MAX.as_millis().to_string());
         let text = text.replace("${FLOOR_TTL_MS}", &FLOOR_TTL.as_millis().to_string());
         let ahead = AcquireRequest::TOKEN_TIME_AHEAD_US.to_string();
@@ -60,10 +66,15 @@ macro_rules! scripts {
 
 scripts! {
     ACQUIRE = "acquire.lua";
+    ACQUIRE_READER = "acquire_reader.lua";
+    ACQUIRE_PERMITS = "acquire_permits.lua";
     RENEW = "renew.lua";
+    RENEW_READER = "renew_reader.lua";
     RENEW_ONE = "renew_one.lua";
     RELEASE = "release.lua";
     RELEASE_KEEPING = "release_keeping.lua";
+    RELEASE_READER = "release_reader.lua";
+    RELEASE_PERMIT = "release_permit.lua";
     CONVERT = "convert.lua";
     JOIN = "join.lua";
     LEAVE = "leave.lua";

@@ -16,7 +16,7 @@ use crate::conn::connector::Purpose;
 use crate::core::Store;
 use crate::error::{Does, strange};
 use crate::keys::What;
-use crate::lease::calls::Mark;
+use crate::lease::calls::Reading;
 use crate::wait::listener::Subscriber;
 
 const OP: &str = "inspect";
@@ -26,7 +26,7 @@ const NAMES_AT_ONCE: usize = 1_024;
 #[async_trait]
 impl Observe for RedisBackend {
     async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
-        self.inspect_all(names, Mark::No).await
+        self.inspect_all(names, Reading::Holders).await
     }
 
     async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
@@ -39,9 +39,13 @@ impl Observe for RedisBackend {
 
 impl RedisBackend {
     /// One script for each slot, all at once.
-    async fn inspect_all(&self, names: &[LeaseName], mark: Mark) -> Result<Vec<Inspection>, BackendError> {
+    async fn inspect_all(
+        &self,
+        names: &[LeaseName],
+        reading: Reading<'_>,
+    ) -> Result<Vec<Inspection>, BackendError> {
         let batches = self.batches(names, NAMES_AT_ONCE);
-        let looks: Vec<_> = batches.iter().map(|batch| self.inspect_batch(batch, mark)).collect();
+        let looks: Vec<_> = batches.iter().map(|batch| self.inspect_batch(batch, reading)).collect();
         let mut found = HashMap::with_capacity(names.len());
         for batch in join_all(looks).await {
             found.extend(batch?.into_iter().map(|seen| (seen.name.clone(), seen)));
@@ -50,10 +54,14 @@ impl RedisBackend {
         in_order.collect::<Option<_>>().ok_or_else(|| strange(OP, Does::Read))
     }
 
-    async fn inspect_batch(&self, names: &[&LeaseName], mark: Mark) -> Result<Vec<Inspection>, BackendError> {
+    async fn inspect_batch(
+        &self,
+        names: &[&LeaseName],
+        reading: Reading<'_>,
+    ) -> Result<Vec<Inspection>, BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
         let (namespace, seen) =
-            at!(self, OP, slot, server => server.look(OP, Purpose::Calls, names, mark, server.give_up()))?;
+            at!(self, OP, slot, server => server.look(OP, Purpose::Calls, names, reading, server.give_up()))?;
         names.iter().zip(seen).map(|(&name, seen)| Ok(seen?.inspection(name.clone(), namespace))).collect()
     }
 }
@@ -85,7 +93,7 @@ impl Watcher for RedisWatcher {
         }
         // The read shows the releases so far.
         self.subscription.notified().now_or_never();
-        self.backend.inspect_all(&self.names, Mark::Yes).await
+        self.backend.inspect_all(&self.names, Reading::Watched).await
     }
 
     async fn changed(&mut self) {

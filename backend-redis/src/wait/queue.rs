@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_backend_common::listen::{OP, Subscription};
-use leasehold_core::{BackendError, Claim, WaitQueue, async_trait, queue_ticket};
+use leasehold_core::{BackendError, Claim, Mode, Semaphore, WaitQueue, async_trait};
 use parking_lot::Mutex;
 use redis::Value;
 
@@ -19,6 +19,7 @@ use crate::error::{Does, strange};
 use crate::keys::What;
 use crate::lease::record::{self, millis};
 use crate::lease::scripts::{self, Script};
+use crate::tickets;
 use crate::wait::listener::Subscriber;
 
 /// The queue as one waiter uses it.
@@ -49,7 +50,12 @@ impl Queue {
 
     /// How long the name is blocked, and whether the waiter has to listen on its channel.
     async fn refresh(&self, claim: &Claim, ttl: Duration) -> Result<(Duration, bool), BackendError> {
-        match run(&self.backend, &scripts::JOIN, Purpose::Attempt, claim, ttl).await?.as_sequence() {
+        let store = &self.backend.store;
+        let mut args = vec![millis(ttl), store.client_id.clone()];
+        if let Mode::Permits(permits) = claim.mode {
+            args.extend(Semaphore::of(&claim.name).map(|semaphore| store.keys.terms(&semaphore, permits)));
+        }
+        match run(&self.backend, &scripts::JOIN, Purpose::Attempt, claim, &args).await?.as_sequence() {
             Some([Value::Int(left), Value::Int(needs_channel)]) => {
                 Ok((record::left(*left), *needs_channel == 1))
             }
@@ -90,9 +96,9 @@ impl WaitQueue for Queue {
     }
 }
 
-/// Removes the owner's entry.
+/// Removes the owner's entry, whichever mode it has.
 pub(crate) async fn leave(backend: &RedisBackend, claim: &Claim) -> Result<(), BackendError> {
-    run(backend, &scripts::LEAVE, Purpose::Release, claim, Duration::ZERO).await.map(drop)
+    run(backend, &scripts::LEAVE, Purpose::Release, claim, &tickets::all_of(&claim.owner)).await.map(drop)
 }
 
 async fn run(
@@ -100,15 +106,12 @@ async fn run(
     script: &'static Script,
     purpose: Purpose,
     claim: &Claim,
-    ttl: Duration,
+    args: &[String],
 ) -> Result<Value, BackendError> {
     let keys = backend.store.keys.of(&claim.name);
-    let mut run = Request::new(script, 2, 5, 2 * claim.name.as_str().len() + 80);
-    run.arg(keys.key(What::Lease))
-        .arg(keys.key(What::Queue))
-        .arg(queue_ticket(&claim.owner))
-        .arg(millis(ttl))
-        .arg(&backend.store.client_id);
+    let mut run = Request::new(script, 2, 7, 2 * claim.name.as_str().len() + 80);
+    run.arg(keys.key(What::Lease)).arg(keys.key(What::Queue)).arg(tickets::ticket(&claim.owner, claim.mode));
+    args.iter().for_each(|arg| _ = run.arg(arg));
     // As a read, because it changes no grant: a failover may forget it.
     at!(backend, OP, backend.slot(&claim.name), server => server.run(OP, Does::Read, purpose, &run, server.give_up()))
 }

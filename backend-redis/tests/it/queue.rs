@@ -6,8 +6,8 @@ use futures_util::future::{join_all, select};
 use leasehold_core::{
     AcquireRequest, Attempt, Contention, ForceRelease, LeaseAdmin as _, LeaseBackend, Waiter, queue_ticket,
 };
-use leasehold_redis::{RedisBackend, Secret};
-use leasehold_testkit::redis::{Connection, RedisOptions, RedisServer};
+use leasehold_redis::RedisBackend;
+use leasehold_testkit::redis::{Connection, RedisServer};
 use tokio::time::timeout;
 
 use crate::support::*;
@@ -16,21 +16,6 @@ const SOON: Duration = Duration::from_secs(20);
 /// Outlasts every test, so that only the queue ends a wait.
 const LONG: Duration = Duration::from_secs(600);
 const ENTRY_BYTES: usize = 22;
-
-/// With the documented ACL, and an append-only file.
-async fn least_privileged() -> Fixture {
-    let line = include_str!("../../../dev/setups/redis/users.acl");
-    let rights = line.split_once("resetkeys").expect("keys come first").1.trim();
-    let options = RedisOptions::new()
-        .password("admin")
-        .user("app", "pw", rights.replace("NAMESPACE", "default"))
-        .config("appendonly", "yes")
-        .config("auto-aof-rewrite-percentage", "0");
-    Fixture::with(options, |config| {
-        (config.user, config.password) = (Some("app".to_owned()), Some(Secret::new("pw")));
-    })
-    .await
-}
 
 async fn join(backend: &RedisBackend, ttl: Duration) -> (AcquireRequest, Box<dyn Waiter>) {
     let wanted = request("n", ttl);
@@ -42,7 +27,7 @@ async fn wait(waiter: &mut Box<dyn Waiter>) {
     waiter.wait(&Contention::new(None, Some(LONG))).await;
 }
 
-async fn is_notified(waiter: &mut Box<dyn Waiter>) -> bool {
+pub(crate) async fn is_notified(waiter: &mut Box<dyn Waiter>) -> bool {
     timeout(SOON, wait(waiter)).await.expect("its turn");
     waiter.lag().is_some()
 }
@@ -65,7 +50,7 @@ fn listeners(server: &RedisServer, channel: &str) -> i64 {
     server.must(["PUBSUB", "NUMSUB", channel]).items()[1].integer().expect("a number")
 }
 
-fn now_ms(server: &RedisServer) -> u64 {
+pub(crate) fn now_ms(server: &RedisServer) -> u64 {
     let time = server.must(["TIME"]);
     let part = |at: usize| time.items()[at].text().expect("a text").parse::<u64>().expect("a number");
     part(0) * 1_000 + part(1) / 1_000

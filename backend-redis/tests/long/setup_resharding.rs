@@ -75,6 +75,48 @@ async fn a_half_moved_slot_keeps_its_holder_and_grants_no_second() {
     }
 }
 
+/// The same with the record and the list of its readers.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+async fn a_half_moved_slot_keeps_its_readers() {
+    let cluster =
+        RedisCluster::start(&RedisOptions::new(), 3, NEVER_DOWN).expect("apt-get install redis-server");
+    let watchdog = Watchdog::start().expect("a watchdog");
+    let backend = connect(&cluster.nodes()[0], &watchdog).await;
+    for (text, order) in [("a", ['l', 'r']), ("b", ['r', 'l'])] {
+        let (mut readers, lease) = (Vec::new(), key(text, 'l'));
+        for ttl in [TTL * 4, TTL, TTL] {
+            readers.push(granted(&backend, &reading(text, ttl)).await);
+        }
+        let from = cluster.primary_of(&lease);
+        let to =
+            cluster.nodes()[..3].iter().find(|node| node.port() != from.port()).expect("another primary");
+        let id = |node: &RedisServer| node.must(["CLUSTER", "MYID"]).text().expect("an id");
+        let slot = from.must(["CLUSTER", "KEYSLOT", &lease]).integer().expect("a slot").to_string();
+        to.must(["CLUSTER", "SETSLOT", &slot, "IMPORTING", &id(from)]);
+        from.must(["CLUSTER", "SETSLOT", &slot, "MIGRATING", &id(to)]);
+        assert!(matches!(release(&backend, &readers[2]).await, Released::Released));
+        for what in order {
+            let (port, moved) = (to.port().to_string(), key(text, what));
+            assert!(matches!(renew(&backend, &readers[1]).await, RenewAnswer::Renewed { .. }), "{moved}");
+            if what == 'l' {
+                let left = from.must(["PTTL", &lease]).integer().expect("a number");
+                assert!(
+                    u128::from(left.unsigned_abs()) > TTL.as_millis(),
+                    "the longest reader has {left} ms"
+                );
+            }
+            from.must(["MIGRATE", "127.0.0.1", &port, &moved, "0", "5000"]);
+            assert!(matches!(renew(&backend, &readers[2]).await, RenewAnswer::Lost(_)), "{moved}");
+        }
+        for reader in &readers[..2] {
+            assert!(matches!(renew(&backend, reader).await, RenewAnswer::Renewed { .. }));
+            assert!(matches!(release(&backend, reader).await, Released::Released));
+        }
+        assert_eq!(to.must(["CLUSTER", "COUNTKEYSINSLOT", &slot]).integer(), Some(0));
+    }
+}
+
 /// As behind NAT: nothing listens at the announced IP address.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a set-up of its own: `cargo xtask test setups`"]

@@ -2,10 +2,11 @@
 #![allow(dead_code, unreachable_pub, missing_docs)] // each test binary uses a part of it
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 pub use leasehold_conformance::fixtures::*;
-use leasehold_core::Watchdog;
-use leasehold_redis::{Address, RedisBackend, RedisConfig};
+use leasehold_core::{AcquireRequest, Mode, Watchdog};
+use leasehold_redis::{Address, RedisBackend, RedisConfig, Secret};
 use leasehold_testkit::proxy::{Framing, Proxy};
 use leasehold_testkit::redis::{RedisOptions, RedisServer};
 
@@ -55,6 +56,28 @@ impl Fixture {
         keys.sort();
         keys
     }
+}
+
+/// With the documented ACL, and an append-only file.
+pub async fn least_privileged() -> Fixture {
+    let line = include_str!("../../../dev/setups/redis/users.acl");
+    let rights = line.split_once("resetkeys").expect("keys come first").1.trim();
+    let options = RedisOptions::new()
+        .password("admin")
+        .user("app", "pw", rights.replace("NAMESPACE", "default"))
+        .config("appendonly", "yes")
+        .config("auto-aof-rewrite-percentage", "0");
+    Fixture::with(options, |config| {
+        (config.user, config.password) = (Some("app".to_owned()), Some(Secret::new("pw")));
+    })
+    .await
+}
+
+/// A request to read a name.
+pub fn reading(text: &str, ttl: Duration) -> AcquireRequest {
+    let mut wanted = request(text, ttl);
+    wanted.mode = Mode::Shared;
+    wanted
 }
 
 pub fn config(addr: SocketAddr) -> RedisConfig {

@@ -1,7 +1,11 @@
 -- Ends a grant by its token, and leaves a note for the holder's next renewal.
--- KEYS: lease, floor, note.
+-- KEYS: lease, floor, note, readers.
 -- ARGV: token (20 digits), how long the name stays taken in ms (0: not at all), the start of a record
--- without an owner (34 bytes), floor's ttl in ms, note, shortest life of the note in ms.
+-- without an owner (34 bytes), floor's ttl in ms, note, shortest life of the note in ms, a space and the fingerprint of the only
+-- reader to end (empty for all); for a permit, the lease key of its semaphore's queue.
+--include queue.lua
+--include readers.lua
+
 local record = redis.call('GET', KEYS[1])
 if not record then
   return 0
@@ -17,11 +21,32 @@ if string.sub(token, 1, 1) == '-' then
   token = floor
 end
 if (kind ~= '1H' and kind ~= '1K') or token ~= ARGV[1] then
-  return {record, left, floor}
+  return {shown(KEYS[4], record), left, floor}
 end
-if kind == '1H' then
+local function leave_note(key, owner)
   local life = math.max(left, tonumber(ARGV[6]))
-  redis.call('SET', KEYS[3], string.sub(record, 3, 34) .. ARGV[5], 'PX', string.format('%.0f', life))
+  redis.call('SET', key, owner .. ARGV[5], 'PX', string.format('%.0f', life))
+end
+if is_shared(record) then
+  local readers, ended = all_readers(KEYS[4], record, now_ms(), '', {}), {}
+  for _, reader in ipairs(readers) do
+    if ARGV[7] == '' or string.sub(reader[3], 1, 9) == ARGV[7] then
+      ended[#ended + 1] = reader[1]
+      -- Each has its own note, whose key cannot be declared. It only tells the cause.
+      pcall(leave_note, KEYS[3] .. reader[1], reader[1])
+    end
+  end
+  if #ended < #readers then
+    for _, owner in ipairs(ended) do
+      local rest, pages = relist(KEYS[4], record, owner, 0, '', now_ms())
+      write_readers(KEYS[1], KEYS[4], rest, pages)
+      notify_first(KEYS[1], '')
+    end
+    return #ended > 0 and 1 or {shown(KEYS[4], record), left, floor}
+  end
+  redis.call('DEL', KEYS[4])
+elseif kind == '1H' then
+  leave_note(KEYS[3], string.sub(record, 3, 34))
 end
 if ARGV[2] == '0' then
   redis.call('DEL', KEYS[1])
@@ -32,6 +57,8 @@ else
     redis.call('PEXPIRE', KEYS[2], ARGV[4])
   end
 end
---include queue.lua
 notify_first(KEYS[1], '')
+if ARGV[8] then
+  notify_first(ARGV[8])
+end
 return 1

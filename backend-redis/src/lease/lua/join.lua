@@ -1,12 +1,12 @@
 -- Appends a waiter to the queue or extends its entry, and marks the lease so that its release notifies.
 -- KEYS: lease, queue.
--- ARGV: ticket, ttl of the entry in ms, the ID of the client's inbox.
+-- ARGV: ticket, ttl of the entry in ms, the ID of the client's inbox; for permits, the terms of the request.
 -- Answers how long the holder or an earlier waiter blocks the name in ms: 0 if it is this waiter's turn, -1 for ever.
 -- Then 1 if its turn may be announced on the name's channel only, because whoever precedes it may know no inboxes.
 --include queue.lua
 
 local function entry(ticket, left)
-  return ';' .. ticket .. string.format('%013.0f', now_ms + left)
+  return ';' .. ticket .. string.format('%013.0f', now_ms() + left)
 end
 
 -- Copies the heartbeats into the text, which is all that clients of 4ac1830 read, and drops the dead entries.
@@ -21,12 +21,8 @@ local function swept(queue)
   return table.concat(live)
 end
 
-local function position(queue)
-  return string.find(queue, ';' .. ARGV[1], 1, true)
-end
-
 local queue, longest = read_queue(KEYS[2]), 22 * 4096
-local at, is_changed = position(queue), false
+local at, is_changed = position(queue, ARGV[1]), false
 local has_heartbeat = not redis.pcall('SET', heartbeat(KEYS[2], ARGV[1]), ARGV[3], 'PX', ARGV[2]).err
 if not has_heartbeat then
   if at then
@@ -39,7 +35,7 @@ elseif at or #queue >= longest then
   if not left or ${ENTRY_TTL_MS} - left >= ARGV[2] / 6 then
     redis.pcall('SET', last_sweep, '', 'PX', '${ENTRY_TTL_MS}')
     queue, is_changed = swept(queue), true
-    at = position(queue)
+    at = position(queue, ARGV[1])
   end
 end
 if not at and #queue < longest then
@@ -49,15 +45,28 @@ if is_changed then
   write_queue(KEYS[2], queue)
 end
 
-local record = redis.call('GET', KEYS[1])
-if not record and at == 1 then
+local record, terms = redis.call('GET', KEYS[1]), ARGV[4]
+if not record and at == 1 and not terms then
   return {0, 0}
 end
-local needs_channel = at and not (has_heartbeat and at > 1 and heartbeat_left(KEYS[2], queue, at - 22)) and 1 or 0
-if not record then
-  return {entry_left(KEYS[2], queue, 1) or 0, needs_channel}
+-- Whoever holds a record of readers knows inboxes.
+local is_open = not record or string.sub(record, -1) == ' '
+local is_told = has_heartbeat and at and (at > 1 and heartbeat_left(KEYS[2], queue, at - 22) or at == 1 and is_open)
+local needs_channel = at and not is_told and 1 or 0
+if is_open and is_reader(ARGV[1]) then
+  local writer = first_writer(KEYS[2], queue)
+  return {writer and (not at or writer < at) and entry_left(KEYS[2], queue, writer) or 0, needs_channel}
 end
-if string.sub(record, 1, 2) == '1H' and string.sub(record, 35, 35) == '-' then
+if record and string.sub(record, 1, 2) == '1H' and string.sub(record, 35, 35) == '-' then
   redis.call('SET', KEYS[1], string.sub(record, 1, 34) .. '+' .. string.sub(record, 36), 'KEEPTTL')
 end
-return {redis.call('PTTL', KEYS[1]), needs_channel}
+if terms then
+--include permits.lua
+  if count > 1 then
+    redis.call('SET', beside(KEYS[2], 'a' .. ARGV[1]), count, 'PX', ARGV[2])
+  end
+  local room, _, _, _, first_left = survey()
+  local owed, _, least_left = waiters(KEYS[2], queue, at)
+  return {owed + spared + count > room and blocked_for(first_left, least_left) or 0, needs_channel}
+end
+return {record and redis.call('PTTL', KEYS[1]) or entry_left(KEYS[2], queue, 1) or 0, needs_channel}

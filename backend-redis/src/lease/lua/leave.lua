@@ -1,15 +1,25 @@
--- Removes a waiter from the queue. If the name is free, the next waiter is notified.
+-- Removes a waiter from the queue, and notifies those whose turn that may bring.
 -- KEYS: lease, queue.
--- ARGV: ticket.
+-- ARGV: its ticket, then those that it would have in other modes.
 --include queue.lua
 
-local queue = read_queue(KEYS[2])
-local at = string.find(queue, ';' .. ARGV[1], 1, true)
-if at then
-  write_queue(KEYS[2], string.sub(queue, 1, at - 1) .. string.sub(queue, at + 22))
-  if at == 1 and #queue > 22 and redis.call('PTTL', KEYS[1]) == -2 then
-    notify_first(KEYS[1])
+local queue, ticket, at = read_queue(KEYS[2]), ARGV[1], nil
+for _, candidate in ipairs(ARGV) do
+  at = position(queue, candidate)
+  if at then
+    ticket = candidate
+    break
   end
 end
-redis.pcall('DEL', heartbeat(KEYS[2], ARGV[1]))
+if at then
+  queue = read_queue(KEYS[2], without(queue, at))
+  write_queue(KEYS[2], queue)
+  local is_reader_next = is_reader(string.sub(queue, 2, 9))
+  if queue ~= '' and (at == 1 or (is_reader_next and not is_reader(ticket)) or string.find(ticket, '^%u')) then
+    if redis.call('PTTL', KEYS[1]) == -2 or (is_reader_next and redis.pcall('GETRANGE', KEYS[1], '-1', '-1') == ' ') then
+      notify_first(KEYS[1])
+    end
+  end
+end
+forget(KEYS[2], ticket)
 return 0

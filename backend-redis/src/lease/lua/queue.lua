@@ -1,16 +1,48 @@
 -- A queue is one text of 22 bytes per waiter: a semicolon, the ticket (8), the entry's expiry in ms since 1970 (13).
 -- A waiter also has a heartbeat: a key that it extends instead of rewriting the text, and that names its client's inbox.
 -- Clients of 4ac1830 have none. Heartbeats are in the queue's slot but not declared, so every call on them may fail.
-local queue_clock = redis.call('TIME')
-local now_ms = queue_clock[1] * 1000 + math.floor(queue_clock[2] / 1000)
+-- A ticket also shows the waiter's mode (tickets.rs): a reader's begins with g to v, and one for permits with a capital.
+local queue_ms
+local function now_ms()
+  if not queue_ms then
+    local time = redis.call('TIME')
+    queue_ms = time[1] * 1000 + math.floor(time[2] / 1000)
+  end
+  return queue_ms
+end
 
 -- An expiry too far ahead is garbage, or the clock was set back.
 local function plausible(left)
   return type(left) == 'number' and left > 0 and left <= ${ENTRY_TTL_MS} and left or nil
 end
 
+-- Another key of the same name.
+local function beside(key, what)
+  return string.sub(key, 1, -2) .. what
+end
+
 local function heartbeat(key, ticket)
-  return string.sub(key, 1, -2) .. 'w' .. ticket
+  return beside(key, 'w' .. ticket)
+end
+
+-- Removes the heartbeat, and the number of permits that a waiter for several needs.
+local function forget(key, ticket)
+  redis.pcall('DEL', heartbeat(key, ticket))
+  if string.find(ticket, '^%u%u') then
+    redis.pcall('DEL', beside(key, 'a' .. ticket))
+  end
+end
+
+local function is_reader(ticket)
+  return string.find(ticket, '^[g-v]')
+end
+
+local function position(queue, ticket)
+  return (string.find(queue, ';' .. ticket, 1, true))
+end
+
+local function without(queue, at)
+  return string.sub(queue, 1, at - 1) .. string.sub(queue, at + 22)
 end
 
 -- How long the entry at this position lives by its heartbeat, in ms.
@@ -20,7 +52,7 @@ end
 
 -- The same by the text, which may lag behind.
 local function written_left(queue, at)
-  return plausible((tonumber(string.sub(queue, at + 9, at + 21)) or 0) - now_ms)
+  return plausible((tonumber(string.sub(queue, at + 9, at + 21)) or 0) - now_ms())
 end
 
 local function entry_left(key, queue, at)
@@ -51,8 +83,42 @@ local function write_queue(key, queue)
   end
 end
 
+-- The position of the first live entry that is not a reader's.
+local function first_writer(key, queue)
+  local at = string.find(queue, ';[^g-v]')
+  while at and not is_live(key, queue, at) do
+    at = string.find(queue, ';[^g-v]', at + 22)
+  end
+  return at
+end
+
+-- Returns whether the waiter's client has an inbox.
+local function notify_inbox(key, ticket)
+  local client = redis.pcall('GET', heartbeat(key, ticket))
+  return type(client) == 'string'
+    and redis.pcall('PUBLISH', string.match(key, '^[^{]*') .. '{?' .. client .. '}:c', ticket .. beside(key, ''))
+end
+
+local function notify(key, ticket)
+  if not notify_inbox(key, ticket) then
+    redis.call('PUBLISH', beside(key, 'c'), ticket)
+  end
+end
+
+-- Notifies the readers from the position `from` up to the first writer. Returns whether there was one to notify.
+local function notify_readers(key, queue, from)
+  local has_notified = false
+  for at = from, (first_writer(key, queue) or #queue) - 1, 22 do
+    if is_live(key, queue, at) then
+      notify(key, string.sub(queue, at + 1, at + 8))
+      has_notified = true
+    end
+  end
+  return has_notified
+end
+
 -- Notifies the first waiter in its client's inbox, and publishes its ticket, or else `text`, on the name's channel. Clients
--- without a queue ignore the ticket, and an empty text wakes all who listen there.
+-- without a queue ignore the ticket, and an empty text wakes all who listen there. Readers that follow a reader are notified too.
 -- The queue's key is in the slot of the lease, and is not declared so that a release works while that slot is migrated.
 local function notify_first(lease, text)
   local prefix = string.sub(lease, 1, -2)
@@ -62,9 +128,12 @@ local function notify_first(lease, text)
     head = read_queue(key)
   end
   local ticket = string.sub(head, 2, 9)
-  local client = ticket ~= '' and redis.pcall('GET', heartbeat(key, ticket))
-  if type(client) == 'string' then
-    redis.pcall('PUBLISH', string.match(lease, '^[^{]*') .. '{?' .. client .. '}:c', ticket .. prefix)
+  if ticket ~= '' then
+    notify_inbox(key, ticket)
+  end
+  if is_reader(ticket) and notify_readers(key, read_queue(key), 23) then
+    -- Tells the first of them to arrive that it need not wake the others.
+    redis.pcall('SET', prefix .. 't', '', 'PX', '1000')
   end
   redis.call('PUBLISH', prefix .. 'c', text or ticket)
 end
