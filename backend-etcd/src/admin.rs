@@ -9,7 +9,8 @@ use etcd_client::{
 };
 use leasehold_core::migrate::moves_seal;
 use leasehold_core::{
-    BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
+    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
+    async_trait,
 };
 
 use crate::SCHEME;
@@ -127,7 +128,11 @@ impl Store {
                         left
                     }
                 };
-                listed.push(shown(name, &found, left));
+                let mut seen = shown(name, &found, left);
+                match self.show_readers(&mut seen, true).await {
+                    Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
+                    _ => listed.extend(seen.free_in.is_some().then_some(seen)),
+                }
             }
             match read.kvs().last() {
                 Some(last) if read.more() => {
@@ -169,6 +174,9 @@ impl Store {
                 Some(found) if found.token == request.token => found,
                 other => return Ok(not_ours(other)),
             };
+            if found.record.is_group() {
+                return self.readers(OP, &request.name, give_up).force(request).await;
+            }
             if !self.note(OP, request, &found, give_up).await? {
                 continue;
             }

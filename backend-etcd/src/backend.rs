@@ -17,9 +17,9 @@ use crate::{EtcdConfig, SCHEME};
 /// Leases on an etcd cluster. Clones share its connection.
 ///
 /// # Contract
-/// * An uncontended acquire and a release are one transaction each: one replicated write.
-/// * Waiters of all processes are served in arrival order; the end of a lease wakes one of them.
-/// * All names of one ttl share etcd leases; a renewal of all of them is a keep-alive and a read.
+/// * An uncontended acquire and a release are one transaction each: one replicated write, also for a reader.
+/// * Waiters of all processes are served in arrival order; the end of a lease wakes one of them, or a run of readers.
+/// * All exclusive grants of one ttl share etcd leases; a renewal of all of them is a keep-alive and a read.
 /// * A grant's deadline is counted from the lease's last acknowledged keep-alive.
 /// * A dropped future leaves at most one request in flight.
 #[derive(Clone, Debug)]
@@ -42,6 +42,7 @@ impl EtcdBackend {
             .with_batch_max(512)
             .with_wait(WaitMode::Notify)
             .with_durability(Durability::Replicated)
+            .with_shared(Declared::Yes)
             .with_joint_renewal(Declared::Yes)
             .with_keep_for(Declared::Yes);
         profile = profile.with_strict_queue();

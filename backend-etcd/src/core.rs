@@ -12,9 +12,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Compare, KeyValue, PutOptions, Txn, TxnOp};
+use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::Contended;
-use leasehold_core::{BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, OwnerId, Token};
+use leasehold_core::{BackendError, BootTime, HolderView, LeaseName, LostCause, OwnerId, Token};
 use parking_lot::Mutex;
 
 use crate::SCHEME;
@@ -67,6 +67,7 @@ struct Unclear {
 }
 
 /// A key and what stands in it.
+#[derive(Clone)]
 pub(crate) struct Found {
     pub(crate) record: KeyRecord,
     pub(crate) token: Token,
@@ -210,6 +211,14 @@ impl Found {
         is_same(key, self.modified, &self.value)
     }
 
+    /// What a write compares to find this grant, on whichever etcd lease.
+    pub(crate) fn is_same_grant(&self, key: &str) -> [Compare; 2] {
+        [
+            Compare::create_revision(key, CompareOp::Equal, self.created),
+            Compare::value(key, CompareOp::Equal, &*self.value),
+        ]
+    }
+
     /// The holder as others may see it.
     pub(crate) fn view(&self) -> Option<HolderView> {
         let mut view = self.record.view(self.token)?;
@@ -220,10 +229,6 @@ impl Found {
     /// How long the name stays taken at most unless somebody renews.
     pub(crate) fn ttl(&self) -> Duration {
         Duration::from_secs(self.record.ttl_s)
-    }
-
-    pub(crate) fn contention(&self) -> Contention {
-        Contention::new(self.view(), Some(self.ttl()))
     }
 }
 

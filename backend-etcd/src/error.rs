@@ -101,6 +101,12 @@ impl From<BackendError> for Failure {
     }
 }
 
+/// The store has gone back behind what was read of it, so the token of a grant may have been granted before.
+pub(crate) fn restored(op: &'static str) -> BackendError {
+    let message = "the store was restored from a backup during the call, so the grant was withdrawn. Retry";
+    ERRORS.refused(op, ErrorKind::Unavailable, message).with_unknown_effect()
+}
+
 /// What an error of the client means.
 pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) -> Failure {
     use etcd_client::Error;

@@ -3,8 +3,10 @@
 //! | key | what | lives |
 //! |---|---|---|
 //! | `PREFIX/lease/NAME` | the record of a grant | with its etcd lease |
-//! | `PREFIX/wait/NAME/CLIENT-N` | a place in the line of those who wait for a name | with its etcd lease |
+//! | `PREFIX/reader/NAME/N` | one of the readers that hold the record | with its etcd lease |
+//! | `PREFIX/wait/NAME/CLIENT-N` | a place in the line of those who wait for a name; `rCLIENT-N` for a reader | with its etcd lease |
 //! | `PREFIX/note/NAME` | who forced a release, and why | two minutes |
+//! | `PREFIX/gone/OWNER/note` | the same for one reader | two minutes |
 //! | `PREFIX/gone/OWNER` | an owner whose attempt may still be under way and is not wanted any more | two minutes |
 //! | `PREFIX/mark/NAME`, `PREFIX/value/NAME/KEY` | fencing mark and fenced values | for ever |
 //! | `PREFIX/meta` | epoch and base of the tokens | for ever |
@@ -13,7 +15,7 @@
 //! it does no harm when one name begins with another. In front of an owner, and of a fenced value's own key, the name is
 //! percent-encoded, and ends with a slash that the encoding never produces.
 
-use leasehold_core::{LeaseName, OwnerId};
+use leasehold_core::{LeaseName, Mode, OwnerId};
 
 /// Makes the keys below one prefix.
 #[derive(Clone, Debug)]
@@ -56,9 +58,24 @@ impl Keys {
         format!("{}/wait/{}/", self.prefix, name.percent_encoded())
     }
 
+    /// Where the places of readers begin. All others come before, since a tag is hexadecimal.
+    pub(crate) fn reader_places(&self, name: &LeaseName) -> String {
+        format!("{}r", self.places(name))
+    }
+
     /// What the keys of one client's places begin with. A number follows.
-    pub(crate) fn own_places(&self, name: &LeaseName, client: &OwnerId) -> String {
-        format!("{}{}-", self.places(name), tag(client))
+    pub(crate) fn own_places(&self, name: &LeaseName, client: &OwnerId, mode: Mode) -> String {
+        let start = if mode == Mode::Shared { self.reader_places(name) } else { self.places(name) };
+        format!("{start}{}-", tag(client))
+    }
+
+    /// What the keys of a name's readers begin with. A number follows.
+    pub(crate) fn readers(&self, name: &LeaseName) -> String {
+        format!("{}/reader/{}/", self.prefix, name.percent_encoded())
+    }
+
+    pub(crate) fn reader_note(&self, owner: &OwnerId) -> String {
+        format!("{}/note", self.gone(owner))
     }
 
     /// A key that is somebody's place in a line.
@@ -84,7 +101,7 @@ impl Keys {
         format!("{}{key}", self.values(name))
     }
 
-    /// A key of every kind, each the beginning of all others of its kind.
+    /// A key of every kind that exclusive grants need, each the beginning of all others of its kind.
     pub(crate) fn kinds(&self) -> Vec<String> {
         let kinds = ["lease/", "wait/", "note/", "gone/", "mark/", "value/", "meta"];
         kinds.iter().map(|kind| format!("{}/{kind}", self.prefix)).collect()
@@ -139,13 +156,13 @@ mod tests {
         let owner = OwnerId::random();
         let name = LeaseName::new("a/b").expect("legal");
         let keys = Keys::new("p");
-        for key in [keys.gone(&owner), keys.own_places(&name, &owner)] {
+        let place = keys.own_places(&name, &owner, Mode::Exclusive);
+        assert!(place < keys.reader_places(&name), "{place}");
+        for key in [&keys.gone(&owner), &place] {
             assert!(!key.contains(&owner.to_hex()[..9]), "{key}");
         }
-        assert!(keys.as_place(keys.own_places(&name, &owner).as_bytes()).is_some());
-        assert!(
-            !keys.own_places(&name, &owner).starts_with(&keys.places(&LeaseName::new("a").expect("legal")))
-        );
+        assert!(keys.as_place(place.as_bytes()).is_some());
+        assert!(!place.starts_with(&keys.places(&LeaseName::new("a").expect("legal"))));
         assert_eq!(keys.as_place(keys.lease(&name).as_bytes()), None);
         assert_ne!(Keys::new("p").gone(&owner), Keys::new("p").gone(&OwnerId::random()));
     }

@@ -60,6 +60,10 @@ impl Store {
             inspection.waiting = waiting.get(name).copied();
             Ok(inspection)
         };
-        Ok((names.iter().map(inspect).collect::<Result<_, _>>()?, revision))
+        let mut seen: Vec<Inspection> = names.iter().map(inspect).collect::<Result<_, _>>()?;
+        for seen in &mut seen {
+            self.show_readers(seen, false).await?;
+        }
+        Ok((seen, revision))
     }
 }

@@ -9,14 +9,15 @@ use std::time::Duration;
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::validate;
 use leasehold_core::{
-    AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Token,
+    AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Mode, Token,
 };
 
 use crate::SCHEME;
 use crate::core::{Store, TRIES_MAX};
-use crate::error::{ERRORS, Failure};
+use crate::error::{ERRORS, Failure, restored};
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{Fresh, Seat, seconds};
+use crate::lease::recent::REUSE_FOR;
 use crate::lease::record::KeyRecord;
 use crate::lease::table::Entry;
 use crate::lease::tokens::Known;
@@ -49,7 +50,11 @@ impl Store {
         let give_up = self.link.give_up(request.store_ttl);
         let asking = self.asking(request.owner);
         let mut may_come_again = false;
-        let answer = self.attempt(request, give_up, &mut may_come_again).await;
+        let answer = match request.mode {
+            // Boxed, so that it does not enlarge the future of an exclusive acquire.
+            Mode::Shared => Box::pin(self.attempt_shared(request, give_up, &mut may_come_again)).await,
+            _ => self.attempt(request, give_up, &mut may_come_again).await,
+        };
         let is_unknown = match &answer {
             Err(error) if error.effect() == Effect::Unknown => {
                 self.tokens.doubt();
@@ -95,12 +100,12 @@ impl Store {
             let place = self.places.of(owner, name, now);
             let place = place.as_ref();
             // A read is cheaper than an etcd lease that a refusal would waste.
-            let needs_lease = request.is_joint && self.recent.get(ttl_s, now).is_none();
+            let needs_lease = request.is_joint && self.recent.get(ttl_s, REUSE_FOR, now).is_none();
             if place.map_or_else(
                 || needs_lease || self.contended.is_met(name, now),
                 |place| place.position != Position::Front,
             ) {
-                let sight = self.sight(OP, name, place, give_up).await?;
+                let sight = self.sight(OP, name, place, request.mode, give_up).await?;
                 if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
                     return Ok(answer);
                 }
@@ -111,7 +116,7 @@ impl Store {
             }
             let (before, probe) = (self.tokens.seen(), self.tokens.key());
             let (carrier, mut anchor, ttl) = if request.is_joint {
-                let (lease, anchor) = self.joint_lease(OP, ttl_s, give_up).await?;
+                let (lease, anchor) = self.joint_lease(OP, ttl_s, REUSE_FOR, give_up).await?;
                 (Carrier::Own(lease), anchor, Duration::from_secs(ttl_s))
             } else {
                 let seat = self.pool.join(&self.link, OP, ttl_s, Fresh::Enough, probe, give_up).await?;
@@ -126,13 +131,8 @@ impl Store {
                 Tried::Granted(token, revision) => {
                     let before = before.max(known.revision.saturating_add(1));
                     if self.tokens.saw(revision, before).is_err() {
-                        // The store has gone back behind what was read of it: this token may have been granted before.
                         self.table.end_now(&request.owner, self.link.now());
-                        let message = "the store was restored from a backup during the call, so the grant was \
-                             withdrawn. Retry";
-                        return Err(ERRORS
-                            .refused(OP, ErrorKind::Unavailable, message)
-                            .with_unknown_effect());
+                        return Err(restored(OP));
                     }
                     let mut grant = Grant::of(request, token);
                     (grant.anchor, grant.ttl) = (anchor, ttl);
@@ -162,7 +162,7 @@ impl Store {
     }
 
     /// The answer to an attempt that something stands against; none when nothing does.
-    async fn refuse(
+    pub(crate) async fn refuse(
         self: &Arc<Self>,
         request: &AcquireRequest,
         place: Option<&Place>,
@@ -173,7 +173,14 @@ impl Store {
         match sight.between(owner, place, &self.keys.lease(name)) {
             Between::Nobody => Ok(None),
             Between::Own(token) => self.again(request, token, give_up).await,
-            Between::Others(contention, before) => {
+            Between::Others(mut contention, before) => {
+                if request.mode != Mode::Shared && sight.group().is_some() {
+                    let readers = self.readers(OP, name, give_up).look().await?;
+                    if readers.group().is_some() {
+                        (contention.holder, contention.remaining) =
+                            (readers.shown_holder(), readers.longest_ttl());
+                    }
+                }
                 self.contended.met(name, self.link.now());
                 self.places.set_position(owner, Position::After(before));
                 Ok(Some(Attempt::Held(contention)))
@@ -222,7 +229,11 @@ impl Store {
         let mut writes = vec![TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))];
         let lingers = place.is_some() && !request.is_joint && self.brief.has(&request.name, link.now());
         writes.extend(place.filter(|_| !lingers).map(|place| TxnOp::delete(place.key.as_str(), None)));
-        let txn = Txn::new().when(compares).and_then(writes).or_else(self.sights(&request.name, place));
+        let txn = Txn::new().when(compares).and_then(writes).or_else(self.sights(
+            &request.name,
+            place,
+            request.mode,
+        ));
         let answered = match link.write(OP, &key, txn, give_up).await {
             Ok(answered) => answered,
             Err(Failure::LeaseGone) => {

@@ -1,4 +1,4 @@
-//! Turns an exclusive grant into a [joint](super::joint) one.
+//! Turns an exclusive grant into a [reader's](super::readers), or a [joint](super::joint) one.
 //!
 //! One compare-and-swap writes the new owner and moves the key off the shared etcd lease. The key keeps its creation
 //! revision, and so its token. Every write for the old owner compares the old record, so none can follow.
@@ -6,14 +6,15 @@
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, PutOptions, TxnOp};
-use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Effect, Grant, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Effect, Grant, Mode, async_trait};
 
 use crate::backend::EtcdBackend;
 use crate::core::{Store, TRIES_MAX};
 use crate::error::ERRORS;
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{grant, seconds};
-use crate::lease::record::KeyRecord;
+use crate::lease::readers::key::ReaderRecord;
+use crate::lease::record::{KeyRecord, Meta};
 use crate::lease::release::Ended;
 
 const OP: &str = "convert";
@@ -55,6 +56,16 @@ impl Store {
                 return renewed.map(Some).map_err(BackendError::with_unknown_effect);
             }
             let anchor = self.link.now();
+            if to.mode == Mode::Shared && found.record.is_group() {
+                // The same, for a reader.
+                let token = self.readers(OP, &to.name, give_up).prolong(&[to.owner], ttl_s).await;
+                let token = token.map_err(BackendError::with_unknown_effect)?.remove(&to.owner);
+                return Ok(token.map(|token| Adopted::Kept {
+                    token,
+                    anchor,
+                    ttl: Duration::from_secs(ttl_s),
+                }));
+            }
             // Other names can keep the key of an expired grant alive until the sweeper deletes it.
             let held = self.table.held(&from.owner, &from.name);
             if found.record.owner != Some(from.owner)
@@ -65,10 +76,21 @@ impl Store {
             let (lease, _) = grant(&self.link, OP, ttl_s, give_up).await?;
             let mut compares = found.is_same(&key);
             compares.push(Compare::create_revision(self.keys.gone(&to.owner), CompareOp::Equal, 0));
-            let record =
-                KeyRecord { owner: Some(to.owner), ttl_s, info: to.holder_info.clone(), ..found.record };
-            let put = TxnOp::put(key.as_str(), record.to_text(), Some(PutOptions::new().with_lease(lease)));
-            match self.replace(OP, &key, compares, [put], give_up).await? {
+            let KeyRecord { epoch, base, acquired_ms, .. } = found.record;
+            let (record, mut writes) = if to.mode == Mode::Shared {
+                let reader =
+                    ReaderRecord::new(to, 0, acquired_ms).put_alone(&self.keys.readers(&to.name), lease);
+                (KeyRecord::of_group(&to.owner, Meta { epoch, base }, ttl_s, acquired_ms), reader)
+            } else {
+                let info = to.holder_info.clone();
+                (KeyRecord { owner: Some(to.owner), ttl_s, info, ..found.record }, Vec::new())
+            };
+            writes.push(TxnOp::put(
+                key.as_str(),
+                record.to_text(),
+                Some(PutOptions::new().with_lease(lease)),
+            ));
+            match self.replace(OP, &key, compares, writes, give_up).await? {
                 Ended::Done => {
                     return Ok(Some(Adopted::Kept {
                         token: found.token,

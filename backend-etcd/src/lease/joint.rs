@@ -1,4 +1,4 @@
-//! Grants that several clients renew, as the readers of a shared lock do.
+//! Grants that several clients renew, as the readers of earlier releases do.
 //!
 //! Such a key is never on an etcd lease that is kept alive and never in the table, so no client's sweeper or janitor deletes it. Each
 //! renewal reads the key, creates a new etcd lease, and moves the key there unless it was written meanwhile. Each lease is
@@ -20,15 +20,16 @@ use crate::lease::release::Ended;
 const RACES_MAX: usize = 2;
 
 impl Store {
-    /// The etcd lease for a new joint grant, and its anchor.
+    /// The etcd lease for a new joint grant or group, and its anchor, which is at most `reuse_for` old.
     pub(crate) async fn joint_lease(
         &self,
         op: &'static str,
         ttl_s: u64,
+        reuse_for: Duration,
         give_up: BootTime,
     ) -> Result<(i64, BootTime), BackendError> {
         let anchor = self.link.now();
-        if let Some(recent) = self.recent.get(ttl_s, anchor) {
+        if let Some(recent) = self.recent.get(ttl_s, reuse_for, anchor) {
             return Ok(recent);
         }
         let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::LeaseTimeToLiveOptions;
-use leasehold_core::{BackendError, BootTime, Inspection, LeaseName};
+use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, Mode};
 
 use crate::core::{Found, Store};
 use crate::error::{Does, Failure};
@@ -15,7 +15,7 @@ impl Store {
         const OP: &str = "inspect";
         self.link.refuse_closed(OP)?;
         let give_up = self.link.give_up(Duration::MAX);
-        let sight = self.sight(OP, name, None, give_up).await?;
+        let sight = self.sight(OP, name, None, Mode::Exclusive, give_up).await?;
         let mut inspection = match sight.holder {
             Some(found) => {
                 let left = self.left(OP, found.lease, give_up).await?;
@@ -24,6 +24,7 @@ impl Store {
             None => Inspection::free(name.clone()),
         };
         inspection.waiting = Some(sight.waiting);
+        self.show_readers(&mut inspection, true).await?;
         Ok(inspection)
     }
 

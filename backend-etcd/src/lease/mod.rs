@@ -9,6 +9,7 @@ pub(crate) mod janitor;
 pub(crate) mod joint;
 pub(crate) mod look;
 pub(crate) mod proxy;
+pub(crate) mod readers;
 pub(crate) mod recent;
 pub(crate) mod record;
 pub(crate) mod release;

@@ -1,4 +1,4 @@
-//! The etcd lease that new joint grants share for a moment.
+//! The etcd lease that new joint grants and new groups of readers share for a moment.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use leasehold_core::BootTime;
 use parking_lot::Mutex;
 
 /// How long new joint grants reuse an etcd lease. Their deadlines are earlier by up to as much.
-const REUSE_FOR: Duration = Duration::from_millis(100);
+pub(crate) const REUSE_FOR: Duration = Duration::from_millis(100);
 
-/// The last etcd lease that was created for a joint acquire, with its TTL and anchor. Nobody renews or revokes it, so
+/// The last etcd lease that was created for such an acquire, with its TTL and anchor. Nobody renews or revokes it, so
 /// sharing it ties no grant to another. A renewal must not use it: it may be older than the key's present lease.
 #[derive(Debug, Default)]
 pub(crate) struct RecentLease(Mutex<Option<(i64, u64, BootTime)>>);
 
 impl RecentLease {
-    pub(crate) fn get(&self, ttl_s: u64, now: BootTime) -> Option<(i64, BootTime)> {
+    pub(crate) fn get(&self, ttl_s: u64, reuse_for: Duration, now: BootTime) -> Option<(i64, BootTime)> {
         let (lease, ttl, anchor) = (*self.0.lock())?;
-        (ttl == ttl_s && now < anchor + REUSE_FOR).then_some((lease, anchor))
+        (ttl == ttl_s && now < anchor + reuse_for).then_some((lease, anchor))
     }
 
     pub(crate) fn keep(&self, lease: i64, ttl_s: u64, anchor: BootTime) {

@@ -3,12 +3,17 @@
 use etcd_client::{Compare, CompareOp};
 pub(crate) use leasehold_backend_common::records::{HEADROOM, Meta, Note, digits, undigits};
 use leasehold_backend_common::records::{fields, numbers};
-use leasehold_core::{BackendError, ErrorKind, HolderInfo, HolderView, OwnerId, Token, TokenError};
+use leasehold_core::{
+    BackendError, ErrorKind, HolderInfo, HolderView, OwnerId, ReaderList, Token, TokenError,
+};
 
 use crate::error::ERRORS;
+use crate::keys::end_of;
 
 /// The first lines tell what it is, and its version.
 const LEASE: &str = "leasehold-etcd lease 1";
+/// Marks the record of a [group](crate::lease::readers). Its value is the owner's fingerprint, so a copy marks nothing.
+const GROUP_KEY: &str = "leasehold.reader-keys";
 
 /// The record of a grant. Its token is not in it: the native part is `base` plus the revision that made the key,
 /// which nobody knows before.
@@ -26,6 +31,20 @@ pub(crate) struct KeyRecord {
 }
 
 impl KeyRecord {
+    /// The record of the group that the reader `founder` starts.
+    pub(crate) fn of_group(founder: &OwnerId, meta: Meta, ttl_s: u64, acquired_ms: u64) -> Self {
+        let owner = group_owner(founder);
+        let info = HolderInfo::new(ReaderList::group_info().label(), [(GROUP_KEY, owner.fingerprint())]);
+        let (Meta { epoch, base }, info) = (meta, info.unwrap_or_default());
+        KeyRecord { owner: Some(owner), epoch, base, ttl_s, acquired_ms, info }
+    }
+
+    /// Whether readers with keys of their own hold it.
+    pub(crate) fn is_group(&self) -> bool {
+        let is_own = |mark: &str| self.owner.is_some_and(|owner| owner.fingerprint() == mark);
+        self.info.meta().any(|(key, mark)| key == GROUP_KEY && is_own(mark))
+    }
+
     pub(crate) fn to_text(&self) -> String {
         let owner = self.owner.map_or_else(|| "-".to_owned(), |owner| owner.to_hex());
         let KeyRecord { epoch, base, ttl_s, acquired_ms, info, .. } = self;
@@ -52,9 +71,24 @@ impl KeyRecord {
     pub(crate) fn view(&self, token: Token) -> Option<HolderView> {
         let mut view = HolderView::new(&self.owner?, token);
         view.info = self.info.clone();
-        view.acquired_unix_ms = Some(self.acquired_ms);
+        (view.acquired_unix_ms, view.is_shared) = (Some(self.acquired_ms), self.is_group());
         Some(view)
     }
+}
+
+/// It follows from the first reader's ID, so that a lone reader can release without a read.
+fn group_owner(founder: &OwnerId) -> OwnerId {
+    OwnerId::from_bytes(founder.as_bytes().map(|byte| !byte))
+}
+
+/// That a key holds the record of a group that `founder` has started.
+pub(crate) fn is_group_of(key: &str, founder: &OwnerId) -> [Compare; 2] {
+    begins_with(key, &format!("{LEASE}\n{}\n", group_owner(founder).to_hex()))
+}
+
+/// That a key exists, and its value begins with `start`.
+pub(crate) fn begins_with(key: &str, start: &str) -> [Compare; 2] {
+    [Compare::value(key, CompareOp::Greater, start), Compare::value(key, CompareOp::Less, end_of(start))]
 }
 
 /// The key of the tokens holds what leasehold did not write. Other words than [`corrupt`]: the epoch goes with it.

@@ -14,14 +14,14 @@ use std::time::Duration;
 
 use etcd_client::{PutOptions, Txn, TxnOp, TxnOpResponse};
 use leasehold_core::{
-    BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo, LeaseName, OwnerId, ReleaseRequest,
+    BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo, LeaseName, Mode, OwnerId, ReleaseRequest,
     Released,
 };
 
 use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{ERRORS, OrError, is_full};
 use crate::lease::chunk::{grant, revoke, seconds};
-use crate::lease::record::is_same;
+use crate::lease::record::{KeyRecord, is_same};
 use crate::wait::line::removal;
 
 /// Longest `keep_for`: what is longer is for ever.
@@ -95,6 +95,12 @@ impl Store {
         let key = self.keys.lease(&claim.name);
         // What we wrote last needs no look.
         let held = self.table.held(&claim.owner, &claim.name);
+        if held.is_none()
+            && claim.mode == Mode::Shared
+            && let Some(released) = Box::pin(self.readers(OP, &claim.name, give_up).release(request)).await?
+        {
+            return Ok(released);
+        }
         let had_expired = held.as_ref().is_some_and(|held| held.expires <= self.link.now());
         let mut compares = held.map(|held| is_same(&key, held.modified, &held.value));
         for _ in 0..TRIES_MAX {
@@ -103,6 +109,11 @@ impl Store {
                     self.delete_with_place(claim, compares, give_up).await?
                 }
                 _ => match self.read(OP, &claim.name, give_up).await? {
+                    Some(found) if found.record.is_group() => {
+                        let released =
+                            Box::pin(self.readers(OP, &claim.name, give_up).release(request)).await?;
+                        return Ok(released.unwrap_or(Released::AlreadyReleased));
+                    }
                     Some(found) if found.record.owner != Some(claim.owner) => {
                         return Ok(not_ours(Some(found)));
                     }
@@ -174,7 +185,7 @@ impl Store {
         &self,
         op: &'static str,
         name: &LeaseName,
-        mut found: Found,
+        found: Found,
         keep_for: Duration,
         give_up: BootTime,
     ) -> Result<Ended, BackendError> {
@@ -184,10 +195,7 @@ impl Store {
         if leasehold_core::mutant!(EtcdKeptIsFreed) {
             return self.delete(op, name, compares, None, give_up).await;
         }
-        let ttl_s = seconds(keep_for.min(KEEP_MAX));
-        let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
-        (found.record.owner, found.record.info, found.record.ttl_s) = (None, HolderInfo::default(), ttl_s);
-        let put = TxnOp::put(key.as_str(), found.record.to_text(), Some(PutOptions::new().with_lease(lease)));
+        let (lease, put) = self.keeping(op, &key, found.record, keep_for, give_up).await?;
         match self.replace(op, &key, compares, [put], give_up).await? {
             // An earlier copy of the same request.
             Ended::Unclear(Some(found)) if found.lease == lease => Ok(Ended::Done),
@@ -198,6 +206,21 @@ impl Store {
                 Ok(ended)
             }
         }
+    }
+
+    /// A new etcd lease, and the write that puts `record` on it without an owner.
+    pub(crate) async fn keeping(
+        &self,
+        op: &'static str,
+        key: &str,
+        record: KeyRecord,
+        keep_for: Duration,
+        give_up: BootTime,
+    ) -> Result<(i64, TxnOp), BackendError> {
+        let ttl_s = seconds(keep_for.min(KEEP_MAX));
+        let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+        let record = KeyRecord { owner: None, info: HolderInfo::default(), ttl_s, ..record };
+        Ok((lease, TxnOp::put(key, record.to_text(), Some(PutOptions::new().with_lease(lease)))))
     }
 
     /// Changes a key, or reads what stands there instead.

@@ -20,11 +20,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use etcd_client::{TxnOp, TxnOpResponse};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, join3};
 use leasehold_backend_common::renewals::{Answer, in_order};
-use leasehold_core::{BackendError, BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
+use leasehold_core::{BackendError, BootTime, ErrorKind, LeaseName, LostCause, Mode, RenewAnswer, Renewal};
 
 use crate::SCHEME;
 use crate::core::Store;
@@ -44,11 +45,15 @@ impl Store {
         let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
         let give_up = self.link.give_up(shortest);
         let mut shared: BTreeMap<i64, Vec<(usize, Held)>> = BTreeMap::new();
+        let mut readers: BTreeMap<(&LeaseName, u64), Vec<usize>> = BTreeMap::new();
         let mut single = Vec::new();
         for (at, renewal) in renewals.iter().enumerate() {
             match self.table.held(&renewal.claim.owner, &renewal.claim.name) {
                 Some(held) if held.chunk.ttl_s == seconds(renewal.store_ttl) => {
                     shared.entry(held.chunk.id).or_default().push((at, held));
+                }
+                None if renewal.claim.mode == Mode::Shared => {
+                    readers.entry((&renewal.claim.name, seconds(renewal.store_ttl))).or_default().push(at);
                 }
                 _ => single.push(at),
             }
@@ -56,8 +61,34 @@ impl Store {
         let chunks = shared.into_values().map(|held| self.renew_chunk(renewals, held, give_up));
         let singles =
             single.into_iter().map(|at| async move { (at, self.renew_one(&renewals[at], give_up).await) });
-        let (chunks, singles) = futures_util::future::join(join_all(chunks), join_all(singles)).await;
-        in_order(SCHEME, renewals, chunks.into_iter().flatten().chain(singles).collect())
+        let groups: Vec<_> =
+            readers.into_values().map(|same| self.renew_readers(renewals, same, give_up)).collect();
+        let (chunks, groups, singles) = join3(join_all(chunks), join_all(groups), join_all(singles)).await;
+        in_order(SCHEME, renewals, chunks.into_iter().chain(groups).flatten().chain(singles).collect())
+    }
+
+    /// The renewals of readers with the `same` name and TTL.
+    async fn renew_readers(
+        self: &Arc<Self>,
+        renewals: &[Renewal],
+        same: Vec<usize>,
+        give_up: BootTime,
+    ) -> Vec<(usize, Answer)> {
+        let Some(first) = same.first().map(|at| &renewals[*at]) else { return Vec::new() };
+        let (anchor, ttl_s) = (self.link.now(), seconds(first.store_ttl));
+        let owners: Vec<_> = same.iter().map(|at| renewals[*at].claim.owner).collect();
+        let kept = &self.readers(OP, &first.claim.name, give_up).prolong(&owners, ttl_s).await;
+        let answers = same.into_iter().map(|at| async move {
+            let answer = match kept {
+                Ok(kept) if kept.contains_key(&renewals[at].claim.owner) => {
+                    Ok(RenewAnswer::Renewed { anchor, ttl: Duration::from_secs(ttl_s), revoke: None })
+                }
+                Ok(_) => self.renew_one(&renewals[at], give_up).await,
+                Err(error) => Err(unsettled(error.clone())),
+            };
+            (at, answer)
+        });
+        join_all(answers).await
     }
 
     /// All renewals whose names are on one lease.
@@ -164,13 +195,20 @@ impl Store {
 
     /// One renewal by itself.
     async fn renew_one(self: &Arc<Self>, renewal: &Renewal, give_up: BootTime) -> Answer {
-        let claim = &renewal.claim;
-        if self.table.held(&claim.owner, &claim.name).is_some_and(|held| held.is_ending) {
+        let (claim, ttl_s) = (&renewal.claim, seconds(renewal.store_ttl));
+        let is_ending = self.table.held(&claim.owner, &claim.name).map(|held| held.is_ending);
+        if is_ending == Some(true) {
             return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
         }
         let adopted = match renewal.is_joint {
             true => self.renew_joint(OP, claim, give_up).await,
-            false => self.adopt(OP, claim, seconds(renewal.store_ttl), give_up).await,
+            false => match self.adopt(OP, claim, ttl_s, give_up).await {
+                // No exclusive grant of this process, so perhaps a reader, whatever the claim's mode says.
+                Ok(Adopted::Lost(cause)) if is_ending.is_none() => {
+                    Box::pin(self.readers(OP, &claim.name, give_up).renew(claim, ttl_s, cause)).await
+                }
+                adopted => adopted,
+            },
         };
         match adopted {
             Ok(Adopted::Kept { anchor, ttl, .. }) => Ok(RenewAnswer::Renewed { anchor, ttl, revoke: None }),

@@ -10,6 +10,8 @@
 //! 4. A place lives while its waiter keeps its lease alive ([`Store::keep_place`]). From a lease that is left to run out it
 //!    moves to another one: its revision stays, and so does its turn. Who has lost it is told so by an error, never granted
 //!    by it, and stands at the end of the line again.
+//! 5. A reader's place has a key that says so. A reader looks only at the other places, so a run of readers waits for the same
+//!    key and enters together.
 //!
 //! What can go wrong, and where it is handled:
 //! * A process dies in line: its place stays for [`PLACE_TTL`] at most, and holds up those behind it so long.
@@ -26,7 +28,8 @@ use etcd_client::{
 use futures_util::future::join_all;
 use leasehold_backend_common::task::slept_until;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, LeaseName, OwnerId, Token,
+    AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, HolderView, LeaseName, Mode,
+    OwnerId, Token,
 };
 
 use crate::conn::link::backlog::Applied;
@@ -34,6 +37,7 @@ use crate::core::{Found, Store, TRIES_MAX, found};
 use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::keys::tag;
 use crate::lease::chunk::{Fresh, seconds};
+use crate::lease::readers::key::Reader;
 use crate::wait::places::{Before, Place, Position};
 
 /// How long a place lives at most unless it is kept alive: as long as a lease that outlives the loss of a leader.
@@ -52,7 +56,13 @@ pub(crate) struct Sight {
     /// Keys and revisions of some places: any one, or the asker's own and the one before it.
     places: Vec<(String, i64)>,
     pub(crate) waiting: u64,
-    revision: i64,
+    pub(crate) revision: i64,
+    /// It was read for a reader, so `places` has no other reader's.
+    is_shared: bool,
+    /// For a reader: the keys of the group that holds the name, oldest first.
+    pub(crate) readers: Vec<Reader>,
+    /// The holder is no obstacle.
+    pub(crate) may_join: bool,
 }
 
 /// What stands between an owner and a name.
@@ -75,10 +85,33 @@ impl Sight {
         let (holder, meta, line) = (gets.next(), gets.next(), gets.next());
         let holder = holder.as_ref().and_then(|get| get.kvs().first()).map(|kv| found(op, kv)).transpose()?;
         let meta = meta.as_ref().and_then(|get| get.kvs().first()).map(|kv| kv.value().to_vec());
-        let places = line.iter().flat_map(|get| get.kvs());
+        let (keys, count, own) = (gets.next(), gets.next(), gets.next());
+        let places = line.iter().chain(&own).flat_map(|get| get.kvs());
         let places = places.map(|kv| (String::from_utf8_lossy(kv.key()).into_owned(), kv.create_revision()));
-        let waiting = line.as_ref().map_or(0, |get| u64::try_from(get.count()).unwrap_or(0));
-        Ok(Sight { holder, meta, places: places.collect(), waiting, revision })
+        let waiting =
+            count.as_ref().or(line.as_ref()).map_or(0, |get| u64::try_from(get.count()).unwrap_or(0));
+        let is_shared = keys.is_some();
+        let may_join = is_shared && holder.as_ref().is_some_and(|holder| holder.record.is_group());
+        let keys = keys.iter().filter(|_| may_join).flat_map(|get| get.kvs());
+        let mut readers = keys.map(|kv| Reader::of(op, kv)).collect::<Result<Vec<_>, _>>()?;
+        readers.sort_by_key(|reader| reader.created);
+        Ok(Sight { holder, meta, places: places.collect(), waiting, revision, is_shared, readers, may_join })
+    }
+
+    /// The record, if readers hold it.
+    pub(crate) fn group(&self) -> Option<&Found> {
+        self.holder.as_ref().filter(|holder| holder.record.is_group())
+    }
+
+    /// The holder, or the first of the readers.
+    pub(crate) fn shown_holder(&self) -> Option<HolderView> {
+        let holder = self.holder.as_ref()?;
+        self.readers.first().map(|reader| reader.view(holder.token)).or_else(|| holder.view())
+    }
+
+    /// How long the name stays taken at most unless somebody renews.
+    pub(crate) fn longest_ttl(&self) -> Option<Duration> {
+        self.readers.iter().map(Reader::ttl).max().or(self.holder.as_ref().map(Found::ttl))
     }
 
     /// What the owner's place waits for. Unknown if only an attempt can tell.
@@ -92,7 +125,9 @@ impl Sight {
 
     /// What this means for an owner and its place, if it has one. `holders_key` is that of the name.
     pub(crate) fn between(&self, owner: &OwnerId, place: Option<&Place>, holders_key: &str) -> Between {
-        if let Some(own) = self.holder.as_ref().filter(|holder| holder.record.owner == Some(*owner)) {
+        if let Some(own) = self.holder.as_ref().filter(|holder| holder.record.owner == Some(*owner))
+            && !self.is_shared
+        {
             return Between::Own(own.token);
         }
         let before = match place {
@@ -104,13 +139,11 @@ impl Sight {
             }
             None => self.places.first(),
         };
-        if self.holder.is_none() && before.is_none() {
+        if (self.holder.is_none() || self.may_join) && before.is_none() {
             return Between::Nobody;
         }
-        let mut contention = match &self.holder {
-            Some(holder) => holder.contention(),
-            None => Contention::new(None, Some(PLACE_TTL)),
-        };
+        let mut contention = Contention::new(self.shown_holder(), self.longest_ttl().or(Some(PLACE_TTL)));
+        contention.is_behind_writer = self.is_shared && before.is_some();
         contention.place = place.map(|place| place.chunk.granted);
         contention.ahead = match (place, before) {
             (None, _) => Some(self.waiting),
@@ -126,7 +159,7 @@ impl Sight {
 
 impl Store {
     /// The reads behind a [`Sight`].
-    pub(crate) fn sights(&self, name: &LeaseName, place: Option<&Place>) -> Vec<TxnOp> {
+    pub(crate) fn sights(&self, name: &LeaseName, place: Option<&Place>, mode: Mode) -> Vec<TxnOp> {
         let line = GetOptions::new().with_prefix().with_keys_only();
         let line = match place {
             Some(place) => line
@@ -135,11 +168,19 @@ impl Store {
                 .with_limit(2),
             None => line.with_limit(1),
         };
-        vec![
+        let line = if mode == Mode::Shared { line.with_range(self.keys.reader_places(name)) } else { line };
+        let mut reads = vec![
             TxnOp::get(self.keys.lease(name), None),
             TxnOp::get(self.tokens.key(), None),
             TxnOp::get(self.keys.places(name), Some(line)),
-        ]
+        ];
+        if mode == Mode::Shared {
+            let all = GetOptions::new().with_prefix();
+            reads.push(TxnOp::get(self.keys.readers(name), Some(all.clone())));
+            reads.push(TxnOp::get(self.keys.places(name), Some(all.with_count_only())));
+            reads.extend(place.map(|place| TxnOp::get(place.key.as_str(), None)));
+        }
+        reads
     }
 
     /// Looks at a name, which writes nothing.
@@ -148,9 +189,10 @@ impl Store {
         op: &'static str,
         name: &LeaseName,
         place: Option<&Place>,
+        mode: Mode,
         give_up: BootTime,
     ) -> Result<Sight, BackendError> {
-        let look = Txn::new().and_then(self.sights(name, place));
+        let look = Txn::new().and_then(self.sights(name, place, mode));
         let answer = Applied::from(self.link.txn(op, Does::Read, give_up, look).await.or_error(op)?);
         Sight::of(op, &answer.response, answer.revision)
     }
@@ -203,7 +245,7 @@ impl Store {
     ) -> Result<(), BackendError> {
         let AcquireRequest { name, owner, .. } = request;
         let ttl_s = seconds(request.store_ttl.min(PLACE_TTL));
-        let stem = self.keys.own_places(name, &self.places.client);
+        let stem = self.keys.own_places(name, &self.places.client, request.mode);
         for _ in 0..TRIES_MAX {
             let seat =
                 self.pool.join(&self.link, op, ttl_s, Fresh::Enough, self.tokens.key(), give_up).await?;
@@ -220,7 +262,7 @@ impl Store {
                     Compare::create_revision(key.as_str(), CompareOp::Equal, 0),
                     Compare::create_revision(self.keys.gone(owner), CompareOp::Equal, 0),
                 ])
-                .and_then([vec![put], self.sights(name, Some(&place))].concat())
+                .and_then([vec![put], self.sights(name, Some(&place), request.mode)].concat())
                 .or_else([TxnOp::get(key.as_str(), None)]);
             let answer = match self.link.txn(op, Does::Guarded, give_up, txn).await {
                 Ok(answered) => {

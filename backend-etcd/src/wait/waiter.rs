@@ -12,7 +12,7 @@
 //!    again.
 //! 5. Whatever happens, its caller looks every few seconds, as where waiting means polling. Meanwhile the waiter keeps its
 //!    place alive.
-//! 6. A reader, whose request is joint, can join a holder. It also returns when the place before it ends or the holder's
+//! 6. A reader, whose request is shared or joint, can join a holder. It also returns when the place before it ends or the holder's
 //!    record is replaced, and after each new watch.
 //!
 //! What can go wrong, and where it is handled:
@@ -31,7 +31,7 @@ use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, Watc
 use futures_util::future::{Either, select};
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Contention, ErrorKind, PollWaiter, Waiter, async_trait,
+    AcquireRequest, BackendError, BootTime, Contention, ErrorKind, Mode, PollWaiter, Waiter, async_trait,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -107,6 +107,10 @@ impl EtcdWaiter {
         Ok(waiter)
     }
 
+    fn is_reader(&self) -> bool {
+        self.request.is_joint || self.request.mode == Mode::Shared
+    }
+
     /// Stands in line, and watches the key before its place. False when asking makes sense at once.
     async fn watches(&mut self) -> Result<bool, BackendError> {
         let store = Arc::clone(&self.store);
@@ -116,7 +120,7 @@ impl EtcdWaiter {
             store.stand(OP, &self.request, give_up).await?;
             let Some(mut place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
             if place.position == Position::Unknown {
-                let sight = store.sight(OP, &name, Some(&place), give_up).await?;
+                let sight = store.sight(OP, &name, Some(&place), self.request.mode, give_up).await?;
                 place.position = sight.position(&owner, &place, &store.keys.lease(&name));
                 store.places.set_position(&owner, place.position.clone());
             }
@@ -132,7 +136,7 @@ impl EtcdWaiter {
                 return Ok(true);
             }
             self.watch = self.open(before, &place, give_up).await?;
-            if self.request.is_joint && self.watch.is_some() {
+            if self.is_reader() && self.watch.is_some() {
                 return Ok(false);
             }
         }
@@ -154,7 +158,7 @@ impl EtcdWaiter {
         if !leasehold_core::mutant!(EtcdWatchFromNow) {
             self.store.places.set_position(&self.request.owner, Position::Unknown);
         }
-        let options = match self.request.is_joint {
+        let options = match self.is_reader() {
             true => WatchOptions::new().with_prev_key(),
             false => WatchOptions::new().with_filters([WatchFilterType::NoPut]),
         };
@@ -239,7 +243,7 @@ impl Waiter for EtcdWaiter {
             let Either::Left((event, _)) = select(&mut watch.reader, over).await else { return };
             let event = event.unwrap_or(Event::Broken);
             (self.watch, self.was_notified) = (None, event != Event::Broken);
-            let is_brief = || !self.request.is_joint && store.brief.has(&self.request.name, link.now());
+            let is_brief = || !self.is_reader() && store.brief.has(&self.request.name, link.now());
             let event =
                 if event == Event::PredecessorEnded && is_brief() { Event::HolderEnded } else { event };
             let position = match event {
@@ -254,14 +258,14 @@ impl Waiter for EtcdWaiter {
                 Event::Broken => return,
             };
             store.places.set_position(&self.request.owner, position);
-            if event != Event::PredecessorEnded || self.request.is_joint {
+            if event != Event::PredecessorEnded || self.is_reader() {
                 return;
             }
         }
     }
 
     fn is_blocked(&self) -> bool {
-        self.watch.is_some() && !self.request.is_joint
+        self.watch.is_some() && !self.is_reader()
     }
 
     fn is_first(&self) -> bool {

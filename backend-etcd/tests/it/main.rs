@@ -11,5 +11,6 @@ mod fence;
 mod joint;
 mod observe;
 mod queue;
+mod readers;
 mod resending;
 mod secrets;
