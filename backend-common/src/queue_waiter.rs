@@ -31,6 +31,11 @@ pub trait Policy: Debug + Send + Sync + 'static {
     /// Sleeps until the next attempt of a waiter without a place.
     async fn poll(&mut self, seen: &Contention);
 
+    /// Waits with an entry that has no subscription, and returns whether the store ended the wait. None if the waiter has to poll.
+    async fn block(&mut self, _: &mut QueueEntry, _: &Contention) -> Option<bool> {
+        None
+    }
+
     /// A notification has ended a wait.
     fn notified(&self) {}
 }
@@ -65,12 +70,17 @@ impl<P: Policy> Waiter for QueueWaiter<P> {
         if self.policy.update(&mut self.place).await.unwrap_or(false) {
             return;
         }
-        let Place { entry: Some(entry), subscription: Some(subscription) } = &mut self.place else {
-            return self.policy.poll(seen).await;
+        let ended = match &mut self.place {
+            Place { entry: Some(entry), subscription: Some(subscription) } => {
+                // The last attempt may have opened a connection.
+                self.policy.close_idle();
+                Some(entry.wait(seen, subscription.wakeup.woken()).await)
+            }
+            Place { entry: Some(entry), subscription: None } => self.policy.block(entry, seen).await,
+            Place { entry: None, .. } => None,
         };
-        // The last attempt may have opened a connection.
-        self.policy.close_idle();
-        self.was_notified = entry.wait(seen, subscription.wakeup.woken()).await;
+        let Some(was_notified) = ended else { return self.policy.poll(seen).await };
+        self.was_notified = was_notified;
         if self.was_notified {
             self.policy.notified();
         }

@@ -12,7 +12,7 @@ use leasehold_core::{
 use crate::core::Store;
 use crate::error::{Does, strange};
 use crate::wait::queue::Queue;
-use crate::wait::waiter;
+use crate::wait::ringing;
 use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 
 /// Leases in a PostgreSQL database, as rows. Cloning shares the connections.
@@ -165,7 +165,7 @@ impl LeaseBackend for PostgresBackend {
             // An entry that stays expires.
             let _ = Queue::new(&self.store).leave(&request.claim).await;
         }
-        self.store.release(request).await.map_err(|e| e.with_name(&request.claim.name))
+        self.store.release_and_ring(request).await.map_err(|e| e.with_name(&request.claim.name))
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
@@ -182,7 +182,7 @@ impl LeaseBackend for PostgresBackend {
         if store.is_multiplexed() {
             return Ok(Box::new(PollWaiter::new(store.context.clone())));
         }
-        waiter::start(store, request).await.map_err(|e| e.with_name(&request.name))
+        ringing::start(store, request).await.map_err(|e| e.with_name(&request.name))
     }
 
     fn facets(&self) -> Facets<'_> {

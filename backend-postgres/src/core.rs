@@ -5,7 +5,7 @@
 //! * **Calls** have a few connections for each runtime that asks, driven by their callers. When a runtime has gone, so
 //!   have its connections, and another runtime makes its own.
 //! * **Waiters** share one connection that listens ([`crate::wait::listener`]). A client that only waits has no other
-//!   ([`crate::wait::room`]).
+//!   ([`crate::wait::room`]). In a queue that moves fast they block on a connection for calls instead ([`crate::wait::ringing`]).
 //! * **Leases that are session-level locks** have a connection of their own each ([`crate::lease::advisory`]).
 //!
 //! A release is ordered after an attempt that was given up, whatever connection it takes: an acquire carries the last
@@ -38,6 +38,7 @@ use crate::lease::overdue::{self, Overdue};
 use crate::lease::released::ReleasedNames;
 use crate::lease::sessions::Sessions;
 use crate::statements::{Dialect, Literal, PgQuery, Statement};
+use crate::wait::bells::Bells;
 use crate::wait::calls::ListenerCalls;
 use crate::{Mode, Pooler, PostgresConfig};
 
@@ -89,6 +90,7 @@ pub(crate) struct Store {
     /// Where releases are told.
     pub(crate) channel: String,
     pub(crate) hub: Arc<Hub>,
+    pub(crate) bells: Arc<Bells>,
     pub(crate) listener_calls: ListenerCalls,
     /// The server has refused a [heartbeat](crate::wait::heartbeats), for example for lack of permissions.
     pub(crate) lacks_heartbeats: AtomicBool,
@@ -119,6 +121,7 @@ impl Store {
             sessions: Sessions::new(config.connections_max()),
             channel: format!("leasehold.{}", config.namespace.as_str()),
             hub: Hub::new(ERRORS, conn.context.clone(), config.op_timeout, config.password.clone()),
+            bells: Bells::new(),
             listener_calls: ListenerCalls::default(),
             lacks_heartbeats: AtomicBool::new(false),
             upkeep: Upkeep::default(),

@@ -61,6 +61,8 @@ const FRAGMENTS: &[(&str, &str)] = &[
     // The waiters of a name take this lock before they lock its row, so the holder competes with one of them at most.
     // Row locks are not granted in order.
     ("{gate}", "(SELECT pg_advisory_xact_lock('leasehold.meta'::regclass::oid::int, hashtext($1))) AS gate"),
+    // The first key of a bell's advisory lock. The second is its owner's ticket.
+    ("{bells}", "'leasehold.leases'::regclass::oid::int"),
     ("{ticket}", "left(encode($2, 'hex'), 8)"),
     ("{now_ms}", "(date_part('epoch', clock_timestamp()) * 1000)::bigint"),
     ("{now_us}", "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"),

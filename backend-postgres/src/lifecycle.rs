@@ -81,6 +81,7 @@ impl Store {
         upkeep::before_close(self).await;
         self.conn.close();
         self.hub.close();
+        self.bells.clear();
         self.sessions.close();
         self.overdue.clear();
         let pools = self.all_pools();

@@ -44,6 +44,7 @@ impl Statement {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Literal<'a> {
     Token(Token),
+    Number(i32),
     /// Written in hexadecimal, so that no character of it is read as SQL.
     Name(&'a LeaseName),
     /// The same for any text without NUL.
@@ -56,6 +57,7 @@ impl fmt::Display for Literal<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Literal::Token(token) => write!(f, "{}::bigint", token.as_i64()),
+            Literal::Number(number) => write!(f, "({number})"),
             Literal::Name(name) => write!(f, "{}", Literal::Text(name.as_str())),
             Literal::Names(name) => write!(f, "ARRAY[{}]", Literal::Name(name)),
             Literal::Text(text) => {
@@ -225,6 +227,10 @@ statements! {
     settle = "sql/settle.sql",
     take_turn = "sql/take_turn.sql",
     version = "sql/version.sql",
+
+    await_bell = "sql/await_bell.sql",
+    join_bell = "sql/join_bell.sql",
+    release_bell = "sql/release_bell.sql",
 }
 
 #[cfg(test)]

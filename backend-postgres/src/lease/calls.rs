@@ -147,13 +147,15 @@ impl Store {
                         Hint::Notified => &self.statements.take_turn,
                     };
                     let query = || acquire_query(statement, request, not_after);
-                    let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+                    let rows =
+                        self.run_for(&request.owner, op, Does::Write, Purpose::Calls, give_up, query).await?;
                     if !rows.is_empty() {
                         return self.tried(op, request, not_after, &rows);
                     }
                 }
                 let query = || acquire_query(&self.statements.acquire, request, not_after);
-                let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+                let rows =
+                    self.run_for(&request.owner, op, Does::Write, Purpose::Calls, give_up, query).await?;
                 self.tried(op, request, not_after, &rows)
             }
             (Mode::Advisory, _) => self.attempt_lock(op, request, not_after, give_up).await,

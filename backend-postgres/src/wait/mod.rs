@@ -1,10 +1,13 @@
 //! Waiting for a name that is held.
 
+pub(crate) mod bell_calls;
+pub(crate) mod bells;
 pub(crate) mod calls;
 pub(crate) mod heartbeats;
 pub(crate) mod listener;
 pub(crate) mod polls;
 pub(crate) mod queue;
+pub(crate) mod ringing;
 pub(crate) mod room;
 pub(crate) mod waiter;
 pub(crate) mod watcher;

@@ -82,7 +82,7 @@ impl Store {
         owner: &OwnerId,
     ) -> Result<Option<Subscription>, BackendError> {
         let subscribing = async {
-            if !self.has_room().await? {
+            if !self.has_room(owner).await? {
                 return Ok(None);
             }
             self.shed();
@@ -92,7 +92,7 @@ impl Store {
     }
 
     /// Whether a waiter may keep a connection.
-    async fn has_room(self: &Arc<Self>) -> Result<bool, BackendError> {
+    async fn has_room(self: &Arc<Self>, owner: &OwnerId) -> Result<bool, BackendError> {
         // A pooler's own limit cannot be read, and a client in session mode blocks one of its few server connections.
         if self.config.pooler != Pooler::None {
             return Ok(false);
@@ -101,7 +101,7 @@ impl Store {
             return Ok(!self.hub.is_crowded());
         }
         let query = || self.statements.room.query();
-        match self.run("waiter", Does::Read, self.idle_purpose(), self.give_up(), query).await {
+        match self.run_for(owner, "waiter", Does::Read, self.idle_purpose(), self.give_up(), query).await {
             Ok(rows) => Ok(!self.is_crowded(&rows, false)),
             // The statistics are hidden from this role.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(true),

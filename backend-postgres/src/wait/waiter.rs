@@ -23,18 +23,21 @@ pub(crate) async fn start(
     store: &Arc<Store>,
     request: &AcquireRequest,
 ) -> Result<Box<dyn Waiter>, BackendError> {
-    let polls = Polls::new(store);
-    queue_waiter::start(Waiting { store: Arc::clone(store), request: request.clone(), polls }).await
+    queue_waiter::start(Waiting::new(store, request)).await
 }
 
 #[derive(Debug)]
-struct Waiting {
-    store: Arc<Store>,
-    request: AcquireRequest,
+pub(super) struct Waiting {
+    pub(super) store: Arc<Store>,
+    pub(super) request: AcquireRequest,
     polls: Polls,
 }
 
 impl Waiting {
+    pub(super) fn new(store: &Arc<Store>, request: &AcquireRequest) -> Self {
+        Waiting { store: Arc::clone(store), request: request.clone(), polls: Polls::new(store) }
+    }
+
     async fn enqueue(&self, place: &mut Place) -> Result<bool, BackendError> {
         let Waiting { store, request, .. } = self;
         let Some(subscription) = store.subscribe(request.name.as_str(), &request.owner).await? else {

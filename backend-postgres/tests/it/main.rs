@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod bells;
 mod budget;
 mod closing;
 mod errors;
