@@ -1,9 +1,30 @@
-//! Read locks in each stage of a migration between two stores whose readers form groups.
+//! Read locks in each stage of a migration, between stores whose readers are native or form groups.
 
 use leasehold_core::{Error, ForceRelease, Grant, Inspection, Lease, LeaseAdmin, Lock, Mode};
 use tokio::task::JoinHandle;
 
 use super::*;
+
+#[path = "moving_modes.rs"]
+mod modes;
+
+/// Whether the source and the target have native readers and permits.
+type Kinds = [Declared; 2];
+
+const GROUPS: Kinds = [Declared::No; 2];
+const NATIVE: Kinds = [Declared::Yes; 2];
+const TO_GROUPS: Kinds = [Declared::Yes, Declared::No];
+const TO_NATIVE: Kinds = [Declared::No, Declared::Yes];
+const ALL_KINDS: [Kinds; 4] = [GROUPS, NATIVE, TO_GROUPS, TO_NATIVE];
+
+fn stores_of(kinds: Kinds, watchdog: &Watchdog) -> Stores {
+    // Shown if the test fails.
+    println!("native modes: {kinds:?}");
+    let context = watchdog.context();
+    let [source, target] =
+        kinds.map(|kind| MemoryBackend::declaring(MemoryBackend::PROFILE.with_shared(kind), context.clone()));
+    Stores { source, target, context }
+}
 
 async fn taken(store: &dyn LeaseAdmin, prefix: &str) -> Vec<Inspection> {
     store.list(prefix, &Page::first()).await.expect("answered")
@@ -36,10 +57,10 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new() -> Self {
+    fn new(kinds: Kinds) -> Self {
         let clock = ManualClock::new();
         let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
-        let stores = Stores::new(&watchdog);
+        let stores = stores_of(kinds, &watchdog);
         Fleet { client: stores.client(), clock, watchdog, stores }
     }
 
@@ -84,6 +105,12 @@ impl Fleet {
         LeaseClient::new(self.stores.client(), &self.watchdog)
     }
 
+    /// The number of readers of `job` that a client of `store` is shown.
+    async fn readers_in(&self, store: impl LeaseBackend) -> usize {
+        let seen = LeaseClient::new(store, &self.watchdog).holders(&name("job")).await;
+        seen.expect("answered").holders.len()
+    }
+
     async fn release(&self, grant: &Grant) {
         let request = ReleaseRequest::new(grant.claim(), self.stores.context.now());
         let released = self.client.release(&request).await;
@@ -118,83 +145,85 @@ impl Fleet {
 
 #[tokio::test]
 async fn a_reader_follows_the_fleet_and_admits_only_readers() {
-    let fleet = Fleet::new();
-    let written = fleet.write_in_source().await;
-    let held = fleet.read().await.expect("it is free");
-    let mut highest = held.token;
-    for (goal, stage, is_in_target) in [
-        (FINISH, Stage::Both, true),
-        (Goal::Abort, Stage::Source, false),
-        (FINISH, Stage::Both, true),
-        (FORCE, Stage::Sealed, true),
-        (Goal::Abort, Stage::Opening, true),
-        (Goal::Abort, Stage::Both, true),
-        (FINISH, Stage::Draining, true),
-        (FINISH, Stage::Target, true),
-        (FINISH, Stage::Target, true),
-    ] {
-        fleet.step(goal, stage, &held).await;
-        let there = fleet.stores.target.inspect(&held.name).await.expect("answered");
-        assert_eq!(there.holder().is_some(), is_in_target, "in {stage:?}");
-        let listed = taken(&fleet.client, "job#").await;
-        assert_eq!(listed.len(), 1, "one slot in {stage:?}: {listed:?}");
-        assert_eq!(fleet.stores.token(&fleet.client).await.expect("answered"), None, "in {stage:?}");
-        if stage == Stage::Draining {
-            fleet.stores.seal().await;
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        let written = fleet.write_in_source().await;
+        let held = fleet.read().await.expect("it is free");
+        let mut highest = held.token;
+        for (goal, stage, is_in_target) in [
+            (FINISH, Stage::Both, true),
+            (Goal::Abort, Stage::Source, false),
+            (FINISH, Stage::Both, true),
+            (FORCE, Stage::Sealed, true),
+            (Goal::Abort, Stage::Opening, true),
+            (Goal::Abort, Stage::Both, true),
+            (FINISH, Stage::Draining, true),
+            (FINISH, Stage::Target, true),
+            (FINISH, Stage::Target, true),
+        ] {
+            fleet.step(goal, stage, &held).await;
+            let there = fleet.stores.target.inspect(&held.name).await.expect("answered");
+            assert_eq!(there.holder().is_some(), is_in_target, "in {stage:?}");
+            assert_eq!(fleet.readers_in(fleet.client.clone()).await, 1, "in {stage:?}");
+            assert_eq!(fleet.stores.token(&fleet.client).await.expect("answered"), None, "in {stage:?}");
+            if stage == Stage::Draining {
+                fleet.stores.seal().await;
+            }
+            if !matches!(stage, Stage::Sealed | Stage::Opening) {
+                let second = fleet.read().await.unwrap_or_else(|| panic!("a reader is refused in {stage:?}"));
+                assert!(second.token > written, "in {stage:?}");
+                highest = highest.max(second.token);
+                fleet.release(&second).await;
+            }
         }
-        if !matches!(stage, Stage::Sealed | Stage::Opening) {
-            let second = fleet.read().await.unwrap_or_else(|| panic!("a reader is refused in {stage:?}"));
-            assert!(second.token > written, "in {stage:?}");
-            highest = highest.max(second.token);
-            fleet.release(&second).await;
-        }
+        assert!(highest.epoch() > held.token.epoch());
+        let plain = fleet.read_in(&fleet.stores.target).await;
+        assert!(plain.token() > written);
+        fleet.release(&held).await;
+        assert_eq!(fleet.stores.token_of_the_fleet().await, None);
+        plain.release().await.expect("answered");
+        assert!(fleet.stores.token_of_the_fleet().await > Some(highest));
     }
-    assert!(highest.epoch() > held.token.epoch());
-    let plain = fleet.read_in(&fleet.stores.target).await;
-    assert!(plain.token() > written);
-    fleet.release(&held).await;
-    assert_eq!(fleet.stores.token_of_the_fleet().await, None);
-    plain.release().await.expect("answered");
-    assert!(fleet.stores.token_of_the_fleet().await > Some(highest));
 }
 
 #[tokio::test]
-async fn the_switch_waits_for_an_unmigrated_reader_in_a_migrating_readers_group() {
-    let fleet = Fleet::new();
-    let held = fleet.read().await.expect("it is free");
-    let stranger = fleet.read_in(&fleet.stores.source).await;
-    fleet.step(FINISH, Stage::Both, &held).await;
-    let migration = fleet.stores.migration();
-    let ticking = async {
-        loop {
-            fleet.clock.advance(Duration::from_millis(1));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let moved = tokio::select! { moved = migration.step(FINISH) => moved.expect("answered"), never = ticking => never };
-    assert!(matches!(moved, Moved::Waiting(Waiting::Strangers { count: 1, .. })), "{moved:?}");
-    stranger.release().await.expect("answered");
-    fleet.step(FINISH, Stage::Draining, &held).await;
+async fn the_switch_waits_for_an_unmigrated_reader_beside_a_migrating_one() {
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        let held = fleet.read().await.expect("it is free");
+        let stranger = fleet.read_in(&fleet.stores.source).await;
+        fleet.step(FINISH, Stage::Both, &held).await;
+        let migration = fleet.stores.migration();
+        let ticking = async {
+            loop {
+                fleet.clock.advance(Duration::from_millis(1));
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let moved = tokio::select! { moved = migration.step(FINISH) => moved.expect("answered"), never = ticking => never };
+        assert!(matches!(moved, Moved::Waiting(Waiting::Strangers { count: 1, .. })), "{moved:?}");
+        stranger.release().await.expect("answered");
+        fleet.step(FINISH, Stage::Draining, &held).await;
+    }
 }
 
 #[tokio::test]
 async fn a_reader_does_not_pass_a_writer_in_the_sealed_source() {
-    let fleet = Fleet::new();
-    go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
-    let writer = AcquireRequest::new(name("job"), OwnerId::random(), TTL, fleet.stores.context.now());
-    let Ok(Attempt::Granted(written)) = fleet.stores.source.acquire(&writer).await else {
-        panic!("it is free")
-    };
-    fleet.stores.seal().await;
-    assert!(fleet.read().await.is_none());
-    let release = ReleaseRequest::new(writer.claim(), fleet.stores.context.now());
-    fleet.stores.source.release(&release).await.expect("answered");
-    assert!(fleet.read().await.expect("the writer has left").token > written.token);
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
+        let writer = AcquireRequest::new(name("job"), OwnerId::random(), TTL, fleet.stores.context.now());
+        let Ok(Attempt::Granted(written)) = fleet.stores.source.acquire(&writer).await else {
+            panic!("it is free")
+        };
+        fleet.stores.seal().await;
+        assert!(fleet.read().await.is_none());
+        let release = ReleaseRequest::new(writer.claim(), fleet.stores.context.now());
+        fleet.stores.source.release(&release).await.expect("answered");
+        assert!(fleet.read().await.expect("the writer has left").token > written.token);
+    }
 }
 
 #[tokio::test]
 async fn a_waiting_writer_does_not_keep_a_reader_from_being_carried() {
-    let fleet = Fleet::new();
+    let fleet = Fleet::new(GROUPS);
     let (held, other) = (fleet.read().await.expect("it is free"), fleet.read().await.expect("shared"));
     fleet.step(FINISH, Stage::Both, &held).await;
     let mut gate =
@@ -210,27 +239,29 @@ async fn a_waiting_writer_does_not_keep_a_reader_from_being_carried() {
 
 #[tokio::test]
 async fn no_reader_joins_a_group_in_the_target_that_a_writer_has_passed_in_the_source() {
-    let fleet = Fleet::new();
-    let lost = fleet.read().await.expect("it is free");
-    fleet.step(FINISH, Stage::Both, &lost).await;
-    fleet.stores.source.lose_record(&lost.name);
-    let written = fleet.write_in_source().await;
-    assert!(fleet.read().await.is_none());
-    fleet.clock.advance(TTL * 2);
-    assert!(fleet.read().await.is_some());
-    assert!(fleet.read_in(&fleet.stores.target).await.token() > written);
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        let lost = fleet.read().await.expect("it is free");
+        fleet.step(FINISH, Stage::Both, &lost).await;
+        fleet.stores.source.lose_record(&lost.name);
+        let written = fleet.write_in_source().await;
+        assert!(fleet.read().await.is_none());
+        fleet.clock.advance(TTL * 2);
+        assert!(fleet.read().await.is_some());
+        assert!(fleet.read_in(&fleet.stores.target).await.token() > written);
+    }
 }
 
 #[tokio::test]
 async fn the_last_reader_frees_the_name_in_a_sealed_source() {
-    let fleet = Fleet::new();
-    let held = fleet.read().await.expect("it is free");
-    for stage in [Stage::Both, Stage::Draining] {
-        fleet.step(FINISH, stage, &held).await;
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        let held = fleet.read().await.expect("it is free");
+        for stage in [Stage::Both, Stage::Draining] {
+            fleet.step(FINISH, stage, &held).await;
+        }
+        fleet.stores.seal().await;
+        fleet.release(&held).await;
+        assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
     }
-    fleet.stores.seal().await;
-    fleet.release(&held).await;
-    assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
 }
 
 /// With two writers, the readers are overtaken, and one of them joins the store's queue.
@@ -238,7 +269,7 @@ async fn the_last_reader_frees_the_name_in_a_sealed_source() {
 async fn readers_that_wait_behind_writers_hold_the_name_together() {
     for writers in [1, 2] {
         let watchdog = Watchdog::start().expect("threads");
-        let stores = Stores::new(&watchdog);
+        let stores = stores_of(GROUPS, &watchdog);
         go(&stores.migration(), Goal::Start).await.expect("answered");
         let lock = || LeaseClient::new(stores.client(), &watchdog).lock("job").wait(Duration::from_secs(20));
         let mut writer = lock().acquire().await.expect("it is free");
@@ -275,18 +306,21 @@ async fn readers_that_wait_behind_writers_hold_the_name_together() {
 
 #[tokio::test]
 async fn a_forced_release_of_the_readers_frees_the_name_in_both_stores() {
-    let fleet = Fleet::new();
-    fleet.write_in_source().await;
-    let held = fleet.read().await.expect("it is free");
-    fleet.step(FINISH, Stage::Both, &held).await;
-    let force = ForceRelease::new(name("job"), held.token, "operator", "stuck", fleet.stores.context.now());
-    assert!(matches!(fleet.client.force_release(&force).await, Ok(Released::Released)));
-    assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        fleet.write_in_source().await;
+        let (held, other) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
+        fleet.step(FINISH, Stage::Both, &held).await;
+        fleet.renew(&other).await;
+        let force =
+            ForceRelease::new(name("job"), held.token, "operator", "stuck", fleet.stores.context.now());
+        assert!(matches!(fleet.client.force_release(&force).await, Ok(Released::Released)));
+        assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
+    }
 }
 
 #[tokio::test]
 async fn the_readers_bookkeeping_is_not_copied() {
-    let fleet = Fleet::new();
+    let fleet = Fleet::new(GROUPS);
     let closed = name("leasehold:readers-closed/job");
     let written = fleet.stores.source.put(&closed, "group", b"owner", Token::FIRST).await;
     assert_eq!(written.expect("answered"), Fenced::Accepted);
@@ -296,13 +330,13 @@ async fn the_readers_bookkeeping_is_not_copied() {
 
 #[tokio::test]
 async fn a_target_without_shared_locks_is_named_by_the_plan_and_refuses_readers() {
-    let mut fleet = Fleet::new();
+    let mut fleet = Fleet::new(GROUPS);
     let unavailable = async |stores: &Stores| -> Vec<_> {
         let plan = stores.migration().plan().await.expect("answered");
         plan.unavailable.iter().map(|one| one.primitive).collect()
     };
     assert_eq!(unavailable(&fleet.stores).await, ["downgrade"]);
-    let profile = MemoryBackend::PROFILE.with_joint_renewal(Declared::No);
+    let profile = MemoryBackend::PROFILE.with_joint_renewal(Declared::No).with_shared(Declared::No);
     fleet.stores.target = MemoryBackend::declaring(profile, fleet.stores.context.clone());
     assert_eq!(unavailable(&fleet.stores).await, ["shared-lock", "downgrade"]);
     let refused = fleet.stores.client().acquire(&fleet.request()).await.expect_err("no shared locks");
@@ -311,18 +345,19 @@ async fn a_target_without_shared_locks_is_named_by_the_plan_and_refuses_readers(
 }
 
 #[tokio::test]
-async fn a_group_in_the_target_has_the_ttl_of_the_sources() {
-    let fleet = Fleet::new();
-    let long = fleet.read_for(TTL).await;
-    fleet.start().await;
-    fleet.read_for(TTL / 10).await;
-    assert_eq!(fleet.renew(&long).await, TTL);
-    assert_eq!(taken(&fleet.stores.target, "job#").await.len(), 2);
+async fn a_reader_keeps_its_ttl_beside_a_shorter_one_in_the_target() {
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        let long = fleet.read_for(TTL).await;
+        fleet.start().await;
+        fleet.read_for(TTL / 10).await;
+        assert_eq!(fleet.renew(&long).await, TTL);
+        assert_eq!(fleet.readers_in(fleet.stores.target.clone()).await, 2);
+    }
 }
 
 #[tokio::test]
 async fn a_reader_is_not_carried_into_a_group_with_a_shorter_ttl() {
-    let fleet = Fleet::new();
+    let fleet = Fleet::new(GROUPS);
     let long = fleet.read_for(TTL).await;
     fleet.start().await;
     let plain = LeaseClient::new(fleet.stores.target.clone(), &fleet.watchdog);
@@ -339,7 +374,7 @@ async fn a_reader_is_not_carried_into_a_group_with_a_shorter_ttl() {
 
 #[tokio::test]
 async fn a_reader_survives_the_copy_of_an_earlier_releases_coordinator() {
-    let fleet = Fleet::new();
+    let fleet = Fleet::new(GROUPS);
     fleet.start().await;
     let (first, second) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
     // That coordinator replaces all values whose names are not reserved for migrations.
@@ -358,7 +393,7 @@ async fn a_reader_survives_the_copy_of_an_earlier_releases_coordinator() {
 
 #[tokio::test]
 async fn a_join_of_the_target_outlasts_the_renewal_that_began_it() {
-    let mut fleet = Fleet::new();
+    let mut fleet = Fleet::new(GROUPS);
     let target = Faulty::new(Arc::new(fleet.stores.target.clone()), fleet.stores.context.clone());
     let (source, slow) = (Arc::new(fleet.stores.source.clone()), Arc::new(target.clone()));
     fleet.client = MigratingBackend::new(source, slow, fleet.stores.context.clone()).expect("a client");
@@ -378,47 +413,53 @@ async fn a_join_of_the_target_outlasts_the_renewal_that_began_it() {
 
 #[tokio::test]
 async fn a_revocation_follows_a_reader_by_the_fingerprint_of_its_lease() {
-    let fleet = Fleet::new();
-    let (first, held) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
-    // So the other one gets another slot in the target.
-    fleet.release(&first).await;
-    let operator = fleet.operator();
-    let holders = operator.holders(&held.name).await.expect("answered").holders;
-    assert_eq!(
-        holders.iter().map(|one| &*one.view.fingerprint).collect::<Vec<_>>(),
-        [held.owner.fingerprint()]
-    );
-    let pending = operator.revocation(holders, TTL, "operator", "a test");
-    for stage in [Stage::Both, Stage::Draining, Stage::Target] {
-        fleet.step(FINISH, stage, &held).await;
-        assert_eq!(pending.remaining().await.expect("answered").len(), 1, "in {stage:?}");
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        let (first, held) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
+        // So the other one gets another slot in the target.
+        fleet.release(&first).await;
+        let operator = fleet.operator();
+        let holders = operator.holders(&held.name).await.expect("answered").holders;
+        assert_eq!(
+            holders.iter().map(|one| &*one.view.fingerprint).collect::<Vec<_>>(),
+            [held.owner.fingerprint()]
+        );
+        let pending = operator.revocation(holders, TTL, "operator", "a test");
+        for stage in [Stage::Both, Stage::Draining, Stage::Target] {
+            fleet.step(FINISH, stage, &held).await;
+            assert_eq!(pending.remaining().await.expect("answered").len(), 1, "in {stage:?}");
+        }
+        assert!(matches!(pending.force(Duration::ZERO).await, Ok(Released::Released)));
+        assert!(pending.remaining().await.expect("answered").is_empty());
     }
-    assert!(matches!(pending.force(Duration::ZERO).await, Ok(Released::Released)));
-    assert!(pending.remaining().await.expect("answered").is_empty());
 }
 
 #[tokio::test]
 async fn a_reader_of_the_target_alone_is_shown_beside_one_in_the_same_slot_of_the_source() {
-    let fleet = Fleet::new();
-    go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
-    let stranger = fleet.read_in(&fleet.stores.source).await;
-    fleet.stores.seal().await;
-    let expected = [stranger.fingerprint(), fleet.read_for(TTL).await.owner.fingerprint()];
-    let operator = fleet.operator();
-    let shown = async || {
-        let holders = operator.holders(&name("job")).await.expect("answered").holders;
-        (holders.iter().map(|one| one.view.fingerprint.clone()).collect::<Vec<_>>(), holders)
-    };
-    let (fingerprints, holders) = shown().await;
-    assert_eq!(fingerprints, expected);
-    operator.force_out(&holders[1..], "operator", "a test", Duration::ZERO).await.expect("answered");
-    assert_eq!(shown().await.0, expected[..1]);
+    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
+        go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
+        let stranger = fleet.read_in(&fleet.stores.source).await;
+        fleet.stores.seal().await;
+        let expected = [stranger.fingerprint(), fleet.read_for(TTL).await.owner.fingerprint()];
+        let operator = fleet.operator();
+        let shown = async || operator.holders(&name("job")).await.expect("answered").holders;
+        let (first, second): (Vec<_>, Vec<_>) =
+            shown().await.into_iter().partition(|one| one.view.fingerprint == expected[0]);
+        assert!(
+            first.len() == 1 && second.len() == 1 && second[0].view.fingerprint == expected[1],
+            "{first:?} {second:?}"
+        );
+        operator.force_out(&second, "operator", "a test", Duration::ZERO).await.expect("answered");
+        assert_eq!(
+            shown().await.into_iter().map(|one| one.view.fingerprint).collect::<Vec<_>>(),
+            expected[..1]
+        );
+    }
 }
 
 #[tokio::test]
 async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
     let watchdog = Watchdog::start().expect("threads");
-    let stores = Stores::new(&watchdog);
+    let stores = stores_of(GROUPS, &watchdog);
     let source = Faulty::new(Arc::new(stores.source.clone()), watchdog.context());
     let client =
         MigratingBackend::new(Arc::new(source.clone()), Arc::new(stores.target.clone()), watchdog.context());
@@ -442,7 +483,7 @@ async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
 
 #[tokio::test]
 async fn a_reader_without_room_for_the_notes_is_refused() {
-    let fleet = Fleet::new();
+    let fleet = Fleet::new(GROUPS);
     let mut request = fleet.request();
     request.holder_info = HolderInfo::new("x".repeat(4_050), [("", ""); 0]).expect("legal");
     assert_eq!(fleet.client.acquire(&request).await.expect_err("too large").kind(), ErrorKind::ConfigInvalid);
@@ -453,7 +494,7 @@ async fn a_reader_without_room_for_the_notes_is_refused() {
 
 #[tokio::test]
 async fn garbage_collection_removes_the_readers_records_in_both_stores() {
-    let fleet = Fleet::new();
+    let fleet = Fleet::new(GROUPS);
     fleet.start().await;
     fleet.release(&fleet.read_for(TTL).await).await;
     let are_kept = async || {

@@ -43,7 +43,8 @@ pub(crate) fn has_groups(store: &dyn LeaseBackend) -> bool {
     store.profile().joint_renewal == Declared::Yes && store.facets().fenced.is_some()
 }
 
-/// A backend for one reader's acquisition of `name`. After an error from its acquire, release it and create another.
+/// A backend for one reader's acquisition of `name`. After an error from its acquire, release it and create another. On a
+/// store with native readers it only joins a group.
 pub(crate) fn reader_of(
     store: Arc<dyn LeaseBackend>,
     context: BackendContext,
@@ -56,7 +57,8 @@ pub(crate) fn reader_of(
     }
     let too_long = || refusal(ErrorKind::ConfigInvalid, "the name is too long for a shared lock; shorten it");
     let names = Names::new(name).ok_or_else(too_long)?;
-    let mut reader = Reader::new(store, context, names);
+    let stance = if store.profile().shared == Declared::Yes { Stance::Joining } else { Stance::Trying };
+    let mut reader = Reader::new(store, context, names).standing(stance, std::time::Duration::ZERO);
     reader.founding = founding;
     Ok(Arc::new(reader))
 }

@@ -123,9 +123,11 @@ impl LeaseAdmin for MigratingBackend {
             let is_reader = holder.is_shared || is_reader_slot(&request.name);
             granted_token(holder) == request.token && (is_named || !is_reader)
         };
+        let mut ends_all = request.fingerprint.is_none();
         if phase == Phase::Both {
             let here = self.at(Side::Source).inspect(&request.name).await?;
             forced = here.holders.iter().find(|holder| is_meant(holder)).or(here.holder()).cloned();
+            ends_all |= here.holders.len() == 1 && !told.is_draining();
             if told.is_draining() && here.free_in.is_none() {
                 phase = Phase::Target;
             }
@@ -145,8 +147,8 @@ impl LeaseAdmin for MigratingBackend {
         let there = self.at(Side::Target).inspect(&request.name).await?;
         let is_same = |holder: &&HolderView| match &forced {
             // If the target has this reader in a group, the others still need that. It leaves when it sees its loss.
-            Some(forced) if forced.is_shared => holder.fingerprint == forced.fingerprint,
-            Some(forced) if migrating_reader(forced).is_some() => {
+            Some(forced) if forced.is_shared && !ends_all => holder.fingerprint == forced.fingerprint,
+            Some(forced) if !forced.is_shared && migrating_reader(forced).is_some() => {
                 migrating_reader(holder) == migrating_reader(forced)
             }
             Some(forced) => {

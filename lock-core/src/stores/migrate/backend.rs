@@ -368,7 +368,7 @@ impl MigratingBackend {
     /// Whether another client's lease was granted by the target alone: one of both stores tells the source's token there.
     pub(super) async fn is_in_target_alone(&self, claim: &Claim) -> Result<bool, BackendError> {
         let mut there = self.at(Side::Target).inspect(&claim.name).await?;
-        Ok(there.holders.first_mut().is_some_and(|holder| {
+        Ok(there.holders.iter_mut().any(|holder| {
             holder.fingerprint == claim.owner.fingerprint() && holder.info.take_note(TOKEN_KEY).is_none()
         }))
     }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 
+use super::floor::acquire_above;
 use super::movable::is_sealed;
 use crate::{
-    AcquireRequest, Attempt, BackendError, ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, Profile,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
+    AcquireRequest, Attempt, BackendError, ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, Mode,
+    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter,
 };
 
 /// `store`, granting no token below `epoch`. For the parts of a quorum or a migration; clients use
@@ -66,6 +67,10 @@ impl LeaseBackend for MinEpoch {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        if request.mode == Mode::Shared {
+            // Readers that a migration has carried here keep a token of the earlier epoch.
+            return acquire_above(&*self.store, request, Some(self.floor)).await;
+        }
         self.store.acquire(&self.with_floor(request)).await
     }
 

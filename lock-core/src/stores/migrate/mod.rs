@@ -38,6 +38,7 @@ mod coordinator;
 pub mod decide;
 mod facets;
 mod fenced;
+mod floor;
 mod group_store;
 mod group_waiter;
 mod groups;

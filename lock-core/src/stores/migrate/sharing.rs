@@ -1,7 +1,7 @@
 //! Gives one store of a migration [`Mode::Shared`], through the protocol that its own clients use for read locks.
 //!
-//! A store with a native shared mode gets the request as it is. On any other store, each shared owner has a reader of its
-//! own, which joins that store's group. So readers of the migration URL and of a plain URL share a name.
+//! A store with a native shared mode gets the request as it is. On any other store, and where an earlier release has started a
+//! group, each shared owner has a reader of its own in that group. So readers of the migration URL and of a plain URL share a name.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,17 +13,19 @@ use futures_util::future::{join, join_all};
 
 use super::backend::source_token;
 use super::decide::Side;
+use super::floor::acquire_above;
 use super::group_store::GroupStore;
 use super::group_waiter::GroupWaiter;
+use super::groups::is_group;
 use super::presence::Stores;
 use super::store::SideStore;
 use crate::contract::movable::READER_KEY;
-use crate::kit::readers::{Founding, Group, reader_of};
+use crate::kit::readers::{Founding, Group, has_groups, reader_of};
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Contention, Declared, ErrorKind,
     Facets, Grant, HolderInfo, HolderView, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Mode, OwnerId,
-    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
+    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TokenSource, Waiter,
 };
 
 /// The holder metadata by which the coordinator tells a migrating reader in the source from an unmigrated one. Its
@@ -172,48 +174,82 @@ impl Sharing {
         Ok(member)
     }
 
-    /// A shared request as this store gets it, and whether it needs a group.
-    async fn shared(&self, request: &AcquireRequest) -> Result<(AcquireRequest, bool), BackendError> {
+    /// A shared request as this store gets it: natively, or for a group.
+    fn noted(&self, request: &AcquireRequest, is_for_group: bool) -> AcquireRequest {
         let mut request = request.clone();
         if self.side == Side::Source {
             request.holder_info =
                 request.holder_info.with_note(MIGRATING_KEY, request.store_ttl.as_nanos().to_string());
         }
-        let is_group = self.store.connect().await?.profile().shared == Declared::No;
-        if is_group || self.side == Side::Source {
+        if is_for_group || self.side == Side::Source {
             request.holder_info = request.holder_info.with_note(READER_KEY, request.owner.fingerprint());
         }
-        if is_group {
+        if is_for_group {
             request.mode = Mode::Exclusive;
         }
-        Ok((request, is_group))
+        request
+    }
+
+    async fn is_native(&self) -> Result<bool, BackendError> {
+        Ok(self.store.connect().await?.profile().shared == Declared::Yes)
     }
 
     /// Overlapping readers share the first one's token. In the target, that has to exceed the token in the source: clients of
     /// the plain target URL may join them after the switch, and must get a token above those of earlier writers.
     async fn read_lock(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        let (mut request, is_group) = self.shared(request).await?;
-        let (claim, source) = (request.claim(), source_token(&request.holder_info));
-        request.token_floor = request.token_floor.max(source);
-        let attempt = if is_group {
-            self.join_group(request).await?
-        } else {
-            // As part of the request, the floor would keep this reader from joining others.
-            if let Some(floor) =
-                request.token_floor.take_if(|floor| self.side == Side::Target && !floor.is_seal())
-            {
-                self.store.raise_floor(Some(&request.name), floor).await?;
-            }
-            self.store.acquire(&request).await?
+        let source = source_token(&request.holder_info);
+        let request = &AcquireRequest { token_floor: request.token_floor.max(source), ..request.clone() };
+        let attempt = match self.repeated(request).await? {
+            Some(grant) => Attempt::Granted(grant),
+            None if self.is_native().await? => self.beside_released_clients(request).await?,
+            None => self.join_group(request).await?,
         };
         match attempt {
             // It has joined what is left of readers that have lost the source. A writer may have been there since.
             Attempt::Granted(grant) if Some(grant.token) <= source => {
-                let release = ReleaseRequest::new(claim, self.context.now());
+                let release = ReleaseRequest::new(request.claim(), self.context.now());
                 self.release(&release).await.map_err(BackendError::with_unknown_effect)?;
                 Ok(Attempt::Held(Contention { is_transient: true, ..Contention::default() }))
             }
             attempt => Ok(attempt),
+        }
+    }
+
+    /// A native read lock, or a place in the group of an earlier release. It never starts a group.
+    async fn beside_released_clients(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        // As in `GroupStore`, a reader that holds the source yields to no waiter.
+        let has_source = source_token(&request.holder_info).is_some();
+        let is_joinable = |seen: &Contention| {
+            (has_source || !seen.is_behind_writer)
+                && seen.holder.as_ref().is_some_and(is_group)
+                && has_groups(&self.store)
+        };
+        let seen = match self.natively(self.noted(request, false)).await? {
+            Attempt::Held(seen) if is_joinable(&seen) => seen,
+            attempt => return Ok(attempt),
+        };
+        Ok(match self.join_group(request).await? {
+            Attempt::Held(since) => {
+                let has_ended = !since.holder.as_ref().is_some_and(is_group);
+                Attempt::Held(Contention { is_transient: since.is_transient || has_ended, ..seen })
+            }
+            granted => granted,
+        })
+    }
+
+    /// In the target, the floor must not keep this reader from joining those that were there before the switch.
+    async fn natively(&self, mut request: AcquireRequest) -> Result<Attempt, BackendError> {
+        let floor = request.token_floor.take_if(|floor| self.side == Side::Target && !floor.is_seal());
+        match floor {
+            // Such a store meets a request's floor by giving up the reader's place.
+            Some(floor) if self.store.profile().token == TokenSource::Native => {
+                self.store.raise_floor(Some(&request.name), floor).await?;
+                self.store.acquire(&request).await
+            }
+            _ => {
+                request.token_floor = request.token_floor.max(source_token(&request.holder_info));
+                acquire_above(&self.store, &request, floor).await
+            }
         }
     }
 
@@ -231,10 +267,8 @@ impl Sharing {
         }
     }
 
-    async fn join_group(&self, mut request: AcquireRequest) -> Result<Attempt, BackendError> {
-        if let Some(grant) = self.repeated(&request).await? {
-            return Ok(Attempt::Granted(grant));
-        }
+    async fn join_group(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
+        let mut request = self.noted(request, true);
         let member = self.member(&request, self.founding(&request).await?)?;
         member.store.prepare(&mut request);
         let until = request.sent_at + request.store_ttl * 2;
@@ -311,12 +345,11 @@ impl LeaseBackend for Sharing {
         if request.mode != Mode::Shared {
             return self.store.waiter(request).await;
         }
-        let (request, is_group) = self.shared(request).await?;
-        if !is_group {
-            return self.store.waiter(&request).await;
+        if self.is_native().await? {
+            return self.store.waiter(&self.noted(request, false)).await;
         }
         let (members, store) = (Arc::clone(&self.members), self.store.clone());
-        Ok(Box::new(GroupWaiter::new(members, store, request, self.context.clone())))
+        Ok(Box::new(GroupWaiter::new(members, store, self.noted(request, true), self.context.clone())))
     }
 
     fn facets(&self) -> Facets<'_> {

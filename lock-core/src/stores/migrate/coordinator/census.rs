@@ -203,14 +203,13 @@ fn is_of_migrating_readers(here: &Inspection) -> bool {
             && here.holders.iter().all(|holder| is_group(holder) || is_migrating_reader(holder)))
 }
 
-/// Whether a name is taken by one holder in both stores, or kept without one in both.
+/// Whether each holder of a name in the source has it in the target too, or it is kept without one in both.
 fn is_same(here: &Inspection, there: &Inspection) -> bool {
-    match (here.holder(), there.holder()) {
-        (Some(here), Some(there)) => here.fingerprint == there.fingerprint,
+    if here.holders.is_empty() {
         // A lock delay or min_hold still runs: it has to run there too.
-        (None, _) => there.free_in.is_some(),
-        (Some(_), None) => false,
+        return there.free_in.is_some();
     }
+    here.holders.iter().all(|own| there.holders.iter().any(|other| other.fingerprint == own.fingerprint))
 }
 
 #[cfg(all(test, not(shuttle)))]
