@@ -44,7 +44,8 @@ pub(super) fn check(client: &LeaseClient, name: &LeaseName, settings: &Settings)
 impl Lease {
     /// Turns this exclusive lease into a [read lock](super::Lock::shared) with the same token. No writer gets the name in
     /// between, and other readers can then join. [`Lease::cancelled`] fires for the exclusive lease, and the read lock
-    /// keeps its `max_hold`, its deadline, and the lock delay of work that was interrupted.
+    /// keeps its `max_hold` and its deadline. After work that was interrupted, it first waits for the
+    /// [lock delay](crate::Settings::lock_delay), because that work may still have writes in flight.
     ///
     /// # Errors
     /// [`Error::Invalid`] for a reader or a permit, and [`ErrorKind::Unsupported`](crate::ErrorKind::Unsupported) with a
@@ -52,7 +53,7 @@ impl Lease {
     /// a failure of the store, the lease has ended and is released in the background.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the lease has ended and is released in the background.
+    /// If the future is dropped during the lock delay, the lease is unchanged. Later it has ended, and is released in the background.
     pub async fn downgrade(&mut self) -> Result<(), Error> {
         let (client, name, token) = (self.client.clone(), self.name().clone(), self.token());
         if self.is_shared() || !matches!(client.as_permit(&name).await, Ok(None)) {
@@ -63,6 +64,9 @@ impl Lease {
         if client.backend().facets().convert.is_none() {
             let message = "this store cannot downgrade a lock; it is still held exclusively. Release it, and take a shared lock";
             return Err(client.unsupported("downgrade", message).with_name(&name).into());
+        }
+        if self.cell.has_unfinished_work() && !settings.lock_delay.is_zero() {
+            client.by(client.now() + settings.lock_delay, self.lost()).await;
         }
         self.check()?;
         if let Some((end, EndReason::MaxHold)) = self.limit() {
@@ -76,9 +80,6 @@ impl Lease {
             return Err(LeaseOver { name, token, state: LeaseState::Lost(LostCause::ExpiredInStore) }.into());
         };
         ending.confirm();
-        if self.cell.has_unfinished_work() {
-            lease.cell.mark_interrupted();
-        }
         *self = lease;
         Ok(())
     }
