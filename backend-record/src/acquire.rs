@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseName, Record, Token, TokenError,
+    AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseName, Mode, Token, TokenError,
 };
 
 use crate::call::Call;
@@ -19,28 +19,16 @@ impl Call<'_> {
         let (client, name, owner) = (self.client, &request.name, request.owner);
         let (mut request, mut was_written) = (request.clone(), false);
         loop {
-            // The floor comes last: it then covers every record that was deleted before the lease was read.
-            let mut keys = client.state_keys(name);
-            keys.extend((keys.len() < client.options.keys_per_read).then(|| META.to_owned()));
-            let mut raw = self.read_many(keys).await?.into_iter();
-            let state = self.state(name, &mut raw)?;
-            let fresh = raw.next().map(|raw| self.decode::<Meta>(Some(raw))).transpose()?;
-            if let Some(token) = state.lease.vanished
-                && let Some(ttl) = self.wait_out(name, token, fresh.as_ref().map(|fresh| fresh.data)).await?
-            {
-                return self.refusal(Attempt::Held(Contention::new(None, Some(ttl))), was_written);
-            }
-            if let (None, Some(left)) = (state.lease.live(), state.queued_for(&owner)) {
-                return self.refusal(Attempt::Held(Contention::new(None, Some(left))), was_written);
-            }
-
-            let State { lease: mut seen, queue } = state;
+            let (State { lease: mut seen, queue }, fresh) = match self.arrive(&request).await? {
+                Ok(found) => found,
+                Err(held) => return self.refusal(Attempt::Held(held), was_written),
+            };
             let own = seen.live().filter(|record| record.owner == Some(owner)).map(|record| record.token);
             let cached = *client.meta.lock();
             // Readers adopt a joint token before the last read, and a seal may have been lifted.
             let needs_fresh = cached.is_sealed() || (request.is_joint && seen.slot.version.is_some());
             let meta = match &fresh {
-                Some(fresh) => fresh.data,
+                Some(fresh) => *fresh,
                 None if own.is_some() || (needs_fresh && seen.live().is_none()) => self.read_meta().await?,
                 None => cached,
             };
@@ -59,9 +47,9 @@ impl Call<'_> {
             {
                 request.token_floor = request.token_floor.max(meta.floor());
             }
-            let (attempt, write) =
-                Record::acquire(seen.record.clone(), &request, seen.now, seen.clock_us(client), meta.floor())
-                    .map_err(|error| self.no_token(error))?;
+            let (found, clock_us) = (seen.record.clone(), seen.clock_us(client));
+            let decided = seen.readers.acquire(found, &request, seen.now, clock_us, meta.floor());
+            let (attempt, write) = decided.map_err(|error| self.no_token(error))?;
             let Attempt::Granted(grant) = &attempt else { return self.refusal(attempt, was_written) };
             // Readers adopt a joint token as soon as they see it, so it must never come from a delayed create.
             if request.is_joint && seen.slot.version.is_none() {
@@ -93,24 +81,61 @@ impl Call<'_> {
                 self.note_conflict()?;
                 continue;
             }
-            // The cached epoch is too high if the store has lost its data.
-            self.announce_epoch(grant.token, after.epoch).await?;
-            let is_plain = !request.is_joint && seen.slot.data.revoked.is_none();
-            client.sightings.lock().confirm(
-                name,
-                owner,
-                grant.token,
-                seen.slot.version.take().filter(|_| is_plain),
-            );
-            if !request.is_joint {
-                client.watch.hold(&seen.slot.key, owner, request.store_ttl);
-            }
-            // After a failure the waiter removes the entry when it is dropped.
-            if queue.is_some() && self.leave(&request.claim(), queue).await.is_ok() {
-                client.entries.take(&owner);
-            }
+            let state = State { lease: seen, queue };
+            self.conclude(&request, grant.token, state, after, !request.is_joint).await?;
             return Ok(attempt);
         }
+    }
+
+    /// The name, and `meta` if that takes no request of its own; or the refusal, if somebody is in the way.
+    pub(crate) async fn arrive(
+        &mut self,
+        request: &AcquireRequest,
+    ) -> Result<Result<(State, Option<Meta>), Contention>, BackendError> {
+        let (client, name) = (self.client, &request.name);
+        // The floor comes last: it then covers every record that was deleted before the lease was read.
+        let mut keys = client.state_keys(name);
+        keys.extend((keys.len() < client.options.keys_per_read).then(|| META.to_owned()));
+        let mut raw = self.read_many(keys).await?.into_iter();
+        let state = self.state(name, &mut raw)?;
+        let fresh = raw.next().map(|raw| self.decode::<Meta>(Some(raw))).transpose()?.map(|slot| slot.data);
+        if let Some(token) = state.lease.vanished
+            && let Some(ttl) = self.wait_out(name, token, fresh).await?
+        {
+            return Ok(Err(Contention::new(None, Some(ttl))));
+        }
+        Ok(match state.refusal(&request.claim()) {
+            Some(held) => Err(held),
+            None => Ok((state, fresh)),
+        })
+    }
+
+    /// Ends an acquire whose grant was checked against `meta`. It `is_sole` if its release frees the name.
+    pub(crate) async fn conclude(
+        &mut self,
+        request: &AcquireRequest,
+        token: Token,
+        state: State,
+        meta: Meta,
+        is_sole: bool,
+    ) -> Result<(), BackendError> {
+        let (client, owner, slot) = (self.client, request.owner, state.lease.slot);
+        // The cached epoch is too high if the store has lost its data.
+        self.announce_epoch(token, meta.epoch).await?;
+        let version = slot.version.filter(|_| is_sole && slot.data.revoked.is_none());
+        client.sightings.lock().confirm(&request.name, owner, token, version);
+        if !request.is_joint {
+            client.watch.hold(&slot.key, owner, request.store_ttl);
+        }
+        // After a failure the waiter removes the entry when it is dropped.
+        if state.queue.is_some()
+            && self.leave(&request.claim(), state.queue).await.is_ok()
+            && client.entries.take(&owner)
+            && request.mode == Mode::Shared
+        {
+            client.watch.wake(&slot.key);
+        }
+        Ok(())
     }
 
     /// How long the name stays taken, unless `gc` may have deleted the vanished grant: its holder may still be working.
@@ -133,12 +158,12 @@ impl Call<'_> {
     }
 
     /// A refusal promises that nothing was granted, and others may have seen a grant that this call wrote before.
-    fn refusal(&self, held: Attempt, was_written: bool) -> Result<Attempt, BackendError> {
+    pub(crate) fn refusal(&self, held: Attempt, was_written: bool) -> Result<Attempt, BackendError> {
         let message = "the grant ended before it could be confirmed, and the name is now taken. Retry";
         if was_written { Err(self.error(ErrorKind::Unavailable, message)) } else { Ok(held) }
     }
 
-    fn no_token(&self, error: TokenError) -> BackendError {
+    pub(crate) fn no_token(&self, error: TokenError) -> BackendError {
         self.error(ErrorKind::TokenRegression, error.to_string())
     }
 }

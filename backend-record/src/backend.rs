@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use leasehold_core::{
     Absence, AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind,
-    Facets, Grant, Inspection, LeaseBackend, LeaseName, Observe, Profile, ReleaseRequest, Released,
+    Facets, Grant, Inspection, LeaseBackend, LeaseName, Mode, Observe, Profile, ReleaseRequest, Released,
     RenewAnswer, Renewal, Waiter, Watcher, async_trait,
 };
 use parking_lot::Mutex;
 
 use crate::call::Client;
 use crate::error::StoreError;
+use crate::format::Lease;
 use crate::observe::RecordWatcher;
 use crate::options::Options;
 use crate::pool::{Connect, Connection, Does};
@@ -101,7 +102,13 @@ impl LeaseBackend for RecordBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.0.profile.refuse(request)?;
-        let attempt = self.0.call("acquire", Some(&request.name)).acquire(request).await?;
+        let mut call = self.0.call("acquire", Some(&request.name));
+        let attempt = if request.mode == Mode::Shared {
+            let _turn = self.0.turn_at::<Lease>(&request.claim()).await;
+            Box::pin(call.share(request)).await?
+        } else {
+            call.acquire(request).await?
+        };
         if let Attempt::Granted(grant) = &attempt {
             crate::upkeep::after_grant(&self.0, &self.1, grant.token);
         }
@@ -114,6 +121,7 @@ impl LeaseBackend for RecordBackend {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let claim = &request.claim;
+        let _turn = self.0.turn_at::<Lease>(claim).await;
         let mut call = self.0.call("release", Some(&claim.name));
         let released = call.release(request).await?;
         if self.0.entries.take(&claim.owner) {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::error::StoreError;
 use crate::expiry::{Sightings, Timing};
 use crate::format::{self, Data, META, Meta};
+use crate::line::Lines;
 use crate::options::Options;
 use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
 use crate::store::{Foreign, Written};
@@ -35,6 +36,7 @@ pub(crate) struct Client {
     pub(crate) meta: Mutex<Meta>,
     pub(crate) entries: Arc<QueueEntries>,
     pub(crate) watch: Watch,
+    pub(crate) lines: Lines,
 }
 
 impl Client {
@@ -46,6 +48,7 @@ impl Client {
             profile: options.profile(),
             sightings: Mutex::new(Sightings::new(options.tolerance())),
             entries: Arc::default(),
+            lines: Lines::default(),
             watch: Watch::new(connect, context.clone(), &options),
             options,
             context,
@@ -54,7 +57,19 @@ impl Client {
 
     pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
         let (lane, reads, effect) = (Lane::Calls, Does::Read, Effect::None);
-        Call { client: self, lane, reads, op, name, effect, conflicts: 0, first_conflict_at: None }
+        let (conflicts, first_conflict_at, is_urgent, give_up_at) = (0, None, false, BootTime::MAX);
+        Call {
+            client: self,
+            lane,
+            reads,
+            op,
+            name,
+            effect,
+            conflicts,
+            first_conflict_at,
+            is_urgent,
+            give_up_at,
+        }
     }
 
     /// Whether the server is near its limit, and no lease needs this client's connections.
@@ -118,6 +133,10 @@ pub(crate) struct Call<'a> {
     effect: Effect,
     conflicts: u32,
     first_conflict_at: Option<BootTime>,
+    /// It does not pause after a conflict, and so overtakes those that do.
+    pub(crate) is_urgent: bool,
+    /// From then on, a conflict ends it.
+    pub(crate) give_up_at: BootTime,
 }
 
 impl Call<'_> {
@@ -200,6 +219,7 @@ impl Call<'_> {
         let kind = match self.conflicts {
             CONFLICTS_MAX.. => ErrorKind::Unavailable,
             CONFLICTS_MIN.. if is_late => ErrorKind::Timeout,
+            _ if now >= self.give_up_at => ErrorKind::Timeout,
             _ => return Ok(()),
         };
         Err(self.error(kind, "other clients keep changing the record"))
@@ -318,7 +338,7 @@ impl Call<'_> {
         self.note_conflict()?;
         // A record takes one write per round trip, so rivals spread out over as many.
         let pause = (context.now().since(sent) * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX);
-        if !pause.is_zero() {
+        if !pause.is_zero() && !self.is_urgent {
             context.sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
         }
         Ok((false, None))

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use leasehold_core::{BootTime, LeaseName, OwnerId, Token};
 
+use crate::format::Reader;
+
 /// Besides those of the names that are waited for.
 const SIGHTINGS_MAX: usize = 16_384;
 /// The store's clock may gain one part in this many on the boot clock before that counts as a jump.
@@ -39,6 +41,8 @@ struct Sighting {
     version: Option<String>,
     /// Whether the store has refused to replace this write.
     was_locked: bool,
+    /// The end of each reader's countdown, by [`Reader::id`].
+    readers: HashMap<(OwnerId, u32), BootTime>,
 }
 
 /// A grant whose record was deleted or emptied before it had expired.
@@ -111,6 +115,33 @@ impl Sightings {
         let free_at = ends.chain(earliest).max().unwrap_or(BootTime::ZERO);
         self.insert(name, write_id, free_at, read.sent).other = other;
         free_at
+    }
+
+    /// As [`Sightings::free_at`] for each reader, whose first sighting outlasts the writes of others. Call it before that.
+    pub(crate) fn ends_of(&self, name: &LeaseName, readers: &[Reader], read: Timing) -> Vec<BootTime> {
+        let before = self.names.get(name);
+        let end_of = |reader: &Reader| {
+            let (known, countdown) =
+                (before.and_then(|seen| seen.readers.get(&reader.id())), reader.countdown());
+            let earliest = before.map_or(BootTime::ZERO, |seen| seen.seen_at.min(read.sent) + countdown.1);
+            known.copied().unwrap_or_else(|| self.end(countdown, read).max(earliest))
+        };
+        readers.iter().map(end_of).collect()
+    }
+
+    /// Adds the readers and their `ends` to the sighting that was just noted. `other` is set if this client wrote their record
+    /// on behalf of others.
+    pub(crate) fn note_readers(
+        &mut self,
+        name: &LeaseName,
+        readers: &[Reader],
+        ends: &[BootTime],
+        other: Option<(Token, Duration)>,
+    ) {
+        if let (Some(seen), Some(last)) = (self.names.get_mut(name), ends.iter().max()) {
+            seen.readers = readers.iter().map(Reader::id).zip(ends.iter().copied()).collect();
+            (seen.free_at, seen.other) = (*last, seen.other.or(other));
+        }
     }
 
     /// Notes a read that found no grant. If the record of another client's unexpired grant is gone, returns what is known.
@@ -191,12 +222,17 @@ impl Sightings {
             confirmed: self.names.get(name).and_then(|seen| seen.confirmed),
             version: None,
             was_locked: false,
+            readers: HashMap::new(),
         };
         self.names.entry(name.clone()).insert_entry(seen).into_mut()
     }
 
     pub(crate) fn begin_wait(&mut self, name: &LeaseName) {
         *self.awaited.entry(name.clone()).or_default() += 1;
+    }
+
+    pub(crate) fn waiters(&self, name: &LeaseName) -> usize {
+        self.awaited.get(name).copied().unwrap_or(0)
     }
 
     pub(crate) fn end_wait(&mut self, name: &LeaseName) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_core::{HolderInfo, LeaseName, OwnerId, Token};
+use leasehold_core::{HolderInfo, LeaseName, Mode, OwnerId, Token, queue_ticket};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -98,11 +98,40 @@ pub(crate) struct Lease {
     pub(crate) info: String,
     /// The last forced release, for its holder's next renewal.
     pub(crate) revoked: Option<Revoked>,
-    /// A joint grant that may have got past a seal. Its first renewal checks that.
+    /// A joint grant or a first reader that may have got past a seal. The first to join it checks that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_pending: bool,
     /// The client that made the token from its cached floor. Only it knows whether it has checked the token since.
     pub(crate) guessed_by: Option<u32>,
+    /// The pending readers' write created the record, so it may have followed a deletion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_created: bool,
+    /// Those who hold this grant together. Its stamp and TTL cover all of theirs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) readers: Vec<Reader>,
+}
+
+/// Only the reader's own acquires and renewals change this.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Reader {
+    pub(crate) owner: StoredOwner,
+    /// Random. It tells two countdowns of the reader apart, which a coarse stamp does not.
+    pub(crate) start_id: u32,
+    pub(crate) ttl_ns: u64,
+    pub(crate) stamp_us: u64,
+    pub(crate) acquired_unix_ms: u64,
+    pub(crate) info: String,
+}
+
+impl Reader {
+    pub(crate) fn id(&self) -> (OwnerId, u32) {
+        (self.owner.0, self.start_id)
+    }
+
+    /// The stamp and the TTL.
+    pub(crate) fn countdown(&self) -> (u64, Duration) {
+        (self.stamp_us, Duration::from_nanos(self.ttl_ns))
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -110,6 +139,9 @@ pub(crate) struct Revoked {
     pub(crate) owner: StoredOwner,
     pub(crate) by: String,
     pub(crate) reason: String,
+    /// The fingerprints of the readers that it ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) readers: Vec<String>,
 }
 
 impl Lease {
@@ -127,7 +159,8 @@ impl Data for Lease {
             fingerprint: self.owner.map(|owner| owner.0.fingerprint()),
             label: HolderInfo::from_json(&self.info).label().to_owned(),
             ttl: Duration::from_nanos(self.ttl_ns),
-            stamp_us: self.stamp_us,
+            // Other programs count from the last change that they saw, so each reader's renewal has to show.
+            stamp_us: self.readers.iter().map(|reader| reader.stamp_us).max().unwrap_or(self.stamp_us),
         })
     }
 }
@@ -139,9 +172,27 @@ pub(crate) struct Queue {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    pub(crate) ticket: String,
+    /// The owner's ticket, and [`Entry::SHARED`] for a reader. Release 0.1.3 keeps this text, but would drop a new field.
+    ticket: String,
     /// By the store's clock.
     pub(crate) expires_us: u64,
+}
+
+impl Entry {
+    const SHARED: &'static str = "/shared";
+
+    pub(crate) fn new(owner: &OwnerId, mode: Mode, expires_us: u64) -> Self {
+        let suffix = if mode == Mode::Shared { Self::SHARED } else { "" };
+        Entry { ticket: queue_ticket(owner) + suffix, expires_us }
+    }
+
+    pub(crate) fn ticket(&self) -> &str {
+        self.ticket.strip_suffix(Self::SHARED).unwrap_or(&self.ticket)
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        if self.ticket.ends_with(Self::SHARED) { Mode::Shared } else { Mode::Exclusive }
+    }
 }
 
 impl Data for Queue {

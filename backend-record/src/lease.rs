@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, ForceRelease, Grant, HolderInfo, LeaseName, OwnerId,
-    Record, ReleaseRequest, Released, Token, Write,
+    ReaderList, Record, ReleaseRequest, Released, Token, Write,
 };
 
 use crate::call::{Call, Client, Raw, Slot};
 use crate::expiry::{Timing, Vanished};
-use crate::format::{Data, Lease, Revoked, StoredOwner, StoredToken};
+use crate::format::{Data, Lease, Reader, Revoked, StoredOwner, StoredToken};
 use crate::store::Foreign;
+
+/// How many readers of earlier forced releases a note keeps. Others learn of their loss without its cause.
+const REVOKED_READERS_MAX: usize = 256;
 
 /// A lease record as this client judges it. Its times are on the boot clock.
 pub(crate) struct Seen {
@@ -19,6 +22,10 @@ pub(crate) struct Seen {
     pub(crate) slot: Slot<Lease>,
     /// `None` if the name has never had a token.
     pub(crate) record: Option<Record>,
+    /// The live readers.
+    pub(crate) readers: ReaderList,
+    /// Whether the data to write keeps a reader's countdown.
+    keeps_readers: bool,
     pub(crate) now: BootTime,
     /// The token of a grant that has just vanished, perhaps through a release and `gc`.
     pub(crate) vanished: Option<Token>,
@@ -30,9 +37,38 @@ impl Seen {
         self.record.as_ref().filter(|record| record.is_live(self.now))
     }
 
-    /// Makes `record` the data to write.
-    pub(crate) fn put(&mut self, record: &Record) {
+    /// Whether `owner` has a live grant, alone or as a reader.
+    pub(crate) fn is_held_by(&self, owner: OwnerId) -> bool {
+        self.live().is_some_and(|record| self.readers.is_held_by(record, owner))
+    }
+
+    /// The stored reader, even if it has expired.
+    pub(crate) fn listed(&self, owner: OwnerId) -> Option<&Reader> {
+        self.slot.data.readers.iter().find(|reader| reader.owner.0 == owner)
+    }
+
+    /// Makes [`Seen::put`] give this reader a new countdown.
+    pub(crate) fn restart(&mut self, owner: OwnerId) {
+        self.slot.data.readers.retain(|reader| reader.owner.0 != owner);
+    }
+
+    fn stored(&self, reader: &Record) -> Option<Reader> {
+        let owner = reader.owner?;
+        Some(self.listed(owner).cloned().unwrap_or_else(|| Reader {
+            owner: StoredOwner(owner),
+            start_id: fastrand::u32(..),
+            ttl_ns: reader.expires.as_nanos() - self.now.as_nanos(),
+            stamp_us: self.slot.timing.store_us,
+            acquired_unix_ms: reader.acquired_unix_ms,
+            info: reader.info.to_json(),
+        }))
+    }
+
+    /// Makes `record` and the readers the data to write.
+    pub(crate) fn put(&mut self, record: Record) {
         let owner = record.owner.map(StoredOwner);
+        let readers: Vec<Reader> = self.readers.readers.iter().filter_map(|it| self.stored(it)).collect();
+        self.keeps_readers = readers.iter().any(|reader| self.listed(reader.owner.0).is_some());
         let (old, read) = (&self.slot.data, self.slot.timing);
         // The time may be from the start of the read, before the renewal of another reader that the read returned.
         let at_reply_us = read.store_us.saturating_add(read.replied.as_micros() - read.sent.as_micros());
@@ -45,8 +81,33 @@ impl Seen {
             guessed_by: old.guessed_by.filter(|_| owner.is_some()),
             acquired_unix_ms: record.acquired_unix_ms,
             info: record.info.to_json(),
-            revoked: self.slot.data.revoked.take().filter(|revoked| Some(revoked.owner) != owner),
+            is_created: old.is_created && old.is_pending && !readers.is_empty(),
+            revoked: self
+                .slot
+                .data
+                .revoked
+                .take()
+                .filter(|it| Some(it.owner) != owner || !it.readers.is_empty()),
+            readers,
         };
+        // For clients that know no readers: the longest TTL, dated so that it ends with the last reader.
+        let lease = &mut self.slot.data;
+        if let Some(longest) = lease.readers.iter().map(|reader| reader.ttl_ns).max() {
+            let stamps =
+                lease.readers.iter().map(|it| it.stamp_us.saturating_sub((longest - it.ttl_ns) / 1_000));
+            (lease.stamp_us, lease.ttl_ns) = (stamps.max().unwrap_or_default(), longest);
+        }
+        self.record = Some(record);
+    }
+
+    /// Notes that the data of [`Seen::put`] was written, at or after `at`.
+    pub(crate) fn note_written(&self, client: &Client, at: BootTime) {
+        let (Some(record), lease) = (&self.record, &self.slot.data) else { return };
+        let ends: Vec<BootTime> = self.readers.readers.iter().map(|reader| reader.expires).collect();
+        let other = self.keeps_readers.then_some((record.token, lease.countdown().1));
+        let mut sightings = client.sightings.lock();
+        sightings.note_written(&self.name, &self.slot.write_id, record.expires, at);
+        sightings.note_readers(&self.name, &lease.readers, &ends, other);
     }
 
     /// The time that a new token is made of: the client's, as far as the store's agrees with it.
@@ -78,18 +139,23 @@ impl Call<'_> {
         if let Some(foreign) = &foreign {
             // Our holder may not know yet that it was displaced, so its countdown continues.
             (slot.data.owner, slot.write_id) = (None, slot.version.clone().unwrap_or_default());
+            slot.data.readers.clear();
             countdowns.push((foreign.since_us.unwrap_or(u64::MAX), foreign.ttl));
         }
         countdowns.retain(|(_, ttl)| !ttl.is_zero());
-        let (mut expires, mut vanished) = (BootTime::ZERO, None);
+        // A read that was sent earlier than the end may have missed a renewal.
+        let expiry = |end: BootTime, ttl: Duration| match read.sent < end {
+            true => end.min(read.replied + ttl).max(read.replied + Duration::from_nanos(1)),
+            false => BootTime::ZERO,
+        };
+        let (mut expires, mut vanished, mut ends) = (BootTime::ZERO, None, Vec::new());
         if let Some(longest) = countdowns.iter().map(|(_, ttl)| *ttl).max() {
             let token = slot.data.token.filter(|_| foreign.is_none()).map(|token| token.0);
-            let free_at =
-                self.client.sightings.lock().free_at(name, &slot.write_id, &countdowns, token, read);
-            // A read that was sent earlier may have missed a renewal.
-            if read.sent < free_at {
-                expires = free_at.clamp(read.replied + Duration::from_nanos(1), read.replied + longest);
-            }
+            let mut sightings = self.client.sightings.lock();
+            ends = sightings.ends_of(name, &slot.data.readers, read);
+            let free_at = sightings.free_at(name, &slot.write_id, &countdowns, token, read);
+            sightings.note_readers(name, &slot.data.readers, &ends, None);
+            expires = expiry(ends.iter().copied().max().unwrap_or(free_at), longest);
         } else {
             vanished = self.client.sightings.lock().note_free(name, &write_id, read);
         }
@@ -110,8 +176,27 @@ impl Call<'_> {
                 info: HolderInfo::from_json(&lease.info),
             }),
         };
+        let mut readers = ReaderList::default();
+        if let (Some(group), Some(token), false) = (lease.owner, lease.token, ends.is_empty()) {
+            let listed = lease.readers.iter().zip(ends).map(|(reader, end)| Record {
+                owner: Some(reader.owner.0),
+                token: token.0,
+                expires: expiry(end, reader.countdown().1),
+                acquired_unix_ms: reader.acquired_unix_ms,
+                info: HolderInfo::from_json(&reader.info),
+            });
+            readers = ReaderList::of(group.0, listed.collect(), record.as_ref(), read.replied);
+        }
         let vanished = vanished.filter(|it| it.kept_until.is_none()).map(|it| it.token);
-        Ok(Seen { name: name.clone(), slot, record, now: read.replied, vanished })
+        Ok(Seen {
+            name: name.clone(),
+            slot,
+            record,
+            readers,
+            keeps_readers: false,
+            now: read.replied,
+            vanished,
+        })
     }
 
     pub(crate) async fn look(&mut self, name: &LeaseName) -> Result<Seen, BackendError> {
@@ -136,15 +221,10 @@ impl Call<'_> {
             Write::Remove(_) => return Ok((self.vacate(seen).await?, None)),
             Write::Put(record) => record,
         };
-        seen.put(&record);
+        seen.put(record);
         let (is_written, raw) = self.swap_then(&mut seen.slot, then).await?;
         if is_written {
-            self.client.sightings.lock().note_written(
-                &seen.name,
-                &seen.slot.write_id,
-                record.expires,
-                seen.now,
-            );
+            seen.note_written(self.client, seen.now);
         }
         Ok((is_written, raw))
     }
@@ -180,7 +260,8 @@ impl Call<'_> {
             data: Lease { token: Some(StoredToken(token)), ..Lease::default() },
             timing: Timing { sent: now, replied: now, store_us: 0 },
         };
-        Some(Seen { name: claim.name.clone(), slot, record: None, now, vanished: None })
+        let (name, readers) = (claim.name.clone(), ReaderList::default());
+        Some(Seen { name, slot, record: None, readers, keeps_readers: false, now, vanished: None })
     }
 
     pub(crate) async fn release(&mut self, request: &ReleaseRequest) -> Result<Released, BackendError> {
@@ -192,12 +273,16 @@ impl Call<'_> {
         }
         loop {
             let mut seen = self.look(&request.claim.name).await?;
-            let (released, write) = Record::release(seen.record.clone(), request, seen.now);
-            // The write of an abandoned acquire may be in flight. A new version makes it conflict (I7).
-            let is_abandoned = request.claim.token.is_none() && seen.live().is_none();
-            let is_done = match write {
-                Write::Nothing if is_abandoned => self.vacate(&mut seen).await?,
-                write => self.apply(&mut seen, write).await?,
+            let (released, write) = seen.readers.release(seen.record.clone(), request, seen.now);
+            // The write of an abandoned acquire may be in flight, or the renewal of a reader that has expired. A new version
+            // makes it conflict (I7, I8).
+            let may_follow = request.claim.token.is_none() || seen.listed(request.claim.owner).is_some();
+            let is_done = match (write, seen.live().cloned()) {
+                (Write::Nothing, None) if may_follow => self.vacate(&mut seen).await?,
+                (Write::Nothing, Some(group)) if may_follow && seen.readers.group.is_some() => {
+                    self.apply(&mut seen, Write::Put(group)).await?
+                }
+                (write, _) => self.apply(&mut seen, write).await?,
             };
             if is_done {
                 return Ok(released);
@@ -208,17 +293,20 @@ impl Call<'_> {
     pub(crate) async fn force_release(&mut self, request: &ForceRelease) -> Result<Released, BackendError> {
         loop {
             let mut seen = self.look(&request.name).await?;
-            let Some(record) = seen.live().cloned() else { return Ok(Released::AlreadyReleased) };
-            if record.token != request.token {
-                return Ok(Released::NotHeld { by: record.view(seen.now) });
-            }
-            if let Some(owner) = seen.slot.data.owner {
+            let (released, write, ended) = seen.readers.force_release(seen.record.clone(), request, seen.now);
+            let lease = &mut seen.slot.data;
+            if let Some(owner) = lease.owner.filter(|_| !ended.is_empty()) {
+                // An operator may end the readers of a grant one by one.
                 let (by, reason) = (request.by.clone(), request.reason.clone());
-                seen.slot.data.revoked = Some(Revoked { owner, by, reason });
+                let earlier =
+                    lease.revoked.take().filter(|it| it.owner == owner && it.by == by && it.reason == reason);
+                let mut readers = earlier.map(|it| it.readers).unwrap_or_default();
+                readers.drain(..readers.len().saturating_sub(REVOKED_READERS_MAX));
+                readers.extend(ended.iter().filter(|it| **it != owner.0).map(OwnerId::fingerprint));
+                lease.revoked = Some(Revoked { owner, by, reason, readers });
             }
-            let write = record.end(request.keep_for, seen.now);
             if self.apply(&mut seen, write).await? {
-                return Ok(Released::Released);
+                return Ok(released);
             }
         }
     }
@@ -236,7 +324,8 @@ impl Call<'_> {
     ) -> Result<Option<Grant>, BackendError> {
         loop {
             let mut seen = self.look(&to.name).await?;
-            let (grant, write) = Record::convert(seen.record.clone(), from, to, seen.now);
+            let (grant, write) = seen.readers.convert(seen.record.clone(), from, to, seen.now);
+            seen.restart(to.owner);
             if self.apply(&mut seen, write).await? {
                 self.client.watch.wake(&seen.slot.key);
                 return Ok(grant);

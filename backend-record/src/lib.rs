@@ -6,7 +6,7 @@
 //!
 //! | Key | Record |
 //! |---|---|
-//! | `lease/NAME` | the last token, and the owner, TTL and store time of the last write |
+//! | `lease/NAME` | the last token, and the owner, TTL and store time of the last write; the readers |
 //! | `queue/NAME` | the waiters, in order |
 //! | `values/NAME` | the fenced values and their high-water mark |
 //! | `meta` | the token floor of all names, and the highest epoch |
@@ -21,10 +21,12 @@ mod fenced;
 mod format;
 mod handshake;
 mod lease;
+mod line;
 mod observe;
 mod options;
 mod pool;
 mod queue;
+mod readers;
 mod renew;
 mod scan;
 mod stalls;

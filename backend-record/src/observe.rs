@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_core::{BackendError, HolderView, Inspection, LeaseName, Record, Watcher, async_trait};
+use leasehold_core::{BackendError, HolderView, Inspection, LeaseName, Watcher, async_trait};
 
 use crate::call::{Call, Client};
 use crate::format::{Data, Lease, META, Meta};
@@ -33,7 +33,7 @@ impl Call<'_> {
         let inspections = names.iter().map(|name| {
             let State { lease, queue } = self.state(name, &mut raw)?;
             let floor = floor.max(lease.slot.data.token.map(|token| token.0));
-            let mut inspection = Record::inspect(lease.record.as_ref(), name, lease.now, floor);
+            let mut inspection = lease.readers.inspect(lease.record.as_ref(), name, lease.now, floor);
             inspection.waiting = queue.map(|queue| queue.data.entries.len() as u64);
             Ok(inspection)
         });
@@ -46,7 +46,7 @@ pub(crate) struct RecordWatcher {
     poller: Poller,
     names: Vec<LeaseName>,
     /// The grants that the last inspection returned.
-    held: Vec<(LeaseName, HolderView)>,
+    held: Vec<(LeaseName, Vec<HolderView>)>,
 }
 
 impl RecordWatcher {
@@ -61,9 +61,12 @@ impl RecordWatcher {
         let mut ended = Vec::new();
         for (at, ((name, held), raw)) in self.held.iter().zip(raw).enumerate() {
             let seen = call.judge(name, Some(raw))?;
-            // Another program's holders all have the same token.
-            let is_same = |now: HolderView| now.token == held.token && now.fingerprint == held.fingerprint;
-            if !seen.live().and_then(|record| record.view(seen.now)).is_some_and(is_same) {
+            let holders = seen.readers.inspect(seen.record.as_ref(), name, seen.now, None).holders;
+            // Readers have the same token, and so have another program's holders.
+            let stays = |one: &HolderView| {
+                holders.iter().any(|now| now.token == one.token && now.fingerprint == one.fingerprint)
+            };
+            if !held.iter().all(stays) {
                 ended.push(at);
             }
         }
@@ -75,7 +78,8 @@ impl RecordWatcher {
 impl Watcher for RecordWatcher {
     async fn inspect(&mut self) -> Result<Vec<Inspection>, BackendError> {
         let seen = self.poller.client.call("inspect", None).inspect(&self.names).await?;
-        self.held = seen.iter().filter_map(|one| Some((one.name.clone(), one.holder()?.clone()))).collect();
+        let held = seen.iter().filter(|one| !one.holders.is_empty());
+        self.held = held.map(|one| (one.name.clone(), one.holders.clone())).collect();
         Ok(seen)
     }
 

@@ -42,7 +42,7 @@ pub(crate) enum Does {
 }
 
 /// The queue in which a request waits for its turn.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Lane {
     Calls,
     Renewals,
@@ -181,6 +181,16 @@ impl Pool {
         });
         let result = result.await.unwrap_or_else(|_| Err(stopped()));
         result.inspect(|_| self.context.restart_timeouts(self.context.now()))
+    }
+
+    /// Awaits other tasks' requests. The client's timeouts around the caller restart with each answer in `lane`.
+    pub(crate) async fn behind_others<F: Future + Send>(&self, lane: Lane, waiting: F) -> F::Output {
+        let mut waiting = pin!(waiting);
+        let waited = poll_fn(|cx| {
+            self.context.restart_timeouts(self.answered_at(lane));
+            waiting.as_mut().poll(cx)
+        });
+        waited.await
     }
 
     fn answered_at(&self, lane: Lane) -> BootTime {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendError, Claim, LeaseName, OwnerId, QueueEntry, WaitQueue, async_trait, queue_ticket,
+    BackendError, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue, async_trait, queue_ticket,
 };
 
 use crate::call::{Call, Client, Raw, Slot};
@@ -20,17 +20,41 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// The entries that precede `owner`: all of them if it has none.
-    pub(crate) fn ahead_of(&self, owner: &OwnerId) -> &[Entry] {
+    /// The entries that precede the claim's own and conflict with it. All entries precede a claim that has none.
+    pub(crate) fn ahead_of(&self, claim: &Claim) -> impl Iterator<Item = &Entry> {
         let entries = self.queue.as_ref().map_or(&[][..], |queue| &queue.data.entries);
-        let ticket = queue_ticket(owner);
-        &entries[..entries.iter().position(|entry| entry.ticket == ticket).unwrap_or(entries.len())]
+        let (ticket, mode) = (queue_ticket(&claim.owner), claim.mode);
+        let earlier = entries.iter().take_while(move |entry| entry.ticket() != ticket);
+        earlier.filter(move |entry| conflicts(mode, entry.mode()))
     }
 
-    /// How long the first waiter keeps `owner` from a free name, unless it refreshes its entry.
-    pub(crate) fn queued_for(&self, owner: &OwnerId) -> Option<Duration> {
-        Some(time_left(self.ahead_of(owner).first()?, self.queue.as_ref()?.timing.store_us))
+    /// Whether the name is taken in a mode that excludes the claim.
+    pub(crate) fn is_taken_against(&self, claim: &Claim) -> bool {
+        let Seen { record, readers, now, .. } = &self.lease;
+        readers
+            .held_against(record.as_ref(), claim.owner, *now)
+            .is_some_and(|held| conflicts(claim.mode, held))
     }
+
+    /// Why the claim has to wait, if it conflicts with a holder or an earlier waiter.
+    pub(crate) fn refusal(&self, claim: &Claim) -> Option<Contention> {
+        let (lease, waiter) = (&self.lease, self.ahead_of(claim).next());
+        let is_taken = self.is_taken_against(claim);
+        if lease.is_held_by(claim.owner) || (!is_taken && waiter.is_none()) {
+            return None;
+        }
+        let mut held =
+            lease.live().map(|record| lease.readers.contention(record, lease.now)).unwrap_or_default();
+        if let (false, Some(waiter), Some(queue)) = (is_taken, waiter, &self.queue) {
+            held.remaining = Some(time_left(waiter, queue.timing.store_us));
+        }
+        held.is_behind_writer = waiter.is_some() && claim.mode == Mode::Shared;
+        Some(held)
+    }
+}
+
+fn conflicts(mode: Mode, other: Mode) -> bool {
+    mode.admit([other], &[]).is_none()
 }
 
 fn time_left(entry: &Entry, store_us: u64) -> Duration {
@@ -82,7 +106,7 @@ impl Call<'_> {
                 None => self.read(Queue::key(&claim.name)).await?,
             };
             let before = queue.data.entries.len();
-            queue.data.entries.retain(|entry| entry.ticket != ticket);
+            queue.data.entries.retain(|entry| entry.ticket() != ticket);
             if queue.data.entries.len() == before || self.swap(&mut queue).await? {
                 return Ok(());
             }
@@ -92,21 +116,21 @@ impl Call<'_> {
 
 impl Client {
     async fn enqueue(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+        let _turn = self.turn_at::<Queue>(claim).await;
         let mut call = self.call("waiter", Some(&claim.name));
         let (ticket, lasts) = (queue_ticket(&claim.owner), ttl.saturating_add(self.options.tolerance()));
         loop {
             let state = call.read_state(&claim.name).await?;
-            let held_for = state.lease.live().map(|record| record.expires.since(state.lease.now));
-            let blocked_for = held_for.or(state.queued_for(&claim.owner)).unwrap_or_default();
+            let blocked_for = state.refusal(claim).and_then(|held| held.remaining).unwrap_or_default();
             let Some(mut queue) = state.queue else { return Ok(blocked_for) };
             let (store_us, entries) = (queue.timing.store_us, &mut queue.data.entries);
             let expires_us = store_us.saturating_add(u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX));
-            match entries.iter().position(|entry| entry.ticket == ticket) {
+            match entries.iter().position(|entry| entry.ticket() == ticket) {
                 // A waiter joins again after every refusal, which need not cost a write.
                 Some(at) if time_left(&entries[at], store_us) > lasts - ttl / 4 => return Ok(blocked_for),
                 Some(at) => entries[at].expires_us = expires_us,
                 None if entries.len() >= self.options.queue_max => return Ok(blocked_for),
-                None => entries.push(Entry { ticket: ticket.clone(), expires_us }),
+                None => entries.push(Entry::new(&claim.owner, claim.mode, expires_us)),
             }
             if call.swap(&mut queue).await? {
                 return Ok(blocked_for);
@@ -126,6 +150,7 @@ impl WaitQueue for Client {
     }
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
+        let _turn = self.turn_at::<Queue>(claim).await;
         self.call("waiter", Some(&claim.name)).leave(claim, None).await?;
         self.watch.wake(&Lease::key(&claim.name));
         Ok(())

@@ -1,20 +1,25 @@
-//! Renewals: one by one, or in one read and one write where the store can replace several records at once.
+//! Renewals: one by one, or in one read and one write where the store can replace several records at once. A client's readers
+//! of one name share a write on any store.
 
+use std::collections::HashMap;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all, select};
 use futures_util::{StreamExt, stream};
 use leasehold_core::{
-    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Record, RenewAnswer, Renewal, Write,
+    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, Record, RenewAnswer, Renewal, Write,
 };
+use tokio::sync::oneshot;
 
 use crate::call::{Call, Client, Raw};
 use crate::error::StoreError;
-use crate::format::{self, Data, Lease, Revoked};
+use crate::format::{self, Data, Lease, Reader, Revoked};
 use crate::lease::Seen;
-use crate::pool::Does;
+use crate::line::{Line, PATIENCE};
+use crate::pool::{Does, Lane};
 use crate::store::Replacement;
 
 type Answer = Result<RenewAnswer, BackendError>;
@@ -28,8 +33,7 @@ const SINGLES_AT_ONCE: usize = 4;
 struct Staged {
     /// Its position in the batch.
     at: usize,
-    write_id: String,
-    expires: BootTime,
+    seen: Seen,
 }
 
 impl Client {
@@ -38,24 +42,78 @@ impl Client {
         if renewals.iter().any(|renewal| self.is_in_last_third(renewal)) {
             self.pool.stop_pausing();
         }
-        let mut known: Vec<Option<Answer>> = vec![None; renewals.len()];
-        let mut records: Vec<Option<Raw>> = vec![None; renewals.len()];
-        if (2..=self.options.keys_per_write).contains(&renewals.len()) {
-            match self.call("renew", None).renewing().renew_together(renewals, &mut known).await {
+        let mut readers: HashMap<&LeaseName, usize> = HashMap::new();
+        for renewal in renewals.iter().filter(|renewal| renewal.claim.mode == Mode::Shared) {
+            *readers.entry(&renewal.claim.name).or_default() += 1;
+        }
+        let is_alone = |renewal: &&Renewal| readers.get(&renewal.claim.name).is_none_or(|count| *count == 1);
+        let alone: Vec<Renewal> = renewals.iter().filter(is_alone).cloned().collect();
+        let mut known: Vec<Option<Answer>> = vec![None; alone.len()];
+        let mut records: Vec<Option<Raw>> = vec![None; alone.len()];
+        if (2..=self.options.keys_per_write).contains(&alone.len()) {
+            match self.call("renew", None).renewing().renew_together(&alone, &mut known).await {
                 Ok(read) => records = read.into_iter().map(Some).collect(),
                 Err(error) => {
                     known.iter_mut().for_each(|it| _ = it.get_or_insert_with(|| Err(error.clone())))
                 }
             }
         }
-        let rest = renewals.iter().zip(known).zip(records).map(|((renewal, known), raw)| async move {
+        // Renewals count only once the batch ends, so the conflicts of one name must not hold up others for long.
+        let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
+        let is_mixed = renewals.iter().any(|renewal| renewal.claim.name != renewals[0].claim.name);
+        let give_up_at = if is_mixed { self.context.now() + shortest / 6 } else { BootTime::MAX };
+        let (mut together, mut rest) = (known.into_iter().zip(records), Vec::new());
+        for renewal in renewals {
+            let (known, raw) = is_alone(&renewal).then(|| together.next()).flatten().unwrap_or_default();
             let name = &renewal.claim.name;
-            match known {
-                Some(answer) => answer.map_err(|error| error.with_name(name)),
-                None => self.call("renew", Some(name)).renewing().renew(renewal, raw).await,
-            }
-        });
+            let queued =
+                (known.is_none() && renewal.claim.mode == Mode::Shared).then(|| self.line_up(renewal));
+            rest.push(async move {
+                match (known, queued) {
+                    (Some(answer), _) => answer.map_err(|error| error.with_name(name)),
+                    (_, Some(queued)) => Box::pin(self.renew_in_line(renewal, queued, give_up_at)).await,
+                    _ => self.call("renew", Some(name)).renewing().renew(renewal, raw).await,
+                }
+            });
+        }
         join_all(rest).await
+    }
+
+    fn line_up(&self, renewal: &Renewal) -> (Arc<Line>, oneshot::Receiver<Answer>) {
+        let line = self.lines.of(Lease::key(&renewal.claim.name), Lane::Renewals);
+        let (sender, answer) = oneshot::channel();
+        line.renewals.lock().push((renewal.clone(), sender));
+        (line, answer)
+    }
+
+    /// Sends all renewals in the line, unless another task has sent this one before its turn comes.
+    async fn renew_in_line(
+        &self,
+        renewal: &Renewal,
+        (line, mut answer): (Arc<Line>, oneshot::Receiver<Answer>),
+        give_up_at: BootTime,
+    ) -> Answer {
+        let mut call = self.call("renew", Some(&renewal.claim.name)).renewing();
+        call.give_up_at = give_up_at;
+        let turn = pin!(self.turn_in(Arc::clone(&line), PATIENCE.min(renewal.store_ttl / 6)));
+        let first = self.pool.behind_others(Lane::Renewals, select(&mut answer, turn)).await;
+        let answer = match first {
+            Either::Left((answer, _)) => answer,
+            Either::Right((turn, answer)) => {
+                let waiting = std::mem::take(&mut *line.renewals.lock());
+                let (renewals, senders): (Vec<_>, Vec<_>) =
+                    waiting.into_iter().filter(|(_, sender)| !sender.is_closed()).unzip();
+                let answers = call.renew_readers(&renewals).await;
+                for (at, sender) in senders.into_iter().enumerate() {
+                    let _ =
+                        sender.send(answers.as_ref().map(|all| all[at].clone()).map_err(BackendError::clone));
+                }
+                drop(turn);
+                self.pool.behind_others(Lane::Renewals, answer).await
+            }
+        };
+        let message = "the write that renews this client's readers was abandoned";
+        answer.unwrap_or_else(|_| Err(call.error(ErrorKind::Timeout, message).with_unknown_effect()))
     }
 
     fn is_in_last_third(&self, renewal: &Renewal) -> bool {
@@ -81,13 +139,14 @@ impl Call<'_> {
         let (mut staged, mut writes) = (Vec::new(), Vec::new());
         for (at, (renewal, raw)) in renewals.iter().zip(&records).enumerate() {
             let Ok(mut seen) = self.judge(&renewal.claim.name, Some(raw.clone())) else { continue };
-            let Ok((_, Write::Put(new))) = self.decide(&seen, renewal) else { continue };
+            let Ok((_, Write::Put(new))) = self.decide(&mut seen, renewal) else { continue };
             let is_ordinary = !seen.slot.data.is_pending && renewal.token_floor.is_none();
             let Some(expected) = seen.slot.version.clone().filter(|_| is_ordinary) else { continue };
             seen.slot.data.guessed_by = None;
-            seen.put(&new);
+            seen.put(new);
             let body = format::encode(&keys[at], &seen.slot.data);
-            staged.push(Staged { at, write_id: body.id.clone(), expires: new.expires });
+            seen.slot.write_id.clone_from(&body.id);
+            staged.push(Staged { at, seen });
             writes.push(Replacement { key: keys[at].clone(), expected, body });
         }
 
@@ -110,7 +169,10 @@ impl Call<'_> {
         let again = self.read_many(unsure.iter().map(|one| keys[one.at].clone()).collect()).await;
         let again = again.map_err(BackendError::with_unknown_effect)?;
         for (one, raw) in unsure.into_iter().zip(again) {
-            if self.decode::<Lease>(Some(raw.clone())).is_ok_and(|slot| slot.write_id == one.write_id) {
+            if self
+                .decode::<Lease>(Some(raw.clone()))
+                .is_ok_and(|slot| slot.write_id == one.seen.slot.write_id)
+            {
                 answers[one.at] = Some(self.renewed(one, renewals));
             }
             records[one.at] = raw;
@@ -162,24 +224,74 @@ impl Call<'_> {
     }
 
     fn renewed(&self, written: &Staged, renewals: &[Renewal]) -> Answer {
-        let (renewal, now) = (&renewals[written.at], self.client.context.now());
-        self.client.sightings.lock().note_written(
-            &renewal.claim.name,
-            &written.write_id,
-            written.expires,
-            now,
-        );
+        let renewal = &renewals[written.at];
+        written.seen.note_written(self.client, self.client.context.now());
         self.client.note_renewed(&Lease::key(&renewal.claim.name), renewal);
         Ok(RenewAnswer::renewed(renewal))
     }
 
-    fn decide(&self, seen: &Seen, renewal: &Renewal) -> Result<(RenewAnswer, Write), BackendError> {
+    fn decide(&self, seen: &mut Seen, renewal: &Renewal) -> Result<(RenewAnswer, Write), BackendError> {
+        let owner = renewal.claim.owner;
         // A writer's own countdown starts at the reply to its read, so other clients may see the grant expire first.
-        let is_over = self.client.sightings.lock().is_over(seen.slot.data.countdown(), seen.slot.timing);
-        let is_own = |record: &Record| record.owner == Some(renewal.claim.owner);
-        let found = seen.record.clone().filter(|record| !(is_over && is_own(record)));
-        Record::renew(found, renewal, seen.now, seen.clock_us(self.client))
-            .map_err(|error| self.error(ErrorKind::TokenRegression, error.to_string()))
+        let countdown = seen.listed(owner).map_or(seen.slot.data.countdown(), Reader::countdown);
+        if seen.is_held_by(owner) && self.client.sightings.lock().is_over(countdown, seen.slot.timing) {
+            return Ok((RenewAnswer::Lost(LostCause::ExpiredInStore), Write::Nothing));
+        }
+        let (found, clock_us) = (seen.record.clone(), seen.clock_us(self.client));
+        let decided = seen.readers.renew(found, renewal, seen.now, clock_us);
+        if seen.readers.group.is_some() && matches!(decided, Ok((_, Write::Put(_)))) {
+            seen.restart(owner);
+            // A reader renews only a token that was checked.
+            seen.slot.data.is_pending = false;
+        }
+        decided.map_err(|error| self.error(ErrorKind::TokenRegression, error.to_string()))
+    }
+
+    /// `answer`, unless a forced release explains the loss.
+    fn lost(&self, seen: &Seen, renewal: &Renewal, answer: RenewAnswer) -> RenewAnswer {
+        let owner = renewal.claim.owner;
+        self.client.watch.let_go(&seen.slot.key, owner);
+        let is_meant = |it: &Revoked| it.owner.0 == owner || it.readers.contains(&owner.fingerprint());
+        let lost = |Revoked { by, reason, .. }| RenewAnswer::Lost(LostCause::Revoked { by, reason });
+        seen.slot.data.revoked.clone().filter(is_meant).map_or(answer, lost)
+    }
+
+    /// Renews readers of one name in one write.
+    async fn renew_readers(&mut self, renewals: &[Renewal]) -> Result<Vec<RenewAnswer>, BackendError> {
+        let Some(first) = renewals.first() else { return Ok(Vec::new()) };
+        loop {
+            let mut seen = self.look(&first.claim.name).await?;
+            let mut answers = Vec::new();
+            if seen.readers.group.is_none() {
+                // The readers have ended, or the claims' mode is wrong.
+                for renewal in renewals {
+                    answers.push(match seen.is_held_by(renewal.claim.owner) {
+                        true => self.renew(renewal, None).await?,
+                        false => self.decide(&mut seen, renewal).map(|it| self.lost(&seen, renewal, it.0))?,
+                    });
+                }
+                return Ok(answers);
+            }
+            let (mut write, mut renewed) = (Write::Nothing, None);
+            for renewal in renewals {
+                let is_own = |reader: &&Record| reader.owner == Some(renewal.claim.owner);
+                let own = seen.readers.readers.iter().find(is_own);
+                self.is_urgent |= own.is_some_and(|own| own.expires < seen.now + renewal.store_ttl / 2);
+                answers.push(match self.decide(&mut seen, renewal)? {
+                    (answer, Write::Nothing) => self.lost(&seen, renewal, answer),
+                    (answer, put) => {
+                        (write, renewed) = (put, Some(renewal));
+                        answer
+                    }
+                });
+            }
+            if self.apply(&mut seen, write).await? {
+                if let Some(renewal) = renewed {
+                    self.client.note_renewed(&seen.slot.key, renewal);
+                }
+                return Ok(answers);
+            }
+        }
     }
 
     /// `raw` is the record, if the batch has read it.
@@ -188,18 +300,16 @@ impl Call<'_> {
         let mut seen = if raw.is_some() { self.judge(name, raw)? } else { self.look(name).await? };
         let (first_read_us, mut changes) = (seen.slot.timing.store_us, 0);
         loop {
-            let (answer, write) = self.decide(&seen, renewal)?;
+            let (answer, write) = self.decide(&mut seen, renewal)?;
             let (Write::Put(new), Some(old)) = (&write, &seen.record) else {
-                let revoked = seen.slot.data.revoked.filter(|revoked| revoked.owner.0 == *owner);
-                let lost = |Revoked { by, reason, .. }| RenewAnswer::Lost(LostCause::Revoked { by, reason });
-                self.client.watch.let_go(&seen.slot.key, *owner);
-                return Ok(revoked.map_or(answer, lost));
+                return Ok(self.lost(&seen, renewal, answer));
             };
             // Another reader's renewal serves this one too if it lasts as long as this one would. After two writes, its
             // writer has read a version that is younger than this call, so the writer's own countdown also does.
             let (stamp_us, ttl) = seen.slot.data.countdown();
             let is_as_good = changes >= 2 && stamp_us >= first_read_us && ttl >= renewal.store_ttl;
-            if renewal.is_joint && is_as_good && new.token == old.token && !seen.slot.data.is_pending {
+            let is_joint = renewal.is_joint && seen.readers.group.is_none();
+            if is_joint && is_as_good && new.token == old.token && !seen.slot.data.is_pending {
                 return Ok(answer);
             }
             // A reader must not join a grant that its founder has yet to check, and would withdraw.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, LeaseName, QueueEntry, WaitQueue, Waiter, async_trait,
+    AcquireRequest, BootTime, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue, Waiter, async_trait,
 };
 
 use crate::call::Client;
@@ -20,6 +20,8 @@ const PAUSE_WHEN_CROWDED: Duration = Duration::from_millis(250);
 const POSITIONS_MAX: usize = 5;
 /// The same if each read takes a login. The longest pause is then 4 s.
 const POSITIONS_MAX_WHEN_CROWDED: usize = 16;
+/// A client's waiting readers wake each other, so together they poll only as often as this many.
+const POLLING_READERS_MAX: usize = 4;
 const CHECK_ROOM_EVERY: Duration = Duration::from_secs(10);
 
 /// Decides when to read some records again.
@@ -93,8 +95,9 @@ impl Drop for Poller {
 struct Turn {
     poller: Poller,
     claim: Claim,
-    /// The number of waiters ahead.
+    /// The number of waiters ahead that conflict with it.
     ahead: usize,
+    /// No holder excludes it.
     is_free: bool,
     /// The fingerprint of the last holder that ended a wait.
     reported: Option<String>,
@@ -107,18 +110,25 @@ impl Turn {
         loop {
             let is_crowded = self.poller.client.must_leave_room();
             let most = if is_crowded { POSITIONS_MAX_WHEN_CROWDED } else { POSITIONS_MAX };
-            // Only the lease is watched, so a waiter polls while others in the queue block a free name.
-            self.poller.due((self.ahead + 1).min(most), !self.is_free).await;
             let name = &self.claim.name;
+            let beside = match self.claim.mode {
+                Mode::Shared => {
+                    self.poller.client.sightings.lock().waiters(name).div_ceil(POLLING_READERS_MAX)
+                }
+                _ => 1,
+            };
+            // Only the lease is watched, so a waiter polls while others in the queue block a free name.
+            self.poller.due((self.ahead + 1).min(most) * beside, !self.is_free).await;
             let Ok(state) = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await
             else {
                 // The next attempt reports the error.
                 return self.poller.done(false);
             };
-            let (ahead, live) = (state.ahead_of(&self.claim.owner).len(), state.lease.live());
+            let (ahead, live) = (state.ahead_of(&self.claim).count(), state.lease.live());
             self.poller.done(ahead < self.ahead);
-            (self.ahead, self.is_free) = (ahead, live.is_none());
-            let holder = live.and_then(|record| record.owner).map(|owner| owner.fingerprint());
+            (self.ahead, self.is_free) = (ahead, !state.is_taken_against(&self.claim));
+            let holder = live.filter(|_| state.lease.readers.group.is_none()).and_then(|record| record.owner);
+            let holder = holder.map(|owner| owner.fingerprint());
             let is_new = holder.is_some() && holder.as_ref() != refused_by && holder != self.reported;
             if ahead == 0 && (self.is_free || is_new) {
                 self.reported = holder;

@@ -2,9 +2,11 @@
 
 use std::collections::HashMap;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, poll_immediate, try_join_all};
 use leasehold_core::testing::TestStore;
-use leasehold_core::{BackendContext, Lease, LeaseClient, RenewAnswer, Renewal, Settings, TryAcquire};
+use leasehold_core::{
+    BackendContext, BootTime, Lease, LeaseClient, Mode, RenewAnswer, Renewal, Settings, TryAcquire,
+};
 use leasehold_record::{Body, Options, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -272,6 +274,56 @@ async fn readers_that_renew_one_record_together_take_a_few_requests_each() {
     sleep(TTL - Duration::from_secs(1)).await;
     let rival = AcquireRequest::new(name(), OwnerId::random(), TTL, anchor);
     assert!(granted(readers[0].acquire(&rival).await).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn forty_distant_clients_keep_their_read_locks_of_one_name() {
+    let (far, mut leases) = (Far::new(NEAR, 16), Vec::new());
+    for _ in 0..40 {
+        let lock = far.client().await.lock("doc").shared().ttl(Duration::from_secs(10));
+        leases.push(lock.try_acquire().await.expect("shared"));
+    }
+    far.server.lock().round_trip = Duration::from_millis(70);
+    sleep(Duration::from_secs(40)).await;
+    assert_eq!(lost(&leases).len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clients_readers_never_conflict_and_share_their_renewals() {
+    const READERS: usize = 100;
+    for batch in [1, 128] {
+        let mut far = Far::new(NEAR, batch);
+        far.options.has_queue = true;
+        let lock = far.client().await.lock("doc").shared().ttl(TTL);
+        let since_last = || std::mem::take(&mut far.server.lock().requests);
+        since_last();
+        let leases = try_join_all((0..READERS).map(|_| lock.try_acquire())).await.expect("shared");
+        let acquiring = since_last();
+        far.server.lock().round_trip = Duration::from_millis(200);
+        sleep(TTL + TTL / 6).await;
+        let renewing = since_last();
+        assert_eq!(lost(&leases).len(), 0, "in batches of {batch}");
+        far.server.lock().round_trip = NEAR;
+        try_join_all(leases.into_iter().map(Lease::complete)).await.expect("released");
+        let counts = [acquiring, renewing, since_last()];
+        assert!(
+            counts[0] < READERS * 5 && counts[1] < 60 && counts[2] < READERS * 3,
+            "{counts:?} in batches of {batch}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_is_no_longer_polled_holds_up_no_other() {
+    let far = Far::new(NEAR, 16);
+    let (client, mut request) =
+        (far.backend().await, AcquireRequest::new(name(), OwnerId::random(), TTL, BootTime::ZERO));
+    request.mode = Mode::Shared;
+    let mut other = request.clone();
+    other.owner = OwnerId::random();
+    let mut frozen = client.acquire(&request);
+    assert!(poll_immediate(&mut frozen).await.is_none());
+    granted(tokio::time::timeout(TTL / 10, client.acquire(&other)).await.expect("in time")).expect("shared");
 }
 
 #[tokio::test(start_paused = true)]

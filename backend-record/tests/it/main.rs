@@ -5,6 +5,7 @@ mod endurance;
 mod golden;
 mod joint;
 mod link;
+mod readers;
 mod standby;
 #[path = "../support/mod.rs"]
 mod support;
