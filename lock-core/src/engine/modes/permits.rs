@@ -48,7 +48,9 @@ impl LeaseClient {
             return Ok(waiters(&self.inspect(&queue).await?).next().map_or(0, Mode::permits_needed));
         }
         // Without capacity it is refused, and a refusal writes nothing.
-        let mut request = AcquireRequest::new(queue, OwnerId::random(), self.profile().ttl_min, self.now());
+        // A store gives up on an attempt after its TTL, so the shortest one would fail on a slow link.
+        let ttl = LeaseClient::OPERATION_TIMEOUT.min(self.profile().ttl_max).max(self.profile().ttl_min);
+        let mut request = AcquireRequest::new(queue, OwnerId::random(), ttl, self.now());
         request.mode = Mode::Permits(Permits::new(1, 0));
         Ok(match self.bounded("inspect", Effect::None, self.backend().acquire(&request)).await? {
             Attempt::Held(seen) => seen.largest_ahead,
