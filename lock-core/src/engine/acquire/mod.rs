@@ -24,7 +24,7 @@ use tracing::Instrument;
 
 use crate::engine::events;
 use crate::engine::modes::Route;
-use crate::kit::readers::Group;
+use crate::kit::readers::{Group, has_groups};
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Lease, LeaseClient, LeaseName,
     Order, OwnerId, Settings, TryAcquire, Wait, Waiter,
@@ -372,7 +372,10 @@ async fn attempt(
     gate: &mut Gate,
 ) -> Result<TryAcquire, AcquireError> {
     pursuit.spared = spared;
-    gate.beside(pin!(pursuit.attempt())).await
+    let answer = gate.beside(pin!(pursuit.attempt())).await;
+    // A queue entry would keep the number, although it joins only after those tasks.
+    pursuit.spared = 0;
+    answer
 }
 
 async fn subscribe(
@@ -395,6 +398,8 @@ fn at_head(client: &LeaseClient, name: &LeaseName) -> Event {
 
 fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>) -> Event {
     let terms = route.and_then(Route::terms);
+    // An emulated reader takes the gate in any case, and a migrating one would be stopped by its own mark.
+    let closes_gate = |route: &Route| !route.is_emulated && has_groups(route);
     let by = match &seen.holder {
         _ if seen.is_nested => return Event::Hopeless,
         _ if terms.is_some_and(crate::Permits::is_oversized) => Blocker::Limit,
@@ -402,10 +407,7 @@ fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>
         // A semaphore's entry may have joined under another limit, so its turn proves nothing.
         _ if terms.is_some() => Blocker::Holder,
         None => Blocker::Queue,
-        // An emulated reader takes the gate in any case.
-        holder if Group::of(holder.as_ref()).is_some() && route.is_none_or(|route| !route.is_emulated) => {
-            Blocker::Readers
-        }
+        holder if Group::of(holder.as_ref()).is_some() && route.is_none_or(closes_gate) => Blocker::Readers,
         Some(_) => Blocker::Holder,
     };
     let subscription = match waiter {

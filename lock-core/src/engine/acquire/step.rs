@@ -275,7 +275,12 @@ impl WaitState {
                 Action::Subscribe(BootTime::MAX)
             }
             (_, Event::Hopeless) => Action::TimeOut,
+            // Only the revision ends an outage: a store that refuses writes still reports an outdated limit.
             (_, Event::Outdated) => self.outdated(now),
+            (Action::Revise { .. }, Event::Done) => {
+                self.answered(now);
+                Action::Attempt
+            }
             (_, Event::AtHead { pause, has_just_waited }) => {
                 self.acquire.has_just_waited = has_just_waited;
                 match pause {
@@ -367,7 +372,6 @@ impl WaitState {
     }
 
     fn outdated(&mut self, now: BootTime) -> Action {
-        self.answered(now);
         self.acquire.needs_refusal = true;
         match self.hindered_for(now) {
             Some(waited) if waited >= self.patience => Action::GiveUp,
@@ -595,6 +599,15 @@ mod tests {
         expect(&mut attempting(Role::Permit, None), &steps);
         let mismatch = [(1, Outdated, Revise { is_arriving: true }), (2, Hopeless, TimeOut)];
         expect(&mut attempting(Role::Permit, None), &mismatch);
+    }
+
+    #[test]
+    fn a_limit_that_cannot_be_revised_is_an_outage() {
+        let mut state = attempting(Role::Permit, Some(Duration::from_secs(2)));
+        let outdated = |ms| (ms, Outdated, Revise { is_arriving: true });
+        expect(&mut state, &[outdated(1)]);
+        assert!(matches!(state.step(OUTAGE, at(2)), BackOff(_)));
+        expect(&mut state, &[(30, Done, Attempt), outdated(2_000), (2_001, OUTAGE, Fail)]);
     }
 
     #[test]
