@@ -160,27 +160,22 @@ impl Listener for Connection {
 
     async fn receive(&mut self, wakeups: &Wakeups) -> Result<Option<Request>, BackendError> {
         let lost = || ERRORS.refused(OP, ErrorKind::Unavailable, LOST);
-        // The echo arrives with its notification. Reading both here saves every listener a turn of the hub's loop.
-        loop {
-            let told = match select(pin!(self.listener.try_recv()), pin!(self.requests.next())).await {
-                Either::Left((received, _)) => {
-                    received.map_err(|e| native(OP, Does::Read, e))?.ok_or_else(lost)?
-                }
-                Either::Right((request, _)) => return request.map(Some).ok_or_else(lost),
-            };
-            let (ticket, name) = told.payload().split_once('\n').unwrap_or(("", told.payload()));
-            let is_echo = self.addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
-            if !is_echo {
-                // A run of readers comes as whole entries.
-                for entry in ticket.split(',') {
-                    wakeups.wake_ticket(name, entry.split_once('r').map_or(entry, |(_, ticket)| ticket));
-                }
+        let told = match select(pin!(self.listener.try_recv()), pin!(self.requests.next())).await {
+            Either::Left((received, _)) => {
+                received.map_err(|e| native(OP, Does::Read, e))?.ok_or_else(lost)?
             }
-            if ticket.is_empty() {
-                return Ok(None);
+            Either::Right((request, _)) => return request.map(Some).ok_or_else(lost),
+        };
+        let (ticket, name) = told.payload().split_once('\n').unwrap_or(("", told.payload()));
+        let is_echo = self.addressed.take().is_some_and(|last| ticket.is_empty() && last == name);
+        if !is_echo {
+            // A run of readers comes as whole entries.
+            for entry in ticket.split(',') {
+                wakeups.wake_ticket(name, entry.split_once('r').map_or(entry, |(_, ticket)| ticket));
             }
-            self.addressed = Some(name.to_owned());
         }
+        self.addressed = (!ticket.is_empty()).then(|| name.to_owned());
+        Ok(None)
     }
 
     async fn serve(&mut self, store: &Store, request: Request) -> Result<(), BackendError> {
