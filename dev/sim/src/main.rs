@@ -1,25 +1,30 @@
 //! `cargo xtask sim`: searches for a seed that breaks a promise.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use leasehold_sim::{Counts, Scenario, search};
 
 const USAGE: &str = "usage: cargo xtask sim [OPTION...]
-  --scenario NAME             only leases, waiting, records, waiting-records or standby (default: all)
+  --scenario NAME,...         only leases, waiting, records, waiting-records or standby (default: all)
   --seeds N                   search N seeds (default: 2000, 300 of records, 200 of waiting-records and standby)
   --from SEED                 start the search at this seed (default: 0)
+  --seconds N                 start no further seed after N seconds
   --jobs N                    use N threads (default: one per core)
   --keep-going                continue after a violation, and print one line for each
+  --histories DIR             write the history of each violation to a file in DIR
   --seed SEED                 run one seed, and print its history on a violation";
 
 struct Options {
     scenarios: Vec<Scenario>,
     from: u64,
     seeds: Option<u64>,
+    time_limit: Duration,
     jobs: usize,
     keeps_going: bool,
+    histories: Option<PathBuf>,
     one: Option<u64>,
 }
 
@@ -29,20 +34,24 @@ impl Options {
             scenarios: Scenario::ALL.to_vec(),
             from: 0,
             seeds: None,
+            time_limit: Duration::MAX,
             jobs: std::thread::available_parallelism().map_or(2, usize::from),
             keeps_going: false,
+            histories: None,
             one: None,
         };
         while let Some(arg) = args.next() {
             match &*arg {
                 "--scenario" => {
-                    let name = args.next()?;
-                    options.scenarios = vec![Scenario::ALL.into_iter().find(|known| known.name() == name)?];
+                    let named = |name: &str| Scenario::ALL.into_iter().find(|known| known.name() == name);
+                    options.scenarios = args.next()?.split(',').map(named).collect::<Option<_>>()?;
                 }
                 "--from" => options.from = args.next()?.parse().ok()?,
                 "--seeds" => options.seeds = Some(args.next()?.parse().ok()?),
+                "--seconds" => options.time_limit = Duration::from_secs(args.next()?.parse().ok()?),
                 "--jobs" => options.jobs = args.next()?.parse().ok().filter(|jobs| *jobs > 0)?,
                 "--keep-going" => options.keeps_going = true,
+                "--histories" => options.histories = Some(args.next()?.into()),
                 "--seed" => options.one = Some(args.next()?.parse().ok()?),
                 _ => return None,
             }
@@ -79,7 +88,7 @@ fn run_one(scenario: Scenario, seed: u64) -> bool {
 }
 
 fn run_search(scenario: Scenario, options: &Options) -> bool {
-    let Options { from, seeds, jobs, keeps_going, .. } = *options;
+    let Options { from, seeds, time_limit, jobs, keeps_going, .. } = *options;
     let seeds = seeds.unwrap_or(match scenario {
         Scenario::Leases | Scenario::Waiting => 2_000,
         // Waiters poll, so a run takes several times as long.
@@ -89,11 +98,18 @@ fn run_search(scenario: Scenario, options: &Options) -> bool {
     let (began, done, broken) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
     let counts = search(scenario, from..from.saturating_add(seeds), jobs, |outcome| {
         done.fetch_add(1, Ordering::Relaxed);
-        let Some(violation) = &outcome.violation else { return true };
+        let has_time = began.elapsed() < time_limit;
+        let Some(violation) = &outcome.violation else { return has_time };
         broken.fetch_add(1, Ordering::Relaxed);
+        if let Some(folder) = &options.histories {
+            let file = folder.join(format!("{}-{}.txt", scenario.name(), outcome.seed));
+            if let Err(error) = std::fs::write(&file, violation) {
+                eprintln!("cannot write {}: {error}", file.display());
+            }
+        }
         let shown = if keeps_going { violation.lines().next().unwrap_or_default() } else { violation };
         println!("seed {} breaks {shown}", outcome.seed);
-        keeps_going
+        keeps_going && has_time
     });
     print(&counts);
     let (done, broken) = (done.into_inner(), broken.into_inner());

@@ -46,7 +46,7 @@ impl Scenario {
         match self {
             Scenario::Leases => run::simulate(seed, None),
             Scenario::Records => run::simulate(seed, Some(Kind::Records)),
-            Scenario::Waiting => waiting::simulate_behind(seed, |backend| backend),
+            Scenario::Waiting => waiting::simulate_behind(seed, None, |backend| backend),
             Scenario::WaitingRecords => waiting::simulate_on_records(seed, None),
             Scenario::Standby => standby::simulate(seed),
         }

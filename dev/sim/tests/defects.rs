@@ -20,7 +20,7 @@ mod prove {
     use std::process::ExitCode;
 
     use leasehold_core::mutant::{Mutant, plant};
-    use leasehold_sim::Scenario;
+    use leasehold_sim::{Modes, Outcome, Scenario, simulate_behind};
 
     /// Defects of client, watchdog and guard that break a property of histories.
     const OF_LEASES: &[Mutant] = &[
@@ -69,7 +69,26 @@ mod prove {
     ];
     /// Each with more seeds than its slowest defect needs.
     const SEARCHES: [(Scenario, &[Mutant], u64); 2] =
-        [(Scenario::Leases, OF_LEASES, 2_000), (Scenario::Waiting, OF_WAITING, 2_000)];
+        [(Scenario::Leases, OF_LEASES, 2_000), (Scenario::Waiting, OF_WAITING, 10_000)];
+
+    /// The defects of `waiting` that the modes of most seeds would not reach.
+    fn modes(defect: Mutant) -> Option<Modes> {
+        match defect {
+            Mutant::ReaderIgnoresOtherReaders
+            | Mutant::ReaderJoinsClosedGroup
+            | Mutant::GroupClosesWithoutRecheck
+            | Mutant::ReaderIgnoresTheQueue
+            | Mutant::BundleIsPartial => Some(Modes::Emulated),
+            _ => None,
+        }
+    }
+
+    fn simulate(scenario: Scenario, defect: Mutant, seed: u64) -> Outcome {
+        match scenario {
+            Scenario::Waiting => simulate_behind(seed, modes(defect), |backend| backend),
+            _ => scenario.simulate(seed),
+        }
+    }
 
     /// Where the search for a rare defect starts. It wraps around, so an outdated seed only costs time.
     fn first_seed(scenario: Scenario, defect: Mutant) -> u64 {
@@ -98,7 +117,7 @@ mod prove {
             let first = first_seed(scenario, defect);
             let found = (first..seeds).chain(0..first).find_map(|seed| {
                 let run = std::thread::Builder::new().name("leasehold-io".into());
-                let run = run.spawn(move || scenario.simulate(seed).violation).expect("a thread");
+                let run = run.spawn(move || simulate(scenario, defect, seed).violation).expect("a thread");
                 match run.join() {
                     Ok(violation) => violation.map(|violation| (seed, violation)),
                     Err(_) => Some((seed, "a panic".to_owned())),

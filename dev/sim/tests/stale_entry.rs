@@ -10,7 +10,7 @@ use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Contention, Facets, Inspection, LeaseBackend, LeaseName, OwnerId,
     Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
 };
-use leasehold_sim::{Wrap, simulate_behind};
+use leasehold_sim::{Modes, Wrap, simulate_behind};
 
 /// Several times what the search needs.
 const SEEDS_MAX: u64 = 100;
@@ -19,11 +19,11 @@ const SEEDS_MAX: u64 = 100;
 fn a_stale_queue_entry_deadlocks_unless_the_client_drops_it() {
     let unguarded: Wrap = |inner| Arc::new(Stale { inner, was_used: false.into(), reports_turn: false });
     let guarded: Wrap = |inner| Arc::new(Stale { inner, was_used: false.into(), reports_turn: true });
-    let deadlocks =
-        |seed: &u64| simulate_behind(*seed, unguarded).violation.is_some_and(|it| it.starts_with("deadlock"));
+    let violation = |seed, wrap| simulate_behind(seed, Some(Modes::Emulated), wrap).violation;
+    let deadlocks = |seed: &u64| violation(*seed, unguarded).is_some_and(|it| it.starts_with("deadlock"));
     let seed = (0..SEEDS_MAX).find(deadlocks).expect("some seed finds the defect");
     println!("found by seed {seed}");
-    if let Some(violation) = simulate_behind(seed, guarded).violation {
+    if let Some(violation) = violation(seed, guarded) {
         panic!("the client keeps the stuck entry: seed {seed} breaks {violation}");
     }
 }

@@ -1,6 +1,6 @@
 //! The parts of the test run. No part runs a failed test again.
 
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
 use leasehold_testkit::Tier;
 
@@ -73,7 +73,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
     part("campaigns", Tier::Full, 35, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen; needs micromamba"),
     part("mutants", Tier::Full, 20, mutants, "each mutant fails the case that is meant to catch it"),
-    part("sim", Tier::Full, 12, sim, "deterministic simulation of client, watchdog and locks"),
+    part("sim", Tier::Full, 30, sim, "deterministic simulation of client, watchdog and locks"),
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
     part("api", Tier::Full, 30, api, "the public API and Cargo features of each release are still there"),
     part("released", Tier::Full, 30, released, "each release's binary beside the current one, on every store; needs the git history and micromamba"),
@@ -228,10 +228,20 @@ fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
     turn.run(jobs.collect(), 2).map(Done::Tests)
 }
 
-/// The default number of seeds of each scenario, with debug assertions.
+/// The default seeds of each scenario with debug assertions, and then optimised searches of waiters from a fresh seed.
 fn sim(turn: &Turn<'_>) -> Result<Done, String> {
-    let cargo = Cargo::new("run").args(["--profile", "sim", "--quiet", "-p", "leasehold-sim"]);
-    cargo.run(turn.mark, turn.until).map(|_| Done::Note("2000 seeds".to_owned()))
+    let search = |profile: &str, args: &[&str]| {
+        let cargo = Cargo::new("run").args(["--profile", profile, "--quiet", "-p", "leasehold-sim", "--"]);
+        cargo.args(args.iter().copied()).run(turn.mark, turn.until)
+    };
+    search("sim", &[])?;
+    // Runs that start a second apart share no seed.
+    let from = (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 100_000).to_string();
+    for (scenario, seeds) in [("waiting", "100000"), ("waiting-records", "25000")] {
+        search("bench", &["--scenario", scenario, "--from", &from, "--seeds", seeds, "--seconds", "170"])
+            .map_err(|error| format!("{scenario} from seed {from}: {error}"))?;
+    }
+    Ok(Done::Note(format!("long searches from seed {from}")))
 }
 
 fn shuttle(turn: &Turn<'_>) -> Result<Done, String> {

@@ -3,7 +3,7 @@
 use leasehold_record::Options;
 
 use super::history::{End, History, Hold, Kind, NEVER, Request, Seconds};
-use super::plan::{Host, OVERRIDE_MAX, Workload};
+use super::plan::{Host, Modes, OVERRIDE_MAX, Workload};
 use crate::counts::Counts;
 use crate::plan::{MS, Plan, SECOND};
 
@@ -33,6 +33,8 @@ pub(super) struct Bounds {
     round_trip: u64,
     /// Without faults: until a dropped call has left nothing in the store.
     pub(super) cleanup: u64,
+    /// Without faults: until a native reader that has to wait is in the queue.
+    arrival: u64,
     /// Without faults: for how long a lock may be unused while somebody waits for it.
     handover: u64,
     /// The same after the last fault.
@@ -41,6 +43,10 @@ pub(super) struct Bounds {
     pub(super) phase: u64,
     /// Whether the store orders the waiters of different clients.
     is_fifo: bool,
+    modes: Modes,
+    grants_permits: bool,
+    /// For how much longer a permit may be unused: a released client's release does not wake a native waiter.
+    unannounced: u64,
 }
 
 impl Bounds {
@@ -50,6 +56,7 @@ impl Bounds {
         const POLLS: u64 = 5;
         const CLEANUP_CALLS: u64 = 64;
         const CLIENT_PAUSES: u64 = 500 * MS;
+        const YIELD_MAX: u64 = 101 * MS;
         const BACKOFF_MAX: u64 = 5 * SECOND;
         let latency = workload.hosts.iter().map(|host| host.latency).max().unwrap_or(0);
         let round_trip = (latency + MS + MS / 10) * 2 + plan.lag;
@@ -58,7 +65,9 @@ impl Bounds {
         let (poll, lag) = records.map(|it| (it.poll_interval, it.profile().expiry_lag)).unwrap_or_default();
         let (poll, lag) = (poll.as_nanos() as u64, lag.as_nanos() as u64);
         let handover = cleanup + CLIENT_PAUSES + poll * POLLS;
-        let recovery = timeout + BACKOFF_MAX.max(ttl + lag) + ttl + lag + handover;
+        let is_native = workload.modes == Modes::Native && records.is_none();
+        let empty_group = if is_native { 0 } else { ttl + lag };
+        let recovery = timeout + BACKOFF_MAX.max(ttl + lag) + empty_group + handover;
         // Each request in turn: a pause, its calls or its wait for an unused lock, and work.
         let each = |host: &Host| {
             let work = if host.kinds.contains(&Kind::SetLimit) { OVERRIDE_MAX } else { host.work[2] };
@@ -69,18 +78,23 @@ impl Bounds {
         Bounds {
             round_trip,
             cleanup,
+            arrival: if records.is_some() { handover } else { round_trip * 4 + YIELD_MAX },
             handover,
             recovery,
             phase,
             is_fifo: records.is_none_or(|it| it.has_queue),
+            modes: workload.modes,
+            grants_permits: records.is_none(),
+            unannounced: if workload.modes == Modes::Mixed && records.is_none() { LIMIT_REFRESH } else { 0 },
         }
     }
 }
 
 /// What must hold whatever goes wrong.
-pub(super) fn safety(history: &History) -> Checked {
+pub(super) fn safety(history: &History, modes: Modes) -> Checked {
     for (index, hold) in history.holds.iter().enumerate() {
         exclusion(history, &history.holds[..index], hold)?;
+        own_ttl(history, hold, modes)?;
     }
     for request in &history.requests {
         if let End::Unexpected(error) = &request.end {
@@ -125,6 +139,9 @@ fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
         let (other, overlaps) = (history.request_of(before), before.is_valid_at(at));
         if overlaps && request.kind == Kind::Permit && other.kind == Kind::Permit {
             permits += other.permits;
+            if other.is_native != request.is_native {
+                Counts::add("native and emulated permits held together");
+            }
             ensure!(other.limit == request.limit, at, "limit: {other} and {request} hold under two limits");
         }
         // A grant that arrives after its deadline is not relied on.
@@ -139,6 +156,9 @@ fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
         } else if overlaps {
             ensure!(before.token == hold.token, at, "tokens: {other} and {request} read with two tokens");
             Counts::add("readers overlapped");
+            if request.is_native && !other.is_native {
+                Counts::add("native reader joined a group");
+            }
         }
     }
     if request.kind == Kind::Permit {
@@ -151,6 +171,22 @@ fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
             Counts::add("several permits held");
         }
     }
+    Ok(())
+}
+
+/// A lease has the TTL of its request. Only a reader in a group adopts a shorter one.
+fn own_ttl(history: &History, hold: &Hold, modes: Modes) -> Checked {
+    let request = history.request_of(hold);
+    if hold.is_shared && modes != Modes::Native && hold.ttl < request.ttl {
+        Counts::add("reader joined a shorter TTL");
+        return Ok(());
+    }
+    let is_shorter =
+        |other: &Hold| other.name == hold.name && other.is_valid_at(hold.from) && other.ttl < hold.ttl;
+    if modes == Modes::Native && history.holds.iter().any(is_shorter) {
+        Counts::add("checked: reader beside a shorter TTL");
+    }
+    ensure!(hold.ttl == request.ttl, hold.from, "ttl: {request} got {} s", Seconds(hold.ttl));
     Ok(())
 }
 
@@ -224,6 +260,9 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
             _ if request.is_try() => check.refusal(request)?,
             Kind::Writer if !bounds.is_fifo => check.writer_order(request)?,
             Kind::Writer => check.writer_order(request).and_then(|()| check.no_starvation(request))?,
+            Kind::Reader if bounds.is_fifo && bounds.modes == Modes::Native => {
+                check.reader_order(request).and_then(|()| check.enters_with_its_run(request))?;
+            }
             Kind::Permit if bounds.is_fifo => check.permit_order(request)?,
             _ => {}
         }
@@ -284,12 +323,16 @@ impl Liveness<'_> {
         let mut times: Vec<u64> = changes.chain([from, to]).filter(|at| (from..=to).contains(at)).collect();
         times.sort_unstable();
         let bound = if request.began < *quiet_from { self.bounds.recovery } else { self.bounds.handover };
+        let bound = bound + if request.kind == Kind::Permit { self.bounds.unannounced } else { 0 };
         for pair in times.windows(2).filter(|pair| pair[1] - pair[0] > bound) {
             let holders = || holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0]));
             // The limit may have changed while the request waited.
             let limit = holders().next().map_or(request.limit, |hold| self.history.request_of(hold).limit);
-            // The first waiter may need several permits.
-            let waits = |other: &&Request| (other.began..other.waited_until()).contains(&pair[0]);
+            // The first waiter may need several permits, and may have arrived before this one had a place in a queue.
+            let placed = self.bounds.handover
+                + if self.bounds.is_fifo { self.contends_from(request).min(pair[0]) } else { pair[0] };
+            let waits =
+                |other: &&Request| other.began <= placed.max(pair[0]) && pair[0] < other.waited_until();
             let needs = || self.rivals(request).filter(waits).map(|it| it.permits);
             let held: u32 = holders().map(|hold| self.history.request_of(hold).permits).sum();
             let is_full = |set: u32| {
@@ -348,7 +391,13 @@ impl Liveness<'_> {
         Counts::add("checked: refused try");
         let mut rivals = self.rivals(request).filter(|other| self.overlaps(other, request));
         let has_reason = match request.kind {
-            Kind::Reader => rivals.any(|other| other.kind != Kind::Reader),
+            // A released reader takes turns with native ones.
+            Kind::Reader => {
+                let takes_turns = |other: &Request| {
+                    other.is_native != request.is_native && (other.is_native || !other.is_try())
+                };
+                rivals.any(|other| other.kind != Kind::Reader || takes_turns(other))
+            }
             // A waiter that has just been served counts twice, until it has left the queue.
             Kind::Permit => {
                 let needs = |other: &Request| other.permits * if other.is_try() { 1 } else { 2 };
@@ -405,6 +454,50 @@ impl Liveness<'_> {
         Ok(())
     }
 
+    /// A writer that arrives after a reader is not served before it.
+    fn reader_order(&self, reader: &Request) -> Checked {
+        let waits = reader.began + self.bounds.arrival..reader.waited_until();
+        for writer in self.rivals(reader).filter(|it| it.kind == Kind::Writer && waits.contains(&it.began)) {
+            Counts::add("checked: writer behind a waiting reader");
+            ensure!(!self.passes(writer, reader), writer.served, "order: {writer} passed {reader}");
+        }
+        Ok(())
+    }
+
+    /// A reader waits only for the writers ahead of it, and so enters together with the readers next to it.
+    fn enters_with_its_run(&self, reader: &Request) -> Checked {
+        let until = reader.waited_until();
+        let is_ahead = |other: &&Request| match other.kind {
+            Kind::Reader => false,
+            // It queues for one name after the other.
+            Kind::All => other.began < until,
+            _ => {
+                other.began < reader.began + self.bounds.arrival
+                    && (reader.served == NEVER || !self.passes(reader, other))
+            }
+        };
+        let clear_at = |other: &Request| {
+            let mut holds = self.history.holds.iter();
+            let downgraded =
+                holds.find(|it| it.request == other.id && it.is_shared && other.kind == Kind::Writer);
+            downgraded.map_or_else(|| self.gone_at(other), |hold| hold.from)
+        };
+        let turn = self.rivals(reader).filter(is_ahead).map(clear_at).fold(reader.began, u64::max);
+        let is_beside = |other: &Request| {
+            other.kind == Kind::Reader && other.began < reader.began && reader.began < other.waited_until()
+        };
+        if turn > reader.began + self.bounds.arrival && self.rivals(reader).any(is_beside) {
+            Counts::add("checked: run of readers");
+        }
+        let since = Seconds(turn);
+        ensure!(
+            until <= turn + self.bounds.handover,
+            until,
+            "readers: {reader} had no writer ahead from {since}"
+        );
+        Ok(())
+    }
+
     /// Permits go to waiters in the order of their arrival.
     fn permit_order(&self, waiter: &Request) -> Checked {
         let waits = self.contends_from(waiter) + self.bounds.handover..waiter.waited_until();
@@ -421,9 +514,16 @@ impl Liveness<'_> {
             // read a raised limit before them.
             let believed = self.believed_limits(waiter, until, until);
             let is_raised = believed.windows(2).any(|pair| pair[0] < pair[1]);
-            let serving = self.bounds.handover + if is_raised { LIMIT_REFRESH } else { 0 };
-            let is_spare = waiter.waited_until() < later.served.saturating_add(serving)
-                && (later.wait != NEVER || later.served < later.began + self.bounds.cleanup);
+            let serving =
+                self.bounds.handover + if is_raised { LIMIT_REFRESH } else { self.bounds.unannounced };
+            let due = later.served.saturating_add(serving);
+            // A lower limit can take away what was kept for the waiter.
+            let is_lowered =
+                limits(self.history, waiter, later.began, due).windows(2).any(|it| it[0] > it[1]);
+            // A store that grants permits also gives a spare one to a waiter. A gate does not.
+            let is_admitted = later.is_native && self.bounds.grants_permits;
+            let is_outside = later.wait != NEVER || later.served < later.began + self.bounds.cleanup;
+            let is_spare = (waiter.waited_until() < due || is_lowered) && (is_outside || is_admitted);
             ensure!(!self.passes(later, waiter) || is_spare, later.served, "order: {later} passed {waiter}");
         }
         Ok(())

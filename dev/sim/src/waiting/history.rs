@@ -103,6 +103,8 @@ pub(super) enum End {
 pub(super) struct Request {
     pub(super) id: usize,
     pub(super) process: usize,
+    /// Whether its process uses the store's own modes.
+    pub(super) is_native: bool,
     pub(super) kind: Kind,
     pub(super) api: Api,
     pub(super) names: Vec<&'static str>,
@@ -148,6 +150,8 @@ pub(super) struct Hold {
     pub(super) name: LeaseName,
     pub(super) token: Token,
     pub(super) is_shared: bool,
+    /// The TTL that the lease reports.
+    pub(super) ttl: u64,
     pub(super) from: u64,
     /// The last deadline that the work saw.
     pub(super) deadline: u64,
@@ -215,7 +219,8 @@ impl fmt::Display for Seconds {
 
 impl fmt::Display for Request {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "#{} ({} of {:?} in p{})", self.id, self.kind.word(), self.names, self.process)
+        let link = if self.is_native { "native" } else { "emulating" };
+        write!(f, "#{} ({} of {:?} in {link} p{})", self.id, self.kind.word(), self.names, self.process)
     }
 }
 

@@ -11,27 +11,31 @@ use leasehold_core::{
     Waiter, Wakeup, Wakeups, Watcher, async_trait,
 };
 
+use super::bell::{Bell, Session};
 use super::plan::Workload;
-use super::store::{Server, Store, Subscriber, ready};
+use super::store::{Queues, Server, Store, Subscriber, ready};
 use crate::net::Net;
 
 static PROFILE: Profile = Profile::new("sim")
     .with_wait(WaitMode::Notify)
     .with_order(Order::Fifo)
     .with_joint_renewal(Declared::Yes)
+    .with_shared(Declared::Yes)
     .with_keep_for(Declared::No);
 
 /// One connection. Clones share it.
 #[derive(Clone)]
 pub(super) struct Link {
-    subscriber: Subscriber,
+    pub(super) subscriber: Subscriber,
     entries: Arc<QueueEntries>,
     net: Net,
     store: Store,
-    context: BackendContext,
+    pub(super) context: BackendContext,
     timeout: Duration,
     /// Whether it offers [`Observe`].
     observes: bool,
+    /// Set if its waiters block on their predecessors.
+    session: Option<Arc<Session>>,
 }
 
 impl Link {
@@ -43,7 +47,9 @@ impl Link {
         workload: &Workload,
     ) -> Self {
         let Workload { timeout, observes, .. } = *workload;
-        let subscriber = Subscriber { process, wakeups: Wakeups::new() };
+        let is_native = workload.hosts[process].is_native;
+        let subscriber = Subscriber { process, is_native, wakeups: Wakeups::new() };
+        let has_bell = is_native && store.lock().queues == Queues::Bell;
         Link {
             subscriber,
             entries: Arc::default(),
@@ -52,11 +58,12 @@ impl Link {
             context,
             timeout,
             observes,
+            session: has_bell.then(|| Arc::new(Session { store: store.clone(), process })),
         }
     }
 
     /// Sends `input` to the server, which applies it when it arrives.
-    async fn ask<I: Debug + Send + 'static, T: Debug + Send + 'static>(
+    pub(super) async fn ask<I: Debug + Send + 'static, T: Debug + Send + 'static>(
         &self,
         op: &'static str,
         input: I,
@@ -96,7 +103,8 @@ impl LeaseBackend for Link {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         self.entries.take(&request.claim.owner);
-        self.ask("release", request.claim.clone(), Server::release).await
+        let is_native = self.subscriber.is_native;
+        self.ask("release", request.claim.clone(), move |server, it| server.release(it, is_native)).await
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
@@ -105,14 +113,20 @@ impl LeaseBackend for Link {
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         let wakeup = self.subscriber.wakeups.subscribe_as(request.name.as_str(), &request.owner);
-        let entry = self.entries.join(Arc::new(self.clone()), request, &self.context).await;
-        Ok(Box::new(Queued { wakeup, entry }))
+        let bell = self.session.as_ref().map(|_| Arc::new(Bell::new(self.clone(), request.owner)));
+        let queue: Arc<dyn WaitQueue> = match &bell {
+            Some(bell) => Arc::clone(bell) as _,
+            None => Arc::new(self.clone()),
+        };
+        let entry = self.entries.join(queue, request, &self.context).await;
+        Ok(Box::new(Queued { wakeup, entry, bell }))
     }
 
     fn facets(&self) -> Facets<'_> {
         let mut facets = Facets::default();
         facets.fenced = Some(self);
         facets.convert = Some(self);
+        facets.grants_permits = true;
         facets.observe = self.observes.then_some(self);
         facets
     }
@@ -130,7 +144,8 @@ impl WaitQueue for Link {
     }
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
-        self.ask("leave", claim.clone(), Server::leave).await
+        let is_native = self.subscriber.is_native;
+        self.ask("leave", claim.clone(), move |server, claim| server.leave(claim, is_native)).await
     }
 }
 
@@ -170,8 +185,8 @@ impl FencedStore for Link {
 #[async_trait]
 impl Convert for Link {
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
-        let to = to.clone();
-        self.ask("convert", from.clone(), move |server, from| server.convert(from, &to)).await
+        let (to, is_native) = (to.clone(), self.subscriber.is_native);
+        self.ask("convert", from.clone(), move |server, from| server.convert(from, &to, is_native)).await
     }
 }
 
@@ -221,12 +236,17 @@ impl Debug for Link {
 struct Queued {
     wakeup: Wakeup,
     entry: QueueEntry,
+    bell: Option<Arc<Bell>>,
 }
 
 #[async_trait]
 impl Waiter for Queued {
     async fn wait(&mut self, seen: &Contention) {
-        self.entry.wait(seen, self.wakeup.woken()).await;
+        let woken = self.wakeup.woken();
+        match &self.bell {
+            Some(bell) => self.entry.wait(seen, bell.beside(woken)).await,
+            None => self.entry.wait(seen, woken).await,
+        };
     }
 
     fn is_blocked(&self) -> bool {

@@ -6,7 +6,9 @@
 //! 2. **Quiet.** New tasks run on the same clients. Links are still slow and callers still cancel, but nothing fails,
 //!    so the time bounds are tight and every refusal needs a reason.
 
+mod bell;
 mod check;
+mod exclusive;
 mod history;
 mod link;
 mod plan;
@@ -17,11 +19,13 @@ use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use leasehold_core::LeaseBackend;
+use leasehold_core::{Declared, LeaseBackend};
 
 use self::check::{Bounds, Violation};
+use self::exclusive::OnlyExclusive;
 use self::history::Recorder;
 use self::link::Link;
+pub use self::plan::Modes;
 use self::plan::Workload;
 use self::store::{Queues, Store};
 use crate::cluster::Cluster;
@@ -33,6 +37,9 @@ use crate::search::Outcome;
 
 /// The kinds of event without which a search proves too little.
 pub(crate) const REQUIRED: &[&str] = &[
+    "modes: native",
+    "modes: emulated",
+    "modes: mixed",
     // Messages.
     "request overtook another",
     "request to a frozen store",
@@ -56,6 +63,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "served after a wait: election",
     "served after a wait: periodic job",
     "readers overlapped",
+    "native reader joined a group",
     "semaphore full",
     "limit mismatch",
     "several permits held",
@@ -70,6 +78,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "checked: order of two writers",
     "checked: order of two permits",
     "checked: reader behind a waiting writer",
+    "checked: reader beside a shorter TTL",
 ];
 
 /// The further ones of `waiting`.
@@ -88,7 +97,15 @@ pub(crate) const REQUIRED_OF_MEMORY: &[&str] = &[
     "expired queue entry passed",
     "queue entry extended by another waiter",
     "queue entry outlived its grant",
+    "native and emulated permits held together",
+    "reader woke the rest of its run",
+    "bell: rang",
+    "bell: slice ended",
+    "bell: predecessor died",
+    "bell: predecessor has no lock",
     // Too rare for the fewer seeds of `waiting-records`.
+    "checked: writer behind a waiting reader",
+    "checked: run of readers",
     "leader elected again",
     "served after a pause",
     "served after a limit that was too low",
@@ -113,12 +130,13 @@ pub(crate) const REQUIRED_OF_RECORDS: &[&str] = &[
 /// Puts a wrapper between a process's client and its connection to the store.
 pub type Wrap = fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>;
 
-/// Runs one seed of the scenario `waiting`, with each client behind a wrapper that may have a defect.
+/// Runs one seed of the scenario `waiting`, with each client behind a wrapper that may have a defect. `modes` overrides those
+/// that the seed draws.
 ///
 /// # Panics
 /// When a task panics, or the simulation itself is at fault.
-pub fn simulate_behind(seed: u64, wrap: Wrap) -> Outcome {
-    simulate(seed, Setup::Memory(wrap))
+pub fn simulate_behind(seed: u64, modes: Option<Modes>, wrap: Wrap) -> Outcome {
+    simulate(seed, Setup::Memory(modes, wrap))
 }
 
 /// Runs one seed of the scenario `waiting-records`, on a store that may have a defect.
@@ -131,7 +149,7 @@ pub fn simulate_on_records(seed: u64, defect: Option<StoreDefect>) -> Outcome {
 
 #[derive(Clone, Copy)]
 enum Setup {
-    Memory(Wrap),
+    Memory(Option<Modes>, Wrap),
     Records(Option<StoreDefect>),
 }
 
@@ -146,33 +164,38 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     fastrand::seed(seed);
     drop(Counts::take());
     let mut rng = fastrand::Rng::with_seed(seed);
-    let (plan, workload) = plan::draw(&mut rng);
+    let modes = if let Setup::Memory(modes, _) = setup { modes } else { None };
+    let (plan, mut workload) = plan::draw(&mut rng, modes);
     let mut cluster = Cluster::new(plan, rng);
     let (store, recorder) =
         (Store::new(&cluster, Queues::of(seed), logs_calls), Recorder::new(&cluster.time));
     let (wrap, records): (Wrap, _) = match setup {
-        Setup::Memory(wrap) => (wrap, None),
+        Setup::Memory(_, wrap) => (wrap, None),
         Setup::Records(defect) => {
             // The record layer assumes that the store's clock does not step, and periodic jobs that the clients' do not.
             (cluster.plan.store, cluster.plan.wall_steps) = (Kind::Records, None);
             let (mut records, store) = (Records::draw(&mut cluster, workload.timeout), store.clone());
             records.defect = defect;
+            if records.options.profile().shared == Declared::No {
+                workload.emulate_all();
+            }
             if logs_calls {
                 records.log = Some(Arc::new(move |call| store.lock().log(call)));
             }
             (|backend| backend, Some(records))
         }
     };
+    Counts::add_for("modes", workload.modes.word());
     let options = records.as_ref().map(|records| records.options.clone());
     let bounds = Bounds::new(&cluster.plan, &workload, options.as_ref());
     let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, records, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
     let history = run.recorder.lock().clone();
     let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
-    let checked = check::safety(&history).and(live);
+    let checked = check::safety(&history, run.workload.modes).and(live);
     let violation = checked.err().map(|Violation { at, what }| {
         let mut text = format!("{what}\n{:?}\n{:?}\n{:?}\n", run.cluster.plan, run.workload, run.bounds);
-        text.extend(options.map(|options| format!("{options:?}\n")));
+        text += &options.map_or(format!("{:?}\n", Queues::of(seed)), |options| format!("{options:?}\n"));
         let _ = write!(text, "{history}{}", run.store.calls_until(at));
         text
     });
@@ -202,9 +225,12 @@ impl Run {
                 net.set_latency(number, host.latency);
                 clock.step_wall(host.wall_error_us);
             }
-            let (mut process, ()) = Process::start(clock, workload.timeout, |context| match &records {
-                Some(records) => (Arc::new(records.backend(number, context)) as _, ()),
-                None => (wrap(Arc::new(Link::new(number, &net, &store, context, &workload))), ()),
+            let (mut process, ()) = Process::start(clock, workload.timeout, |context| {
+                let backend: Arc<dyn LeaseBackend> = match &records {
+                    Some(records) => Arc::new(records.backend(number, context)),
+                    None => Arc::new(Link::new(number, &net, &store, context, &workload)),
+                };
+                (wrap(if host.is_native { backend } else { Arc::new(OnlyExclusive::new(backend)) }), ())
             });
             work::spawn_tasks(&mut process, number, starts > 1, &workload, &recorder);
             process

@@ -7,8 +7,31 @@ use fastrand::Rng;
 use super::history::Kind;
 use crate::plan::{self, DRIFT_PPM_MAX, MS, Plan, SECOND, Weather};
 
+/// Which processes of a run use the store's own readers and permits. The others use the adapter, and stand for released
+/// clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Modes {
+    /// All of them.
+    Native,
+    /// None.
+    Emulated,
+    /// At least one of each kind.
+    Mixed,
+}
+
+impl Modes {
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Modes::Native => "native",
+            Modes::Emulated => "emulated",
+            Modes::Mixed => "mixed",
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Workload {
+    pub(super) modes: Modes,
     pub(super) hosts: Vec<Host>,
     /// The names of readers, writers and `lock_all`.
     pub(super) names: &'static [&'static str],
@@ -27,6 +50,7 @@ pub(super) struct Workload {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Host {
+    pub(super) is_native: bool,
     pub(super) tasks: usize,
     /// Requests of each task in each phase.
     pub(super) rounds: u32,
@@ -41,6 +65,14 @@ pub(super) struct Host {
     /// Of its link, in each direction.
     pub(super) latency: u64,
     pub(super) wall_error_us: i64,
+}
+
+impl Workload {
+    /// For a store that has no modes of its own.
+    pub(super) fn emulate_all(&mut self) {
+        self.modes = Modes::Emulated;
+        self.hosts.iter_mut().for_each(|host| host.is_native = false);
+    }
 }
 
 /// For how long an operator keeps a limit before a reset: long enough to show a waiter that blocks others.
@@ -72,13 +104,15 @@ pub(super) fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.usize(..choices.len())]
 }
 
-pub(super) fn draw(rng: &mut Rng) -> (Plan, Workload) {
+/// `modes` overrides the drawn ones.
+pub(super) fn draw(rng: &mut Rng, modes: Option<Modes>) -> (Plan, Workload) {
     let ttl = pick(rng, &[4, 6, 8]) * SECOND;
     let (kinds, limit) = (pick(rng, MIXES), rng.u32(1..=3));
     let pace = pick(rng, &[10 * MS, 40 * MS, 150 * MS, ttl / 4, ttl]);
     let slow_link = pick(rng, &[0, 3 * MS, SLOW_LINK, SLOW_LINK]);
     let (rounds, tries) = (rng.u32(2..=3), pick(rng, &[0, 20, 50]));
     let hosts = (0..rng.usize(3..=5)).map(|_| Host {
+        is_native: false,
         tasks: pick(rng, &[1, 1, 1, 1, 2, 3]),
         rounds,
         kinds,
@@ -89,6 +123,7 @@ pub(super) fn draw(rng: &mut Rng) -> (Plan, Workload) {
         wall_error_us: rng.i64(-2_000_000..2_000_000),
     });
     let mut workload = Workload {
+        modes: Modes::Emulated,
         hosts: hosts.collect(),
         names: if kinds.contains(&Kind::All) { &["a", "b", "c"] } else { &["a"] },
         ttls: [ttl, pick(rng, &[ttl, ttl, ttl * 2])],
@@ -106,13 +141,27 @@ pub(super) fn draw(rng: &mut Rng) -> (Plan, Workload) {
     if rng.u32(..25) == 0 {
         workload = slow_reader(workload);
     }
+    // From a copy, so that a seed has the same faults in all modes.
+    draw_modes(&mut rng.clone().fork(), &mut workload, modes);
     (faults(rng, &workload), workload)
+}
+
+fn draw_modes(rng: &mut Rng, workload: &mut Workload, modes: Option<Modes>) {
+    workload.modes = modes.unwrap_or(pick(rng, &[Modes::Native, Modes::Emulated, Modes::Mixed]));
+    let (count, first) = (workload.hosts.len(), rng.usize(..workload.hosts.len()));
+    let native = match workload.modes {
+        Modes::Native => count,
+        Modes::Emulated => 0,
+        Modes::Mixed => rng.usize(1..count),
+    };
+    (first..first + native).for_each(|number| workload.hosts[number % count].is_native = true);
 }
 
 /// A distant reader waits for a writer, while a nearby reader that only tries comes and goes between two of its calls.
 /// Hosts that all draw alike rarely get there: the fast ones have finished before the slow one has waited.
 fn slow_reader(workload: Workload) -> Workload {
     let reader = Host {
+        is_native: false,
         tasks: 1,
         rounds: 1,
         kinds: &[Kind::Reader],

@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Clock, Convert, Effect, ErrorKind, Grant,
-    Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, OwnerId, Page, ReleaseRequest, Released,
-    WaitQueue, Wakeups, queue_ticket,
+    Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Mode, OwnerId, Page, ReleaseRequest,
+    Released, Semaphore, WaitQueue, Wakeups, queue_ticket,
 };
 
+use super::bell::{Lock, SLICE};
 use super::history::Seconds;
 use crate::clock::{MachineClock, TrueTime};
 use crate::cluster::Cluster;
@@ -31,13 +32,15 @@ pub(super) enum Queues {
     Plain,
     /// As on PostgreSQL: a refresh leaves a heartbeat, and a waiter whose entry runs low extends all entries.
     Heartbeats,
+    /// As on PostgreSQL: a waiter [blocks on its predecessor](super::bell), and is not notified meanwhile.
+    Bell,
     /// As on etcd between brief holds: an exclusive holder's entry stays until its release, or for [`LINGER`].
     Lingering,
 }
 
 impl Queues {
     pub(super) fn of(seed: u64) -> Self {
-        [Queues::Plain, Queues::Plain, Queues::Heartbeats, Queues::Lingering][(seed % 4) as usize]
+        [Queues::Plain, Queues::Bell, Queues::Heartbeats, Queues::Lingering][(seed % 4) as usize]
     }
 }
 
@@ -47,12 +50,13 @@ pub(super) struct Store(Arc<Mutex<Server>>);
 
 pub(super) struct Server {
     pub(super) memory: MemoryBackend,
-    clock: Arc<MachineClock>,
+    pub(super) clock: Arc<MachineClock>,
     time: TrueTime,
     net: Net,
     /// The memory backend does not say whom it wakes, so this copy of its queues addresses the notifications.
-    entries: Vec<Entry>,
-    queues: Queues,
+    pub(super) entries: Vec<Entry>,
+    pub(super) queues: Queues,
+    pub(super) locks: Vec<Lock>,
     /// Owners that were released: an attempt of theirs that arrives late is refused (I7).
     released: HashSet<OwnerId>,
     /// The watched names, each with its process.
@@ -64,15 +68,18 @@ pub(super) struct Server {
 #[derive(Clone)]
 pub(super) struct Subscriber {
     pub(super) process: usize,
+    pub(super) is_native: bool,
     pub(super) wakeups: Arc<Wakeups>,
 }
 
-struct Entry {
-    claim: Claim,
+pub(super) struct Entry {
+    pub(super) claim: Claim,
     expires: BootTime,
     /// The expiry in its waiter's last heartbeat.
     heartbeat: BootTime,
     subscriber: Subscriber,
+    /// The owner whose lock its waiter blocks on, or is about to.
+    pub(super) blocks_on: Option<OwnerId>,
 }
 
 /// The result of a call to the memory backend.
@@ -89,6 +96,7 @@ impl Store {
             net: cluster.net.clone(),
             entries: Vec::new(),
             queues,
+            locks: Vec::new(),
             released: HashSet::new(),
             watches: Vec::new(),
             calls: logs_calls.then(Vec::new),
@@ -131,6 +139,7 @@ impl Server {
             let message = "the owner of this attempt was released before it arrived";
             return Err(BackendError::new(ErrorKind::Unavailable, Effect::None, "sim", "acquire", message));
         }
+        let was_free = self.is_free(&request.name);
         let attempt = ready(self.memory.acquire(request))?;
         match &attempt {
             Attempt::Granted(_) => {
@@ -139,15 +148,32 @@ impl Server {
                     Counts::add("expired queue entry passed");
                 }
                 let own = self.entries.iter_mut().find(|entry| entry.claim.owner == request.owner);
-                match own.filter(|_| self.queues == Queues::Lingering && !request.is_joint) {
+                let (was_queued, is_alone) =
+                    (own.is_some(), request.mode == Mode::Exclusive && !request.is_joint);
+                match own.filter(|_| self.queues == Queues::Lingering && is_alone) {
                     Some(own) => {
                         Counts::add("queue entry outlived its grant");
                         own.expires = own.expires.min(self.clock.now() + LINGER);
                     }
                     None => _ = self.forget(request.owner),
                 }
+                if let Some(lock) = self.locks.iter_mut().find(|lock| lock.claim.owner == request.owner) {
+                    lock.held_until = Some(self.clock.now() + SLICE);
+                }
+                match request.mode {
+                    Mode::Permits(_) if was_queued => {
+                        self.unlock(request.owner);
+                        self.notify_if_open(&request.name, true);
+                    }
+                    // A released client has woken only this one.
+                    Mode::Shared if was_queued && was_free && self.is_open_to_readers(&request.name) => {
+                        Counts::add("reader woke the rest of its run");
+                        self.notify_next(&request.name, true);
+                    }
+                    _ => {}
+                }
             }
-            Attempt::Held(seen) if seen.holder.is_none() => {
+            Attempt::Held(seen) if seen.holder.is_none() && !matches!(request.mode, Mode::Permits(_)) => {
                 Counts::add("free name refused for an earlier waiter")
             }
             Attempt::Held(_) => {}
@@ -156,17 +182,22 @@ impl Server {
     }
 
     /// Ends the owner's grant, and removes its queue entry.
-    pub(super) fn release(&mut self, claim: &Claim) -> Result<Released, BackendError> {
+    pub(super) fn release(&mut self, claim: &Claim, is_native: bool) -> Result<Released, BackendError> {
         self.released.insert(claim.owner);
         // The memory backend takes the time of a release from its request.
         let released = ready(self.memory.release(&ReleaseRequest::new(claim.clone(), self.clock.now())))?;
         ready(self.memory.leave(claim))?;
         if matches!(released, Released::Released) {
             self.notify_watchers(&claim.name);
+            if let (Mode::Permits(_), Some(semaphore)) = (claim.mode, Semaphore::of(&claim.name)) {
+                self.notify_if_open(&semaphore.queue(), is_native);
+            }
         }
-        if self.forget(claim.owner) || matches!(released, Released::Released) {
-            self.notify_if_free(&claim.name);
+        // A reader that leaves others behind lets nobody in.
+        if self.forget(claim.owner) || (matches!(released, Released::Released) && self.is_free(&claim.name)) {
+            self.notify_if_open(&claim.name, is_native);
         }
+        self.unlock(claim.owner);
         Ok(released)
     }
 
@@ -182,16 +213,20 @@ impl Server {
         let expires = self.clock.now() + ttl;
         match self.entries.iter_mut().find(|entry| entry.claim.owner == claim.owner) {
             Some(entry) => entry.expires = expires,
-            None => {
-                self.entries.push(Entry { claim: claim.clone(), expires, heartbeat: expires, subscriber })
-            }
+            None => self.entries.push(Entry {
+                claim: claim.clone(),
+                expires,
+                heartbeat: expires,
+                subscriber,
+                blocks_on: None,
+            }),
         }
         ready(self.memory.join(claim, ttl))
     }
 
     /// Refreshes an entry by a heartbeat, and returns the holder's remaining time. None if the waiter has to write its entry.
     fn beat(&mut self, claim: &Claim, ttl: Duration) -> Result<Option<Duration>, BackendError> {
-        if self.queues != Queues::Heartbeats {
+        if self.queues != Queues::Heartbeats || claim.mode != Mode::Exclusive {
             return Ok(None);
         }
         let (now, held_for) = (self.clock.now(), ready(self.memory.inspect(&claim.name))?.free_in);
@@ -213,11 +248,12 @@ impl Server {
         Ok(held_for)
     }
 
-    pub(super) fn leave(&mut self, claim: &Claim) -> Result<(), BackendError> {
+    pub(super) fn leave(&mut self, claim: &Claim, is_native: bool) -> Result<(), BackendError> {
         ready(self.memory.leave(claim))?;
         if self.forget(claim.owner) {
-            self.notify_if_free(&claim.name);
+            self.notify_if_open(&claim.name, is_native);
         }
+        self.unlock(claim.owner);
         Ok(())
     }
 
@@ -245,10 +281,12 @@ impl Server {
         &mut self,
         from: &Claim,
         to: &AcquireRequest,
+        is_native: bool,
     ) -> Result<Option<Grant>, BackendError> {
         self.forget(from.owner);
         let grant = ready(self.memory.convert(from, to))?;
-        self.notify_first(&to.name);
+        self.notify_next(&to.name, is_native);
+        self.unlock(from.owner);
         Ok(grant)
     }
 
@@ -257,25 +295,42 @@ impl Server {
         self.entries.extract_if(.., |entry| entry.claim.owner == owner).count() > 0
     }
 
-    fn live_entries<'a>(&'a self, name: &'a LeaseName) -> impl Iterator<Item = &'a Entry> {
+    pub(super) fn live_entries<'a>(&'a self, name: &'a LeaseName) -> impl Iterator<Item = &'a Entry> {
         self.entries.iter().filter(move |entry| entry.claim.name == *name && self.clock.now() < entry.expires)
     }
 
-    fn notify_if_free(&self, name: &LeaseName) {
-        if ready(self.memory.inspect(name)).is_ok_and(|found| found.free_in.is_none()) {
-            self.notify_first(name);
+    fn is_free(&self, name: &LeaseName) -> bool {
+        ready(self.memory.inspect(name)).is_ok_and(|found| found.free_in.is_none())
+    }
+
+    /// Whether native readers hold the name, and the first waiter is one too.
+    fn is_open_to_readers(&self, name: &LeaseName) -> bool {
+        self.live_entries(name).next().is_some_and(|first| first.claim.mode == Mode::Shared)
+            && ready(self.memory.inspect(name))
+                .is_ok_and(|found| found.holder().is_some_and(|it| it.is_shared))
+    }
+
+    fn notify_if_open(&self, name: &LeaseName, is_native: bool) {
+        if self.is_free(name) || (is_native && self.is_open_to_readers(name)) {
+            self.notify_next(name, is_native);
         }
     }
 
-    fn notify_first(&self, name: &LeaseName) {
-        let Some(first) = self.live_entries(name).next() else { return };
-        let (Subscriber { process, wakeups }, claim) = (first.subscriber.clone(), first.claim.clone());
+    /// Notifies the first waiter. A client that `is_native` notifies a whole run of readers.
+    fn notify_next(&self, name: &LeaseName, is_native: bool) {
+        let run = self.live_entries(name).take_while(|it| is_native && it.claim.mode == Mode::Shared).count();
+        let next = self.live_entries(name).take(run.max(1));
+        next.filter(|entry| entry.blocks_on.is_none()).for_each(|entry| self.notify(entry));
+    }
+
+    pub(super) fn notify(&self, entry: &Entry) {
+        let (Subscriber { process, wakeups, .. }, claim) = (entry.subscriber.clone(), entry.claim.clone());
         self.net
             .notify(process, move || wakeups.wake_ticket(claim.name.as_str(), &queue_ticket(&claim.owner)));
     }
 
     fn notify_watchers(&mut self, name: &LeaseName) {
-        for (name, Subscriber { process, wakeups }) in
+        for (name, Subscriber { process, wakeups, .. }) in
             self.watches.extract_if(.., |(watched, _)| watched == name)
         {
             self.net.notify(process, move || wakeups.wake(&name));

@@ -106,7 +106,7 @@ impl Task {
 
     fn draw(&self, kind: Kind, rng: &mut Rng) -> Request {
         let Workload { names, ttls, limits, pace, .. } = *self.workload;
-        let Host { tries, .. } = self.workload.hosts[self.process];
+        let Host { tries, is_native, .. } = self.workload.hosts[self.process];
         let names = match kind {
             Kind::Writer | Kind::Reader => vec![pick(rng, names)],
             Kind::Permit | Kind::SetLimit | Kind::ResetLimit => vec!["pool"],
@@ -138,6 +138,7 @@ impl Task {
         Request {
             id: self.recorder.lock().requests.len(),
             process: self.process,
+            is_native,
             kind,
             api,
             names,
@@ -316,9 +317,6 @@ impl Call {
             if request.served == NEVER || request.kind == Kind::Election {
                 request.served = now;
             }
-            if leases.iter().any(|lease| lease.ttl() < Duration::from_nanos(request.ttl)) {
-                Counts::add("reader joined a shorter TTL");
-            }
         });
         let (request, from, first) = (self.id, recorder.now(), recorder.lock().holds.len());
         recorder.lock().holds.extend(leases.iter().map(|lease| Hold {
@@ -326,6 +324,7 @@ impl Call {
             name: lease.name().clone(),
             token: lease.token(),
             is_shared: lease.is_shared(),
+            ttl: lease.ttl().as_nanos() as u64,
             from,
             deadline: 0,
             ended: NEVER,
