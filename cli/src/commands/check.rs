@@ -32,9 +32,10 @@ pub(crate) fn run(
     ask(target, async |client| {
         // Readers share a token: one that was forced out must not pass for the others.
         let own = crate::context::job_env::fingerprint(&name, token);
-        let is_it = |holder: &Holder| {
-            let is_other = |own: &String| holder.mode == HoldMode::Shared && *own != holder.view.fingerprint;
-            holder.has_token(token) && !own.as_ref().is_some_and(is_other)
+        let is_it = |holder: &Holder| match &own {
+            // A migration can have given it a token that the store does not show.
+            Some(own) if holder.mode == HoldMode::Shared => *own == holder.view.fingerprint,
+            _ => holder.has_token(token),
         };
         let mut seen = Holders::from(client.inspect(&crate::context::job_env::lease(&name, token)).await?);
         let mut is_held = seen.holders.iter().any(is_it);

@@ -10,7 +10,7 @@ use leasehold::{
 use crate::context::admin::{admin, is_held_with, is_taken};
 use crate::context::connect::Target;
 use crate::context::timing::ask;
-use crate::context::values::{line, name, token};
+use crate::context::values::{fingerprint, line, name, token};
 use crate::output::duration::{parse, show};
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::show::{describe, held, state, who};
@@ -40,15 +40,6 @@ pub(crate) struct ForceReleaseArgs {
     /// Keep the lease unavailable for this time afterwards
     #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
     keep_for: Duration,
-}
-
-fn fingerprint(text: &str) -> Result<String, String> {
-    let digits = text.strip_prefix('#').unwrap_or(text).to_ascii_lowercase();
-    if digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
-        Ok(digits)
-    } else {
-        Err("a fingerprint has eight hexadecimal digits: `leasehold inspect NAME` shows it".to_owned())
-    }
 }
 
 pub(crate) fn run(target: Target<'_>, args: &ForceReleaseArgs) -> Result<Ending, Failure> {

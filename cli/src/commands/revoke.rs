@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use leasehold::{
-    BackendContext, LeaseClient, LeaseName, PendingRevoke, Released, RevokeError, RevokeStanding, Token,
+    BackendContext, Holders, LeaseClient, LeaseName, PendingRevoke, Released, RevokeError, RevokeStanding,
+    Token,
 };
 
 use crate::context::connect::Target;
-use crate::context::values::{line, name, token};
+use crate::context::values::{fingerprint, line, name, token};
 use crate::output::duration::{parse, show};
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::write_line;
@@ -33,6 +34,9 @@ pub(crate) struct RevokeArgs {
     /// Ask only the holders with this fencing token [default: all current holders]
     #[arg(long, value_name = "N", value_parser = token)]
     token: Option<Token>,
+    /// Ask only the holder with this fingerprint (see `inspect`)
+    #[arg(long, value_name = "FINGERPRINT", value_parser = fingerprint, conflicts_with = "token")]
+    holder: Option<String>,
     /// Force the release after the grace period
     #[arg(long)]
     force: bool,
@@ -53,12 +57,18 @@ async fn revoke(
     let name = &args.name;
     let seen = client.holders(name).await?;
     let mut holders = seen.holders.clone();
+    if let (Some(own), true) = (seen.lease(name), holders.is_empty()) {
+        // A group whose readers have died still blocks the name.
+        holders = Holders::from(own.clone()).holders;
+    }
     holders.retain(|holder| args.token.is_none_or(|token| holder.has_token(token)));
-    let whom = match (holders.len(), args.token) {
+    holders.retain(|holder| args.holder.as_ref().is_none_or(|one| *one == holder.view.fingerprint));
+    let by_holder = args.holder.as_ref().map(|fingerprint| format!("by #{fingerprint}"));
+    let whom = match (holders.len(), by_holder.or(args.token.map(|token| format!("with token {token}")))) {
         (0, None) => return print(format!("Nobody holds {name:?}: nothing to do.\n")),
-        (0, Some(token)) => {
+        (0, Some(how)) => {
             let now = state(&seen, name);
-            let message = format!("{name:?} is not held with token {token}: {now}. Nothing was revoked");
+            let message = format!("{name:?} is not held {how}: {now}. Nothing was revoked");
             return Err(Failure::new(Exit::Lost, message));
         }
         (1, _) => format!("the holder of {name:?}"),
@@ -128,7 +138,7 @@ async fn force(pending: &PendingRevoke, args: &RevokeArgs, whom: &str) -> Result
     }
     let kept = match forced {
         (Released::Released, Duration::ZERO) => {
-            "The lease is free now, so the next holder can overlap with it unless the resource checks tokens"
+            "The lease is not kept, so the next holder can overlap with it unless the resource checks tokens"
                 .to_owned()
         }
         (Released::Released, keep_for) => format!("The lease stays taken for {}", show(keep_for)),

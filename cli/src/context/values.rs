@@ -18,6 +18,15 @@ pub(crate) fn token(text: &str) -> Result<Token, String> {
     text.parse::<Token>().map_err(|e| e.to_string())
 }
 
+pub(crate) fn fingerprint(text: &str) -> Result<String, String> {
+    let digits = text.strip_prefix('#').unwrap_or(text).to_ascii_lowercase();
+    if digits.len() == 8 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
+        Ok(digits)
+    } else {
+        Err("a fingerprint has eight hexadecimal digits: `leasehold inspect NAME` shows it".to_owned())
+    }
+}
+
 /// A text of one line: what is written into records and logs must not forge lines of them.
 pub(crate) fn line(text: &str) -> Result<String, String> {
     if text.trim().is_empty() {

@@ -127,7 +127,8 @@ pub(crate) fn held_by(seen: &Contention) -> String {
                 Some(ms) => format!(" since {}", crate::output::show::rfc3339(ms)),
                 None => String::new(),
             };
-            format!("held by {label}(#{}){since}", holder.fingerprint)
+            let readers = if holder.is_shared { "readers, such as " } else { "" };
+            format!("held by {readers}{label}(#{}){since}", holder.fingerprint)
         }
     };
     if let Some(remaining) = seen.remaining {

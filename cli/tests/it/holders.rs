@@ -22,9 +22,9 @@ fn stop(bench: &Bench) {
     std::fs::write(bench.path("stop"), "").expect("written");
 }
 
-fn wait_for_first_waiter(bench: &Bench) {
-    eventually(SOON, "a waiter holds the gate", || {
-        field(&bench.ran(&["inspect", "leasehold:permit-gate/j", "-o", "json"]).stdout, "fingerprint")
+fn wait_for_permit_waiters(bench: &Bench, count: u64) {
+    eventually(SOON, "the waiters are queued", || {
+        (json(bench, &["inspect", "j"])["permits"]["taken"][0]["waiting"] == count).then_some(())
     });
 }
 
@@ -37,7 +37,6 @@ fn each_holder_is_shown_under_the_given_name() {
     for (flag, mode) in [("--shared", "shared"), ("--limit=2", "permit")] {
         let bench = Bench::new();
         let holders = ["a", "b"].map(|label| hold(&bench, label, &[flag, "--history", "auto"], ""));
-        // A waiter holds one of leasehold's own leases.
         let _waiter = bench.start(&[if mode == "shared" { "-x" } else { flag }, "j", "true"]);
         eventually(SOON, "the waiter is counted", || {
             bench.ran(&["top"]).stdout.contains("2 held, 0 kept, 1 waiting").then_some(())
@@ -55,7 +54,7 @@ fn each_holder_is_shown_under_the_given_name() {
         let seen = json(&bench, &["inspect", "j"]);
         let held_by = seen["held_by"].as_array().expect("a list");
         assert!(held_by.len() == 2 && held_by.iter().all(|holder| holder["mode"] == mode), "{seen}");
-        let listed = json(&bench, &["list", "j#"]);
+        let listed = json(&bench, &["list", "j"]);
         assert!(listed[0]["given_name"] == "j" && listed[0]["held_by"][0]["mode"] == mode, "{listed}");
     }
 }
@@ -75,6 +74,43 @@ fn revoke_succeeds_only_when_all_holders_have_left() {
         assert_eq!(json(&bench, &["list", "j"]), serde_json::json!([]));
         assert_eq!(finish_started(deaf).code, 76);
     }
+}
+
+#[test]
+fn revoke_asks_one_holder_by_its_fingerprint() {
+    for flag in ["--shared", "--limit=2"] {
+        let bench = Bench::new();
+        let [(asked, fingerprint), (other, _)] =
+            ["a", "b"].map(|label| hold(&bench, label, &[flag, "--ttl=6s", "--on-revoke=stop"], "$0 check"));
+        let revoke = || bench.ran(&["revoke", "j", "--holder", &fingerprint, "--reason", "test"]).code;
+        assert_eq!([revoke(), finish_started(asked).code, revoke()], [0, 143, 76]);
+        stop(&bench);
+        assert_eq!(finish_started(other).code, 0);
+    }
+}
+
+#[test]
+fn revoke_frees_a_group_whose_readers_have_died() {
+    let bench = Bench::new();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    runtime.block_on(async {
+        let client = leasehold::client(&bench.url()).await.expect("connected");
+        let (owner, ttl) = (leasehold::OwnerId::random(), std::time::Duration::from_secs(600));
+        let now = leasehold::Clock::now(&leasehold::SystemClock);
+        let mut group = leasehold_core::AcquireRequest::new("j".parse().expect("a name"), owner, ttl, now);
+        let meta = [("leasehold.readers", format!("{}/{}", owner.to_hex(), ttl.as_nanos()))];
+        group.holder_info = leasehold::HolderInfo::new("readers", meta).expect("legal");
+        client.backend().acquire(&group).await.expect("answered");
+        client.shutdown(SOON).await;
+    });
+    // The key has the group's owner ID.
+    for shown in ["table", "json"].map(|output| bench.ran(&["inspect", "j", "-o", output]).stdout) {
+        assert!(shown.contains("readers") && !shown.contains("leasehold.readers"), "{shown}");
+    }
+    let revoke =
+        |args: &[&str]| bench.ran(&[&["revoke", "j", "--reason=test", "--within=0"], args].concat()).code;
+    assert_eq!([revoke(&[]), revoke(&["--force", "--keep-for=0"])], [75, 0]);
+    bench.assert_free("j");
 }
 
 #[test]
@@ -197,7 +233,7 @@ fn a_nested_run_does_not_wait_behind_a_waiter_for_its_parents_permit() {
     let bench = Bench::new();
     let (parent, _) = hold(&bench, "a", &["--limit=2"], "$0 run --limit=2 j true");
     let waiter = bench.start(&["--limit=2", "--permits=2", "j", "true"]);
-    wait_for_first_waiter(&bench);
+    wait_for_permit_waiters(&bench, 1);
     stop(&bench);
     let ran = finish_started(parent);
     assert!(ran.code == 64 && ran.stderr.contains("has a waiter"), "{ran:?}");
@@ -211,18 +247,11 @@ fn a_nested_run_fails_once_a_waiter_for_its_parents_permit_is_first() {
     let other = bench.start(&["--limit=2", "j", "-c", "echo up >up; until [ -e down ]; do sleep 0.05; done"]);
     bench.written("up");
     let first = bench.start(&["--limit=2", "j", "true"]);
-    wait_for_first_waiter(&bench);
-    let waiting = |count: u64| {
-        leasehold_testkit::eventually(crate::common::SOON, "the waiters are queued", || {
-            let json = bench.ran(&["inspect", "j", "-o", "json"]).stdout;
-            let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
-            (json["permits"]["taken"][0]["waiting"] == count).then_some(())
-        })
-    };
+    wait_for_permit_waiters(&bench, 1);
     let second = bench.start(&["--limit=2", "--permits=2", "j", "true"]);
-    waiting(2);
+    wait_for_permit_waiters(&bench, 2);
     stop(&bench);
-    waiting(3);
+    wait_for_permit_waiters(&bench, 3);
     std::fs::write(bench.path("down"), "").expect("written");
     let ran = finish_started(parent);
     assert!(ran.code == 64 && ran.stderr.contains("has a waiter"), "{ran:?}");

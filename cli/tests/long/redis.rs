@@ -368,3 +368,38 @@ fn a_renewal_that_is_refused_says_why() {
     let says_why = |line: &str| line.contains("could not be renewed") && line.contains("access list");
     assert!(ran.code == 76 && ran.stderr.lines().any(says_why), "{ran:?}");
 }
+
+/// The store's queue shows what every waiter needs, not only the first one.
+#[test]
+fn a_nested_run_fails_only_for_an_earlier_waiter_that_needs_its_parents_permit() {
+    let server = RedisServer::plain().expect("a server");
+    for is_earlier in [true, false] {
+        let (bench, url) = (Bench::new(), server.url());
+        let run = |args: &[&str]| start(&bench, &url, &[&["--limit=2"], args].concat());
+        let hold = |id: &str, then: &str| {
+            let job = format!("echo up >{id}; until [ -e {id}.go ]; do sleep 0.05; done; {then}");
+            (run(&["j", "sh", "-c", &job, env!("CARGO_BIN_EXE_leasehold")]), bench.written(id)).0
+        };
+        let go = |id: &str| std::fs::write(bench.path(&format!("{id}.go")), "").expect("written");
+        let queued = |count: u64| {
+            eventually(SOON, "the waiters are queued", || {
+                let seen = bench.ran(&["--store", &url, "inspect", "j", "-o", "json"]).stdout;
+                let seen: serde_json::Value = serde_json::from_str(&seen).expect("JSON");
+                (seen["permits"]["taken"][0]["waiting"] == count).then_some(())
+            });
+        };
+        let (parent, other) = (hold("parent", "$0 run --limit=2 j true"), hold("other", ""));
+        if !is_earlier {
+            go("parent");
+            queued(1);
+        }
+        let large = run(&["--permits=2", "j", "true"]);
+        queued(if is_earlier { 1 } else { 2 });
+        go("parent");
+        // Outlasts the nested run's next check, which leaves no trace.
+        ran(&bench, &url, &["-w", "4s", "--limit=2", "j", "true"]);
+        go("other");
+        let codes = [parent, other, large].map(|run| finish_started(run).code);
+        assert_eq!(codes, [if is_earlier { 64 } else { 0 }, 0, 0]);
+    }
+}

@@ -220,6 +220,11 @@ impl<'a> Client<'a> {
         self.is_at_least(WITH_PRIMITIVES) && !matches!(self.store(), "redis+quorum" | "advisory")
     }
 
+    /// Whether this version's readers are native, and those of releases form groups.
+    fn has_own_readers(&self) -> bool {
+        self.version == CURRENT && self.has_readers() && !matches!(self.store(), "zk" | "s3")
+    }
+
     fn command(&self, args: &[&str]) -> Command {
         let program = self.program.to_str().expect("UTF-8");
         let mut command = self.bench.program_around(&[&[program], args].concat());

@@ -270,7 +270,9 @@ impl Wrapper<'_> {
         let mut late = 0;
         loop {
             let lock = lock.clone().wait(wait.saturating_sub(waited + began.elapsed()));
+            let (refusals, ahead) = tokio::sync::watch::channel(0);
             let observe = |seen: &leasehold::Contention| {
+                refusals.send_replace(seen.largest_ahead);
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {
                     told = Some(holder);
@@ -280,7 +282,7 @@ impl Wrapper<'_> {
             };
             let acquired = tokio::select! {
                 acquired = lock.acquire_observed(observe) => acquired,
-                failure = self.deadlock_in_queue(client) => return Err(failure),
+                failure = self.deadlock_in_queue(client, ahead) => return Err(failure),
             };
             match acquired {
                 // A link that was silent for a while: who waits is granted the name anew.

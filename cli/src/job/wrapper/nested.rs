@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use leasehold::{Error, HoldMode, Holder, Holders, Lease, LeaseClient, LeaseName, Lock};
+use tokio::sync::watch;
 
 use super::Wrapper;
 use crate::output::exit::{Exit, Failure};
 
-/// How often a run that waits for permits checks that its wait can end.
+/// How often at most a run that waits for permits checks that its wait can end.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The holders of `name` that are runs around this one.
@@ -36,7 +37,7 @@ impl Wrapper<'_> {
             return Ok(None);
         }
         if wanted.limit.is_some() {
-            return self.check_permits(client).await.map(|_| None);
+            return self.check_permits(client, 0).await.map(|_| None);
         }
         let seen = held_by_ancestors(client, name).await?;
         let holds = |mode| seen.holders.iter().any(|holder| holder.mode == mode);
@@ -55,23 +56,30 @@ impl Wrapper<'_> {
     }
 
     /// Completes if the wait for permits turns out to be endless: any waiter ahead may need those of the runs around this one.
-    pub(super) async fn deadlock_in_queue(&self, client: &LeaseClient) -> Failure {
+    /// `ahead` has the most that one of them needed at the last refusal.
+    pub(super) async fn deadlock_in_queue(
+        &self,
+        client: &LeaseClient,
+        mut ahead: watch::Receiver<u32>,
+    ) -> Failure {
         let mut is_nested =
             self.args.mode.limit.is_some() && !crate::context::job_env::ancestors(&self.args.name).is_empty();
-        while is_nested {
-            tokio::time::sleep(CHECK_EVERY).await;
-            match self.check_permits(client).await {
+        while is_nested && ahead.changed().await.is_ok() {
+            let needed = *ahead.borrow_and_update();
+            match self.check_permits(client, needed).await {
                 Ok(holds_permits) => is_nested = holds_permits,
                 // The wait itself deals with an outage.
                 Err(failure) if failure.ending != Exit::Usage.into() => {}
                 Err(failure) => return failure,
             }
+            tokio::time::sleep(CHECK_EVERY).await;
         }
         std::future::pending().await
     }
 
-    /// Fails if this run or the first waiter needs a permit of the runs around this one. Returns whether those hold any.
-    async fn check_permits(&self, client: &LeaseClient) -> Result<bool, Failure> {
+    /// Fails if this run, or a waiter for `ahead` permits before it, needs a permit of the runs around this one. Returns whether
+    /// those hold any.
+    async fn check_permits(&self, client: &LeaseClient, ahead: u32) -> Result<bool, Failure> {
         let name = &self.args.name;
         let seen = held_by_ancestors(client, name).await?;
         let held: usize = seen.holders.iter().map(Holder::permits).sum();
@@ -84,7 +92,7 @@ impl Wrapper<'_> {
                 "has too few permits beside those of the runs that this command is part of",
             ));
         }
-        if client.permits_needed_first(name).await? as usize > room {
+        if ahead as usize > room {
             return Err(deadlock(
                 name,
                 "has a waiter that needs a permit of the runs that this command is part of",

@@ -11,7 +11,9 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if first.has_queue() {
         serves_in_order(first, second, &["--limit", "1"], &format!("{prefix}/permit-queue"));
     }
-    if first.has_readers() {
+    if first.has_own_readers() {
+        forces_all_readers_out(first, second, &format!("{prefix}/readers"));
+    } else if first.has_readers() {
         tells_readers_apart(first, second, &format!("{prefix}/readers"));
     }
 }
@@ -47,6 +49,19 @@ fn counts_several_permits(first: &Client<'_>, second: &Client<'_>, name: &str) {
         second.exits(code, &["run", "-n", "--limit", "3", "--permits", permits, name, "true"]);
     }
     end(holder);
+}
+
+/// A release sees one holder.
+fn forces_all_readers_out(new: &Client<'_>, old: &Client<'_>, name: &str) {
+    let readers = [(); 2].map(|()| new.start(&["--shared", "--ttl", "6s"], name));
+    let token = readers[0].token();
+    assert_eq!(readers[1].token(), token);
+    old.ok(&["check", name, "--token", &token.to_string()]);
+    old.ok(&["force-release", name, "--token", &token.to_string(), "--reason", "rack 7"]);
+    for reader in readers {
+        reader.exits(76);
+    }
+    assert!(old.token(&[], name) > token);
 }
 
 fn tells_readers_apart(first: &Client<'_>, second: &Client<'_>, name: &str) {

@@ -12,7 +12,9 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if matches!(first.store(), "redis" | "postgres") {
         keeps_an_idle_queue(first, second, &format!("{prefix}/idle"));
     }
-    if first.has_readers() {
+    if first.has_own_readers() {
+        takes_turns_with_readers(first, second, &format!("{prefix}/read"));
+    } else if first.has_readers() {
         shares_a_read_lock(first, second, &format!("{prefix}/read"));
     }
     shares_a_limit(first, second, &format!("{prefix}/limited"));
@@ -62,6 +64,24 @@ fn shares_a_read_lock(first: &Client<'_>, second: &Client<'_>, name: &str) {
     first.exits(75, &["run", "-n", name, "true"]);
     let read = end(later);
     assert!(first.token(&[], name) > read);
+}
+
+/// A release takes native readers for a writer. Later readers do not pass it, and then join its group.
+fn takes_turns_with_readers(new: &Client<'_>, old: &Client<'_>, name: &str) {
+    let native = new.start(&["--shared"], name);
+    let token = native.token();
+    for mode in ["--shared", "-x"] {
+        old.exits(75, &["run", "-n", mode, name, "true"]);
+    }
+    let released = old.start(&["--shared"], name).refused();
+    if old.has_queue() {
+        new.wait_for_waiters(name, 1);
+        new.exits(75, &["run", "-n", "--shared", name, "true"]);
+    }
+    end(native);
+    assert!(released.token() > token);
+    assert_eq!(new.token(&["--shared"], name), released.token());
+    assert!(end(released) < new.token(&[], name));
 }
 
 fn shares_a_limit(first: &Client<'_>, second: &Client<'_>, name: &str) {
