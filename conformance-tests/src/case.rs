@@ -157,7 +157,8 @@ impl Need {
             }
             Need::NATIVE_READERS => {
                 declared(profile.shared == Declared::Yes, "the store has no native shared mode")?;
-                let is_built_in = crate::shipped::LEAST.iter().any(|least| least.name == profile.name);
+                let is_built_in = crate::shipped::LEAST.iter().any(|least| least.name == profile.name)
+                    || crate::shipped::Deployment::of(harness).is_some();
                 let why = "the store's shared mode may predate this rule, since it grants no permits";
                 declared(is_built_in || backend.facets().grants_permits, why)
             }
