@@ -52,6 +52,7 @@ impl Setup {
             let store = Store::new("polling", move |context: BackendContext| {
                 let mut profile =
                     MemoryBackend::PROFILE.with_wait(WaitMode::Poll).with_order(Order::Unordered);
+                profile.shared = leasehold_core::Declared::No;
                 (profile.name, profile.has_unqueued_waiters) = ("polling", true);
                 let mut first = first.lock().expect("not poisoned");
                 let first = first.get_or_insert_with(|| MemoryBackend::declaring(profile, context.clone()));

@@ -18,6 +18,10 @@ fn all() -> impl Iterator<Item = &'static str> {
     EXCLUSIVE.into_iter().chain(["shared", "permit"])
 }
 
+fn stores(entry: &str) -> impl Iterator<Item = (&str, TestStore)> {
+    crate::support::both_ways(TestStore::on_tokio_clock).map(move |store| (entry, store))
+}
+
 /// Takes the name `n` and releases it.
 async fn take(entry: &str, client: &LeaseClient, settings: Settings) -> Result<(), Error> {
     let (lock, wait) = (client.lock("n").settings(settings.clone()).wait(WAIT), Wait::AtMost(WAIT));
@@ -41,8 +45,7 @@ async fn hold(entry: &str, client: &LeaseClient) -> Result<Lease, Error> {
 
 #[tokio::test(start_paused = true)]
 async fn a_release_ends_the_wait_at_once() -> Result<(), Error> {
-    for entry in all() {
-        let store = TestStore::on_tokio_clock();
+    for (entry, store) in all().flat_map(stores) {
         let (held, client, started) = (hold(entry, &store.client()).await?, store.rival()?, Instant::now());
         let releasing = async {
             tokio::time::sleep(WAIT / 2).await;
@@ -56,8 +59,7 @@ async fn a_release_ends_the_wait_at_once() -> Result<(), Error> {
 
 #[tokio::test(start_paused = true)]
 async fn the_deadline_ends_the_wait_and_leaves_no_queue_entry() -> Result<(), Error> {
-    for entry in all() {
-        let store = TestStore::on_tokio_clock();
+    for (entry, store) in all().flat_map(stores) {
         let (held, client, started) = (hold(entry, &store.client()).await?, store.rival()?, Instant::now());
         let error = take(entry, &client, Settings::new()).await.expect_err(entry);
         assert!(matches!(&error, Error::Held { name: held, .. } if *held == name("n")), "{entry}: {error}");
@@ -72,8 +74,8 @@ async fn an_outage_is_waited_out_until_its_limit_or_the_deadline() -> Result<(),
     for (failures, limit, end) in
         [(4, None, None), (500, Some(WAIT / 5), Some(WAIT / 5)), (500, None, Some(WAIT))]
     {
-        for entry in all() {
-            let (store, started) = (TestStore::on_tokio_clock(), Instant::now());
+        for (entry, store) in all().flat_map(stores) {
+            let started = Instant::now();
             (1..=failures).for_each(|nth| _ = store.on(Call::Acquire, nth, Trouble::RequestLost));
             let settings = limit.into_iter().fold(Settings::new(), Settings::outage_limit);
             let (taken, took) = (take(entry, &store.client(), settings).await, started.elapsed());
@@ -91,8 +93,7 @@ async fn an_outage_is_waited_out_until_its_limit_or_the_deadline() -> Result<(),
 
 #[tokio::test(start_paused = true)]
 async fn a_waiting_writer_stops_new_readers() -> Result<(), Error> {
-    for entry in EXCLUSIVE {
-        let store = TestStore::on_tokio_clock();
+    for (entry, store) in EXCLUSIVE.into_iter().flat_map(stores) {
         let (client, reader) = (store.rival()?, store.client().lock("n").shared());
         let first = reader.acquire().await?;
         let reading = async {

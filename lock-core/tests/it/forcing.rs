@@ -4,37 +4,37 @@ use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Error, HolderInfo, LeaseClient, MemoryBackend, OwnerId, Released, RevokeStanding,
-    Settings, Watchdog,
+    AcquireRequest, Error, HolderInfo, LeaseClient, OwnerId, Released, RevokeStanding, Settings, Watchdog,
 };
 
-use crate::support::name;
+use crate::support::{both_ways, exclusive_only, manual, name};
 
 const S: Duration = Duration::from_secs(1);
 
 #[tokio::test]
 async fn revoking_a_writer_spares_the_readers_after_its_downgrade() -> Result<(), Error> {
-    let store = TestStore::new()?;
-    let client = store.client();
-    let mut lease = client.lock("n").acquire().await?;
-    let mut pending = client.revocation(client.holders(&name("n")).await?.holders, S, "alice", "test");
-    pending.notify().await.expect("written");
-    lease.downgrade().await?;
-    let reader = client.lock("n").shared().acquire().await?;
-    let mut revokes = reader.revokes();
-    store.pass(S * 20).await;
-    let heard = tokio::time::timeout(S / 10, revokes.next()).await;
-    assert!(heard.is_err(), "{heard:?}");
-    let forced = pending.force(Duration::ZERO).await?;
-    assert!(matches!(forced, Released::NotHeld { .. }), "{forced:?}");
-    assert_eq!(pending.look().await?, RevokeStanding::Overdue);
-    assert_eq!(client.holders(&name("n")).await?.holders.len(), 2);
+    for store in both_ways(manual) {
+        let client = store.client();
+        let mut lease = client.lock("n").acquire().await?;
+        let mut pending = client.revocation(client.holders(&name("n")).await?.holders, S, "alice", "test");
+        pending.notify().await.expect("written");
+        lease.downgrade().await?;
+        let reader = client.lock("n").shared().acquire().await?;
+        let mut revokes = reader.revokes();
+        store.pass(S * 20).await;
+        let heard = tokio::time::timeout(S / 10, revokes.next()).await;
+        assert!(heard.is_err(), "{heard:?}");
+        let forced = pending.force(Duration::ZERO).await?;
+        assert!(matches!(forced, Released::NotHeld { .. }), "{forced:?}");
+        assert_eq!(pending.look().await?, RevokeStanding::Overdue);
+        assert_eq!(client.holders(&name("n")).await?.holders.len(), 2);
+    }
     Ok(())
 }
 
 #[tokio::test]
 async fn a_slot_is_kept_for_the_groups_ttl_and_the_name_for_the_whole_time() -> Result<(), Error> {
-    let store = TestStore::new()?;
+    let store = TestStore::new()?.exclusive_only();
     let client = store.client();
     let lock = client.lock("n").ttl(S * 30).shared();
     let _readers = (lock.acquire().await?, lock.acquire().await?);
@@ -50,7 +50,7 @@ async fn a_slot_is_kept_for_the_groups_ttl_and_the_name_for_the_whole_time() -> 
 #[tokio::test]
 async fn a_group_is_ended_only_under_the_closing_lease() -> Result<(), Error> {
     let watchdog = Watchdog::start()?;
-    let client = LeaseClient::new(MemoryBackend::new(watchdog.context()), &watchdog);
+    let client = LeaseClient::new(exclusive_only(&watchdog), &watchdog);
     let _reader = client.lock("n").shared().acquire().await?;
     let holders = client.holders(&name("n")).await?.holders;
     let began = watchdog.context().now();
@@ -65,11 +65,13 @@ async fn a_group_is_ended_only_under_the_closing_lease() -> Result<(), Error> {
 
 #[tokio::test]
 async fn permits_with_the_largest_label_are_one_holder() -> Result<(), Error> {
-    let client = TestStore::new()?.client();
-    let info = HolderInfo::new("x".repeat(HolderInfo::BYTES_MAX - 25), [("", ""); 0]).expect("it fits");
-    let _lease =
-        client.lock("n").settings(Settings::new().holder(info)).limit(2).permits(2).acquire().await?;
-    let holders = client.holders(&name("n")).await?.holders;
-    assert_eq!(holders.iter().map(|holder| holder.permits()).collect::<Vec<_>>(), [2]);
+    for store in both_ways(manual) {
+        let client = store.client();
+        let info = HolderInfo::new("x".repeat(HolderInfo::BYTES_MAX - 25), [("", ""); 0]).expect("it fits");
+        let _lease =
+            client.lock("n").settings(Settings::new().holder(info)).limit(2).permits(2).acquire().await?;
+        let holders = client.holders(&name("n")).await?.holders;
+        assert_eq!(holders.iter().map(|holder| holder.permits()).collect::<Vec<_>>(), [2]);
+    }
     Ok(())
 }

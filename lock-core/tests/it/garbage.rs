@@ -8,12 +8,12 @@ use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    Error, ErrorKind, Fenced, LeaseClient, LeaseName, RecordKind, Schedule, Token, Watchdog,
+    Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, RecordKind, Schedule, Token, Watchdog,
 };
 
 use crate::period_keys::{Stepped, large, released_runs, values};
 use crate::periods::{DAY, NOON_MS, at_noon, runs};
-use crate::support::name;
+use crate::support::{both_ways, manual, name};
 
 async fn fenced(client: &LeaseClient) -> Result<Vec<String>, Error> {
     let names = client.backend().facets().movable.expect("movable").fenced_names();
@@ -55,31 +55,38 @@ fn every_internal_name_is_in_the_table_and_in_the_manual() {
 
 #[tokio::test]
 async fn single_use_names_of_every_primitive_leave_nothing() -> Result<(), Error> {
-    let (store, client) = at_noon()?;
-    let rival = store.rival()?;
-    for index in 0..20 {
-        let lock = |what| client.lock(format!("{what}-{index}"));
-        lock("plain").run(async |_| ()).await?;
-        lock("permit").limit(3).run(async |_| ()).await?;
-        let first = lock("read").shared().acquire().await?;
-        rival.lock(format!("read-{index}")).shared().run(async |_| ()).await?;
-        first.complete().await?;
-        client.lock_all([format!("a-{index}"), format!("b-{index}")]).run(async |_| ()).await?;
-        client.election(format!("leader-{index}")).run(async |_| ()).await?;
-        assert!(runs(lock("key").once_for("k").forget_after(DAY)).await?);
-        assert!(runs(lock("daily").once_per(DAY)).await?);
-        lock("daily").reset_periods(None).await?;
-        let lease = lock("fenced").acquire().await?;
-        values(&client).put(lease.name(), "k", b"v", lease.token()).await?;
-        lease.complete().await?;
-        assert!(client.forget_values(&name(&format!("fenced-{index}"))).await?);
+    for store in both_ways(manual) {
+        store.clock().set_unix_micros(NOON_MS * 1_000);
+        let client = store.client();
+        let rival = store.rival()?;
+        for index in 0..20 {
+            let lock = |what| client.lock(format!("{what}-{index}"));
+            lock("plain").run(async |_| ()).await?;
+            lock("permit").limit(3).run(async |_| ()).await?;
+            let first = lock("read").shared().acquire().await?;
+            rival.lock(format!("read-{index}")).shared().run(async |_| ()).await?;
+            first.complete().await?;
+            client.lock_all([format!("a-{index}"), format!("b-{index}")]).run(async |_| ()).await?;
+            client.election(format!("leader-{index}")).run(async |_| ()).await?;
+            assert!(runs(lock("key").once_for("k").forget_after(DAY)).await?);
+            assert!(runs(lock("daily").once_per(DAY)).await?);
+            lock("daily").reset_periods(None).await?;
+            let lease = lock("fenced").acquire().await?;
+            values(&client).put(lease.name(), "k", b"v", lease.token()).await?;
+            lease.complete().await?;
+            assert!(client.forget_values(&name(&format!("fenced-{index}"))).await?);
+        }
+        let before = fenced(&client).await?;
+        // A native reader writes no fenced value.
+        let kinds = if client.profile().shared == Declared::Yes { 5 } else { 7 };
+        assert!(
+            before.len() >= 20 * kinds && before.iter().all(|record| RecordKind::of(&name(record)).is_some())
+        );
+        store.clock().set_unix_micros((NOON_MS + 86_400_000) * 1_000);
+        let removed = tokio::spawn(async move { rival.collect_garbage().await }).await.unwrap()?;
+        assert!(removed >= before.len() as u64, "{removed}");
+        assert_eq!((fenced(&client).await?, client.collect_garbage().await?), (Vec::new(), 0));
     }
-    let before = fenced(&client).await?;
-    assert!(before.len() >= 20 * 7 && before.iter().all(|record| RecordKind::of(&name(record)).is_some()));
-    store.clock().set_unix_micros((NOON_MS + 86_400_000) * 1_000);
-    let removed = tokio::spawn(async move { rival.collect_garbage().await }).await.unwrap()?;
-    assert!(removed >= before.len() as u64, "{removed}");
-    assert_eq!((fenced(&client).await?, client.collect_garbage().await?), (Vec::new(), 0));
     Ok(())
 }
 

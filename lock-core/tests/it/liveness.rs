@@ -13,7 +13,7 @@ use leasehold_core::{
     async_trait, testing::TestStore,
 };
 
-use crate::support::{granted, name};
+use crate::support::{both_ways, exclusive_only, granted, manual, name};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -41,6 +41,10 @@ impl Faults {
             round_trip: Duration::ZERO,
             last_request: Mutex::default(),
         }
+    }
+
+    fn emulating(watchdog: &Watchdog) -> Self {
+        Faults { inner: exclusive_only(watchdog), ..Faults::new(watchdog) }
     }
 
     async fn travel(&self) {
@@ -117,7 +121,7 @@ async fn until_queued(client: &LeaseClient) {
 #[tokio::test]
 async fn a_reader_whose_group_was_closed_under_it_queues_with_its_new_owner() -> Result<(), Error> {
     let watchdog = Watchdog::start()?;
-    let (store, client, rival) = Faults::new(&watchdog).clients(&watchdog);
+    let (store, client, rival) = Faults::emulating(&watchdog).clients(&watchdog);
     // Slot 0 needs no registration. While it is taken, the reader has to use one that does.
     let (slot, first) = (rival.lock("n#reader-0").acquire().await?, rival.lock("n").acquire().await?);
     let (tell, second) = tokio::sync::oneshot::channel();
@@ -157,8 +161,7 @@ async fn a_waiter_that_its_own_entry_refuses_leaves_the_queue() -> Result<(), Er
 
 #[tokio::test]
 async fn a_force_released_reader_reports_the_loss_before_its_next_renewal() -> Result<(), Error> {
-    for readers in [1, 2] {
-        let store = TestStore::new()?;
+    for (store, readers) in [1, 2].into_iter().flat_map(|n| both_ways(manual).map(move |store| (store, n))) {
         let (client, mut leases) = (store.client(), Vec::new());
         for _ in 0..readers {
             leases.push(client.lock("n").shared().acquire().await?);
@@ -197,7 +200,8 @@ async fn a_refused_connection_is_an_outage_and_a_refused_request_is_not() -> Res
 #[tokio::test(start_paused = true)]
 async fn many_permits_may_take_longer_than_one_timeout() -> Result<(), Error> {
     let time = TestStore::on_tokio_clock();
-    let slow = Faults { round_trip: LeaseClient::OPERATION_TIMEOUT / 20, ..Faults::new(time.watchdog()) };
+    let slow =
+        Faults { round_trip: LeaseClient::OPERATION_TIMEOUT / 20, ..Faults::emulating(time.watchdog()) };
     let (_, client, _) = slow.clients(time.watchdog());
     let began = tokio::time::Instant::now();
     let lease = client.lock("n").limit(800).permits(800).try_acquire().await?;

@@ -9,7 +9,7 @@ use leasehold_core::{
     Clock, Error, ForceRelease, InvalidLock, Lease, LeaseClient, LeaseName, Settings, Token, Wait,
 };
 
-use crate::support::{PATIENCE, name};
+use crate::support::{PATIENCE, both_ways, exclusive_only, manual, name};
 
 const S: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -72,7 +72,7 @@ async fn contention_within_a_client_is_not_blamed_on_reentry() -> Result<(), Err
 
 #[tokio::test]
 async fn debug_output_hides_the_owner_id_of_readers() -> Result<(), Error> {
-    let store = TestStore::new()?;
+    let store = TestStore::new()?.exclusive_only();
     let client = store.client();
     let _reader = client.lock("n").shared().acquire().await?;
     let seen = client.inspect(&name("n")).await?;
@@ -108,8 +108,8 @@ async fn readers_survive_a_lost_request_or_reply_at_every_call() -> Result<(), E
     for (call, nth) in
         [Call::Acquire, Call::Release].into_iter().flat_map(|call| (1..=4).map(move |n| (call, n)))
     {
-        for trouble in [Trouble::RequestLost, Trouble::ReplyLost] {
-            let store = TestStore::new()?;
+        let stores = |trouble| both_ways(manual).map(move |store| (store, trouble));
+        for (store, trouble) in [Trouble::RequestLost, Trouble::ReplyLost].into_iter().flat_map(stores) {
             let (reader, writer) = (store.client().lock("n").shared(), store.rival()?.lock("n"));
             store.on(call, nth, trouble);
             let both = async { Ok::<_, Error>([reader.acquire().await?, reader.acquire().await?]) };
@@ -128,26 +128,27 @@ async fn readers_survive_a_lost_request_or_reply_at_every_call() -> Result<(), E
 
 #[tokio::test]
 async fn a_forced_release_reaches_every_reader_and_spares_the_next_group() -> Result<(), Error> {
-    let store = TestStore::new()?;
-    let (client, reader) = (store.client(), store.client().lock("n").shared());
-    let old = [reader.acquire().await?, reader.acquire().await?];
-    let forced = ForceRelease::new(name("n"), old[0].token(), "operator", "test", store.clock().now());
-    client.backend().facets().admin.expect("admin").force_release(&forced).await?;
-    let new = reader.acquire().await?;
-    assert!(new.token() > old[0].token());
-    store.pass(S * 15).await;
-    for reader in old {
-        assert!(reader.complete().await.is_err());
+    for store in both_ways(manual) {
+        let (client, reader) = (store.client(), store.client().lock("n").shared());
+        let old = [reader.acquire().await?, reader.acquire().await?];
+        let forced = ForceRelease::new(name("n"), old[0].token(), "operator", "test", store.clock().now());
+        client.backend().facets().admin.expect("admin").force_release(&forced).await?;
+        let new = reader.acquire().await?;
+        assert!(new.token() > old[0].token());
+        store.pass(S * 15).await;
+        for reader in old {
+            assert!(reader.complete().await.is_err());
+        }
+        store.pass(S * 60).await;
+        new.complete().await?;
+        assert_eq!(taken(&client).await, [""; 0]);
     }
-    store.pass(S * 60).await;
-    new.complete().await?;
-    assert_eq!(taken(&client).await, [""; 0]);
     Ok(())
 }
 
 #[tokio::test]
 async fn a_gate_expires_as_soon_as_a_queue_entry() -> Result<(), Error> {
-    let store = TestStore::new()?;
+    let store = TestStore::new()?.exclusive_only();
     let (client, lock) = (store.client(), store.client().lock("n").ttl(HOUR));
     for (holder, waiter, gate) in [
         (lock.clone().shared(), lock.clone(), "leasehold:gate/n"),
@@ -167,11 +168,12 @@ async fn a_gate_expires_as_soon_as_a_queue_entry() -> Result<(), Error> {
 
 #[tokio::test]
 async fn a_shutdown_waits_for_a_dropped_reader() -> Result<(), Error> {
-    let store = TestStore::new()?;
-    let client = store.rival()?;
-    drop(client.lock("n").shared().acquire().await?);
-    assert_eq!(client.shutdown(S).await, 0);
-    assert_eq!(taken(&store.client()).await, [""; 0]);
+    for store in both_ways(manual) {
+        let client = store.rival()?;
+        drop(client.lock("n").shared().acquire().await?);
+        assert_eq!(client.shutdown(S).await, 0);
+        assert_eq!(taken(&store.client()).await, [""; 0]);
+    }
     Ok(())
 }
 
@@ -262,6 +264,7 @@ mod counted {
         fn facets(&self) -> Facets<'_> {
             let mut facets = Facets::default();
             facets.fenced = Some(self);
+            facets.grants_permits = self.0.facets().grants_permits;
             facets
         }
         async fn close(&self) {}
@@ -295,20 +298,23 @@ mod counted {
     #[tokio::test]
     async fn uncontended_locks_cost_a_fixed_number_of_store_calls() -> Result<(), Error> {
         let watchdog = Watchdog::start()?;
-        let store = Arc::new(Counted(MemoryBackend::new(watchdog.context()), AtomicUsize::new(0)));
-        let client = LeaseClient::with_backend(Arc::<Counted>::clone(&store), &watchdog);
-        let costs = [
-            (client.lock("plain"), 2),
-            (client.lock("few").limit(2), 5),
-            (client.lock("many").limit(1_000), 5),
-            (client.lock("read").shared(), 21),
-        ];
-        for (lock, calls) in costs {
-            // A semaphore's first use records its limit.
-            lock.run(async |_| ()).await?;
-            store.1.store(0, Ordering::Relaxed);
-            lock.run(async |_| ()).await?;
-            assert_eq!(store.1.load(Ordering::Relaxed), calls, "{lock:?}");
+        let native = MemoryBackend::new(watchdog.context());
+        for (memory, permit, reader) in [(native, 2, 2), (exclusive_only(&watchdog), 5, 21)] {
+            let store = Arc::new(Counted(memory, AtomicUsize::new(0)));
+            let client = LeaseClient::with_backend(Arc::<Counted>::clone(&store), &watchdog);
+            let costs = [
+                (client.lock("plain"), 2),
+                (client.lock("few").limit(2), permit),
+                (client.lock("many").limit(1_000), permit),
+                (client.lock("read").shared(), reader),
+            ];
+            for (lock, calls) in costs {
+                // A semaphore's first use records its limit.
+                lock.run(async |_| ()).await?;
+                store.1.store(0, Ordering::Relaxed);
+                lock.run(async |_| ()).await?;
+                assert_eq!(store.1.load(Ordering::Relaxed), calls, "{lock:?}");
+            }
         }
         Ok(())
     }
@@ -335,16 +341,18 @@ async fn a_leaders_work_keeps_state_that_cannot_be_cloned() -> Result<(), Error>
 
 #[tokio::test]
 async fn a_set_has_read_locks_and_write_locks() -> Result<(), Error> {
-    let client = TestStore::new()?.client();
-    let leases = client.lock_all(["to"]).shared(["from"]).acquire().await?;
-    assert_eq!(leases.iter().map(Lease::is_shared).collect::<Vec<_>>(), [true, false]);
-    client.lock("from").shared().try_run(async |_| ()).await?;
-    assert!(client.lock("from").try_acquire().await.unwrap_err().is_held());
-    assert!(client.lock("to").shared().try_acquire().await.unwrap_err().is_held());
-    leases.complete().await?;
-    assert_eq!(taken(&client).await, [""; 0]);
-    let twice = client.lock_all(["n"]).shared(["n"]).acquire().await;
-    assert!(matches!(twice, Err(Error::Invalid(InvalidLock::DuplicateName { .. }))), "{twice:?}");
+    for store in both_ways(manual) {
+        let client = store.client();
+        let leases = client.lock_all(["to"]).shared(["from"]).acquire().await?;
+        assert_eq!(leases.iter().map(Lease::is_shared).collect::<Vec<_>>(), [true, false]);
+        client.lock("from").shared().try_run(async |_| ()).await?;
+        assert!(client.lock("from").try_acquire().await.unwrap_err().is_held());
+        assert!(client.lock("to").shared().try_acquire().await.unwrap_err().is_held());
+        leases.complete().await?;
+        assert_eq!(taken(&client).await, [""; 0]);
+        let twice = client.lock_all(["n"]).shared(["n"]).acquire().await;
+        assert!(matches!(twice, Err(Error::Invalid(InvalidLock::DuplicateName { .. }))), "{twice:?}");
+    }
     Ok(())
 }
 
@@ -366,14 +374,16 @@ async fn a_refused_downgrade_leaves_the_lease_unchanged() -> Result<(), Error> {
 
 #[tokio::test]
 async fn a_downgrade_keeps_the_hold_limit_and_cancels_the_writers_tasks() -> Result<(), Error> {
-    let client = TestStore::new()?.client();
-    let mut lease = client.lock("n").max_hold(HOUR).acquire().await?;
-    let (writing, (end, _)) = (lease.cancelled(), lease.limit().unwrap());
-    lease.downgrade().await?;
-    assert!(writing.is_cancelled() && !lease.cancelled().is_cancelled());
-    assert!(lease.limit().is_some_and(|(kept, _)| kept.since(end) < S && end.since(kept) < S));
-    lease.complete().await?;
-    assert_eq!(taken(&client).await, [""; 0]);
+    for store in both_ways(manual) {
+        let client = store.client();
+        let mut lease = client.lock("n").max_hold(HOUR).acquire().await?;
+        let (writing, (end, _)) = (lease.cancelled(), lease.limit().unwrap());
+        lease.downgrade().await?;
+        assert!(writing.is_cancelled() && !lease.cancelled().is_cancelled());
+        assert!(lease.limit().is_some_and(|(kept, _)| kept.since(end) < S && end.since(kept) < S));
+        lease.complete().await?;
+        assert_eq!(taken(&client).await, [""; 0]);
+    }
     Ok(())
 }
 
@@ -399,61 +409,67 @@ async fn bad_numbers_of_permits_are_rejected() -> Result<(), Error> {
 
 #[tokio::test]
 async fn a_higher_limit_reaches_every_waiter_within_two_seconds() -> Result<(), Error> {
-    let store = TestStore::new()?;
-    let _held = store.client().lock("n").limit(1).acquire().await?;
-    let mut waiters = Vec::new();
-    for _ in 0..3 {
-        let lock = store.rival()?.lock("n").limit(1);
-        waiters.push(tokio::spawn(async move { lock.acquire().await }));
+    for store in both_ways(manual) {
+        let _held = store.client().lock("n").limit(1).acquire().await?;
+        let mut waiters = Vec::new();
+        for _ in 0..3 {
+            let lock = store.rival()?.lock("n").limit(1);
+            waiters.push(tokio::spawn(async move { lock.acquire().await }));
+        }
+        store.pass(S * 3).await;
+        store.client().set_limit(&name("n"), 4).await?;
+        store.pass(S * 2).await;
+        let granted = tokio::time::timeout(PATIENCE, futures_util::future::try_join_all(waiters)).await;
+        assert!(granted.expect("no more time passes").expect("joined").iter().all(Result::is_ok));
     }
-    store.pass(S * 3).await;
-    store.client().set_limit(&name("n"), 4).await?;
-    store.pass(S * 2).await;
-    let granted = tokio::time::timeout(PATIENCE, futures_util::future::try_join_all(waiters)).await;
-    assert!(granted.expect("no more time passes").expect("joined").iter().all(Result::is_ok));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let (one, five) = (store.rival()?.lock("n").limit(1), store.client().lock("n").limit(5));
+        let held = store.client().lock("n").limit(1).acquire().await?;
+        let mut waiting = std::pin::pin!(one.acquire());
+        tokio::select! {
+            granted = &mut waiting => panic!("{granted:?}"),
+            () = store.pass(S) => {}
+        }
+        // The waiter is not polled, so every permit stays free.
+        held.complete().await?;
+        let refused = five.try_acquire().await;
+        assert!(matches!(refused, Err(Error::LimitMismatch { requested: 5, in_use: 1, .. })), "{refused:?}");
+        waiting.await?.complete().await?;
+        five.try_run(async |_| ()).await?;
+    }
     Ok(())
 }
 
 #[tokio::test]
-async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
-    let store = TestStore::new()?;
-    let (one, five) = (store.rival()?.lock("n").limit(1), store.client().lock("n").limit(5));
-    let held = store.client().lock("n").limit(1).acquire().await?;
-    let mut waiting = std::pin::pin!(one.acquire());
-    tokio::select! {
-        granted = &mut waiting => panic!("{granted:?}"),
-        () = store.pass(S) => {}
-    }
-    // The waiter is not polled, so every permit stays free.
-    held.complete().await?;
-    let refused = five.try_acquire().await;
-    assert!(matches!(refused, Err(Error::LimitMismatch { requested: 5, in_use: 1, .. })), "{refused:?}");
-    waiting.await?.complete().await?;
-    five.try_run(async |_| ()).await
-}
-
-#[tokio::test]
 async fn a_set_limit_survives_a_rewrite_by_an_earlier_release() -> Result<(), Error> {
-    let client = TestStore::new()?.client();
-    let (five, values) = (client.lock("n").limit(5), client.backend().facets().fenced.unwrap());
-    let record = name("leasehold:limit/n");
-    let held = five.clone().permits(5).acquire().await?;
-    client.set_limit(&name("n"), 2).await?;
-    let token = values.get(&record, "limit").await?.unwrap().token;
-    for limit in [2, 5] {
-        let released_form = format!(r#"{{"limit":{limit},"is_changing":false}}"#);
-        values.put(&record, "limit", released_form.as_bytes(), token).await?;
-        assert_eq!(client.limit_of(&name("n")).await?, Some((2, true)));
-        assert!(client.is_limit_ignored(&name("n")).await?);
-        assert_eq!(client.inspect_permits(&name("n")).await?.len(), 5);
-        assert!(five.try_acquire().await.unwrap_err().is_held());
+    for store in both_ways(manual) {
+        let client = store.client();
+        let (five, values) = (client.lock("n").limit(5), client.backend().facets().fenced.unwrap());
+        let record = name("leasehold:limit/n");
+        let held = five.clone().permits(5).acquire().await?;
+        client.set_limit(&name("n"), 2).await?;
+        let token = values.get(&record, "limit").await?.unwrap().token;
+        for limit in [2, 5] {
+            let released_form = format!(r#"{{"limit":{limit},"is_changing":false}}"#);
+            values.put(&record, "limit", released_form.as_bytes(), token).await?;
+            assert_eq!(client.limit_of(&name("n")).await?, Some((2, true)));
+            assert!(client.is_limit_ignored(&name("n")).await?);
+            assert_eq!(client.inspect_permits(&name("n")).await?.len(), 5);
+            assert!(five.try_acquire().await.unwrap_err().is_held());
+        }
+        held.complete().await?;
     }
-    Ok(held.complete().await?)
+    Ok(())
 }
 
 #[tokio::test]
 async fn a_fixed_read_lock_gets_its_whole_ttl_or_nothing() -> Result<(), Error> {
-    let client = TestStore::new()?.client();
+    let client = TestStore::new()?.exclusive_only().client();
     let short = client.lock("n").shared().ttl(S * 10).acquire().await?;
     let fixed = client.lock("n").shared().settings(Settings::new().ttl(HOUR).fixed());
     assert!(fixed.try_acquire().await.unwrap_err().is_held());

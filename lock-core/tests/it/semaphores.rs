@@ -6,7 +6,7 @@ use leasehold_core::testing::TestStore;
 use leasehold_core::{Error, HoldMode, Lease, Lock};
 use tokio::task::JoinHandle;
 
-use crate::support::name;
+use crate::support::{both_ways, manual, name};
 
 const S: Duration = Duration::from_secs(1);
 
@@ -19,71 +19,76 @@ async fn queued(store: &TestStore, lock: Lock) -> JoinHandle<Result<Lease, Error
 
 #[tokio::test(start_paused = true)]
 async fn waiters_keep_their_order_through_a_pause() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock();
-    let client = store.client();
-    client.set_limit(&name("n"), 0).await?;
-    let mut waiters = Vec::new();
-    for _ in 0..20 {
-        waiters.push(queued(&store, store.rival()?.lock("n").limit(3).permits(2)).await);
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let client = store.client();
+        client.set_limit(&name("n"), 0).await?;
+        let mut waiters = Vec::new();
+        for _ in 0..20 {
+            waiters.push(queued(&store, store.rival()?.lock("n").limit(3).permits(2)).await);
+        }
+        assert_eq!(client.inspect_permits(&name("n")).await?[0].waiting, Some(20));
+        client.reset_limit(&name("n")).await?;
+        for waiter in waiters {
+            waiter.await.unwrap()?.complete().await?;
+        }
+        assert_eq!(client.limit_of(&name("n")).await?, Some((3, false)));
     }
-    assert_eq!(client.inspect_permits(&name("n")).await?[0].waiting, Some(20));
-    client.reset_limit(&name("n")).await?;
-    for waiter in waiters {
-        waiter.await.unwrap()?.complete().await?;
-    }
-    assert_eq!(client.limit_of(&name("n")).await?, Some((3, false)));
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_nested_run_outlasts_a_lowered_limit() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock();
-    let client = store.client();
-    let lock = client.lock("n").limit(2).wait(S * 60);
-    let resetting = async {
-        tokio::time::sleep(S * 5).await;
-        client.reset_limit(&name("n")).await
-    };
-    let running = lock.run(async |_| {
-        client.set_limit(&name("n"), 1).await?;
-        lock.run(async |_| ()).await
-    });
-    let (ran, reset) = tokio::join!(running, resetting);
-    reset.and(ran?)
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let client = store.client();
+        let lock = client.lock("n").limit(2).wait(S * 60);
+        let resetting = async {
+            tokio::time::sleep(S * 5).await;
+            client.reset_limit(&name("n")).await
+        };
+        let running = lock.run(async |_| {
+            client.set_limit(&name("n"), 1).await?;
+            lock.run(async |_| ()).await
+        });
+        let (ran, reset) = tokio::join!(running, resetting);
+        reset.and(ran?)?;
+    }
+    Ok(())
 }
 
 /// The expiry of the holder that a waiter has seen decides when it reads the permits again.
 #[tokio::test(start_paused = true)]
 async fn a_paused_waiter_forgets_a_holder_that_has_left() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock();
-    let client = store.client();
-    let held = client.lock("n").limit(1).acquire().await?;
-    client.set_limit(&name("n"), 0).await?;
-    let waiter = queued(&store, store.rival()?.lock("n").limit(1)).await;
-    held.complete().await?;
-    let refused = waiter.await.unwrap();
-    assert!(matches!(&refused, Err(Error::Held { seen, .. }) if seen.remaining.is_none()), "{refused:?}");
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let client = store.client();
+        let held = client.lock("n").limit(1).acquire().await?;
+        client.set_limit(&name("n"), 0).await?;
+        let waiter = queued(&store, store.rival()?.lock("n").limit(1)).await;
+        held.complete().await?;
+        let refused = waiter.await.unwrap();
+        assert!(matches!(&refused, Err(Error::Held { seen, .. }) if seen.remaining.is_none()), "{refused:?}");
+    }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
 async fn callers_can_move_to_a_new_limit_while_one_is_set() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock();
-    let client = store.client();
-    let of = |limit| client.lock("n").limit(limit);
-    let held = of(2).permits(2).acquire().await?;
-    client.set_limit(&name("n"), 1).await?;
-    let earlier = queued(&store, store.rival()?.lock("n").limit(2)).await;
-    client.reset_limit(&name("n")).await?;
-    store.pass(S * 3).await;
-    let later = of(4).try_acquire().await?;
-    let earlier = earlier.await.unwrap()?;
-    assert!(of(4).try_acquire().await.unwrap_err().is_held());
-    // Without a set limit, a reset changes nothing.
-    client.reset_limit(&name("n")).await?;
-    assert!(matches!(of(2).try_acquire().await, Err(Error::LimitMismatch { in_use: 4, .. })));
-    for lease in [held, earlier, later] {
-        lease.complete().await?;
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let client = store.client();
+        let of = |limit| client.lock("n").limit(limit);
+        let held = of(2).permits(2).acquire().await?;
+        client.set_limit(&name("n"), 1).await?;
+        let earlier = queued(&store, store.rival()?.lock("n").limit(2)).await;
+        client.reset_limit(&name("n")).await?;
+        store.pass(S * 3).await;
+        let later = of(4).try_acquire().await?;
+        let earlier = earlier.await.unwrap()?;
+        assert!(of(4).try_acquire().await.unwrap_err().is_held());
+        // Without a set limit, a reset changes nothing.
+        client.reset_limit(&name("n")).await?;
+        assert!(matches!(of(2).try_acquire().await, Err(Error::LimitMismatch { in_use: 4, .. })));
+        for lease in [held, earlier, later] {
+            lease.complete().await?;
+        }
     }
     Ok(())
 }
@@ -110,7 +115,7 @@ async fn a_pause_and_the_callers_limit_survive_a_rewrite_by_an_earlier_release()
 
 #[tokio::test(start_paused = true)]
 async fn a_first_waiter_takes_its_lost_gate_again() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock();
+    let store = TestStore::on_tokio_clock().exclusive_only();
     let (client, rival) = (store.client(), store.rival()?);
     for (holder, waiter, gate) in [
         (client.lock("n").limit(2), rival.lock("n").limit(2).permits(2), "leasehold:permit-gate/n"),
@@ -131,8 +136,9 @@ async fn a_first_waiter_takes_its_lost_gate_again() -> Result<(), Error> {
 
 #[tokio::test]
 async fn a_lock_that_is_named_like_a_slot_has_its_own_holders() -> Result<(), Error> {
-    for text in ["feed#reader-1", "feed#permit-1"] {
-        let client = TestStore::new()?.client();
+    let stores = |text| both_ways(manual).map(move |store| (store, text));
+    for (store, text) in ["feed#reader-1", "feed#permit-1"].into_iter().flat_map(stores) {
+        let client = store.client();
         let is_held_as = async |mode| {
             let listed = client.list_holders("feed").await.unwrap();
             assert_eq!(listed.len(), 1, "{listed:?}");

@@ -37,8 +37,12 @@ pub(crate) struct Moody {
 
 impl Moody {
     pub(crate) fn new(watchdog: &Watchdog) -> Arc<Self> {
+        Self::over(MemoryBackend::new(watchdog.context()))
+    }
+
+    pub(crate) fn over(inner: MemoryBackend) -> Arc<Self> {
         Arc::new(Moody {
-            inner: MemoryBackend::new(watchdog.context()),
+            inner,
             renew: Mutex::default(),
             renewals: Mutex::default(),
             inspect: Mutex::default(),

@@ -9,10 +9,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Inspection, Lease, LeaseBackend,
-    LeaseName, MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TryAcquire, Waiter,
-    Watchdog, async_trait,
+    AcquireRequest, Attempt, BackendError, Declared, Effect, ErrorKind, Facets, Inspection, Lease,
+    LeaseBackend, LeaseName, MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    TryAcquire, Waiter, Watchdog, async_trait,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -21,6 +22,21 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) fn name(text: &str) -> LeaseName {
     text.parse().expect("legal")
+}
+
+/// A memory backend with only exclusive leases, so that the client emulates readers and permits.
+pub(crate) fn exclusive_only(watchdog: &Watchdog) -> MemoryBackend {
+    MemoryBackend::declaring(MemoryBackend::PROFILE.with_shared(Declared::No), watchdog.context())
+}
+
+/// A store that grants readers and permits itself, and one for which the client emulates them.
+pub(crate) fn both_ways(new: impl Fn() -> TestStore) -> impl Iterator<Item = TestStore> {
+    [false, true].into_iter().map(move |is_emulated| if is_emulated { new().exclusive_only() } else { new() })
+}
+
+/// A store on a clock that only the test moves.
+pub(crate) fn manual() -> TestStore {
+    TestStore::new().expect("threads")
 }
 
 pub(crate) fn granted(answer: TryAcquire) -> Lease {
