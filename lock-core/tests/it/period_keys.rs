@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -234,17 +234,32 @@ async fn an_index_that_missed_splits_still_leads_to_every_key() -> Result<(), Er
     Ok(())
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_key_is_recorded_after_a_timeout_that_exceeds_the_ttl() -> Result<(), Error> {
+    let store = TestStore::on_tokio_clock();
+    let stepped = Arc::new(Stepped::with_admin(&store));
+    let client = LeaseClient::with_backend(Arc::clone(&stepped) as _, store.watchdog());
+    let lock = client.lock("job").ttl(LeaseClient::OPERATION_TIMEOUT / 2);
+    let (lease, job) = (lock.acquire().await?, lock.once_for("key"));
+    stepped.hangs.store(true, Ordering::Relaxed);
+    job.mark_done(&lease).await?;
+    assert!(job.status().await?.is_done && !stepped.hangs.load(Ordering::Relaxed));
+    Ok(())
+}
+
 /// Counts the calls for fenced values, and yields before each.
 #[derive(Debug)]
 pub(crate) struct Stepped {
     inner: LeaseClient,
     calls: AtomicUsize,
     has_admin: bool,
+    /// The next call gets no answer.
+    hangs: AtomicBool,
 }
 
 impl Stepped {
     pub(crate) fn with_admin(store: &TestStore) -> Self {
-        Stepped { inner: store.client(), calls: AtomicUsize::new(0), has_admin: true }
+        Stepped { inner: store.client(), calls: AtomicUsize::new(0), has_admin: true, hangs: false.into() }
     }
 
     fn admin(&self) -> &dyn LeaseAdmin {
@@ -259,6 +274,9 @@ impl Stepped {
 
     async fn step(&self) -> &dyn FencedStore {
         self.calls.fetch_add(1, Ordering::Relaxed);
+        if self.hangs.swap(false, Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         tokio::task::yield_now().await;
         values(&self.inner)
     }

@@ -10,6 +10,8 @@ use crate::kit::names::Names;
 use crate::{BackendError, Effect, FencedStore, Lease, LeaseClient, LeaseName, Mode, Settings, Wait};
 
 const KEY: &str = "done";
+/// How many more timeouts a valid lease waits out. Renewals may succeed where this request never does.
+const TIMEOUTS_MAX: u32 = 4;
 const OP: &str = "once_per";
 
 /// The JSON in a value. The default stands for a missing value.
@@ -80,17 +82,22 @@ impl Stored<'_> {
         Ok(())
     }
 
-    /// Without its record a job would run again, so a short outage is waited out.
+    /// Without its record a job would run again, so an outage is waited out: for one TTL, which a single timeout can
+    /// exceed, and longer while the lease is valid.
     async fn retrying<T: Send, F: Future<Output = Result<T, BackendError>> + Send>(
         &self,
         lease: &Lease,
         call: impl Fn() -> F + Send,
     ) -> Result<T, BackendError> {
-        let mut waiting = Waiting::new(self.client, &Settings::new(), Some(Wait::AtMost(lease.ttl())));
+        let (patient_until, longer) =
+            (self.client.now() + lease.ttl(), self.client.0.operation_timeout * TIMEOUTS_MAX);
+        let may_retry = || self.client.now() < patient_until || lease.check().is_ok();
+        let mut waiting =
+            Waiting::new(self.client, &Settings::new(), Some(Wait::AtMost(lease.ttl() + longer)));
         loop {
             let answer = call();
             match self.client.bounded(OP, Effect::Unknown, answer).await {
-                Err(ref error) if waiting.retries(&self.name, error).await => {}
+                Err(ref error) if may_retry() && waiting.retries(&self.name, error).await => {}
                 answer => return answer,
             }
         }
