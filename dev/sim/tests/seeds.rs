@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use leasehold_sim::{Counts, Scenario, search};
+use leasehold_sim::{Counts, Modes, Scenario, search, simulate_behind};
 
 fn repeats(scenario: Scenario, seeds: Range<u64>) {
     let mut previous = None;
@@ -48,7 +48,10 @@ fn a_short_search_serves_every_kind_of_waiter() {
     for kind in ["writer", "reader", "permit", "lock_all", "election", "periodic job"] {
         assert!(counts.of(&format!("served after a wait: {kind}")) > 0, "no {kind} waited");
     }
-    for event in ["crashed while waiting", "cancelled while waiting", "checked: refused try"] {
+    let of_modes =
+        ["modes: native", "modes: emulated", "modes: mixed", "checked: run of readers", "bell: rang"];
+    let of_callers = ["crashed while waiting", "cancelled while waiting", "checked: refused try"];
+    for event in of_modes.into_iter().chain(of_callers) {
         assert!(counts.of(event) > 0, "no {event}");
     }
 }
@@ -81,7 +84,21 @@ fn a_short_search_serves_waiters_through_the_record_layer() {
 
 #[test]
 fn a_reader_that_loses_its_gate_during_a_request_outlasts_the_outage() {
-    passes(Scenario::Waiting, 573..574);
+    assert_eq!(simulate_behind(573, Some(Modes::Emulated), |backend| backend).violation, None);
+}
+
+#[test]
+fn a_waiter_that_joined_under_an_earlier_limit_causes_no_mismatch() {
+    for seed in [7_465, 11_871] {
+        passes(Scenario::Waiting, seed..seed + 1);
+    }
+}
+
+#[test]
+fn permits_keep_their_order_beside_released_clients_and_changed_limits() {
+    for seed in [2_360, 9_014, 10_259] {
+        passes(Scenario::Waiting, seed..seed + 1);
+    }
 }
 
 #[test]

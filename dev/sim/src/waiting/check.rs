@@ -509,6 +509,10 @@ impl Liveness<'_> {
             {
                 continue;
             }
+            // A released client counts one permit for each entry.
+            if self.bounds.grants_permits && waiter.is_native && waiter.permits > 1 && !later.is_native {
+                continue;
+            }
             Counts::add("checked: order of two permits");
             // A caller takes a permit that no waiter needs, while those are being served. That takes longer if it has
             // read a raised limit before them.
@@ -524,7 +528,14 @@ impl Liveness<'_> {
             let is_admitted = later.is_native && self.bounds.grants_permits;
             let is_outside = later.wait != NEVER || later.served < later.began + self.bounds.cleanup;
             let is_spare = (waiter.waited_until() < due || is_lowered) && (is_outside || is_admitted);
-            ensure!(!self.passes(later, waiter) || is_spare, later.served, "order: {later} passed {waiter}");
+            // After a lowered limit, a caller updates the limit's record between its grant and its work.
+            let is_tidying = limits(self.history, waiter, 0, until).windows(2).any(|it| it[0] > it[1])
+                && waiter.served < later.served.saturating_add(self.bounds.cleanup);
+            ensure!(
+                !self.passes(later, waiter) || is_spare || is_tidying,
+                later.served,
+                "order: {later} passed {waiter}"
+            );
         }
         Ok(())
     }

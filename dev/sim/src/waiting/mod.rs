@@ -78,7 +78,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "checked: order of two writers",
     "checked: order of two permits",
     "checked: reader behind a waiting writer",
-    "checked: reader beside a shorter TTL",
 ];
 
 /// The further ones of `waiting`.
@@ -106,6 +105,7 @@ pub(crate) const REQUIRED_OF_MEMORY: &[&str] = &[
     // Too rare for the fewer seeds of `waiting-records`.
     "checked: writer behind a waiting reader",
     "checked: run of readers",
+    "checked: reader beside a shorter TTL",
     "leader elected again",
     "served after a pause",
     "served after a limit that was too low",

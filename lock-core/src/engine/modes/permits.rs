@@ -26,6 +26,8 @@ use crate::{
 
 /// How often one attempt chooses permits, if other callers are faster.
 const ROUNDS_MAX: u32 = 3;
+/// A limit that was read this recently is not read again at the head of the queue.
+const RECENTLY: Duration = Duration::from_millis(20);
 
 fn permits_of(request: &AcquireRequest) -> Permits {
     match request.mode {
@@ -123,6 +125,8 @@ struct State {
     asked: HashMap<OwnerId, Vec<Claim>>,
     /// When the limit was last found unchanged.
     read_at: Option<BootTime>,
+    /// Whether it held the gate in its last attempt.
+    was_first: bool,
     refused: Option<Contention>,
     span: u32,
     /// The first waiter's subscription, and its span. An attempt reads through it, which arms it.
@@ -173,8 +177,11 @@ impl Emulated {
         let (is_recent, refused, mut likely) = {
             let mut state = self.state.locked();
             (state.span, state.must_poll) = (permits.span, false);
+            // The limit can change before a waiter is in the queue. Permits that it took would make the new one look in use.
+            let is_new_head = !std::mem::replace(&mut state.was_first, is_first) && is_first;
+            let trusted_for = if is_new_head { RECENTLY } else { REFRESH / 2 };
             (
-                state.read_at.is_some_and(|at| now < at + REFRESH / 2),
+                state.read_at.is_some_and(|at| now < at + trusted_for),
                 state.refused.clone(),
                 state.released.take(),
             )

@@ -17,10 +17,10 @@ use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, InvalidLock, Lock, names_of};
-use crate::engine::acquire::{Waiting, readers};
+use crate::engine::acquire::{FIRST_WAIT, Waiting, readers};
 use crate::{
-    BackendError, Contention, Effect, Fenced, FencedStore, HoldMode, Inspection, Lease, LeaseClient,
-    LeaseName, Permits, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
+    BackendError, BootTime, Contention, Effect, Fenced, FencedStore, HoldMode, Inspection, Lease,
+    LeaseClient, LeaseName, Permits, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
 };
 
 const CURRENT: &str = Semaphore::LIMIT_KEY;
@@ -196,12 +196,20 @@ impl LimitRecord {
     pub(super) async fn settle(&self, caller: Caller) -> Result<(Limit, Vec<u8>), Error> {
         let give_up = self.client.now() + self.client.0.operation_timeout;
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
+        let mut patient_until = None;
         loop {
             if let Some(found) = self.read_stored().await?.filter(|(found, _)| found.admits(caller)) {
                 return Ok(found);
             }
             let adopt = async |guard: &Lease, old: Option<Limit>| self.adopt(guard, old, caller).await;
-            if let Some(limit) = self.guarded(adopt).await? {
+            let adopted = self.guarded(adopt).await;
+            if caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. })) {
+                let until = *patient_until.get_or_insert(self.client.now() + FIRST_WAIT);
+                if self.outwait_queue(caller, until).await? {
+                    continue;
+                }
+            }
+            if let Some(limit) = adopted? {
                 // If an earlier release has written it meanwhile, the attempt is outdated once more.
                 return Ok((limit, limit.encoded()));
             }
@@ -211,6 +219,26 @@ impl LimitRecord {
             // The guard's holder probably writes the same limit.
             backoff.wait(&Contention::default()).await;
         }
+    }
+
+    /// Waits while only the queue keeps the limit in use: its waiters may have joined under an earlier limit, and not have seen
+    /// this one yet. Returns whether `caller` should try again.
+    async fn outwait_queue(&self, caller: Caller, until: BootTime) -> Result<bool, BackendError> {
+        let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
+        while self.client.now() < until {
+            let Some(found) = self.read().await?.filter(|found| !found.admits(caller)) else {
+                return Ok(true);
+            };
+            if !self.is_free(found, 0).await? {
+                // A waiter may have stored the caller's limit first.
+                return Ok(self.read().await? != Some(found));
+            }
+            if self.is_unused(found, true).await? {
+                return Ok(true);
+            }
+            backoff.wait(&Contention::new(None, Some(until.since(self.client.now())))).await;
+        }
+        Ok(false)
     }
 
     /// Runs `change` on the current record under the guard. None if another client holds that.
