@@ -137,3 +137,10 @@ async fn tables_without_a_queue_leave_modes_to_the_client() {
     plain.facets().admin.expect("an admin facet").force_release(&force).await.expect("answered");
     grant(&plain, "n", TTL).await;
 }
+
+#[tokio::test]
+async fn a_thousand_permits_are_granted_together() {
+    let fixture = with_limit().await;
+    let all = granted(&fixture.backend, &wants(Permits::new(1000, 1000))).await;
+    assert_eq!((all.name, all.further.len()), (semaphore().permit(0), 999));
+}
