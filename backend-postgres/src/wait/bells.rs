@@ -53,7 +53,7 @@ pub(crate) struct Bells {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The bells between two statements, each with the end of the last.
+    /// The bells between two statements, each with the time from which it counts as unused.
     resting: Vec<(Bell, BootTime)>,
     is_swept: bool,
     woken_at: Option<BootTime>,
@@ -88,9 +88,15 @@ impl Bells {
 
     /// Keeps a bell for its owner's next statement, for one or two slices.
     pub(super) fn keep(self: &Arc<Self>, bell: Bell) {
-        let (context, now) = (bell.context.clone(), bell.context.now());
+        let now = bell.context.now();
+        self.keep_past(bell, now);
+    }
+
+    /// As [`Bells::keep`], counted from `time`.
+    pub(super) fn keep_past(self: &Arc<Self>, bell: Bell, time: BootTime) {
+        let context = bell.context.clone();
         let mut state = self.state.lock();
-        state.resting.push((bell, now));
+        state.resting.push((bell, time));
         if !std::mem::replace(&mut state.is_swept, true) {
             drop(state);
             context.io().spawn(Arc::clone(self).sweep(context.clone()));

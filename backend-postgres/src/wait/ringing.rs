@@ -76,7 +76,7 @@ impl BellQueue {
         *self.next.lock() == Next::Listen
     }
 
-    /// A listener keeps its bell for a moment. Otherwise nobody could block behind a holder without one.
+    /// A listener keeps its bell for as long as it could have blocked. Otherwise all behind it would have to listen too.
     async fn join_with(
         &self,
         mut bell: Bell,
@@ -88,7 +88,7 @@ impl BellQueue {
         let join = query(&store.statements.join_bell, claim).bind(ttl.as_millis() as i64);
         let join = join.bind(if is_blocking { BLOCKING_MARK } else { "" });
         let row = store.run_on(&mut bell, OP, Does::Write, store.give_up(), join).await?.pop();
-        store.bells.keep(bell);
+        store.bells.keep_past(bell, self.until.max(store.now()));
         let Some(row) = row else { return Ok((Duration::ZERO, Next::Listen)) };
         let blocked_ms = u64::try_from(get::<i64>(OP, &row, "blocked_ms")?).unwrap_or(0);
         if blocked_ms == 0 {
