@@ -150,7 +150,8 @@ fn a_store_that_breaks_a_promise_fails_with_what_it_was_asked() {
     // A release is acknowledged, and the name stays taken.
     bench.alter(
         "CREATE TRIGGER keeps AFTER UPDATE OF owner ON leasehold_leases WHEN NEW.owner IS NULL
-         BEGIN UPDATE leasehold_leases SET expires_us = OLD.expires_us WHERE name = NEW.name; END",
+         BEGIN UPDATE leasehold_leases SET expires_us = OLD.expires_us, ttl_us = OLD.ttl_us
+         WHERE name = NEW.name; END",
     );
     let ran = bench.ran(&["conformance", "--filter", "mutex/second_holder"]);
     assert_eq!(ran.code, 1, "{ran:?}");
