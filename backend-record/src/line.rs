@@ -17,6 +17,8 @@ use crate::pool::Lane;
 /// While a line stands still, one task passes it in this time.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
+type Reply = oneshot::Sender<Result<RenewAnswer, BackendError>>;
+
 #[derive(Default)]
 pub(crate) struct Lines(Mutex<HashMap<(String, Lane), Weak<Line>>>);
 
@@ -25,7 +27,7 @@ pub(crate) struct Line {
     turn: Arc<tokio::sync::Mutex<()>>,
     moved_at: Mutex<BootTime>,
     /// The task that has the next turn sends all of them.
-    pub(crate) renewals: Mutex<Vec<(Renewal, oneshot::Sender<Result<RenewAnswer, BackendError>>)>>,
+    pub(crate) renewals: Mutex<Vec<(Renewal, Reply)>>,
 }
 
 /// The next task's turn begins when this is dropped.

@@ -421,8 +421,12 @@ mod tests {
     #[test]
     fn a_position_behind_the_head_follows_from_the_earlier_ids() {
         // Other names have the ids in between.
-        let entry =
-            |n| Entry { id: n * 7, owner: OwnerId::random(), left: Duration::ZERO, mode: Mode::Exclusive };
+        let entry = |n: i64| Entry {
+            id: n * 7,
+            owner: OwnerId::random(),
+            left: Duration::ZERO,
+            mode: Mode::Exclusive,
+        };
         let all: Vec<_> = (0..40).map(entry).collect();
         let own = all[30].owner;
         let earlier: Vec<i64> = Queue(all.clone()).before(&own).collect();

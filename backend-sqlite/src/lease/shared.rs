@@ -105,13 +105,13 @@ impl<F> Transaction<F> {
         self.names.iter().zip(rows).map(|(name, row)| State::read(store, self.op, name, row)).collect()
     }
 
-    async fn run<T>(
+    async fn run<T: Send>(
         &self,
         store: &Store,
         checkout: &mut Checkout,
     ) -> Result<Result<(T, Vec<State>), BackendError>, sqlx::Error>
     where
-        F: Fn(&mut [State]) -> T,
+        F: Fn(&mut [State]) -> T + Sync,
     {
         let clock_id = &*store.clock_id;
         let names = Value::from_iter(self.names.iter().map(LeaseName::as_str)).to_string();

@@ -49,9 +49,7 @@ async fn set_and_show(client: &LeaseClient, args: &LimitArgs) -> Result<Ending, 
             "leasehold: warning: a client of release 0.1.2 has used {name:?} since its limit was set. Such clients fail or exceed that limit: upgrade them"
         ));
     } else if args.limit == Some(0) {
-        write_line(
-            "leasehold: running jobs continue, and clients up to release 0.1.3 can still start jobs",
-        );
+        write_line("leasehold: running jobs continue, and clients up to release 0.1.3 can still start jobs");
     }
     print(match found {
         _ if args.json => to_json_text(&json!({

@@ -42,7 +42,14 @@ pub(crate) struct Job {
 
 impl Job {
     pub(crate) fn new(name: String, command: Command) -> Self {
-        Job { name, command, must_pass_a_test: true, entry: None, is_in_background: false, takes_turns: false }
+        Job {
+            name,
+            command,
+            must_pass_a_test: true,
+            entry: None,
+            is_in_background: false,
+            takes_turns: false,
+        }
     }
 
     /// For a job that only computes. It runs beside the others, one such job at a time, while a processor is idle.
@@ -199,7 +206,7 @@ fn run_in(
 }
 
 fn start(job: Job, folder: &Path, mark: &Marked) -> Result<Running, String> {
-    let Job { name, command, must_pass_a_test, entry, is_in_background } = job;
+    let Job { name, command, must_pass_a_test, entry, is_in_background, .. } = job;
     let output = output_of(folder, &name);
     let fail = |e: std::io::Error| format!("{name}: {e}");
     let file = File::create(&output).map_err(fail)?;

@@ -17,7 +17,7 @@ impl Contents {
         claim: &Claim,
         names: &[LeaseName],
         now: BootTime,
-    ) -> Result<Vec<u32>, Contention> {
+    ) -> Result<Vec<u32>, Box<Contention>> {
         let first =
             self.live(&claim.name, now).map(|gate| (Semaphore::first_waiter(&gate.info), gate.expires));
         let before: Vec<_> = first.into_iter().chain(self.queues.before(claim, now)).collect();
@@ -29,7 +29,7 @@ impl Contents {
             let seen =
                 Contention::new(next.and_then(|next| next.view(now)), ends.min().map(|at| at.since(now)));
             let largest_ahead = before.iter().map(|(mode, _)| mode.permits_needed()).max().unwrap_or(0);
-            Contention { largest_ahead, ..seen }
+            Box::new(Contention { largest_ahead, ..seen })
         })
     }
 
@@ -53,7 +53,7 @@ impl Contents {
             }
             match self.admit_permits(&request.claim(), &names, now) {
                 Ok(admitted) => chosen = admitted,
-                Err(seen) => return Ok(Attempt::Held(seen)),
+                Err(seen) => return Ok(Attempt::Held(*seen)),
             }
         }
         // Nothing is written before every permit has a token.

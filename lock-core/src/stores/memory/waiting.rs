@@ -125,7 +125,7 @@ impl WaitQueue for MemoryBackend {
         contents.queues.join(claim, now + ttl);
         let refusal = match (claim.mode, Semaphore::of(&claim.name)) {
             (Mode::Permits(permits), Some(semaphore)) => {
-                contents.admit_permits(claim, &semaphore.permits(permits.span), now).err()
+                contents.admit_permits(claim, &semaphore.permits(permits.span), now).err().map(|seen| *seen)
             }
             _ => contents.refusal(claim, now),
         };
