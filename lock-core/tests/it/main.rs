@@ -29,3 +29,4 @@ mod supervision;
 mod test_store;
 mod trust;
 mod waiting;
+mod wrappers;

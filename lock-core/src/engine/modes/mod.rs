@@ -86,11 +86,11 @@ impl Route {
         settings: &Settings,
         limit: u32,
         limits: Arc<dyn Limits>,
+        is_emulated: bool,
     ) -> Self {
         // A recent wait says nothing about a caller with another limit.
         let local = LeaseName::new(format!("{}#{limit}", semaphore.limit()));
-        let (queue, is_emulated) = (semaphore.queue(), !client.backend().facets().grants_permits);
-        let local = local.unwrap_or_else(|_| semaphore.limit());
+        let (queue, local) = (semaphore.queue(), local.unwrap_or_else(|_| semaphore.limit()));
         let adapter: Box<dyn Adapter> = match is_emulated {
             true => Box::new(permits::Emulated::new(client, semaphore, settings, limit == 1)),
             false => Box::new(permits::Native::new(client, semaphore)),

@@ -12,7 +12,7 @@ use super::limit::{Caller, Limit, LimitRecord};
 use crate::engine::acquire::Waiting;
 use crate::engine::modes::{Limits, Route};
 use crate::types::sync::MutexExt;
-use crate::{BackendError, Contention, Lease, LeaseName, Permits, Settings};
+use crate::{AcquireError, BackendError, Contention, ErrorKind, Lease, LeaseName, Permits, Settings};
 
 /// The limit that one caller acts on.
 struct Known {
@@ -61,14 +61,26 @@ pub(super) async fn acquire(
     let (record, limit) = (LimitRecord::new(waiting.client, name)?, Limit::plain(caller.limit));
     let state = Mutex::new(State { limit, stored: limit.encoded().into(), was_read: false, mismatch: None });
     let (semaphore, known) = (record.semaphore.clone(), Arc::new(Known { record, caller, state }));
-    let mut route =
-        Route::permits(waiting.client, semaphore, settings, caller.limit, Arc::clone(&known) as _);
+    let client = waiting.client;
     let outer = waiting.enclosing(|cell| cell.permits() > 0 && cell.name.given() == *name).await;
-    if !outer.is_empty() {
-        let held = outer.iter().map(|lease| lease.cell.permits()).sum();
-        route.deadlock = Some(Box::new(move |seen| needs_outer_permits(caller, held, seen)));
-    }
-    let acquired = waiting.through(route, name, settings).await;
+    let held: u32 = outer.iter().map(|lease| lease.cell.permits()).sum();
+    let route = |is_emulated| {
+        let limits = Arc::clone(&known) as _;
+        let mut route =
+            Route::permits(client, semaphore.clone(), settings, caller.limit, limits, is_emulated);
+        if held > 0 {
+            route.deadlock = Some(Box::new(move |seen| needs_outer_permits(caller, held, seen)));
+        }
+        route
+    };
+    let is_native = client.backend().facets().grants_permits;
+    let acquired = match waiting.through(route(!is_native), name, settings).await {
+        // A wrapper that is older than the mode can pass on its store's facets, and still refuse the request.
+        Err(AcquireError::Backend(error)) if is_native && error.kind() == ErrorKind::Unsupported => {
+            waiting.through(route(true), name, settings).await
+        }
+        acquired => acquired,
+    };
     let (limit, mismatch) = {
         let mut state = known.state.locked();
         (state.limit, state.mismatch.take())
