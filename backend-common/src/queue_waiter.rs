@@ -1,14 +1,20 @@
 //! A waiter with a subscription and an entry in the store's queue, which polls while it cannot have them.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{BackendError, Contention, QueueEntry, Waiter, async_trait};
+use leasehold_core::{
+    AcquireRequest, BackendContext, BackendError, BootTime, Contention, Mode, QueueEntries, QueueEntry,
+    WaitQueue, Waiter, async_trait,
+};
 
 use crate::listen::Subscription;
 
 /// Stores let a grant expire up to this much after the time that they report.
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
+/// The least time between two writes of a [`Reservation`]. Its entry outlives this and a pause of 4 s.
+const RESERVE_EVERY: Duration = Duration::from_secs(1);
 
 /// What a waiter needs in order to be notified. It polls while either part is missing.
 #[derive(Debug, Default)]
@@ -17,6 +23,42 @@ pub struct Place {
     pub entry: Option<QueueEntry>,
     /// Made before the entry, whose turn may come at once.
     pub subscription: Option<Subscription>,
+}
+
+/// The queue entry of a writer that polls. Overlapping readers make way only for an entry.
+///
+/// Nothing notifies the writer, so it delays those behind it. The entry is therefore extended only while readers hold the name.
+#[derive(Debug, Default)]
+pub struct Reservation {
+    entry: Option<QueueEntry>,
+    refresh_at: BootTime,
+}
+
+impl Reservation {
+    /// Writes or extends the entry, if readers have refused an exclusive request.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the entry is removed in the background.
+    pub async fn keep(
+        &mut self,
+        seen: &Contention,
+        request: &AcquireRequest,
+        entries: &Arc<QueueEntries>,
+        queue: Arc<dyn WaitQueue>,
+        context: &BackendContext,
+    ) {
+        let has_readers = seen.holder.as_ref().is_some_and(|holder| holder.is_shared);
+        if !has_readers || request.mode != Mode::Exclusive || context.now() < self.refresh_at {
+            return;
+        }
+        // Forgotten first, so that dropping the last entry does not give up its position.
+        entries.take(&request.owner);
+        self.entry = None;
+        self.refresh_at = context.now() + RESERVE_EVERY;
+        let mut lasting = request.clone();
+        lasting.store_ttl = QueueEntry::TTL_MAX;
+        self.entry = Some(entries.join(queue, &lasting, context).await);
+    }
 }
 
 /// What differs between stores: when a waiter may keep a connection, and how it polls without one.
@@ -28,8 +70,8 @@ pub trait Policy: Debug + Send + Sync + 'static {
     /// Closes the connections that a client does not need while it waits for a notification.
     fn close_idle(&self);
 
-    /// Sleeps until the next attempt of a waiter without a place.
-    async fn poll(&mut self, seen: &Contention);
+    /// Sleeps until the next attempt of a waiter without a place, after [keeping](Reservation::keep) its reservation.
+    async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation);
 
     /// Waits with an entry that has no subscription, and returns whether the store ended the wait. None if the waiter has to poll.
     async fn block(&mut self, _: &mut QueueEntry, _: &Contention) -> Option<bool> {
@@ -44,6 +86,7 @@ pub trait Policy: Debug + Send + Sync + 'static {
 struct QueueWaiter<P> {
     policy: P,
     place: Place,
+    reservation: Reservation,
     was_notified: bool,
 }
 
@@ -54,7 +97,7 @@ struct QueueWaiter<P> {
 pub async fn start(mut policy: impl Policy) -> Result<Box<dyn Waiter>, BackendError> {
     let mut place = Place::default();
     policy.update(&mut place).await?;
-    Ok(Box::new(QueueWaiter { policy, place, was_notified: false }))
+    Ok(Box::new(QueueWaiter { policy, place, reservation: Reservation::default(), was_notified: false }))
 }
 
 /// The time until the holder has expired, after which a waiter has to try again (I9).
@@ -79,7 +122,7 @@ impl<P: Policy> Waiter for QueueWaiter<P> {
             Place { entry: Some(entry), subscription: None } => self.policy.block(entry, seen).await,
             Place { entry: None, .. } => None,
         };
-        let Some(was_notified) = ended else { return self.policy.poll(seen).await };
+        let Some(was_notified) = ended else { return self.policy.poll(seen, &mut self.reservation).await };
         self.was_notified = was_notified;
         if self.was_notified {
             self.policy.notified();
@@ -99,7 +142,8 @@ impl<P: Policy> Waiter for QueueWaiter<P> {
     }
 
     async fn leave(&mut self) {
-        if let Some(entry) = &mut self.place.entry {
+        // Both stand for the same entry in the store.
+        if let Some(entry) = self.place.entry.as_mut().or(self.reservation.entry.as_mut()) {
             entry.leave().await;
         }
     }

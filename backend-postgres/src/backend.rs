@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use leasehold_core::{
     Absence, AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, Facets, Inspection,
-    LeaseBackend, LeaseName, Order, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    Semaphore, WaitMode, WaitQueue as _, Waiter, async_trait,
+    LeaseBackend, LeaseName, Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore,
+    WaitMode, WaitQueue as _, Waiter, async_trait,
 };
 
 use crate::core::Store;
@@ -179,9 +179,6 @@ impl LeaseBackend for PostgresBackend {
         self.refuse(request)?;
         let store = &self.store;
         store.conn.refuse_closed("waiter")?;
-        if store.is_multiplexed() {
-            return Ok(Box::new(PollWaiter::new(store.context.clone())));
-        }
         ringing::start(store, request).await.map_err(|e| e.with_name(&request.name))
     }
 

@@ -136,7 +136,7 @@ macro_rules! statements {
                 let text = |name, text: &str| {
                     #[cfg(leasehold_mutants)]
                     let text = &crate::lease::planted::instead_of(name, text);
-                    let text = expand(name, text, has_queue);
+                    let text = expand(name, text, has_queue || QUEUED.contains(&name));
                     match mode {
                         Mode::Advisory if SHARED.contains(&name) => text.replace("leasehold.leases", "leasehold.locks"),
                         _ => text,
@@ -149,6 +149,9 @@ macro_rules! statements {
         }
     };
 }
+
+/// Statements that always use the queue. Behind a pooler the others ignore it, but a writer needs an entry to stop native readers.
+const QUEUED: [&str; 2] = ["join_pooled", "leave"];
 
 /// Statements on rows of either table: they have the same columns.
 const SHARED: [&str; 12] = [
@@ -194,6 +197,7 @@ statements! {
     history_found = "sql/history_found.sql",
     history_records = "sql/history_records.sql",
     join = "sql/join.sql",
+    join_pooled = "sql/join.sql",
     join_reader = "sql/join.sql",
     leave = "sql/leave.sql",
     list = "sql/list.sql",

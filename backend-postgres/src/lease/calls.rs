@@ -9,7 +9,6 @@ use leasehold_core::{
 };
 use sqlx::postgres::PgRow;
 
-use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, bad_floor, strange};
@@ -17,6 +16,7 @@ use crate::lease::record::{Look, get, has_outlasted, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
+use crate::{Mode, Pooler};
 
 /// Longest `keep_for`: what is longer is for ever.
 const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
@@ -118,7 +118,10 @@ impl Store {
     }
 
     fn granted(self: &Arc<Self>, grant: Grant) -> Attempt {
-        self.entries.take(&grant.owner);
+        // Behind a pooler a grant leaves the owner's entry, which its waiter then removes.
+        if self.config.pooler == Pooler::None {
+            self.entries.take(&grant.owner);
+        }
         self.holds_for(grant.ttl);
         self.warm_up();
         after_grant(self);

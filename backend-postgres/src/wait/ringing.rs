@@ -14,7 +14,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use leasehold_backend_common::listen::OP;
-use leasehold_backend_common::queue_waiter::{self, Place, Policy};
+use leasehold_backend_common::queue_waiter::{self, Place, Policy, Reservation};
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, Contention, QueueEntry, WaitQueue, Waiter, async_trait,
 };
@@ -190,8 +190,8 @@ impl Policy for Ringing {
         self.listening.close_idle();
     }
 
-    async fn poll(&mut self, seen: &Contention) {
-        self.listening.poll(seen).await;
+    async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation) {
+        self.listening.poll(seen, reservation).await;
     }
 
     fn notified(&self) {

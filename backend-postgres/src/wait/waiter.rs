@@ -4,14 +4,13 @@
 //! On tables without that column it only marks the row, and a release wakes all waiters.
 //!
 //! **Without one**, when the server is nearly full or behind a pooler: the waiter polls with backoff outside the queue, and
-//! keeps no connection in between ([`crate::wait::room`]). It gets a listener when there is room again.
+//! keeps no connection in between ([`crate::wait::room`]). It gets a listener when there is room again. A writer has an entry all
+//! the same while readers refuse it.
 
 use std::sync::Arc;
 
-use leasehold_backend_common::queue_waiter::{self, Place, Policy};
-use leasehold_core::{
-    AcquireRequest, BackendError, Contention, Mode, QueueEntry, WaitQueue as _, Waiter, async_trait,
-};
+use leasehold_backend_common::queue_waiter::{self, Place, Policy, Reservation};
+use leasehold_core::{AcquireRequest, BackendError, Contention, Mode, Waiter, async_trait};
 
 use crate::core::Store;
 use crate::lease::released::Hint;
@@ -66,14 +65,9 @@ impl Policy for Waiting {
         self.store.shed();
     }
 
-    async fn poll(&mut self, seen: &Contention) {
-        // Overlapping readers stop only for an entry. This one outlasts the pause, and expires if the waiter gives up.
-        if self.request.mode == Mode::Exclusive
-            && self.store.has_modes()
-            && seen.holder.as_ref().is_some_and(|holder| holder.is_shared)
-        {
-            let _ = Queue::new(&self.store).join(&self.request.claim(), QueueEntry::TTL_MAX).await;
-        }
+    async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation) {
+        let queue = Arc::new(Queue::new(&self.store));
+        reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
         let pause = self.polls.next_pause(&self.store, seen);
         self.store.context.sleep(pause).await;
     }

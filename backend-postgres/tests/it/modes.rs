@@ -7,7 +7,7 @@ use leasehold_core::{
     AcquireRequest, Attempt, Contention, Declared, HolderInfo, LeaseBackend, Mode as Hold, Permits,
     RenewAnswer, Renewal, Semaphore,
 };
-use leasehold_postgres::Mode;
+use leasehold_postgres::{Mode, Pooler, PostgresBackend};
 
 use crate::support::*;
 
@@ -109,6 +109,26 @@ async fn concurrent_readers_keep_each_other_and_look_like_a_writer_to_earlier_re
     let replace = "UPDATE leasehold.leases SET owner = decode(md5(''), 'hex'), info = '', token = token + 1";
     assert!(refused_after(&fixture, replace, &reader()).await.holder.is_some_and(|holder| !holder.is_shared));
     assert!(matches!(renew(backend, &staying[0]).await, RenewAnswer::Lost(_)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_make_way_for_a_writer_behind_a_pooler() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    for pooler in [Pooler::Transaction, Pooler::Session] {
+        let mut config = config(fixture.server.addr());
+        be_patient(&mut config, Mode::Rows);
+        config.pooler = pooler;
+        let pooled = PostgresBackend::connect(config, fixture.watchdog.context()).await.expect("connect");
+        let (held, writer) = (granted(&fixture.backend, &reader()).await, request("n", TTL));
+        let mut waiter = pooled.waiter(&writer).await.expect("a waiter");
+        let seen = refusal(&pooled, "n", TTL).await;
+        waiter.wait(&seen).await;
+        let later = attempt(&fixture.backend, &reader()).await;
+        assert!(matches!(&later, Attempt::Held(seen) if seen.is_behind_writer), "{pooler:?}: {later:?}");
+        release(&fixture.backend, &held).await;
+        release(&pooled, &granted(&pooled, &writer).await).await;
+        assert_eq!(fixture.field("n", "queue IS NULL"), "t", "{pooler:?}: the entry stays");
+    }
 }
 
 #[tokio::test]

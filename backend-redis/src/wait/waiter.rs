@@ -1,13 +1,14 @@
 //! Waiting for a name: a subscription to the client's inbox, and an entry in the name's queue.
 //!
 //! A backend that only waits keeps one connection. On a server that is nearly full it keeps none, and polls outside the
-//! queue: a release could not notify it, and all waiters behind it would be delayed.
+//! queue: a release could not notify it, and all waiters behind it would be delayed. A writer has an entry all the same while
+//! readers refuse it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_backend_common::listen::OP;
-use leasehold_backend_common::queue_waiter::{self, Place, Policy, until_expiry};
+use leasehold_backend_common::queue_waiter::{self, Place, Policy, Reservation, until_expiry};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_core::{AcquireRequest, BackendError, BootTime, Contention, PollWaiter, Waiter, async_trait};
 
@@ -74,7 +75,9 @@ impl Policy for Waiting {
         self.backend.cluster.iter().for_each(|cluster| cluster.drop_idle_connections());
     }
 
-    async fn poll(&mut self, seen: &Contention) {
+    async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation) {
+        let (queue, store) = (Arc::clone(&self.queue), &self.backend.store);
+        reservation.keep(seen, &self.request, &store.entries, queue, &store.context).await;
         self.close_idle();
         let pause = until_expiry(seen).unwrap_or(PollWaiter::PAUSE_MAX).min(jittered(POLL_EVERY));
         self.store.context.sleep_until(self.began + pause).await;

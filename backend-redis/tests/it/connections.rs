@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    ErrorKind, Lease, LeaseBackend, LeaseClient, LeaseName, RenewAnswer, Renewal, Settings, Wait, Watchdog,
+    Attempt, ErrorKind, Lease, LeaseBackend, LeaseClient, LeaseName, RenewAnswer, Renewal, Settings, Wait,
+    Watchdog,
 };
 use leasehold_redis::{RedisBackend, RedisConfig};
 use leasehold_testkit::redis::RedisOptions;
@@ -52,6 +53,23 @@ async fn a_waiter_keeps_no_connection_to_a_server_that_is_nearly_full() {
     let held = grant(&rival, "n", TTL).await;
     let waiting = wait(&fixture);
     keeps(&fixture, 0).await;
+    release(&rival, &held).await;
+    waiting.await.expect("no panic").release().await.expect("released");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_make_way_for_a_writer_that_keeps_no_connection() {
+    let fixture = Fixture::with(RedisOptions::new().config("maxclients", "9"), |_| {}).await;
+    let rival = fixture.rival().await;
+    let held = granted(&rival, &reading("n", TTL)).await;
+    let waiting = wait(&fixture);
+    until("the writer has an entry", SOON, async || {
+        (rival.inspect(&name("n")).await.expect("inspected").waiting == Some(1)).then_some(())
+    })
+    .await;
+    keeps(&fixture, 0).await;
+    let later = attempt(&rival, &reading("n", TTL)).await;
+    assert!(matches!(&later, Attempt::Held(seen) if seen.is_behind_writer), "{later:?}");
     release(&rival, &held).await;
     waiting.await.expect("no panic").release().await.expect("released");
 }
