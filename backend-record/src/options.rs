@@ -105,6 +105,7 @@ impl Options {
             .with_durability(self.durability)
             .with_batch_max(self.keys_per_write)
             .with_joint_renewal(Declared::Yes)
+            .with_reader_keep_for(Declared::Yes)
             .with_wait(if is_notified { WaitMode::Notify } else { WaitMode::Poll });
         profile.ttl_min = self.ttl_min;
         profile.fenced_bytes_max = Some(self.record_bytes_max.saturating_sub(ENVELOPE_BYTES));

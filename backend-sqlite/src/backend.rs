@@ -42,6 +42,7 @@ impl SqliteBackend {
     /// The profile of a SQLite backend. An older file that cannot be extended lacks shared leases, and perhaps the order.
     pub const PROFILE: Profile = Profile::new(SCHEME)
         .with_joint_renewal(Declared::Yes)
+        .with_reader_keep_for(Declared::Yes)
         .with_shared(Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),

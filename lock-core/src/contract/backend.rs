@@ -343,7 +343,9 @@ pub struct ForceRelease {
     pub token: Token,
     /// Among [shared](crate::HolderView::is_shared) holders with this token, the only one to release. `None` releases them all.
     pub fingerprint: Option<String>,
-    /// How long the name stays unavailable after the release.
+    /// How long the name stays unavailable after the release. With
+    /// [`Profile::reader_keep_for`](crate::Profile::reader_keep_for), readers that remain go on and can be joined, and the name
+    /// is kept after the last of them for the rest of this time. Only a request without a `fingerprint` shortens that.
     pub keep_for: Duration,
     /// The operator who forces the release.
     pub by: String,

@@ -126,6 +126,9 @@ pub struct Profile {
     pub queue: Declared,
     /// Whether `keep_for` of a release is honoured.
     pub keep_for: Declared,
+    /// Whether [`ForceRelease::keep_for`](crate::ForceRelease::keep_for) is honoured for a reader beside others, as by
+    /// [`ReaderList`](crate::ReaderList). Otherwise clients ask for it only with the last reader.
+    pub reader_keep_for: Declared,
     /// The most bytes that the fenced values of one name may take together, if the store limits that. The name and each key
     /// count as JSON strings, and each value as Base64 plus 48 bytes. A migration refuses a target that is too small.
     pub fenced_bytes_max: Option<usize>,
@@ -164,6 +167,7 @@ impl Profile {
             joint_renewal: Declared::No,
             queue: Declared::No,
             keep_for: Declared::Yes,
+            reader_keep_for: Declared::No,
             fenced_bytes_max: None,
         }
     }
@@ -230,6 +234,13 @@ impl Profile {
     #[must_use]
     pub const fn with_durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
+        self
+    }
+
+    /// Sets [`Profile::reader_keep_for`].
+    #[must_use]
+    pub const fn with_reader_keep_for(mut self, reader_keep_for: Declared) -> Self {
+        self.reader_keep_for = reader_keep_for;
         self
     }
 

@@ -3,12 +3,23 @@
 //! Overlapping readers hold one ordinary record together. It has their token, the latest of their expiries, and an owner ID
 //! that no client uses, so a client that knows no readers sees a writer. The list counts only while the record has that
 //! owner: whatever ends or replaces the record ends all its readers.
+//!
+//! A reader that is forced out with `keep_for` leaves a kept place: an entry that has an expiry, and is no holder.
+
+use std::time::Duration;
 
 use crate::{
     AcquireRequest, Attempt, BootTime, Claim, Contention, ForceRelease, Grant, HolderInfo, HolderView,
     Inspection, LeaseName, LostCause, Mode, OwnerId, Record, ReleaseRequest, Released, RenewAnswer, Renewal,
     Token, TokenError, Write,
 };
+
+/// The metadata key that marks a kept place.
+const KEPT_KEY: &str = "leasehold.kept";
+
+fn is_kept(entry: &Record) -> bool {
+    entry.info.meta().any(|(key, _)| key == KEPT_KEY)
+}
 
 /// The readers that are stored beside a name's [`Record`].
 ///
@@ -19,7 +30,7 @@ use crate::{
 pub struct ReaderList {
     /// The owner of the record that the readers hold.
     pub group: Option<OwnerId>,
-    /// Each reader's owner, expiry and metadata, in the order of their grants.
+    /// Each reader's owner, expiry and metadata, in the order of their grants. Kept places are stored in the same way.
     pub readers: Vec<Record>,
 }
 
@@ -49,7 +60,7 @@ impl ReaderList {
 
     /// The refusal that the live record `found` causes.
     pub fn contention(&self, found: &Record, now: BootTime) -> Contention {
-        let holder = self.views(now).next().or_else(|| found.view(now));
+        let holder = self.views(now).next().or_else(|| found.view(now).filter(|_| self.readers.is_empty()));
         Contention::new(holder, Some(found.expires.since(now)))
     }
 
@@ -139,14 +150,20 @@ impl ReaderList {
         let is_meant =
             |owner: &OwnerId| request.fingerprint.as_ref().is_none_or(|it| *it == owner.fingerprint());
         let ended: Vec<OwnerId> = match self.group {
-            Some(_) => self.readers.iter().filter_map(|reader| reader.owner).filter(is_meant).collect(),
+            Some(_) => self.holders().filter_map(|reader| reader.owner).filter(is_meant).collect(),
             None => record.owner.into_iter().collect(),
         };
-        if record.token != request.token || (ended.is_empty() && !self.readers.is_empty()) {
+        let is_missed = request.fingerprint.is_some() && ended.is_empty() && !self.readers.is_empty();
+        if record.token != request.token || is_missed {
             let by = self.contention(&record, now).holder;
             return (Released::NotHeld { by }, Write::Nothing, Vec::new());
         }
         self.readers.retain(|reader| reader.owner.is_none_or(|owner| !is_meant(&owner)));
+        if !self.readers.is_empty() && !request.keep_for.is_zero() {
+            let (owner, expires) = (Some(OwnerId::random()), now + request.keep_for);
+            let info = HolderInfo::default().with_note(KEPT_KEY, String::new());
+            self.readers.push(Record { owner, token: record.token, expires, acquired_unix_ms: 0, info });
+        }
         (Released::Released, self.write_or_end(record, request.keep_for, now), ended)
     }
 
@@ -185,8 +202,12 @@ impl ReaderList {
         inspection
     }
 
+    fn holders(&self) -> impl Iterator<Item = &Record> {
+        self.readers.iter().filter(|entry| !is_kept(entry))
+    }
+
     fn views(&self, now: BootTime) -> impl Iterator<Item = HolderView> {
-        let views = self.readers.iter().filter_map(move |reader| reader.view(now));
+        let views = self.holders().filter_map(move |reader| reader.view(now));
         views.map(|view| HolderView { is_shared: true, ..view })
     }
 
@@ -220,9 +241,10 @@ impl ReaderList {
         Write::Put(Record { expires: expires.unwrap_or(group.expires), ..group })
     }
 
-    fn write_or_end(&mut self, record: Record, keep_for: std::time::Duration, now: BootTime) -> Write {
-        if self.readers.is_empty() {
-            self.group = None;
+    fn write_or_end(&mut self, record: Record, keep_for: Duration, now: BootTime) -> Write {
+        if self.readers.iter().all(is_kept) {
+            let keep_for = self.readers.iter().map(|it| it.expires.since(now)).fold(keep_for, Duration::max);
+            *self = ReaderList::default();
             return record.end(keep_for, now);
         }
         self.write(record)

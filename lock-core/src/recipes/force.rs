@@ -7,8 +7,8 @@ use super::holders::granted;
 use crate::kit::names::Names;
 use crate::kit::readers::{Group, Roster};
 use crate::{
-    BackendError, Contention, Effect, ErrorKind, ForceRelease, HoldMode, Holder, HolderView, Holders,
-    LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
+    BackendError, Contention, Declared, Effect, ErrorKind, ForceRelease, HoldMode, Holder, HolderView,
+    Holders, LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
 };
 
 const OP: &str = "force_release";
@@ -32,8 +32,9 @@ pub(crate) struct Force<'a> {
 
 impl LeaseClient {
     /// Ends the grants of `holders`, and no other. Returns [`Released::Released`] if any of them still held, and how
-    /// long their leases stay unavailable: `keep_for`, but for a reader beside others at most their TTL, and zero on a store
-    /// with a shared mode. A writer that has [downgraded](crate::Lease::downgrade) its lease is left alone.
+    /// long their leases stay unavailable: `keep_for`, but for a reader beside others at most their TTL in a group, and zero on
+    /// a store whose shared mode lacks [`reader_keep_for`](crate::Profile::reader_keep_for).
+    /// A writer that has [downgraded](crate::Lease::downgrade) its lease is left alone.
     ///
     /// # Errors
     /// As [`LeaseAdmin::force_release`](crate::LeaseAdmin::force_release). Some grants may have been ended.
@@ -73,7 +74,7 @@ impl Force<'_> {
                     // A kept slot stops the group's release, but not its expiry. It would also stop later groups' releases.
                     let group = Group::of(self.client.inspect(&holder.name).await?.holder());
                     group.map_or(Duration::ZERO, |group| group.ttl.min(self.keep_for))
-                } else if has_peers {
+                } else if has_peers && self.client.profile().reader_keep_for == Declared::No {
                     Duration::ZERO
                 } else {
                     self.keep_for

@@ -65,6 +65,7 @@ impl MemoryBackend {
     /// The profile of every memory backend.
     pub const PROFILE: Profile = Profile::new("memory")
         .with_joint_renewal(crate::Declared::Yes)
+        .with_reader_keep_for(crate::Declared::Yes)
         .with_shared(crate::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(20),
