@@ -72,6 +72,7 @@ impl RedisBackend {
     /// The profile of every Redis backend.
     pub const PROFILE: Profile = Profile::new(SCHEME)
         .with_joint_renewal(leasehold_core::Declared::Yes)
+        .with_reader_keep_for(leasehold_core::Declared::Yes)
         .with_shared(leasehold_core::Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),

@@ -25,11 +25,10 @@ use redis::Value;
 use serde::{Deserialize, Serialize};
 
 use crate::lease::scripts::FLOOR_TTL;
+pub(crate) use crate::lease::scripts::KEPT;
 
 /// A token that no token is below: no floor.
 pub(crate) const NO_FLOOR: &str = "00000000000000000000";
-/// The start of a record that nobody owns: format, kind, owner.
-pub(crate) const KEPT: &str = "1K--------------------------------";
 /// A token that is to be read from the floor.
 const SEE_FLOOR: &str = "--------------------";
 /// Bytes before the holder information.

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use leasehold_core::{AcquireRequest, QueueEntry, ReaderList};
 
+/// The start of a record that nobody owns: format, kind, owner.
+pub(crate) const KEPT: &str = "1K--------------------------------";
+
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
 /// functions cost the server time where they are made. Each precedes those that it includes.
 const INCLUDES: [(&str, &str); 6] = [
@@ -38,6 +41,7 @@ impl Script {
     pub(crate) fn new(text: impl Into<String>) -> Self {
         let text = INCLUDES.iter().fold(text.into(), |text: String, (line, part)| text.replace(line, part));
         let text = text.replace("${READERS_INFO}", &ReaderList::group_info().to_json());
+        let text = text.replace("${KEPT}", KEPT);
         let text = text.replace("${ENTRY_TTL_MS}", &QueueEntry::TTL_MAX.as_millis().to_string());
         let text = text.replace("${FLOOR_TTL_MS}", &FLOOR_TTL.as_millis().to_string());
         let ahead = AcquireRequest::TOKEN_TIME_AHEAD_US.to_string();

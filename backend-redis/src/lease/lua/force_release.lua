@@ -27,7 +27,22 @@ local function leave_note(key, owner)
   local life = math.max(left, tonumber(ARGV[6]))
   redis.call('SET', key, owner .. ARGV[5], 'PX', string.format('%.0f', life))
 end
+local function extend_floor()
+  local floor_left = redis.call('PTTL', KEYS[2])
+  if floor_left >= 0 and floor_left * 2 < tonumber(ARGV[4]) then
+    redis.call('PEXPIRE', KEYS[2], ARGV[4])
+  end
+end
+local keep = tonumber(ARGV[2])
 if is_shared(record) then
+  -- The end of one reader does not shorten the time for which the name is kept for another.
+  local kept = 0
+  for _, id, expiry in lines_of(KEYS[4], record, '') do
+    if id == '000' and ARGV[7] ~= '' then
+      kept = tonumber(expiry) - now_ms()
+    end
+  end
+  keep = math.max(keep, kept)
   local readers, ended = all_readers(KEYS[4], record, now_ms(), '', {}), {}
   for _, reader in ipairs(readers) do
     if ARGV[7] == '' or string.sub(reader[3], 1, 9) == ARGV[7] then
@@ -36,10 +51,14 @@ if is_shared(record) then
       pcall(leave_note, KEYS[3] .. reader[1], reader[1])
     end
   end
-  if #ended < #readers then
+  if #ended < #readers or (#ended == 0 and kept > 0) then
     for _, owner in ipairs(ended) do
       local rest, pages = relist(KEYS[4], record, owner, 0, '', now_ms())
-      write_readers(KEYS[1], KEYS[4], rest, pages)
+      if keep > 0 then
+        pages[6] = string.gsub(pages[6], '\n000 %d+', '') .. string.format('\n000 %.0f', now_ms() + keep)
+        extend_floor()
+      end
+      write_readers(KEYS[1], KEYS[4], math.max(rest, keep), pages)
       notify_first(KEYS[1], '')
     end
     return #ended > 0 and 1 or {shown(KEYS[4], record), left, floor}
@@ -48,14 +67,11 @@ if is_shared(record) then
 elseif kind == '1H' then
   leave_note(KEYS[3], string.sub(record, 3, 34))
 end
-if ARGV[2] == '0' then
+if keep == 0 then
   redis.call('DEL', KEYS[1])
 else
-  redis.call('SET', KEYS[1], ARGV[3] .. string.sub(record, 35, 68), 'PX', ARGV[2])
-  local floor_left = redis.call('PTTL', KEYS[2])
-  if floor_left >= 0 and floor_left * 2 < tonumber(ARGV[4]) then
-    redis.call('PEXPIRE', KEYS[2], ARGV[4])
-  end
+  redis.call('SET', KEYS[1], ARGV[3] .. string.sub(record, 35, 68), 'PX', string.format('%.0f', keep))
+  extend_floor()
 end
 notify_first(KEYS[1], '')
 if ARGV[8] then

@@ -2,6 +2,7 @@
 -- digits of their owner IDs, so that a change reads and writes three short pages. A page's field is the record's owner and those
 -- digits: the list of an earlier record is never found. A line is a reader's owner or the digits of a page, the (latest)
 -- expiry in ms since 1970, and for a reader a space, its fingerprint, and its own record from the time of the grant on.
+-- The root's line `000` has no page. It keeps the name for readers that were forced out.
 local LINE = '(\n(%x+) (%d+)([^\n]*))'
 
 local function is_shared(record)
@@ -69,19 +70,26 @@ local function as_record(record, owner, text)
   return '1H' .. owner .. string.sub(record, 35, 55) .. string.sub(text, 10) .. ' '
 end
 
--- The holder that others are told of. Among readers it is the longest, whose time left is the record's.
+-- The holder that others are told of, with the record's time left. Among readers it is the longest, or nobody if only the
+-- line `000` is live.
 local function shown(key, record)
-  local id, text = '', ''
+  local id, text, latest, clock = '', '', 0, nil
   while is_shared(record) and #id < 32 do
-    local path, latest = id, 0
+    local path = id
+    latest = 0
     for _, other, expiry, rest in lines_of(key, record, path) do
-      if tonumber(expiry) > latest then
+      if other == '000' then
+        clock = redis.call('TIME')
+      elseif tonumber(expiry) > latest then
         id, latest, text = other, tonumber(expiry), rest
       end
     end
     if #id <= #path then
       break
     end
+  end
+  if clock and latest <= clock[1] * 1000 + math.floor(clock[2] / 1000) then
+    return '${KEPT}' .. string.sub(record, 35, 68)
   end
   return #id == 32 and as_record(record, id, text) or record
 end

@@ -14,11 +14,14 @@ local left, pages, was_left = relist(KEYS[2], record, string.sub(ARGV[1], 3), 0,
 if not was_left then
   return 2
 end
-if left > 0 then
+if left > 0 and not string.find(pages[6], '^\n000 %d+$') then
   write_readers(KEYS[1], KEYS[2], left, pages)
 else
   redis.call('DEL', KEYS[1], KEYS[2])
-  if KEYS[3] then
+  if left > 0 then
+    redis.call('SET', KEYS[1], '${KEPT}' .. string.sub(record, 35, 68), 'PX', string.format('%.0f', left))
+  end
+  if KEYS[3] and tonumber(ARGV[2]) > left then
     redis.call('SET', KEYS[1], ARGV[3] .. string.sub(record, 35, 68), 'PX', ARGV[2])
     local floor_left = redis.call('PTTL', KEYS[3])
     if floor_left >= 0 and floor_left * 2 < tonumber(ARGV[4]) then
