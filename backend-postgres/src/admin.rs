@@ -86,7 +86,8 @@ impl LeaseAdmin for PostgresBackend {
         }
         let mut looks = store.look(OP, &[&request.name]).await.map_err(|e| e.with_name(&request.name))?;
         let look = looks.pop().ok_or_else(|| strange(OP, Does::Read))??;
-        let group = look.row.as_ref().filter(|row| row.token == request.token && !row.readers.is_empty());
+        let row = look.row.as_ref().filter(|row| row.token == request.token);
+        let group = row.filter(|row| row.has_kept_place || !row.readers.is_empty());
         let meant = group.and_then(|group| match &request.fingerprint {
             Some(meant) => group.readers.iter().find(|(_, it)| it.fingerprint == *meant).map(|it| Some(it.0)),
             None => Some(None),

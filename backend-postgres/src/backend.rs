@@ -25,6 +25,7 @@ impl PostgresBackend {
     /// The profile of a backend with leases in rows, unless it is behind a pooler ([`POOLED`](Self::POOLED)).
     pub const PROFILE: Profile = Profile::new(SCHEME)
         .with_joint_renewal(Declared::Yes)
+        .with_reader_keep_for(Declared::Yes)
         .with_shared(Declared::Yes)
         .with_ttl_range(
             Duration::from_millis(100),

@@ -5,7 +5,8 @@
 //! stays as it is.
 //!
 //! The `info` of a row that readers hold is `{"label": "readers", "readers": {OWNER: [EXPIRY_US, ACQUIRED_US, INFO]}}`. Every
-//! release of leasehold overwrites that column when it ends or replaces a grant, so the list ends with its group.
+//! release of leasehold overwrites that column when it ends or replaces a grant, so the list ends with its group. The entry
+//! `kept` is no reader: it keeps the name for those that were forced out.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -60,6 +61,8 @@ pub(crate) struct RowRecord {
     revoked: HashMap<String, (String, String)>,
     /// The unexpired readers, in the order of their grants.
     pub(crate) readers: Vec<(OwnerId, HolderView)>,
+    /// Whether their list has the entry `kept`, which can outlast them.
+    pub(crate) has_kept_place: bool,
 }
 
 #[derive(serde::Deserialize)]
@@ -188,9 +191,14 @@ impl RowRecord {
             info: HolderInfo::from_json(&info),
             revoked,
             readers: Vec::new(),
+            has_kept_place: false,
         };
-        if let Some(group) = row.live.then(|| serde_json::from_str(&info).ok()).flatten() {
+        if let Some(group) = row.live.then(|| serde_json::from_str::<Group>(&info).ok()).flatten() {
+            row.has_kept_place = group.readers.contains_key("kept");
             row.readers = row.readers_of(group);
+            if row.has_kept_place && row.readers.is_empty() {
+                row.owner = None;
+            }
         }
         Ok(row)
     }
