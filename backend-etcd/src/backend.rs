@@ -44,6 +44,7 @@ impl EtcdBackend {
             .with_durability(Durability::Replicated)
             .with_shared(Declared::Yes)
             .with_joint_renewal(Declared::Yes)
+            .with_reader_keep_for(Declared::Yes)
             .with_keep_for(Declared::Yes);
         profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;

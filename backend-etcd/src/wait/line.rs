@@ -95,6 +95,8 @@ impl Sight {
         let keys = keys.iter().filter(|_| may_join).flat_map(|get| get.kvs());
         let mut readers = keys.map(|kv| Reader::of(op, kv)).collect::<Result<Vec<_>, _>>()?;
         readers.sort_by_key(|reader| reader.created);
+        // With only kept places the name is kept, and its token may have been fenced.
+        let may_join = may_join && (readers.is_empty() || !readers.iter().all(Reader::is_kept));
         Ok(Sight { holder, meta, places: places.collect(), waiting, revision, is_shared, readers, may_join })
     }
 
@@ -106,7 +108,8 @@ impl Sight {
     /// The holder, or the first of the readers.
     pub(crate) fn shown_holder(&self) -> Option<HolderView> {
         let holder = self.holder.as_ref()?;
-        self.readers.first().map(|reader| reader.view(holder.token)).or_else(|| holder.view())
+        let first = self.readers.iter().find(|it| !it.is_kept()).map(|reader| reader.view(holder.token));
+        first.or_else(|| holder.view().filter(|_| self.readers.is_empty()))
     }
 
     /// How long the name stays taken at most unless somebody renews.

@@ -36,7 +36,7 @@ impl Store {
             let mut granted = None;
             if round > 0 || place.is_some() || self.contended.is_met(name, now) {
                 let mut sight = self.sight(OP, name, place.as_ref(), Mode::Shared, give_up).await?;
-                sight.may_join = sight.group().is_some_and(|group| request.token_floor < Some(group.token));
+                sight.may_join &= sight.group().is_some_and(|group| request.token_floor < Some(group.token));
                 if sight.may_join && sight.readers.iter().any(|reader| reader.record.owner == owner) {
                     let Some(token) = readers.prolong(&[owner], ttl_s).await?.remove(&owner) else {
                         continue;

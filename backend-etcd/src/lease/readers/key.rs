@@ -11,6 +11,8 @@ use crate::lease::chunk::seconds;
 use crate::lease::record::{begins_with, corrupt};
 
 const FORMAT: &str = "leasehold-etcd reader 1";
+/// Ends the key that keeps the name for a reader that was forced out.
+const KEPT: &str = "-kept";
 
 /// What stands in a reader's key.
 #[derive(Clone, PartialEq, Eq)]
@@ -71,6 +73,18 @@ impl Reader {
             modified: kv.mod_revision(),
             lease: kv.lease(),
         })
+    }
+
+    /// Whether this is only the place of a reader that was forced out. The record outlives it too, but it is no holder.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.key.ends_with(KEPT)
+    }
+
+    /// The write that keeps this reader's place for `ttl_s`, on an etcd lease that was created after the revision `since`.
+    pub(crate) fn keep_place(&self, stem: &str, lease: i64, ttl_s: u64, since: i64) -> TxnOp {
+        let (owner, info) = (OwnerId::random(), HolderInfo::default());
+        let place = ReaderRecord { owner, ttl_s, since: since.unsigned_abs(), acquired_ms: 0, info };
+        put(&format!("{stem}{}{KEPT}", self.record.owner.fingerprint()), place.to_text(), lease)
     }
 
     pub(crate) fn ttl(&self) -> Duration {

@@ -7,11 +7,11 @@ use leasehold_core::{BackendError, ErrorKind, ForceRelease, Mode, ReleaseRequest
 
 use crate::SCHEME;
 use crate::error::{ERRORS, OrError};
-use crate::lease::chunk::revoke;
+use crate::lease::chunk::{revoke, seconds};
 use crate::lease::readers::call::Readers;
 use crate::lease::readers::key::{Reader, is_alone, is_key_of, put};
 use crate::lease::record::{Note, is_group_of};
-use crate::lease::release::not_ours;
+use crate::lease::release::{KEEP_MAX, not_ours};
 use crate::lease::table::ASIDE_TTL_S;
 use crate::wait::line::Sight;
 
@@ -84,8 +84,11 @@ impl Readers<'_> {
             let (lease, put) = store.keeping(op, key, group.record.clone(), keep_for, *give_up).await?;
             (end, kept) = (put, Some(lease));
         }
+        let place_lease = kept.filter(|_| note.is_some());
+        let (ttl_s, since) = (seconds(keep_for.min(KEEP_MAX)), sight.revision);
         let of_reader = |reader: &Reader| {
-            let if_last = Txn::new().when(is_alone(stem, &reader.key)).and_then([end.clone()]);
+            let place = Vec::from_iter(place_lease.map(|lease| reader.keep_place(stem, lease, ttl_s, since)));
+            let if_last = Txn::new().when(is_alone(stem, &reader.key)).and_then([end.clone()]).or_else(place);
             let writes = vec![TxnOp::delete(reader.key.as_str(), None), TxnOp::txn(if_last)];
             (is_key_of(&reader.key, &reader.record.owner).to_vec(), writes)
         };
@@ -103,12 +106,17 @@ impl Readers<'_> {
             (is_done, was_resent) = (is_done || changed.is_done, was_resent || changed.may_come_again);
             sight = changed.sight;
         }
-        if let Some(lease) = kept.filter(|lease| sight.holder.as_ref().is_none_or(|it| it.lease != *lease)) {
+        let has_place = sight.readers.iter().any(|it| Some(it.lease) == kept);
+        if let Some(lease) =
+            kept.filter(|lease| !has_place && sight.holder.as_ref().is_none_or(|it| it.lease != *lease))
+        {
             revoke(&store.link, op, lease, *give_up).await;
         }
         let (by, left) = (sight.shown_holder(), readers.iter().flatten().next());
         let outlasts = |a: &Reader, b: &Reader| a.record.ttl_s >= b.record.ttl_s && a.modified >= b.modified;
-        if !left.is_some_and(|left| sight.readers.iter().any(|other| outlasts(other, left))) {
+        if has_place {
+            self.cover(sight, 0).await.map_err(BackendError::with_unknown_effect)?;
+        } else if !left.is_some_and(|left| sight.readers.iter().any(|other| outlasts(other, left))) {
             // After a failure the record lasts as long as if the reader had died.
             let _ = self.cover(sight, 0).await;
         }

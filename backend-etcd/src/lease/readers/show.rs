@@ -36,7 +36,8 @@ impl Store {
         // A record that has outlasted its readers stays the holder, so that an operator can end it.
         let Some(group) = sight.group().filter(|_| !sight.readers.is_empty()) else { return Ok(()) };
         seen.holders.clear();
-        for some in sight.readers.chunks(LOOKS_AT_ONCE) {
+        let readers: Vec<_> = sight.readers.iter().filter(|it| !it.is_kept()).cloned().collect();
+        for some in readers.chunks(LOOKS_AT_ONCE) {
             let looks: Vec<_> = some.iter().map(|it| left(it.lease, Some(it.ttl()))).collect();
             for (reader, left) in some.iter().zip(try_join_all(looks).await?) {
                 let mut view = reader.view(group.token);
