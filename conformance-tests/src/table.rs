@@ -506,6 +506,8 @@ pub const CASES: &[Case] = cases! {
         => reader_list::sealed_store_admits_no_reader;
     "shared/forced_release_ends_the_named_reader" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForceIgnoresFingerprint, ForceReleaseSilent]
         => reader_list::forced_release_ends_the_named_reader;
+    "shared/forced_reader_keeps_writers_out" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
+        => reader_list::forced_reader_keeps_writers_out;
     "shared/earlier_clients_take_turns_with_readers" needs [Fenced, Need::READER_LIST] proven_by [WriterIgnoresReaders]
         => versions::earlier_clients_take_turns_with_readers;
     "shared/reader_joins_an_earlier_group" needs [Fenced, Need::READER_LIST] proven_by [RefusalTellsNothing]

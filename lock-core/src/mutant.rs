@@ -263,6 +263,8 @@ mutants! {
     HintIsTrusted,
     /// A forced release of one reader ends them all.
     ForceIgnoresFingerprint,
+    /// A forced release of one reader ignores `keep_for`.
+    ForcedReaderKeepsNothing,
     /// A repeated request of a reader or for permits is granted as a new one.
     RetryIsAnotherHolder,
     /// A request for several permits gets one if the others are taken.

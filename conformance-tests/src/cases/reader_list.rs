@@ -181,9 +181,8 @@ pub(crate) async fn forced_release_ends_the_named_reader(bench: Bench) -> Result
         Ok::<_, Failed>(())
     };
     let (first, second) = (read(&a, &name).await?, read(&a, &name).await?);
-    // `keep_for` applies only if no reader remains.
     check!(
-        force(&first, true, a.long_ttl()).await?,
+        force(&first, true, Duration::ZERO).await?,
         "expected the first reader to be released, but it was not"
     );
     is_told(&first).await?;
@@ -207,4 +206,63 @@ pub(crate) async fn forced_release_ends_the_named_reader(bench: Bench) -> Result
     is_told(&second).await?;
     take!(b.attempt(&reader(&b, &name, b.ttl())).await?, Attempt::Held(_) => (), "expected a kept name to refuse a reader, got");
     Ok(())
+}
+
+/// A reader that is forced out beside others keeps writers out for `keep_for`, however the others end. It is no holder
+/// meanwhile, readers can join, and a forced release of the token frees the name.
+pub(crate) async fn forced_reader_keeps_writers_out(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let force = async |grant: &Grant, keep_for: Duration| {
+        let mut holders = b.client.holders(&grant.name).await?.holders;
+        holders.retain(|holder| holder.view.fingerprint == grant.owner.fingerprint());
+        let forced = b.client.force_out(&holders, "an operator", "stuck", keep_for).await?;
+        check!(
+            matches!(forced, (Released::Released, kept) if kept == keep_for),
+            "expected the reader to be released and kept for {keep_for:?}, got {forced:?}"
+        );
+        Ok::<_, Failed>(())
+    };
+    let is_only_kept = async |grant: &Grant| {
+        let name = &grant.name;
+        shows(&b.store_inspect(name).await?, &[])?;
+        let seen = b.refused(name, b.ttl()).await?;
+        check!(seen.holder.is_none(), "expected a refusal without a holder, got {seen:?}");
+        let request = ForceRelease::new(name.clone(), grant.token, "an operator", "gone", b.context().now());
+        take!(b.admin()?.force_release(&request).await?, Released::Released => (), "expected the kept name to be released, got");
+        check!(b.is_free(name).await?.is_some(), "expected a free name after that, but it is taken");
+        Ok::<_, Failed>(())
+    };
+
+    let name = bench.name();
+    let (first, second) = (read(&a, &name).await?, read(&a, &name).await?);
+    force(&first, a.long_ttl()).await?;
+    let answer = a.renew(&first.claim(), a.long_ttl()).await?;
+    check!(
+        matches!(&answer, RenewAnswer::Lost(LostCause::Revoked { by, reason }) if by == "an operator" && reason == "stuck"),
+        "expected `Revoked` with the operator and the reason, got {answer:?}"
+    );
+    is_renewed(&a, &second.claim()).await?;
+    let third = read(&b, &name).await?;
+    shows(&b.store_inspect(&name).await?, &[&second, &third])?;
+    is_released(&a, &second.claim()).await?;
+    is_released(&b, &third.claim()).await?;
+    take!(b.attempt(&reader(&b, &name, b.ttl())).await?, Attempt::Held(_) => (), "expected a kept name to refuse a reader, got");
+    is_only_kept(&first).await?;
+
+    // The other reader is forced out without a delay.
+    let name = bench.name();
+    let (first, second) = (read(&a, &name).await?, read(&a, &name).await?);
+    force(&first, a.long_ttl()).await?;
+    force(&second, Duration::ZERO).await?;
+    is_only_kept(&first).await?;
+
+    // The other reader dies.
+    let name = bench.name();
+    let first = read(&a, &name).await?;
+    a.granted(&reader(&a, &name, a.ttl())).await?;
+    force(&first, a.long_ttl()).await?;
+    let has_expired =
+        async || Ok::<_, Failed>(b.store_inspect(&name).await?.holders.is_empty().then_some(()));
+    bench.until("the other reader expires", a.ttl() * 2 + b.profile().expiry_lag, has_expired).await?;
+    is_only_kept(&first).await
 }

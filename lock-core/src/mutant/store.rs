@@ -528,6 +528,9 @@ impl LeaseAdmin for Defective {
                 asked.token = self.edit(&request.name, |record| record.map_or(request.token, |r| r.token));
             }
             Some(Mutant::ForceIgnoresFingerprint) => asked.fingerprint = None,
+            Some(Mutant::ForcedReaderKeepsNothing) if request.fingerprint.is_some() => {
+                asked.keep_for = Duration::ZERO;
+            }
             Some(Mutant::ReleaseIgnoresKeepFor) => asked.keep_for = Duration::ZERO,
             Some(Mutant::KeepForNotRefused) if self.profile.keep_for == Declared::No => {
                 asked.keep_for = Duration::ZERO;
