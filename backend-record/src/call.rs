@@ -57,19 +57,8 @@ impl Client {
 
     pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
         let (lane, reads, effect) = (Lane::Calls, Does::Read, Effect::None);
-        let (conflicts, first_conflict_at, is_urgent, give_up_at) = (0, None, false, BootTime::MAX);
-        Call {
-            client: self,
-            lane,
-            reads,
-            op,
-            name,
-            effect,
-            conflicts,
-            first_conflict_at,
-            is_urgent,
-            give_up_at,
-        }
+        let (conflicts, first_conflict_at, rank, give_up_at) = (0, None, None, BootTime::MAX);
+        Call { client: self, lane, reads, op, name, effect, conflicts, first_conflict_at, rank, give_up_at }
     }
 
     /// Whether the server is near its limit, and no lease needs this client's connections.
@@ -133,8 +122,8 @@ pub(crate) struct Call<'a> {
     effect: Effect,
     conflicts: u32,
     first_conflict_at: Option<BootTime>,
-    /// It does not pause after a conflict, and so overtakes those that do.
-    pub(crate) is_urgent: bool,
+    /// For a reader's renewal: how many other readers expire sooner, and the longest pause that it can afford.
+    pub(crate) rank: Option<(u32, Duration)>,
     /// From then on, a conflict ends it.
     pub(crate) give_up_at: BootTime,
 }
@@ -337,9 +326,20 @@ impl Call<'_> {
         self.effect = effect;
         self.note_conflict()?;
         // A record takes one write per round trip, so rivals spread out over as many.
-        let pause = (context.now().since(sent) * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX);
-        if !pause.is_zero() && !self.is_urgent {
-            context.sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
+        let (now, round_trip) = (context.now(), context.now().since(sent));
+        let pause = match self.rank {
+            // Readers see each other's expiries, so they can go in the order of their deadlines.
+            Some((sooner, longest)) => (round_trip * sooner)
+                .mul_f64(1.0 + fastrand::f64() / 4.0)
+                .min(longest)
+                .min(self.give_up_at.since(now)),
+            None => {
+                (round_trip * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX).mul_f64(0.5 + fastrand::f64())
+            }
+        };
+        if !pause.is_zero() {
+            context.restart_timeouts(now + pause);
+            context.sleep(pause).await;
         }
         Ok((false, None))
     }

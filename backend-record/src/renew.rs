@@ -273,10 +273,13 @@ impl Call<'_> {
                 return Ok(answers);
             }
             let (mut write, mut renewed) = (Write::Nothing, None);
+            let is_own = |reader: &&Record| renewals.iter().any(|it| reader.owner == Some(it.claim.owner));
+            let readers = &seen.readers.readers;
+            self.rank = readers.iter().filter(is_own).map(|own| own.expires).min().map(|first| {
+                let sooner = readers.iter().filter(|other| other.expires < first).count();
+                (sooner as u32, first.since(seen.now) / 4)
+            });
             for renewal in renewals {
-                let is_own = |reader: &&Record| reader.owner == Some(renewal.claim.owner);
-                let own = seen.readers.readers.iter().find(is_own);
-                self.is_urgent |= own.is_some_and(|own| own.expires < seen.now + renewal.store_ttl / 2);
                 answers.push(match self.decide(&mut seen, renewal)? {
                     (answer, Write::Nothing) => self.lost(&seen, renewal, answer),
                     (answer, put) => {
