@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use leasehold_core::{
-    BackendContext, BackendError, BootTime, Effect, ErrorKind, LeaseName, Profile, QueueEntries,
+    BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseName, Mode, Profile, QueueEntries,
 };
 use parking_lot::Mutex;
 
 use crate::error::StoreError;
 use crate::expiry::{Sightings, Timing};
 use crate::format::{self, Data, META, Meta};
-use crate::line::Lines;
+use crate::line::{Lines, PATIENCE, Turn};
 use crate::options::Options;
 use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
 use crate::store::{Foreign, Written};
@@ -59,6 +59,12 @@ impl Client {
         let (lane, reads, effect) = (Lane::Calls, Does::Read, Effect::None);
         let (conflicts, first_conflict_at, rank, give_up_at) = (0, None, None, BootTime::MAX);
         Call { client: self, lane, reads, op, name, effect, conflicts, first_conflict_at, rank, give_up_at }
+    }
+
+    /// A reader's turn at its name's record of the kind `T`. Writers already queue in the client.
+    pub(crate) async fn turn_at<T: Data>(&self, claim: &Claim) -> Option<Turn> {
+        let line = (claim.mode == Mode::Shared).then(|| self.lines.of(T::key(&claim.name), Lane::Calls))?;
+        Some(self.pool.behind_others(Lane::Calls, line.turn(&self.context, PATIENCE)).await)
     }
 
     /// Whether the server is near its limit, and no lease needs this client's connections.

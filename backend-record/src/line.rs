@@ -6,12 +6,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leasehold_core::{BackendError, BootTime, Claim, Mode, RenewAnswer, Renewal};
+use leasehold_core::{BackendContext, BackendError, BootTime, RenewAnswer, Renewal};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 
-use crate::call::Client;
-use crate::format::Data;
 use crate::pool::Lane;
 
 /// While a line stands still, one task passes it in this time.
@@ -46,23 +44,17 @@ impl Lines {
     }
 }
 
-impl Client {
-    pub(crate) async fn turn_in(&self, line: Arc<Line>, patience: Duration) -> Turn {
-        let (mut since, mut taking) = (self.context.now(), Box::pin(Arc::clone(&line.turn).lock_owned()));
+impl Line {
+    pub(crate) async fn turn(self: Arc<Self>, context: &BackendContext, patience: Duration) -> Turn {
+        let (mut since, mut taking) = (context.now(), Box::pin(Arc::clone(&self.turn).lock_owned()));
         loop {
-            let guard = self.context.timeout_at(since + patience, &mut taking).await;
-            let mut moved_at = line.moved_at.lock();
+            let guard = context.timeout_at(since + patience, &mut taking).await;
+            let mut moved_at = self.moved_at.lock();
             if guard.is_some() || *moved_at <= since {
-                *moved_at = self.context.now();
-                return (guard, Arc::clone(&line));
+                *moved_at = context.now();
+                return (guard, Arc::clone(&self));
             }
             since = *moved_at;
         }
-    }
-
-    /// A reader's turn at its name's record of the kind `T`. Writers already queue in the client.
-    pub(crate) async fn turn_at<T: Data>(&self, claim: &Claim) -> Option<Turn> {
-        let line = (claim.mode == Mode::Shared).then(|| self.lines.of(T::key(&claim.name), Lane::Calls))?;
-        Some(self.pool.behind_others(Lane::Calls, self.turn_in(line, PATIENCE)).await)
     }
 }

@@ -95,7 +95,7 @@ impl Client {
     ) -> Answer {
         let mut call = self.call("renew", Some(&renewal.claim.name)).renewing();
         call.give_up_at = give_up_at;
-        let turn = pin!(self.turn_in(Arc::clone(&line), PATIENCE.min(renewal.store_ttl / 6)));
+        let turn = pin!(Arc::clone(&line).turn(&self.context, PATIENCE.min(renewal.store_ttl / 6)));
         let first = self.pool.behind_others(Lane::Renewals, select(&mut answer, turn)).await;
         let answer = match first {
             Either::Left((answer, _)) => answer,
