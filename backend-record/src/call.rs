@@ -336,8 +336,8 @@ impl Call<'_> {
         let pause = match self.rank {
             // Readers see each other's expiries, so they can go in the order of their deadlines.
             Some((sooner, longest)) => (round_trip * sooner)
-                .mul_f64(1.0 + fastrand::f64() / 4.0)
                 .min(longest)
+                .mul_f64(1.0 + fastrand::f64() / 4.0)
                 .min(self.give_up_at.since(now)),
             None => {
                 (round_trip * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX).mul_f64(0.5 + fastrand::f64())

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{Either, join_all, select};
 use futures_util::{StreamExt, stream};
 use leasehold_core::{
-    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, Record, RenewAnswer, Renewal, Write,
+    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, RenewAnswer, Renewal, Write,
 };
 use tokio::sync::oneshot;
 
@@ -125,6 +125,15 @@ impl Client {
             self.watch.hold(key, renewal.claim.owner, renewal.store_ttl);
         }
     }
+}
+
+/// How many readers expire before the first of `renewals`, and half of its remaining time. It goes by the stored times,
+/// on which all clients agree.
+fn rank(seen: &Seen, renewals: &[Renewal]) -> Option<(u32, Duration)> {
+    let end_us = |reader: &Reader| reader.stamp_us.saturating_add(reader.ttl_ns / 1_000);
+    let first = renewals.iter().filter_map(|renewal| seen.listed(renewal.claim.owner)).map(end_us).min()?;
+    let sooner = seen.slot.data.readers.iter().filter(|other| end_us(other) < first).count();
+    Some((sooner as u32, Duration::from_micros(first.saturating_sub(seen.slot.timing.store_us)) / 2))
 }
 
 impl Call<'_> {
@@ -259,6 +268,7 @@ impl Call<'_> {
     /// Renews readers of one name in one write.
     async fn renew_readers(&mut self, renewals: &[Renewal]) -> Result<Vec<RenewAnswer>, BackendError> {
         let Some(first) = renewals.first() else { return Ok(Vec::new()) };
+        let mut has_conflicted = false;
         loop {
             let mut seen = self.look(&first.claim.name).await?;
             let mut answers = Vec::new();
@@ -273,17 +283,16 @@ impl Call<'_> {
                 return Ok(answers);
             }
             let (mut write, mut renewed) = (Write::Nothing, None);
-            let is_own = |reader: &&Record| renewals.iter().any(|it| reader.owner == Some(it.claim.owner));
-            let readers = &seen.readers.readers;
-            self.rank = readers.iter().filter(is_own).map(|own| own.expires).min().map(|first| {
-                let sooner = readers.iter().filter(|other| other.expires < first).count();
-                (sooner as u32, first.since(seen.now) / 4)
-            });
+            self.rank = rank(&seen, renewals);
             for renewal in renewals {
                 answers.push(match self.decide(&mut seen, renewal)? {
                     (answer, Write::Nothing) => self.lost(&seen, renewal, answer),
-                    (answer, put) => {
+                    (mut answer, put) => {
                         (write, renewed) = (put, Some(renewal));
+                        // The countdown starts with this read. From the first one, the reader would be due again at once.
+                        if let (RenewAnswer::Renewed { anchor, .. }, true) = (&mut answer, has_conflicted) {
+                            *anchor = seen.slot.timing.sent;
+                        }
                         answer
                     }
                 });
@@ -294,6 +303,7 @@ impl Call<'_> {
                 }
                 return Ok(answers);
             }
+            has_conflicted = true;
         }
     }
 

@@ -278,6 +278,7 @@ async fn readers_that_renew_one_record_together_take_a_few_requests_each() {
 
 #[tokio::test(start_paused = true)]
 async fn forty_distant_clients_keep_their_read_locks_of_one_name() {
+    fastrand::seed(1);
     let (far, mut leases) = (Far::new(NEAR, 16), Vec::new());
     for _ in 0..40 {
         let lock = far.client().await.lock("doc").shared().ttl(Duration::from_secs(10));
