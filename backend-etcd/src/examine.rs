@@ -19,7 +19,7 @@ const NO_SPACE: Diagnosis = Diagnosis::new(
     "LH401",
     Severity::Error,
     "The cluster's database has reached its quota: nothing is granted until the alarm is disarmed. Held \
-     leases are still renewed.",
+     leases are still renewed, except read locks.",
     "Compact and defragment (etcdctl compact, etcdctl defrag), then etcdctl alarm disarm; or raise --quota-backend-bytes.",
 );
 const CORRUPT: Diagnosis = Diagnosis::new(
