@@ -3,6 +3,17 @@
 /// Placeholders and their texts. A text may use those that follow it. One that ends in ` l}` is about the row `l`, and has a twin
 /// for the row `s`. In all of them, `$1` is the name and `$2` the owner.
 const FRAGMENTS: &[(&str, &str)] = &[
+    // The row that refused an acquire.
+    (
+        "{acquire_columns}",
+        "{seen s}, NULL::bytea AS revoked_owner, NULL::text AS revoked_by, NULL::text AS revoked_reason",
+    ),
+    // The row that tells a holder what became of its grant.
+    ("{holder_columns}", "0::bigint AS floor, {seen l}, l.revoked_owner, l.revoked_by, l.revoked_reason"),
+    (
+        "{seen l}",
+        "l.name IS NOT NULL AS present, coalesce(l.expires_at > clock_timestamp(), false) AS live, {row l}",
+    ),
     ("{row l}", include_str!("sql/row.sql").trim_ascii_end()),
     (
         "{is_next l}",

@@ -57,11 +57,8 @@ SELECT g.token AS granted,
        (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS server_us,
        CASE WHEN g.token IS NULL THEN
            (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) END AS floor,
-       s.name IS NOT NULL AS present,
        NOT {is_next s} AS queued,
-       coalesce(s.expires_at > clock_timestamp(), false) AS live,
-       {row s},
-       NULL::bytea AS revoked_owner, NULL::text AS revoked_by, NULL::text AS revoked_reason
+       {acquire_columns}
   FROM (SELECT 1) AS one
   LEFT JOIN granted AS g ON true
   LEFT JOIN leasehold.leases AS s ON g.token IS NULL AND s.name = $1

@@ -84,10 +84,7 @@ WITH ahead AS MATERIALIZED (
 SELECT g.names, g.tokens, {now_us} AS server_us,
        t.is_admitted, t.is_outdated, t.rows_needed, t.largest_ahead, t.end_ms - {now_ms} AS ahead_ms,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
-       s.name IS NOT NULL AS present,
-       coalesce(s.expires_at > clock_timestamp(), false) AS live,
-       {row s},
-       NULL::bytea AS revoked_owner, NULL::text AS revoked_by, NULL::text AS revoked_reason
+       {acquire_columns}
   FROM terms AS t
  CROSS JOIN (SELECT array_agg(name ORDER BY nr) AS names, array_agg(token ORDER BY nr) AS tokens FROM granted) AS g
   LEFT JOIN leasehold.leases AS s ON g.names IS NULL AND s.name = (

@@ -33,12 +33,9 @@ WITH granted AS (
 )
 SELECT g.token AS granted, {now_us} AS server_us,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
-       s.name IS NOT NULL AS present,
        s.name IS NOT NULL AND NOT {admits_reader s} AS refused,
        left({writer_ahead s}, 13)::bigint - {now_ms} AS writer_ms,
-       coalesce(s.expires_at > clock_timestamp(), false) AS live,
-       {row s},
-       NULL::bytea AS revoked_owner, NULL::text AS revoked_by, NULL::text AS revoked_reason
+       {acquire_columns}
   FROM (SELECT 1) AS one
   LEFT JOIN granted AS g ON true
   LEFT JOIN leasehold.leases AS s ON g.token IS NULL AND s.name = $1

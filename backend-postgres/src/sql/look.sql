@@ -2,9 +2,7 @@
 --
 -- $1 names
 SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
-       l.name IS NOT NULL AS present,
-       coalesce(l.expires_at > clock_timestamp(), false) AS live,
-       {row l},
+       {seen l},
        l.waited,
        (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting, -- queue
        l.revoked_owner, l.revoked_by, l.revoked_reason

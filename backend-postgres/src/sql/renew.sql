@@ -36,11 +36,7 @@ WITH wanted AS (
  RETURNING k.nr
 )
 SELECT w.nr IN (SELECT r.nr FROM renewed AS r) AS renewed,
-       0::bigint AS floor,
-       l.name IS NOT NULL AS present,
-       coalesce(l.expires_at > clock_timestamp(), false) AS live,
-       {row l},
-       l.revoked_owner, l.revoked_by, l.revoked_reason
+       {holder_columns}
   FROM wanted AS w
   LEFT JOIN leasehold.leases AS l ON l.name = w.name
  ORDER BY w.nr

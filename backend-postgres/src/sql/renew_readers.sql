@@ -24,11 +24,7 @@ WITH wanted AS (
      WHERE l.name = g.name
 )
 SELECT r.nr IS NOT NULL AS renewed,
-       0::bigint AS floor,
-       l.name IS NOT NULL AS present,
-       coalesce(l.expires_at > clock_timestamp(), false) AS live,
-       {row l},
-       l.revoked_owner, l.revoked_by, l.revoked_reason
+       {holder_columns}
   FROM wanted AS w
   LEFT JOIN readers AS r ON r.nr = w.nr
   LEFT JOIN leasehold.leases AS l ON r.nr IS NULL AND l.name = w.name

@@ -17,10 +17,6 @@ WITH settled AS (
 SELECT (SELECT count(*) FROM settled WHERE token <> 1) AS ended,
        (SELECT pg_notify($4, $1) FROM settled WHERE waited),
        CASE WHEN $3 = 0 THEN set_config('synchronous_commit', 'off', true) END AS unflushed,
-       0::bigint AS floor,
-       l.name IS NOT NULL AS present,
-       coalesce(l.expires_at > clock_timestamp(), false) AS live,
-       {row l},
-       l.revoked_owner, l.revoked_by, l.revoked_reason
+       {holder_columns}
   FROM (SELECT $1::text AS name) AS w
   LEFT JOIN leasehold.leases AS l ON l.name = w.name
