@@ -59,6 +59,23 @@ async fn tokens_rise_after_a_collection_and_a_backward_clock_step() {
 }
 
 #[tokio::test]
+async fn floors_still_go_after_a_collection_under_a_clock_that_was_ahead() {
+    let (clock, options) = with_clock();
+    let fixture = Fixture::with(options, |_| {}).await;
+    let backend = &fixture.backend;
+    clock.step_to(3_600).expect("stepped");
+    let ahead = used(backend, "a").await;
+    assert_eq!(collected(backend).await, 1);
+
+    clock.step_to(0).expect("stepped");
+    let counted = used(backend, "b").await;
+    backend.raise_floor(Some(&name("raised")), token(ahead.get() + 3_600_000_000)).await.expect("raised");
+    assert_eq!(collected(backend).await, 1);
+    assert_eq!(fixture.keys(), [NAMESPACE.to_owned(), key("raised", 'f')]);
+    assert!(counted > ahead && used(backend, "b").await > counted);
+}
+
+#[tokio::test]
 async fn a_hundred_thousand_floors_go_even_from_a_full_server() {
     let fixture = Fixture::new().await;
     add_old_floors(&fixture.server, 100_000);

@@ -16,7 +16,12 @@ if namespace and not after(namespace, now) then
 end
 local old = namespace or '00000000000000000000'
 -- A later epoch, or a token ahead of the clock, would spread to all names.
-local last = string.sub(old, 1, 4) .. string.format('%016.0f', tonumber(now) - tonumber(ARGV[1]))
+local native, limit = string.sub(old, 5), tonumber(now) - tonumber(ARGV[1])
+-- If it is ahead itself, tokens count on from it, so those just above it go too. Near the end of its epoch they may be seals.
+if native > now and native < '4' then
+  limit = tonumber(native) + 1000000
+end
+local last = string.sub(old, 1, 4) .. string.format('%016.0f', limit)
 local highest, floors, absent = old, {}, nil
 for k = 2, #KEYS, 2 do
   local floor = get(KEYS[k + 1])
