@@ -403,7 +403,7 @@ impl Store {
             Err(e) => return renewals.iter().map(|_| Err(e.clone())).collect(),
         };
         let now = self.now();
-        let looks: Vec<_> = rows.iter().map(|row| Look::read(OP, row)).collect();
+        let looks: Vec<_> = rows.iter().map(|row| Look::without_floor(OP, row)).collect();
         let shared = renewals.iter().zip(&looks).filter(|(_, look)| look.as_ref().is_ok_and(Look::is_shared));
         let shared: Vec<Renewal> = shared.map(|(renewal, _)| Renewal::clone(renewal)).collect();
         let mut shared = self.renew_shared(file, shared).boxed().await.into_iter();

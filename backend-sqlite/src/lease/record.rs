@@ -160,10 +160,14 @@ impl Look {
     /// # Errors
     /// [`ErrorKind::Corrupt`].
     pub(crate) fn read(op: &'static str, found: &SqliteRow) -> Result<Self, BackendError> {
-        let floor = floor(op, found)?;
+        Ok(Look { floor: floor(op, found)?, ..Self::without_floor(op, found)? })
+    }
+
+    /// As [`Look::read`], for calls on existing grants. They make no token, so a damaged floor does not stop them.
+    pub(crate) fn without_floor(op: &'static str, found: &SqliteRow) -> Result<Self, BackendError> {
         let present = get::<bool>(found, "present").map_err(|what| corrupt(op, None, &what))?;
         let row = if present { Some(Row::read(op, found)?) } else { None };
-        Ok(Look { floor, row, queue: Queue::default() })
+        Ok(Look { floor: None, row, queue: Queue::default() })
     }
 
     /// Reads a row of `list.sql` for a person. A row that cannot be read has a name all the same, which is taken
@@ -370,7 +374,7 @@ where
 }
 
 /// The floor of all names; zero is none.
-fn floor(op: &'static str, found: &SqliteRow) -> Result<Option<Token>, BackendError> {
+pub(crate) fn floor(op: &'static str, found: &SqliteRow) -> Result<Option<Token>, BackendError> {
     let floor = get::<i64>(found, "floor").ok().and_then(|n| u64::try_from(n).ok());
     floor.map(|n| Token::new(n).ok()).ok_or_else(|| bad_floor(op))
 }

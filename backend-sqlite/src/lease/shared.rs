@@ -16,7 +16,7 @@ use crate::core::{File, Store};
 use crate::error::{is_busy, native, no_token};
 use crate::lease::calls::{LOOK_MANY, end_us, now_us, wall_ms};
 use crate::lease::readers::StoredReaders;
-use crate::lease::record::{Look, Queue};
+use crate::lease::record::{Look, Queue, floor};
 use crate::wait::queue::LEAVE;
 
 const WRITE: &str = include_str!("../sql/write_readers.sql");
@@ -27,6 +27,8 @@ const NOTE_MARGIN_MS: i64 = 1_000;
 struct State {
     name: LeaseName,
     look: Look,
+    /// Only an acquire needs it.
+    floor: Result<Option<Token>, BackendError>,
     /// Read after the row was.
     now: BootTime,
     found: Option<Record>,
@@ -44,11 +46,11 @@ impl State {
         name: &LeaseName,
         row: &SqliteRow,
     ) -> Result<Self, BackendError> {
-        let look = Look { queue: Queue::read(row, store.unix_ms()), ..Look::read(op, row)? };
-        let (name, now) = (name.clone(), store.now());
+        let look = Look { queue: Queue::read(row, store.unix_ms()), ..Look::without_floor(op, row)? };
+        let (name, floor, now) = (name.clone(), floor(op, row), store.now());
         let (found, readers) = look.holders(&store.clock_id, now);
         let stored = look.row.as_ref().map(|row| row.readers.clone()).unwrap_or_default();
-        Ok(State { name, look, now, found, readers, stored, restarted: Vec::new(), is_changed: false })
+        Ok(State { name, look, floor, now, found, readers, stored, restarted: Vec::new(), is_changed: false })
     }
 
     /// Takes in a decision, whose write restarts the TTL of `owner`.
@@ -207,9 +209,8 @@ impl Store {
             if let Some(seen) = it.look.refusal(&claim, &clock_id, it.now) {
                 return Ok(Attempt::Held(seen));
             }
-            let request = starting(&wanted, it.now);
-            let decided =
-                it.readers.acquire(it.found.clone(), &request, it.now, token_time_us(), it.look.floor);
+            let (request, floor) = (starting(&wanted, it.now), it.floor.clone()?);
+            let decided = it.readers.acquire(it.found.clone(), &request, it.now, token_time_us(), floor);
             decided.map(|decided| it.apply(Some(request.owner), decided)).map_err(|_| no_token(OP))
         };
         self.decide(OP, file, &request.name, Some(request.store_ttl), decide).await?

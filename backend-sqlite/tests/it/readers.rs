@@ -106,6 +106,20 @@ async fn one_batch_renews_readers_and_writers_whatever_their_claims_say() {
 }
 
 #[tokio::test]
+async fn a_missing_floor_admits_no_reader_and_ends_none() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    let reader = granted(backend, &shared(TTL)).await;
+    let damage = "DELETE FROM leasehold_meta WHERE key = 'floor'";
+    sqlx::query(damage).execute(&mut fixture.raw().await).await.expect("deleted");
+    let error = try_attempt(backend, &shared(TTL)).await.expect_err("the floor may have been a seal");
+    assert!(error.message().contains("'floor'"), "{error}");
+    assert!(matches!(renew(backend, &reader).await, RenewAnswer::Renewed { .. }));
+    assert!(matches!(release(backend, &reader).await, Released::Released));
+    assert!(matches!(renew(backend, &reader).await, RenewAnswer::Lost(_)));
+}
+
+#[tokio::test]
 async fn each_forced_reader_learns_its_operator_also_after_a_clean_up() {
     let fixture = Fixture::new().await;
     let backend = &fixture.backend;
