@@ -214,16 +214,34 @@ impl FaultInjector for Etcd {
 #[async_trait]
 impl ServerControl for Etcd {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
-        if condition == Condition::Restart { Ok(()) } else { Err("the harness can only restart the server") }
+        match condition {
+            Condition::Restart => Ok(()),
+            Condition::Denial if std::ptr::eq(self.started, &PLAIN) => Ok(()),
+            _ => Err("the harness can only restart a server, or deny requests on the plain one"),
+        }
     }
 
-    async fn begin(&self, _: Condition) -> Result<(), String> {
-        self.first_member().kill();
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        let server = self.first_member();
+        if condition == Condition::Denial {
+            // The clients have no login.
+            server.must(["user", "add", "root", "--new-user-password", "denial"]);
+            server.must(["user", "grant-role", "root", "root"]);
+            server.must(["auth", "enable"]);
+        } else {
+            server.kill();
+        }
         Ok(())
     }
 
-    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
-        self.first_member().restart().map_err(|e| e.to_string())?;
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        let server = self.first_member();
+        if condition == Condition::Denial {
+            server.must(["--user=root:denial", "auth", "disable"]);
+            server.must(["user", "delete", "root"]);
+        } else {
+            server.restart().map_err(|e| e.to_string())?;
+        }
         Ok(Misconduct::default())
     }
 

@@ -175,6 +175,20 @@ impl Zk {
     fn dir(&self, name: &LeaseName) -> String {
         format!("{}/lease/{}", self.root, name.percent_encoded())
     }
+
+    /// Gives everybody only these rights on `meta` and the names' directories. An ACL on the root would not reach them.
+    async fn allow(&self, rights: Permission) -> Result<(), String> {
+        let operator = Operator::at(self.server()?.straight).await;
+        let leases = format!("{}/lease", self.root);
+        // The operator has to list it.
+        operator.allow(&leases, Permission::READ | Permission::ADMIN).await;
+        for dir in operator.children(&leases).await {
+            operator.allow(&format!("{leases}/{dir}"), rights).await;
+        }
+        operator.allow(&format!("{}/meta", self.root), rights).await;
+        operator.allow(&leases, rights).await;
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -279,17 +293,24 @@ impl ServerControl for Zk {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
             Condition::Restart => self.standalone().map(drop),
-            _ => Err("the harness can only restart the server"),
+            Condition::Denial if self.server().is_ok_and(|server| server.login.is_none()) => Ok(()),
+            _ => Err("the harness can only restart a server, or deny requests on the plain one"),
         }
     }
 
-    async fn begin(&self, _: Condition) -> Result<(), String> {
-        self.standalone()?.kill();
+    async fn begin(&self, condition: Condition) -> Result<(), String> {
+        match condition {
+            Condition::Denial => self.allow(Permission::ADMIN).await?,
+            _ => self.standalone()?.kill(),
+        }
         Ok(())
     }
 
-    async fn end(&self, _: Condition) -> Result<Misconduct, String> {
-        self.standalone()?.restart().map_err(|e| e.to_string())?;
+    async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
+        match condition {
+            Condition::Denial => self.allow(Permission::ALL).await?,
+            _ => self.standalone()?.restart().map_err(|e| e.to_string())?,
+        }
         Ok(Misconduct::default())
     }
 
